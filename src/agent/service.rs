@@ -8,6 +8,7 @@ pub(crate) mod engines;
 pub(crate) mod evacuation;
 mod forward;
 mod holders;
+mod limits;
 mod mesh;
 pub(crate) mod orders;
 mod overrides;

@@ -15,6 +15,8 @@ pub(crate) mod failures;
 mod findings;
 pub(crate) mod found;
 mod host;
+#[cfg(feature = "agent")]
+pub(crate) mod limits;
 pub(crate) mod local_drains;
 mod order;
 mod overview;

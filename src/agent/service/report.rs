@@ -53,7 +53,9 @@ impl Service {
         let (inner, cores) = self.inner().map(|inner| (inner, &inner.cores))?;
         let (now_ms, history) = (cores.clock.now().wall_ms, &inner.parts.console.history);
         let wrong_output = inner.wrong_output();
-        let diagnoses = inner.diagnoses();
+        let paths = inner.path_details(None).await?;
+        let mut diagnoses = inner.diagnoses();
+        diagnoses.extend(inner.limit_diagnoses(&paths).await);
         let is_shown_otherwise =
             |it: &&Diagnosis| it.topic == Topic::Host || wrong_output.iter().any(|wrong| wrong.headline == it.line);
         let notes = diagnoses
@@ -61,7 +63,6 @@ impl Service {
             .filter(|it| !is_shown_otherwise(it) && !matches!(it.topic, Topic::Unmeasured | Topic::Hint))
             .map(ToString::to_string);
         let notes = wrong_output.iter().map(|it| it.text.clone()).chain(notes).chain(inner.setup_notes()).collect();
-        let paths = inner.path_details(None).await?;
         let mut report = Report {
             now_ms,
             draining_since_ms: cores.drain.draining_since_ms(),

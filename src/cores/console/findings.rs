@@ -1,6 +1,7 @@
 //! Turns host reports into findings: one for each problem, the most harmful first, with advice that fits the set-up.
 
 mod network;
+mod shared;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -139,9 +140,21 @@ impl<'a> Findings<'a> {
         self.add(level, diagnosis, next);
     }
 
+    /// Whether a host that is in good health, as far as is known, can take this one's traffic.
     fn has_replacement(&self, host: &Host) -> bool {
         let is_alike = |other: &&Host| other.node != host.node && other.roles == host.roles && other.pool == host.pool;
-        self.mesh.hosts.iter().filter(is_alike).any(Host::takes_work)
+        let is_to_be_drained = |node: &NodeName| {
+            let mut orders = self.all.iter().filter_map(|(_, finding)| finding.next.as_ref());
+            orders.any(|order| order.action == Action::Drain && order.host.as_ref() == Some(node))
+        };
+        let mut others = self.mesh.hosts.iter().filter(is_alike);
+        others
+            .any(|other| other.takes_work() && !is_to_be_drained(&other.node) && !self.has_only_bad_paths(&other.node))
+    }
+
+    fn has_only_bad_paths(&self, node: &NodeName) -> bool {
+        let mut cells = self.cells().filter(|(source, cell)| *source == node || cell.to == *node).peekable();
+        cells.peek().is_some() && cells.all(|(_, cell)| cell.is_bad() && cell.only_rail.is_none())
     }
 
     /// Puts the worst fault that can fail requests before the count of those failures.
@@ -169,7 +182,9 @@ impl<'a> Findings<'a> {
                 .with_advice("start one, and list a member of this mesh in its mesh.seeds");
             self.add(Level::Critical, found.with_alert("SeamNoPool"), None);
         } else if !decodes().any(Host::takes_work) {
-            let drained = decodes().find(|host| matches!(host.condition, Condition::Draining | Condition::Empty));
+            let is_drained = |host: &&Host| matches!(host.condition, Condition::Draining | Condition::Empty);
+            let is_alive = |host: &&Host| host.engine.as_ref().is_none_or(|engine| engine.state == "up");
+            let drained = decodes().filter(is_drained).find(is_alive);
             let next =
                 drained.map(|host| OrderRequest { host: Some(host.node.clone()), ..OrderRequest::of(Action::Undrain) });
             let found = Diagnosis::new(Topic::Admission, "no decode host accepts requests")
@@ -188,6 +203,9 @@ impl<'a> Findings<'a> {
             // Such refusals are the remedy for a fault that has its own finding.
             if is_absorbed && is_refused_only_for_path_health(refusal, hosts) && self.transfer_faults().next().is_some()
             {
+                return;
+            }
+            if self.evidence.diagnoses.iter().any(|it| it.is_critical && it.class.as_ref() == Some(&refusal.class)) {
                 return;
             }
             let share = format!("{} of {} in the last minute", its.refused, counted(its.decisions, "request"));
@@ -353,8 +371,8 @@ impl<'a> Findings<'a> {
         let is_unexplained = |node: &NodeName| self.all.iter().all(|(it, _)| !it.parts.contains(node));
         let engines = self.evidence.coverage.iter().flat_map(|it| &it.unmeasured).filter(|node| is_unexplained(node));
         let engines = names(BTreeSet::from_iter(engines));
-        let cells = self.mesh.rows.iter().flat_map(|row| row.cells.iter().map(|cell| (&row.source, cell)));
-        let doubted = cells
+        let doubted = self
+            .cells()
             .filter(|(_, cell)| cell.doubt.is_some() && !cell.taken_out && !cell.is_bad() && is_unexplained(&cell.to));
         let paths = names(doubted.map(|(source, cell)| format!("{source}>{}", cell.to)));
         let no_traffic =

@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::model::NodeName;
+use crate::base::model::{NodeName, WorkloadName};
 
 /// What a problem is about, ordered by the harm to clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -54,6 +54,9 @@ pub struct Diagnosis {
     pub drained: BTreeSet<NodeName>,
     /// The engines or hosts at fault.
     pub(crate) parts: Vec<NodeName>,
+    /// The class whose limits are at fault.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) class: Option<WorkloadName>,
     pub(crate) topic: Topic,
     pub(crate) is_critical: bool,
     /// Draining its only part would help.

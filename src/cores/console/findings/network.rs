@@ -5,25 +5,30 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Findings, Level, MAX_FINDINGS, OTHERS_FOR};
 use crate::base::model::{Action, Blame, NodeName};
 use crate::cores::console::text::since;
-use crate::cores::console::{Cell, CellReading, Condition, OrderRequest, Report};
+use crate::cores::console::{Cell, CellReading, Condition, Host, OrderRequest, Report};
 use crate::cores::nics::{Nic, NicsByHost};
 use crate::cores::routing::{Diagnosis, Topic};
 
 const CHECK_NIC: &str = "check its cable, switch port and slot";
 
-impl Findings<'_> {
+impl<'a> Findings<'a> {
+    /// Every cell of the matrix, with its source.
+    pub(super) fn cells(&self) -> impl Iterator<Item = (&'a NodeName, &'a Cell)> + use<'a> {
+        self.mesh.rows.iter().flat_map(|row| row.cells.iter().map(move |cell| (&row.source, cell)))
+    }
+
     /// Reports a blamed host once for all its paths, and every other bad path separately. A frozen agent (one that is
     /// short of CPU time) cannot measure latency, so only its lossy paths count.
     pub(super) fn paths(&mut self, reports: &BTreeMap<&NodeName, &Report>) {
-        let (mesh, nics) = (self.mesh, &self.evidence.nics);
-        let cells = mesh.rows.iter().flat_map(|row| row.cells.iter().map(move |cell| (&row.source, cell)));
+        let nics = &self.evidence.nics;
         let cells =
-            cells.filter(|(source, cell)| cell.lossy || reports.get(source).is_none_or(|report| !report.frozen));
+            self.cells().filter(|(source, cell)| cell.lossy || reports.get(source).is_none_or(|report| !report.frozen));
         let bad = cells.filter(|(_, cell)| cell.is_bad() && self.is_reachable(&cell.to));
         let is_diagnosed = self.transfer_faults().next().is_some();
         let bad =
             bad.filter(|(source, cell)| !(is_diagnosed && self.reading(source, cell).is_some_and(|it| it.is_reported)));
         let bad: Vec<_> = bad.filter(|(source, cell)| !self.has_kv_network_fault(source, &cell.to)).collect();
+        let bad = self.report_shared_fault(bad);
         let mut blamed: BTreeMap<(&NodeName, Blame), Vec<(&NodeName, &Cell)>> = BTreeMap::new();
         for &(source, cell) in &bad {
             let (blame, node, partner) = match cell.blame {
@@ -95,14 +100,14 @@ impl Findings<'_> {
     }
 
     /// The figures of the worst of these cells.
-    fn figures(&self, cells: &[(&NodeName, &Cell)]) -> String {
+    pub(super) fn figures(&self, cells: &[(&NodeName, &Cell)]) -> String {
         let readings = cells.iter().filter_map(|(source, cell)| self.reading(source, cell));
         let worst = readings.max_by(|one, other| one.gfs.total_cmp(&other.gfs));
         worst.map(|it| format!("{}, GFS {:.2}", it.cause, it.gfs)).unwrap_or_default()
     }
 
     /// Reports `what` as recovering if all its cells are, and returns whether it did.
-    fn report_recovery(&mut self, what: &str, cells: &[(&NodeName, &Cell)]) -> bool {
+    pub(super) fn report_recovery(&mut self, what: &str, cells: &[(&NodeName, &Cell)]) -> bool {
         let is_recovering =
             cells.iter().all(|(source, cell)| self.reading(source, cell).is_some_and(|it| it.is_recovering));
         if is_recovering {
@@ -142,6 +147,14 @@ impl Findings<'_> {
         self.warn(Diagnosis { wants_drain: rails.contains(&None), ..found.blaming([node]) });
     }
 
+    /// Whether `source` can still send if this cell's worst path is taken out.
+    fn has_other_route(&self, source: &NodeName, cell: &Cell) -> bool {
+        let is_usable = |other: &Cell| {
+            !other.is_bad() && !other.taken_out && self.mesh.host(&other.to).is_some_and(Host::takes_work)
+        };
+        cell.only_rail.is_some() || self.cells().any(|(from, other)| from == source && is_usable(other))
+    }
+
     fn path(&mut self, source: &NodeName, cell: &Cell) {
         let rail = cell.only_rail.as_ref().map(|rail| format!("/{rail}")).unwrap_or_default();
         let (path, since) = (format!("{source}>{}{rail}", cell.to), since(cell.since_ms, self.mesh.now_ms));
@@ -159,7 +172,11 @@ impl Findings<'_> {
             .blaming([source, &cell.to]);
         if !cell.state.carries() {
             self.warn(found.with_alert("SeamPathQuarantined"));
-        } else if self.evidence.is_watching() || self.is_drained(source) || self.is_drained(&cell.to) {
+        } else if self.evidence.is_watching()
+            || self.is_drained(source)
+            || self.is_drained(&cell.to)
+            || !self.has_other_route(source, cell)
+        {
             self.warn(found.with_alert("SeamPathGray"));
         } else {
             let next = OrderRequest {
@@ -174,6 +191,6 @@ impl Findings<'_> {
 }
 
 /// The first faulty NIC that may carry KV caches.
-fn likely_cause(nics: &[Nic]) -> Option<&Nic> {
+pub(super) fn likely_cause(nics: &[Nic]) -> Option<&Nic> {
     nics.iter().find(|nic| nic.fault.is_some() && nic.may_carry_kv(nics))
 }

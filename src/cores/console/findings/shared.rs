@@ -1,0 +1,62 @@
+//! The one finding for a fault that most paths share.
+
+use std::collections::BTreeSet;
+
+use super::Findings;
+use super::network::likely_cause;
+use crate::base::model::NodeName;
+use crate::cores::console::Cell;
+use crate::cores::console::text::{names, since};
+use crate::cores::routing::{Diagnosis, Topic};
+
+type Pair<'a> = (&'a NodeName, &'a Cell);
+
+impl<'a> Findings<'a> {
+    /// Reports one shared cause if most pairs of hosts are bad, and no single host explains them. Draining hosts would
+    /// only remove capacity then. Returns the pairs that this finding does not cover.
+    pub(super) fn report_shared_fault(&mut self, bad: Vec<Pair<'a>>) -> Vec<Pair<'a>> {
+        let all: Vec<Pair<'_>> = self.cells().filter(|pair| self.is_witness(pair)).collect();
+        let (shared, others): (Vec<_>, Vec<_>) = bad.iter().copied().partition(|pair| self.is_witness(pair));
+        let sources: BTreeSet<&NodeName> = shared.iter().map(|(source, _)| *source).collect();
+        let destinations: BTreeSet<&NodeName> = shared.iter().map(|(_, cell)| &cell.to).collect();
+        // A source whose paths are bad while another source's are good is itself at fault.
+        let is_one_source = sources.len() == 1 && all.iter().any(|(source, _)| !sources.contains(source));
+        if 2 * shared.len() <= all.len() || destinations.len() < 2 || is_one_source {
+            return bad;
+        }
+        if self.report_recovery("the network between most hosts", &shared) {
+            return others;
+        }
+        let symptom = if shared.iter().all(|(_, cell)| cell.lossy) { "lose packets" } else { "are slow" };
+        let rails: BTreeSet<_> = shared.iter().map(|(_, cell)| cell.only_rail.as_ref()).collect();
+        let rail = match rails.first() {
+            Some(Some(rail)) if rails.len() == 1 => format!(" on {rail}"),
+            _ => String::new(),
+        };
+        let since = since(shared.iter().filter_map(|(_, cell)| cell.since_ms).min(), self.mesh.now_ms);
+        let line = format!("the paths of {} of {} host pairs {symptom}{rail}{since}", shared.len(), all.len());
+        let mut evidence = format!("from {} to {}", names(&sources), names(&destinations));
+        let figures = self.figures(&shared);
+        if !figures.is_empty() {
+            evidence = format!("{evidence}; the worst has {figures}");
+        }
+        let suspects =
+            if sources.len() == 1 { format!("the NIC of {}", names(&sources)) } else { "a spine".to_owned() };
+        let advice =
+            format!("check what they share, such as {suspects}, a switch or other traffic; no drain would help");
+        let is_usable = shared.iter().any(|(_, cell)| cell.state.carries());
+        let alert = if is_usable { "SeamPathGray" } else { "SeamPathQuarantined" };
+        self.warn(Diagnosis::new(Topic::Paths, line).with_evidence(evidence).with_advice(advice).with_alert(alert));
+        others
+    }
+
+    /// Whether a pair says anything about the shared network. It does not if one of its hosts is gone, is drained or
+    /// has a faulty NIC.
+    fn is_witness(&self, (source, cell): &Pair<'_>) -> bool {
+        let is_sound = |node: &NodeName| {
+            let has_nic_fault = self.evidence.nics.get(node).and_then(|nics| likely_cause(nics)).is_some();
+            self.is_reachable(node) && !self.is_drained(node) && !has_nic_fault
+        };
+        !cell.taken_out && is_sound(source) && is_sound(&cell.to)
+    }
+}
