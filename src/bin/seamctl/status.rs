@@ -1,4 +1,4 @@
-//! `seamctl status`: the state of one agent. For a gateway, its traffic, engines and problems come first.
+//! `seamctl status`: the state of one agent or gateway, which begins with the worst finding of its mesh.
 
 use anyhow::anyhow;
 use clap::Args;
@@ -59,14 +59,11 @@ async fn show(flags: QueryFlags) -> Result<(), Failure> {
         return print_json(&client.get::<Value>("/v1/status").await?);
     }
     let status: Status = client.get("/v1/status").await?;
-    let note = |note: &String| format!("{}\n", paragraph(&printable(note), 0));
     // Older agents respond with 404, and agents without a gateway with 409.
     let engines = client.get::<Vec<EngineView>>(engines::PATH).await.ok();
     let checks = client.get::<CheckReport>(crate::check::PATH).await.ok();
     let Some(engines) = engines.filter(|engines| !engines.is_empty() || checks.is_some()) else {
-        let notes: String = status.notes.iter().map(note).collect();
-        let text = pairs(agent_rows(&status).into_iter().chain(host_rows(&status)));
-        return print(&format!("{text}\n{notes}Next: seamctl members, seamctl paths, seamctl decisions\n"));
+        return show_agent(&client, &status).await;
     };
     let is_host = status.roles.iter().any(|role| *role != Role::Router);
     let details = match is_host {
@@ -92,12 +89,38 @@ async fn show(flags: QueryFlags) -> Result<(), Failure> {
     let own = mesh.as_ref().and_then(|it| it.mesh.host(&status.node));
     let is_covered = !is_host && own.is_some_and(|host| host.condition != Condition::Unanswered);
     let is_news = |note: &&String| mesh.as_ref().is_none_or(|mesh| !is_covered && !mesh.is_repeated_by(note));
-    problems.extend(status.notes.iter().filter(is_news).map(note));
+    problems.extend(status.notes.iter().filter(is_news).map(|note| note_line(note)));
     let is_watching = mesh.is_some_and(|mesh| mesh.is_watching);
     let traffic = if is_watching { "" } else { &traffic };
     let headline = headline(&engines, checks.as_ref().map_or(&[], |checks| &checks.findings), is_watching, &cause);
     let next = if engines.is_empty() { "seamctl engines add URL" } else { "seamctl engines, seamctl top" };
     print(&format!("{headline}\n{below}\n{traffic}{problems}{details}\nNext: {next}\n"))
+}
+
+/// Shows an agent that has no gateway.
+async fn show_agent(client: &Client, status: &Status) -> Result<(), Failure> {
+    // An agent of 0.1 has no overview.
+    let mesh = with_timeout(client.get::<Diagnosed>("/v1/mesh")).await.ok();
+    let mut text = String::new();
+    if let Some(mesh) = &mesh {
+        let (first, others) = mesh.findings();
+        text = match first {
+            Some(first) => format!("{}\n{}\n", first.line, first.details),
+            None => format!("{}\n\n", printable(&mesh.mesh.headline)),
+        };
+        if !others.is_empty() {
+            text += &format!("{others}\n");
+        }
+    }
+    text += &pairs(agent_rows(status).into_iter().chain(host_rows(status)));
+    text.push('\n');
+    let is_news = |note: &&String| mesh.as_ref().is_none_or(|mesh| !mesh.is_repeated_by(note));
+    text.extend(status.notes.iter().filter(is_news).map(|note| note_line(note)));
+    print(&format!("{text}Next: seamctl members, seamctl paths, seamctl decisions\n"))
+}
+
+fn note_line(note: &str) -> String {
+    format!("{}\n", paragraph(&printable(note), 0))
 }
 
 /// Whether the gateway can serve, the worst problem, and the states of all engines.
