@@ -196,7 +196,8 @@ fn about() -> String {
         "An OpenAI-compatible gateway for vLLM and SGLang engines.\n\n{EXAMPLES}\n\n\
          It needs no file and nothing on the GPU hosts. With --role or --config it also runs as an agent of a mesh, which \
          measures the KV-cache transfer paths between hosts:\n\n  \
-         seam-agent --role decode --engine http://127.0.0.1:8000 --seed GATEWAY --secret-file FILE"
+         seam-agent --role decode --engine http://127.0.0.1:8000 --seed GATEWAY --secret-file FILE\n  \
+         seam-agent --role decode --rail mock --seed PREFILL_HOST --secret-file FILE"
     )
 }
 

@@ -9,10 +9,11 @@ use toml::{Table, Value};
 
 use super::reader::read_file;
 use super::secret::SECRET_VARIABLE;
-use super::{AgentConfig, ConfigError, EngineEntry, EngineUrl, GatewayConfig, Problem, check};
+use super::{AgentConfig, ApiConfig, ConfigError, EngineEntry, EngineUrl, GatewayConfig, Problem, check};
+use crate::base::model::BackendKind;
 use crate::cores::routing::EngineRole;
 use crate::engines::Secret;
-use crate::io::net::Secrets;
+use crate::io::net::{DEFAULT_MESH_PORT, Secrets};
 pub(crate) use defaults::Fallbacks;
 
 const COMMAND_LINE: &str = "command line";
@@ -31,6 +32,10 @@ pub struct ConfigSource {
     engines: Vec<Table>,
     /// Engines that the agent reports to the mesh. Unlike `engines`, they do not make it a gateway.
     hosted: Vec<Table>,
+    /// The backend of an agent that has no engine, and moves KV caches itself.
+    rail: Option<BackendKind>,
+    /// The only IP address on which the mesh listens.
+    address: Option<IpAddr>,
     env_secrets: Option<Secrets>,
     /// Not among `settings`, so that it is never printed or recorded with the configuration.
     engine_key: Option<Secret>,
@@ -55,6 +60,16 @@ impl ConfigSource {
     /// Adds an entry to `[[engines]]` for an engine beside this agent. `node.roles` must cover its role.
     pub fn add_hosted_engine(&mut self, url: &EngineUrl, role: EngineRole, bootstrap_port: Option<u16>) {
         self.hosted.push(engine_table(url, role, bootstrap_port));
+    }
+
+    /// Makes this an agent that moves KV caches itself, over one rail of this backend. `node.roles` must be set too.
+    pub fn set_rail(&mut self, backend: BackendKind) {
+        self.rail = Some(backend);
+    }
+
+    /// Makes the mesh listen on this address at its default port. If it is a loopback address, so does the API.
+    pub fn set_address(&mut self, address: IpAddr) {
+        self.address = Some(address);
     }
 
     /// Sets the API key of the listed and discovered engines that have no `token_file`.
@@ -115,8 +130,11 @@ impl ConfigSource {
             Some(path) => read_file(path)?,
             None => (String::new(), COMMAND_LINE.to_owned()),
         };
-        let has_overrides =
-            self.host.is_some() || self.port.is_some() || self.has_engines() || !self.settings.is_empty();
+        let has_overrides = self.host.is_some()
+            || self.port.is_some()
+            || self.address.is_some()
+            || self.has_engines()
+            || !self.settings.is_empty();
         let table = text.parse::<Table>().ok();
         // A gateway's file without `[node]` needs no more keys than its flags do.
         let is_bare = |table: &Table| table.contains_key("gateway") && !table.contains_key("node");
@@ -155,7 +173,7 @@ impl ConfigSource {
         // An `engine.…` setting applies to every entry of `[[engines]]`, unless there is an `[engine]` section.
         let sets_section = table.contains_key("engine") || self.settings.iter().any(|(key, _)| key == "engine.url");
         let mut defaults = Table::new();
-        for (key, value) in &self.settings {
+        for (key, value) in self.address_settings().iter().chain(&self.settings) {
             match key.strip_prefix("engine.").filter(|_| !sets_section) {
                 Some(key) => set(&mut defaults, key, value.clone()),
                 None => set(table, key, value.clone()),
@@ -190,6 +208,17 @@ impl ConfigSource {
             set(table, "gateway.bind", bind.to_string().into()).map_err(|detail| ("gateway".to_owned(), detail))?;
         }
         Ok(())
+    }
+
+    fn address_settings(&self) -> Vec<(String, Value)> {
+        let Some(address) = self.address else { return Vec::new() };
+        let setting = |key: &str, port| (key.to_owned(), SocketAddr::new(address, port).to_string().into());
+        let mut settings = vec![setting("mesh.bind", DEFAULT_MESH_PORT)];
+        // On any other address, the API would need a token.
+        if address.is_loopback() {
+            settings.push(setting("api.bind", ApiConfig::default().bind.port()));
+        }
+        settings
     }
 
     /// Validates the `engine.…` settings when no engine is listed. They then apply only to engines added at run time.

@@ -1,6 +1,9 @@
-//! The flags that join a mesh, as a gateway or as the agent beside an engine.
+//! The flags that join a mesh, as a gateway, as the agent beside an engine, or as an agent that moves KV caches itself.
+
+use std::net::IpAddr;
 
 use clap::{ArgMatches, Args, ValueEnum};
+use seam::model::{BackendKind, NodeName};
 use seam::unstable::ConfigSource;
 use seam::unstable::routing::EngineRole;
 use toml::Value;
@@ -17,12 +20,24 @@ enum Role {
 #[derive(Args)]
 #[command(next_help_heading = "Mesh")]
 pub(super) struct MeshFlags {
-    /// Run as the agent beside an engine of this role, not as a gateway.
+    /// Run as an agent of this role, not as a gateway. It needs --engine or --rail.
     #[arg(long, value_enum, ignore_case = true, overrides_with = "role")]
     role: Option<Role>,
     /// The engine beside this agent, and optionally its bootstrap port; repeatable.
     #[arg(long, value_names = ["URL", "BOOTSTRAP_PORT"], num_args = 1..)]
     engine: Vec<String>,
+    /// Move KV caches over a rail of this backend: quic, or mock, which is quic with faults that you can inject. Builds
+    /// with those features also have nixl, ucx and verbs.
+    #[arg(long, value_name = "BACKEND", requires = "role", conflicts_with_all = ["engine", "config"])]
+    #[arg(overrides_with = "rail")]
+    rail: Option<BackendKind>,
+    /// This member's name in the mesh [default: from the host's name].
+    #[arg(long, value_name = "NAME", overrides_with = "name")]
+    name: Option<NodeName>,
+    /// Listen for the mesh on this address only. On a loopback address such as 127.0.0.2 the API listens there too, so
+    /// that several agents can share a machine.
+    #[arg(long, value_name = "IP", overrides_with = "address", value_parser = super::parse_host)]
+    address: Option<IpAddr>,
     /// Mesh members to contact in order to join, such as a gateway's host or a headless Service; repeatable.
     #[arg(long, value_name = "HOST[:PORT]", num_args = 1..)]
     seed: Vec<String>,
@@ -49,6 +64,12 @@ impl MeshFlags {
 
     pub(super) fn apply(&self, matches: &ArgMatches, source: &mut ConfigSource) -> Result<(), String> {
         self.add_engines(matches, source)?;
+        if let Some(name) = &self.name {
+            source.set(&format!("node.name={}", Value::from(name.as_str())))?;
+        }
+        if let Some(address) = self.address {
+            source.set_address(address);
+        }
         for (values, flag, key, allowed) in [
             (&self.seed, "--seed", "mesh.seeds", "HOST or HOST:PORT"),
             (&self.kv_interface, "--kv-interface", "nics.kv", "a name such as eth1 or mlx5_0"),
@@ -77,8 +98,19 @@ impl MeshFlags {
         if !listed.problems.is_empty() {
             return Err(listed.problems.join("\n"));
         }
-        if listed.engines.is_empty() {
-            return Err("--role needs --engine URL, such as --engine http://127.0.0.1:8000".to_owned());
+        match self.rail {
+            Some(_) if role == EngineRole::Both => {
+                return Err("--role: found both, allowed prefill or decode with --rail".to_owned());
+            }
+            Some(backend) => source.set_rail(backend),
+            None if listed.engines.is_empty() => {
+                return Err(
+                    "--role needs --engine URL, such as --engine http://127.0.0.1:8000, or --rail mock for an \
+                            agent without an engine"
+                        .to_owned(),
+                );
+            }
+            None => {}
         }
         for engine in &listed.engines {
             source.add_hosted_engine(&engine.url, role, engine.bootstrap_port);

@@ -5,9 +5,14 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _};
 use toml::{Table, Value};
 
 use super::{ConfigSource, gateway_bind, get, set};
-use crate::base::model::NodeName;
+use crate::base::model::{BackendKind, DEFAULT_RAIL, NodeName};
 use crate::io::config::EngineUrl;
+use crate::io::config::engine_defaults::probe_port;
 use crate::io::net::{Advertised, DEFAULT_MESH_PORT, local, reaches};
+
+/// The arena and the session limit of an agent that moves KV caches itself. They suit a trial on one machine.
+const ARENA_SIZE: &str = "256MiB";
+const MAX_SESSIONS: i64 = 64;
 
 /// The fallbacks that an agent without a file uses for keys that are not set.
 #[derive(Clone, Copy, Debug, Default)]
@@ -56,7 +61,7 @@ impl ConfigSource {
             any_api_port: !has("api.bind"),
             found_address: !has("mesh.advertise"),
         };
-        let needs_peers = !self.hosted.is_empty() || !seeds(table).is_empty();
+        let needs_peers = !self.hosted.is_empty() || self.rail.is_some() || !seeds(table).is_empty();
         if needs_peers && fallbacks.private_ca {
             return Err("joining a mesh needs the cluster's secret: pass --secret-file FILE or set SEAM_SECRET. \
                         `seamctl secret` creates one; give the same secret to every agent and gateway"
@@ -64,6 +69,7 @@ impl ConfigSource {
         }
         let mut defaults = match self.hosted.first() {
             Some(engine) => vec![("node.name", agent_name(table, engine, host).as_str().into())],
+            None if self.rail.is_some() => vec![("node.name", NodeName::sanitized(&host.name()).as_str().into())],
             None => gateway(table, host),
         };
         if has_secret || needs_peers && !has("tls.dev") {
@@ -72,14 +78,43 @@ impl ConfigSource {
             defaults.push(("mesh.bind", "127.0.0.1:0".into()));
         }
         defaults.extend(fallbacks.private_ca.then(|| ("tls.dev", true.into())));
-        for (key, value) in defaults {
-            if get(table, key).is_none() {
-                // A section of the wrong type is reported when the whole configuration is checked.
-                let _ = set(table, key, value);
-            }
+        set_missing(table, defaults);
+        if let Some(backend) = self.rail {
+            // These defaults follow from the name and the mesh's address, which are known only now.
+            set_missing(table, own_transfers(table, backend));
         }
         Ok(fallbacks)
     }
+}
+
+fn set_missing(table: &mut Table, defaults: Defaults) {
+    for (key, value) in defaults {
+        if get(table, key).is_none() {
+            // A section of the wrong type is reported when the whole configuration is checked.
+            let _ = set(table, key, value);
+        }
+    }
+}
+
+/// The rail, the arena and the decode capacity of an agent that moves KV caches itself.
+fn own_transfers(table: &Table, backend: BackendKind) -> Defaults {
+    let name = NodeName::sanitized(get(table, "node.name").and_then(Value::as_str).unwrap_or_default());
+    let mut defaults: Defaults =
+        vec![("arena.path", format!("/dev/shm/seam-{name}").into()), ("arena.size", ARENA_SIZE.into())];
+    if let Some(mesh) = mesh_bind(table) {
+        let bind = SocketAddr::new(mesh.ip(), probe_port(mesh.port())).to_string();
+        let keys = [("name", DEFAULT_RAIL), ("backend", backend.as_str()), ("bind", &bind)];
+        let rail: Table = keys.into_iter().map(|(key, value)| (key.to_owned(), value.into())).collect();
+        defaults.push(("rails", vec![rail].into()));
+    }
+    let roles = get(table, "node.roles").and_then(Value::as_array);
+    if roles.is_some_and(|roles| roles.contains(&"decode".into())) {
+        let kv_bytes = get(table, "arena.size").cloned().unwrap_or_else(|| ARENA_SIZE.into());
+        defaults.push(("decode.pool", "default".into()));
+        defaults.push(("decode.max_sessions", MAX_SESSIONS.into()));
+        defaults.push(("decode.kv_bytes", kv_bytes));
+    }
+    defaults
 }
 
 fn gateway(table: &Table, host: &impl Host) -> Defaults {
