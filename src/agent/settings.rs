@@ -33,7 +33,7 @@ pub(crate) fn health(config: &AgentConfig) -> health::Settings {
     health::Settings {
         profile: config.policy.profile,
         thresholds: config.policy.thresholds.clone(),
-        max_late_ms: MAX_LATE_MS * config.time_factor,
+        max_late_ms: MAX_LATE_MS,
         max_paths: MAX_PATHS,
         canary_bytes: config.probe.bulk.max(MIN_CANARY_BYTES),
     }
@@ -82,7 +82,7 @@ pub(crate) fn policy(config: &AgentConfig) -> policy::Settings {
             (Mover::Seam, None) | (Mover::Engine, _) => u64::MAX / 2,
         },
         lease_ttl_ms: millis(config.transfer.lease_ttl),
-        lease_timeout_ms: LEASE_TIMEOUT_MS * config.time_factor as u64,
+        lease_timeout_ms: LEASE_TIMEOUT_MS,
         lease_rounds: LEASE_ROUNDS,
         transfer_budget_ms: millis(config.transfer.budget),
         transfer_attempts: config.transfer.attempts,

@@ -106,7 +106,7 @@ impl Demo {
         let journals = options.journal_dir.as_deref().map(shell::quote);
         let on_progress = |step: &Progress| print_progress(step, self.verbose);
         let audience = Audience { on_progress: &on_progress, on_story: &|line| progress(&line, false) };
-        let run = start(&options, noise, &stop, audience).await.map_err(|error| {
+        let run = start(&options, &stop, audience).await.map_err(|error| {
             clear_progress_line();
             match error {
                 DemoError::BadOption { .. } | DemoError::Trace(_) => Failure::usage(error),

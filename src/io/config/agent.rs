@@ -83,8 +83,6 @@ pub struct AgentConfig {
     pub(crate) has_listed_rails: bool,
     /// Whether `base.engine` is only a placeholder for the first of `engines` that this agent hosts.
     pub(crate) has_implied_engine: bool,
-    /// Multiplies the limits on this host's scheduling delay and on a lease request. Only the demo changes it.
-    pub(crate) time_factor: f64,
     /// Settings that were dropped or ignored, with the reasons.
     pub warnings: Vec<String>,
     /// The source to read again at a reload.
@@ -122,7 +120,6 @@ impl From<Config> for AgentConfig {
             transfer_slas: BTreeMap::new(),
             env_secrets: None,
             has_implied_engine: false,
-            time_factor: 1.0,
             warnings: Vec::new(),
             source: ConfigSource::default(),
             fallbacks: Fallbacks::default(),
@@ -201,7 +198,6 @@ impl AgentConfig {
             has_listed_rails: document.has_key("rails"),
             rails_with_bandwidth: rails_with_bandwidth(text),
             has_implied_engine,
-            time_factor: 1.0,
             ..base.into()
         };
         problems.extend(check::added::check(&config));

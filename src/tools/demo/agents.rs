@@ -139,9 +139,7 @@ async fn start(
         text.push_str(&journal(&spec, journals));
     }
     let config = Config::from_toml(&text, &spec.name).map_err(|error| failed(error.to_string()))?;
-    let mut config = AgentConfig::from(config);
-    config.time_factor = plan.noise.factor();
-    let agent = launch::start(config).await.map_err(|error| failed(error.to_string()))?;
+    let agent = launch::start(AgentConfig::from(config)).await.map_err(|error| failed(error.to_string()))?;
     let url = format!("http://{}", agent.api_addr());
     let client = Client::new(&url, None)?;
     Ok(Host { spec, url, client, agent })

@@ -5,14 +5,11 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use super::plan::Plan;
-use crate::base::model::builtin_workloads;
-use crate::cores::health::Thresholds;
 
 /// The name of each host's only rail.
 pub(crate) const RAIL: &str = "r0";
-/// The assumed bandwidth of a rail. It is low because all agents share loopback, and every byte is encrypted and hashed
-/// twice.
-const BANDWIDTH_GBPS: f64 = 2.0;
+/// The demo plays its trace faster than real time, so its agents probe more often than they do by default.
+const PROBE_INTERVAL_MS: usize = 100;
 
 /// A host's role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,39 +78,18 @@ fn write(
     writeln!(out, "[mesh]\nbind = \"127.0.0.1:0\"\nsize = \"local\"\nseeds = [{}]", seeds.join(", "))?;
     writeln!(out, "[tls]\ndev = true\ndev_dir = {}", quoted(&dir.join("ca")))?;
     writeln!(out, "[api]\nbind = \"127.0.0.1:0\"")?;
-    let interval_ms = plan.noise.probe_interval().as_millis();
-    writeln!(out, "[probe]\ninterval = \"{interval_ms}ms\"")?;
+    writeln!(out, "[probe]\ninterval = \"{PROBE_INTERVAL_MS}ms\"")?;
     // Enough for every path at its interval, and for the probes that confirm a slow one.
-    let per_s = 4 * decode_hosts as u128 * 1_000 / interval_ms;
-    writeln!(out, "budget_per_s = {per_s}")?;
-    // Disable bandwidth probes: between hosts in one process they would measure only CPU load.
-    writeln!(out, "bulk = \"0B\"\n[policy.thresholds]")?;
-    writeln!(out, "bandwidth_degraded = 0.0\nbandwidth_restricted = 0.0\nbandwidth_quarantine = 0.0")?;
-    write_limits(out, plan.noise.factor())?;
+    writeln!(out, "budget_per_s = {}", 4 * decode_hosts * 1_000 / PROBE_INTERVAL_MS)?;
+    // All agents share this process, so one host's bulk probe would take the CPU from all the others.
+    writeln!(out, "bulk = \"0B\"")?;
     writeln!(out, "[transfer]\nmover = \"seam\"")?;
     writeln!(out, "[arena]\npath = {}\nsize = \"{arena_bytes}B\"", quoted(&host.arena))?;
     if host.kind == Kind::Decode {
         writeln!(out, "[decode]\npool = \"decode\"\nmax_sessions = {}", plan.max_sessions)?;
         writeln!(out, "kv_bytes = \"{arena_bytes}B\"\nengine = {{ kind = \"api\" }}")?;
     }
-    writeln!(out, "[[rails]]\nname = \"{RAIL}\"\nbackend = \"mock\"\nbind = \"127.0.0.1:0\"")?;
-    writeln!(out, "bandwidth_gbps = {BANDWIDTH_GBPS:.1}")
-}
-
-/// Continues `[policy.thresholds]` with the default limits on latency and jitter, multiplied by `factor`.
-fn write_limits(out: &mut String, factor: f64) -> std::fmt::Result {
-    let defaults = Thresholds::default();
-    writeln!(out, "latency_quarantine_ms = {:.1}", defaults.latency_quarantine_ms * factor)?;
-    writeln!(out, "jitter_restricted_ms = {:.1}", defaults.jitter_restricted_ms * factor)?;
-    for class in builtin_workloads() {
-        writeln!(out, "[[policy.workloads]]\nname = \"{}\"\ncriticality = {}", class.name, class.criticality)?;
-        writeln!(out, "latency_sla = \"{:.0}ms\"", class.latency_sla_ms * factor)?;
-        // A lower tolerance sets a limit of a few milliseconds, which no key multiplies.
-        writeln!(out, "jitter_tolerance = {}", class.jitter_tolerance.max(0.4))?;
-        writeln!(out, "is_release_path = {}", class.is_release_path)?;
-        writeln!(out, "is_prefill_decode_strict = {}", class.is_prefill_decode_strict)?;
-    }
-    Ok(())
+    writeln!(out, "[[rails]]\nname = \"{RAIL}\"\nbackend = \"mock\"\nbind = \"127.0.0.1:0\"")
 }
 
 #[cfg(test)]
@@ -137,6 +113,7 @@ mod tests {
             let text = config(&host, dir, &plan, "llama-3.1-8b", 16, seed) + &journal(&host, dir);
             let config = Config::from_toml(&text, &host.name).unwrap();
             assert_eq!(config.node.name.as_str(), host.name);
+            assert!(!text.contains("[policy"), "the demo runs on the default thresholds and classes");
             assert_eq!(config.rails[0].backend, BackendKind::Mock);
             assert_eq!(config.journal.as_ref().unwrap().dir, dir.join(&host.name));
             assert_eq!(config.mesh.seeds, ["127.0.0.1:4000"]);

@@ -7,7 +7,6 @@ use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::SeedableRng;
 
 use super::Options;
-use super::noise::Noise;
 use crate::base::model::PAGE_BYTES;
 use crate::io::trace::{KvModel, Mix, TraceRequest};
 
@@ -88,7 +87,6 @@ pub(crate) struct Plan {
     pub(crate) slot_bytes: u64,
     pub(crate) prefill_arena_bytes: u64,
     pub(crate) decode_arena_bytes: u64,
-    pub(crate) noise: Noise,
 }
 
 impl Plan {
@@ -129,7 +127,6 @@ impl Plan {
             prefill_arena_bytes: slot_bytes * SLOTS as u64,
             decode_arena_bytes: busy.clamp(8 * slot_bytes, 256 * MIB).next_multiple_of(MIB),
             requests,
-            noise: Noise::default(),
         }
     }
 

@@ -17,7 +17,6 @@ use super::engine::Engine;
 use super::gateway::{Counts, Gateway};
 use super::host::RAIL;
 use super::machine::Lateness;
-use super::noise::Noise;
 use super::plan::Plan;
 use super::progress::Progress;
 use super::report::{AgentReport, Interesting, Report, ScaleReport};
@@ -28,6 +27,9 @@ use super::{DemoError, Options, input, story};
 use crate::base::api::{Done, PathLine};
 use crate::base::model::{BackendKind, ModelName, NodeName, PathId, PathState, RailName};
 use crate::cores::policy::record::DecisionRecord;
+
+/// The delay of the gray path, in milliseconds. It exceeds the latency limits of the strict classes, but not that of batch.
+const FAULT_MS: f64 = 32.0;
 
 /// Maximum requests in flight; further ones wait.
 const MAX_IN_FLIGHT: usize = 256;
@@ -65,7 +67,7 @@ impl Run {
         stop: &CancellationToken,
         on_progress: &(dyn Fn(&Progress) + Sync),
     ) -> Result<Self, DemoError> {
-        start(options, Noise::measure().await, stop, Audience { on_progress, on_story: &|_| {} }).await
+        start(options, stop, Audience { on_progress, on_story: &|_| {} }).await
     }
 
     /// Stops the engines and the agents, and removes their files.
@@ -84,23 +86,17 @@ pub struct Audience<'a> {
     pub on_story: &'a (dyn Fn(&str) + Sync),
 }
 
-/// As [`Run::start`], for a machine whose noise is known.
+/// As [`Run::start`], with an audience that also gets the story.
 ///
 /// # Errors
 /// As for [`Run::start`].
-pub async fn start(
-    options: &Options,
-    noise: Noise,
-    stop: &CancellationToken,
-    audience: Audience<'_>,
-) -> Result<Run, DemoError> {
+pub async fn start(options: &Options, stop: &CancellationToken, audience: Audience<'_>) -> Result<Run, DemoError> {
     let on_progress = audience.on_progress;
     options.check()?;
     let (source, trace) = input::read(options)?;
-    let plan = Arc::new(Plan { noise, ..Plan::new(options, options.model, &trace) });
+    let plan = Arc::new(Plan::new(options, options.model, &trace));
     drop(trace);
     let scale = scale(options, &plan, source);
-    (audience.on_story)(&noise.to_string());
     on_progress(&Progress::Planned { prefill: options.prefill, decode: options.decode, scale: scale.clone() });
     let mesh = Mesh::start(options, &plan, stop).await?;
     on_progress(&Progress::Up { agents: agents(&mesh) });
@@ -314,18 +310,17 @@ impl Stage<'_> {
     async fn turn_gray(&self) -> Result<Fault, DemoError> {
         let (host, path) = self.gray_path()?;
         self.tell_health(&path).await;
-        let delay_ms = self.gateway.plan.noise.fault_ms();
         let body = serde_json::json!({
             "rail": RAIL,
             "mode": "clean",
-            "base_ms": delay_ms,
+            "base_ms": FAULT_MS,
             "peers": [path.destination],
             "seed": self.options.seed,
         });
         host.client.put::<Done>("/v1/faults", &body).await?;
         let on_ms = self.gateway.audit_log.now_ms();
         (self.audience.on_progress)(&Progress::Gray { path: path.to_string(), at_ms: on_ms });
-        self.tell(&format!("it still delivers every byte, but {delay_ms} ms late"));
+        self.tell(&format!("it still delivers every byte, but {FAULT_MS} ms late"));
         Ok(Fault { path, on_ms, off_ms: None })
     }
 
