@@ -222,6 +222,16 @@ fn the_routing_log_of_0_6_still_opens_whole() {
     assert_eq!(["Overdue", "Test", "Hedge"].map(count), [7, 6, 1]);
 }
 
+/// One of its two pairs stalled, so it has overdue transfers and test transfers.
+#[test]
+fn the_routing_log_of_0_7_still_opens_whole() {
+    let log = Path::new("tests/data/routing-log-65eda0b");
+    assert_opens_whole(log, 16);
+    let entries = lines(log, "journal cat");
+    let count = |input: &str| entries.iter().filter(|line| line["entry"]["input"].get(input).is_some()).count();
+    assert_eq!(["Overdue", "Test"].map(count), [13, 19]);
+}
+
 fn assert_opens_whole(log: &Path, requests: usize) {
     let files = &lines(log, "journal verify --json")[0]["files"];
     assert!(files.as_array().unwrap().iter().all(|file| file["state"] == "sound"), "{files}");

@@ -245,6 +245,18 @@ fn the_journals_of_0_6_open_whole_and_replay() {
     assert!(!print(&["replay", "--verify", "."]).contains("this build decided"));
 }
 
+/// A gateway, a prefill and two decode hosts of 0.7 served sixteen split requests. Another prefill host moved KV caches
+/// itself, and took their spread of sizes for a fault, which today's rules do not.
+#[test]
+fn the_journals_of_0_7_open_whole_and_replay() {
+    let dir = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/journal-65eda0b"));
+    let print = |args: &[&str]| stdout_of(dir, args);
+    assert_eq!(print(&["journal", "verify", "--json", "."]).matches(r#""sound""#).count(), 7);
+    assert!(print(&["journal", "cat", "--snapshots", "."]).contains(r#""short_probes""#));
+    let replay = print(&["replay", "--verify", "."]);
+    assert!(!replay.contains("this build decided") && replay.contains("this build nothing (health core"), "{replay}");
+}
+
 /// Runs `seamctl`, which must succeed.
 fn stdout_of(dir: &Path, args: &[&str]) -> String {
     let output = seamctl(dir, args);
