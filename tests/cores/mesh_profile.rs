@@ -4,6 +4,7 @@ mod bandwidth;
 mod episodes;
 mod handovers;
 mod load;
+mod peers;
 mod quarantine;
 mod silence;
 mod stall;

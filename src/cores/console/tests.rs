@@ -2,6 +2,8 @@
 
 mod diagnoses;
 mod drains;
+#[cfg(feature = "agent")]
+mod shared;
 
 use proptest::prelude::*;
 use serde_json::{Value, json};

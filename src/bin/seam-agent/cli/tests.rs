@@ -277,6 +277,22 @@ fn an_agent_beside_an_engine_starts_from_flags_only() {
 }
 
 #[test]
+fn an_agent_without_an_engine_starts_from_flags_only() {
+    let flags = "--rail mock --name d0 --address 127.0.0.2 --secret-file /s";
+    let decode = config(&launch(&format!("--role decode {flags} --set arena.size=1GiB")));
+    assert_eq!(decode["node"]["name"], "d0".into());
+    assert_eq!(decode["mesh"]["bind"], "127.0.0.2:7981".into());
+    assert_eq!(decode["api"]["bind"], "127.0.0.2:7980".into());
+    assert_eq!(decode["rails"][0]["backend"], "mock".into());
+    assert_eq!(decode["rails"][0]["bind"], "127.0.0.2:8981".into());
+    assert_eq!(decode["arena"]["path"], "/dev/shm/seam-d0".into());
+    assert_eq!(decode["decode"]["kv_bytes"], "1GiB".into());
+    let prefill = config(&launch(&format!("--role prefill {flags} --address 192.0.2.1")));
+    assert_eq!(prefill["api"]["bind"], "127.0.0.1:7980".into(), "the API stays on loopback");
+    assert!(!prefill.contains_key("decode") && !prefill.contains_key("gateway"));
+}
+
+#[test]
 fn incomplete_mesh_flags_name_what_is_missing() {
     for (line, cause) in [
         ("--role decode", "--role needs --engine URL"),
@@ -285,6 +301,10 @@ fn incomplete_mesh_flags_name_what_is_missing() {
         ("--role gateway --engine a:1", "prefill, decode, both"),
         ("--role decode --engine a:1 --port 1", "--port is for a gateway"),
         ("--role decode --engine a:1 --worker-urls b:1", "--worker-urls is for a gateway"),
+        ("--rail mock", "--role"),
+        ("--role both --rail mock", "allowed prefill or decode"),
+        ("--role decode --rail tcp", "one of quic, mock"),
+        ("--role decode --rail mock --engine a:1", "cannot be used with"),
         ("--seed ,", "--seed: found an empty value"),
     ] {
         assert!(error(line).contains(cause), "{}", error(line));
