@@ -180,8 +180,7 @@ pub(crate) async fn paths(flags: QueryFlags) -> Result<(), Failure> {
             (Some(80.0..), _) if state.is_degraded() => "-".to_owned(),
             (None, true) => "unknown".to_owned(),
             (None, false) => format!("{} Gb/s", detail.gbps),
-            (Some(percent), true) => format!("{percent:.0} % of expected"),
-            (Some(percent), false) => format!("{percent:.0} % of {} Gb/s", detail.gbps),
+            (Some(percent), _) => format!("{percent:.0} % of expected"),
         };
         let fault = detail.blame.map(|blame| match blame {
             Blame::Source => path.source.as_str(),

@@ -38,7 +38,7 @@ pub struct PathDetail {
     pub since_ms: Option<u64>,
     /// The location of the fault, if the path is degraded and it can be determined.
     pub blame: Option<Blame>,
-    /// The bandwidth of its rails, in Gb/s, or 0 between engines. `health.bandwidth_ratio` is the fraction achieved.
+    /// The bandwidth of its rails, in Gb/s, or 0 between engines.
     pub gbps: f64,
     /// An operator's override, which decisions use instead of the measured state.
     pub overridden: Option<OverrideLine>,
@@ -114,7 +114,7 @@ pub struct Cell {
     pub blame: Option<Blame>,
     /// As in `PathDetail`.
     pub gbps: f64,
-    /// The fraction of `gbps` achieved, if large samples have measured it.
+    /// The bandwidth as a fraction of what healthy paths achieve, if large samples have measured it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ratio: Option<f64>,
     /// The drop rate is 50% or more.

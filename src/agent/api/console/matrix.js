@@ -17,8 +17,8 @@ const look = (cell) => (cell.taken_out ? "out" : isDoubted(cell) ? "doubted" : c
 function words(source, cell) {
   const state = cell.taken_out ? "taken out" : isDoubted(cell) ? cell.doubt : cell.is_recovering ? "recovering" : (STATES[cell.state] ?? cell.state);
   const fault = { source: `${source}'s fault`, destination: `${cell.to}'s fault`, between: "the network's fault" };
-  const unknown = cell.ratio == null ? "bandwidth unknown" : "the expected bandwidth";
-  const gbps = `${cell.ratio == null ? "" : `${percent(cell.ratio)} of `}${cell.isAssumed ? unknown : `${cell.gbps} Gb/s`}`;
+  const declared = cell.isAssumed ? "bandwidth unknown" : `${cell.gbps} Gb/s`;
+  const gbps = cell.ratio == null ? declared : `${percent(cell.ratio)} of the expected bandwidth`;
   const gfs = cell.gfs != null && !isDoubted(cell) && `GFS ${cell.gfs.toFixed(2)}`;
   const since = cell.since_ms && !cell.taken_out && `since ${clock(cell.since_ms)}`;
   return [state + (cell.only_rail ? ` on ${cell.only_rail}` : ""), [since, fault[cell.blame], cell.cause ?? gbps, gfs].filter(Boolean).join(", ")];
