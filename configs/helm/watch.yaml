@@ -1,4 +1,4 @@
-# Values for a gateway that only watches engines, while another router keeps the clients. See docs/watch.md.
+# Values for a gateway that only watches engines, while another router keeps the clients. See docs/examine.md#watch.
 # Add your engines' labels: --set discovery.selector=app=vllm
 gateway:
   replicas: 1

@@ -8,6 +8,7 @@ import sys
 import tempfile
 from pathlib import Path
 
+from first_mesh import run_page
 from lib.loopback import get, post
 from lib.processes import Process, stop_all, wait_until
 
@@ -75,6 +76,14 @@ def readme_class(state: Path, started: list[Process]) -> None:
     require(shown, run(requests))
 
 
+def first_mesh(state: Path, started: list[Process]) -> None:
+    page = blocks("docs/first-mesh.md")
+    (_, start), *_ = page
+    if start not in (ROOT / "README.md").read_text():
+        raise RuntimeError("the README and docs/first-mesh.md start the mesh with different commands")
+    run_page(page, state, started, require)
+
+
 def readme_pool(state: Path, started: list[Process]) -> None:
     readme(state, started, ("both", "both"))
 
@@ -113,7 +122,7 @@ def main() -> None:
     with tempfile.NamedTemporaryFile() as hosts:
         Path(hosts.name).write_text(f"127.0.0.1 localhost\n{HOSTS[0]} gpu-0\n{HOSTS[1]} gpu-1\n")
         subprocess.run(["mount", "--bind", hosts.name, "/etc/hosts"], check=True)
-    for page in gateway_page, readme_class, readme_pool, readme_prefill_and_decode:
+    for page in gateway_page, readme_class, first_mesh, readme_pool, readme_prefill_and_decode:
         with tempfile.TemporaryDirectory(prefix="seam-commands-") as state:
             started: list[Process] = []
             try:

@@ -5,12 +5,13 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _};
 use toml::{Table, Value};
 
 use super::{ConfigSource, gateway_bind, get, set};
-use crate::base::model::{BackendKind, DEFAULT_RAIL, NodeName};
+use crate::base::model::{BackendKind, NodeName};
 use crate::io::config::EngineUrl;
 use crate::io::config::engine_defaults::probe_port;
 use crate::io::net::{Advertised, DEFAULT_MESH_PORT, local, reaches};
 
-/// The arena and the session limit of an agent that moves KV caches itself. They suit a trial on one machine.
+/// The rail's name, the arena and the session limit of an agent that moves KV caches itself. They suit a trial on one machine.
+const RAIL: &str = "r0";
 const ARENA_SIZE: &str = "256MiB";
 const MAX_SESSIONS: i64 = 64;
 
@@ -103,7 +104,7 @@ fn own_transfers(table: &Table, backend: BackendKind) -> Defaults {
         vec![("arena.path", format!("/dev/shm/seam-{name}").into()), ("arena.size", ARENA_SIZE.into())];
     if let Some(mesh) = mesh_bind(table) {
         let bind = SocketAddr::new(mesh.ip(), probe_port(mesh.port())).to_string();
-        let keys = [("name", DEFAULT_RAIL), ("backend", backend.as_str()), ("bind", &bind)];
+        let keys = [("name", RAIL), ("backend", backend.as_str()), ("bind", &bind)];
         let rail: Table = keys.into_iter().map(|(key, value)| (key.to_owned(), value.into())).collect();
         defaults.push(("rails", vec![rail].into()));
     }
