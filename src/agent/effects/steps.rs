@@ -87,7 +87,7 @@ impl Executor {
                 Step::Canary(canary) => {
                     tracing::info!(
                         path = %canary.path, bytes = canary.bytes,
-                        "transfers failed on this path; sending a canary"
+                        "transfers on this path failed or were slow; testing it with a bulk probe"
                     );
                     self.traffic.hint(|hints, _| hints.canary(canary));
                 }

@@ -232,7 +232,10 @@ impl<'a> Findings<'a> {
     fn diagnoses(&mut self) {
         let (evidence, mut seen) = (self.evidence, BTreeSet::new());
         let known = self.all.len();
-        for diagnosis in evidence.diagnoses.iter().filter(|it| seen.insert(&it.line)) {
+        // Of several members' diagnoses with the same line, a critical one is kept.
+        let mut diagnoses = Vec::from_iter(&evidence.diagnoses);
+        diagnoses.sort_by_key(|it| !it.is_critical);
+        for diagnosis in diagnoses.into_iter().filter(|it| seen.insert(&it.line)) {
             // Probes of a host that is gone say nothing about the network.
             if diagnosis.topic == Topic::KvNetwork && !diagnosis.parts.iter().all(|part| self.is_reachable(part)) {
                 continue;

@@ -45,7 +45,7 @@ pub(crate) fn unreached_bandwidth(
         return None;
     }
     let found = Diagnosis::new(Topic::Hint, format!("rail {rail} does not reach its declared {declared_gbps} Gb/s"))
-        .with_evidence(format!("the fastest recent transfer or bulk probe from {node} had {achieved_gbps:.2} Gb/s"))
+        .with_evidence(format!("recent transfers and bulk probes from {node} had at most {achieved_gbps:.2} Gb/s"))
         .with_advice("this counts against no path; if you expect more, check the rail's backend and the hosts' CPUs");
     Some(found)
 }

@@ -140,7 +140,7 @@ impl MeshTrack {
                 self.shared_noise = reference.shared_noise;
                 let counts = self.add_small_sample(settings, taken, measured.point, outcome == SampleOutcome::Failed);
                 if counts && outcome == SampleOutcome::Ok {
-                    self.noise.learn(measured.point.latency_ms);
+                    self.noise.learn(measured.point.latency_ms, self.latency.state() == PathState::Healthy);
                 }
                 counts
             }
@@ -221,8 +221,8 @@ impl MeshTrack {
         handover: &Handover,
         reference: Reference,
     ) -> Option<PathHealth> {
-        let speed =
-            handovers::relative_speed(thresholds, now, handover, reference.expected, &mut self.usual_handovers)?;
+        let baseline = if self.state().is_degraded() { None } else { Some(&mut self.usual_handovers) };
+        let speed = handovers::relative_speed(thresholds, now, handover, reference.expected, baseline)?;
         self.handovers.add(now, speed);
         self.handovers.settle(thresholds, now);
         Some(self.health(thresholds))

@@ -20,7 +20,7 @@ pub struct Settings {
     pub canary_bytes: u64,
 }
 
-/// The upper limit of [`Settings::max_paths`]. The samples of that many paths take about 100 MB.
+/// The upper limit of [`Settings::max_paths`]. The samples of that many paths take a few hundred MB.
 pub const MAX_PATHS: usize = 65_536;
 
 impl Default for Settings {

@@ -60,7 +60,7 @@ fn paths_are_compared_with_the_rails_measured_bandwidth_not_the_nic_rating() {
     (0..60).for_each(|s| turn(&mut bench, s, [20.0, 18.0]));
     assert_eq!(bench.transitions, []);
     let ratio = |bench: &Bench, number| bench.health(&path(number)).bandwidth_ratio.unwrap();
-    assert!(ratio(&bench, 0) > 0.99 && (0.88..0.92).contains(&ratio(&bench, 1)), "{}", ratio(&bench, 1));
+    assert_eq!([0, 1].map(|number| ratio(&bench, number)), [1.0; 2], "both speeds are ordinary");
     // A path that falls behind the other is at fault.
     (60..120).for_each(|s| turn(&mut bench, s, [20.0, 6.0]));
     assert_eq!((bench.state(0), bench.state(1)), (PathState::Healthy, PathState::DegradedRestricted));
@@ -80,10 +80,10 @@ fn large_samples_do_not_measure_latency_nor_small_ones_bandwidth() {
     }
     let health = bench.health(&path(0));
     assert_eq!((health.state, health.sample_count, health.gfs), (PathState::Healthy, 0, 0.0));
-    bench.sample(moved(0, SampleKind::Transfer, 4 * MIB, 20.0));
+    bench.sample(moved(0, SampleKind::Transfer, 4 * MIB, 3.5));
     let health = bench.health(&path(0));
     assert_eq!(health.sample_count, 1);
-    assert!(health.bandwidth_ratio.unwrap() > 0.95, "4 MiB take 3.4 ms on this link, too short to measure bandwidth");
+    assert!(health.bandwidth_ratio.unwrap() > 0.95, "4 MiB are too few to measure bandwidth on this link");
 }
 
 #[test]
@@ -99,26 +99,21 @@ fn a_quic_bulk_probe_on_a_much_faster_link_does_not_count_as_jitter() {
 }
 
 #[test]
-fn one_long_transfer_proves_a_rail_and_a_slow_half_second_shows_a_collapse() {
-    let after = |transfers: [(u64, f64); 2]| {
+fn one_long_transfer_shows_a_collapse_if_it_takes_half_a_second() {
+    let after = |earlier: usize, (mib, gbps): (u64, f64)| {
         let mut bench = Bench::new(Profile::Mesh, 1, 100.0);
-        // The first transfer is too old to be in the same median as the second.
-        for (at_ms, (mib, gbps)) in [10_000, 80_000].into_iter().zip(transfers) {
-            bench.until(at_ms);
-            bench.sample(moved(0, SampleKind::Transfer, mib * MIB, (mib * MIB) as f64 * 8.0 / (gbps * 1e6)));
+        let transfer = |gbps: f64| moved(0, SampleKind::Transfer, mib * MIB, (mib * MIB) as f64 * 8.0 / (gbps * 1e6));
+        bench.until(10_000);
+        for _ in 0..earlier {
+            bench.sample(transfer(98.0));
         }
-        bench.state(0)
+        // The earlier transfers are too old to be in the same median as the last.
+        bench.until(80_000);
+        bench.sample(transfer(gbps)).state
     };
-    assert_eq!(after([(2_048, 98.0), (2_048, 30.0)]), PathState::DegradedUsable);
-    assert_eq!(
-        after([(2_048, 98.0), (32, 0.4)]),
-        PathState::Healthy,
-        "a short, slow transfer may just have hit a pause"
-    );
-    assert_eq!(after([(2_048, 98.0), (1_024, 30.0)]), PathState::Healthy, "286 ms may be a hiccup");
-    assert_eq!(
-        after([(32, 98.0), (2_048, 30.0)]),
-        PathState::Healthy,
-        "a short transfer does not establish the rail's bandwidth"
-    );
+    assert_eq!(after(16, (2_048, 30.0)), PathState::DegradedUsable);
+    assert_eq!(after(16, (32, 0.4)), PathState::Healthy, "a short, slow transfer may just have hit a pause");
+    assert_eq!(after(16, (1_024, 30.0)), PathState::Healthy, "286 ms may be a hiccup");
+    assert_eq!(after(1, (2_048, 30.0)), PathState::Healthy, "one earlier transfer does not show how much they vary");
+    assert_eq!(after(1, (2_048, 5.0)), PathState::DegradedUsable);
 }

@@ -100,6 +100,28 @@ fn paths_that_are_slow_from_the_start_stand_out_against_one_healthy_peer() {
 }
 
 #[test]
+fn a_fault_does_not_become_the_norm_when_reports_are_rare() {
+    let mut bench = started(1, 10.0);
+    for ms in [100.0; 20].into_iter().chain([1_000.0; 3]) {
+        bench.until(bench.ms() + 12_000);
+        bench.sample(moved(0, SampleKind::Reported, 64 * MIB, ms));
+    }
+    assert!(bench.state(0).is_degraded());
+}
+
+#[test]
+fn frequent_good_transfers_do_not_hide_delayed_ones() {
+    let mut bench = started(1, 10.0);
+    let mut rng = ChaCha8Rng::seed_from_u64(1);
+    for turn in 0..600 {
+        bench.until(bench.ms() + 25);
+        let is_delayed = turn >= 400 && rng.random_bool(0.5);
+        bench.sample(moved(0, SampleKind::Transfer, 20_000, if is_delayed { 40.0 } else { 1.0 }));
+    }
+    assert!(bench.state(0).is_degraded());
+}
+
+#[test]
 fn a_path_with_a_slower_nic_has_no_peers_among_the_faster_ones() {
     let mut bench = Bench::new(Profile::Mesh, 3, 100.0);
     bench.step(Input::PathUp(PathSpec { id: path(0), address: "127.0.0.1:1".into(), bandwidth_gbps: 10.0 }));
@@ -182,6 +204,12 @@ fn steady_noise_that_all_paths_share_counts_against_none() {
         assert_eq!(bench.state(0), PathState::Healthy);
         assert!(jitter_ms < 3.5, "seed {seed}: a strict class would refuse {jitter_ms} ms");
         assert!(bench.health(&path(0)).p99_latency_ms > 12.0, "a class still feels the whole latency");
+
+        bench.step(Input::PathUp(PathSpec { id: path(3), address: "127.0.0.1:1".into(), bandwidth_gbps: 10.0 }));
+        bench.until(bench.ms() + 10);
+        bench.sample(probe(3, 2.0));
+        probe_all(&mut bench, &mut rng, 5, &[NOISY; 3]);
+        assert_eq!(bench.transitions, [], "seed {seed}: one lucky probe of a new path changes nothing");
 
         probe_all(&mut bench, &mut rng, 5, &[(60.0, 10.0), NOISY, NOISY]);
         assert_eq!([0, 1, 2].map(|number| bench.state(number).is_degraded()), [true, false, false]);

@@ -145,9 +145,9 @@ fn a_late_success_clears_a_failure_but_gives_no_measurement() {
     let refused = Sample { outcome: SampleOutcome::Failed, ..stuck(0, SampleKind::Bulk, MIB, 1.0) };
     assert_eq!(bench.sample(refused).state, PathState::DegradedRestricted);
     let before = bench.health(&path(0));
-    // A bulk probe takes long enough for a busy host to be late in nearly every one.
+    // This host is stalled for most of the bulk probe.
     let late = |late_ms| Sample { late_ms, ..moved(0, SampleKind::Bulk, MIB, 90.0) };
-    assert_eq!(bench.sample(late(30.0)).state, PathState::Restored);
+    assert_eq!(bench.sample(late(60.0)).state, PathState::Restored);
     assert_eq!(bench.discarded, [Discard::Late]);
     let after = bench.health(&path(0));
     assert_eq!((after.failed_bytes, after.bandwidth_ratio), (0, None));
@@ -164,7 +164,7 @@ fn a_late_success_clears_a_failure_but_gives_no_measurement() {
         PathState::DegradedRestricted,
         "a failure on a frozen host changes nothing"
     );
-    assert_eq!(bench.sample(late(30.0)).state, PathState::Restored);
+    assert_eq!(bench.sample(late(60.0)).state, PathState::Restored);
 }
 
 #[test]

@@ -91,10 +91,12 @@ fn late_transfer_reports_are_ordered_within_their_own_track() {
     let health = bench.health(&path(0));
     assert_eq!((health.state, health.failed_bytes), (PathState::Healthy, 0));
     assert!(health.bandwidth_ratio.unwrap() > 0.95, "the discarded failure does not lower the ratio: {health:?}");
-    // A small transfer measures latency, and the probe is newer.
-    bench.sample(ended(99_500, moved(0, SampleKind::Reported, 4096, 300.0)));
+    // A small transfer counts although the probe is newer, but not after a newer small transfer.
+    for ended_ms in [99_500, 99_400] {
+        bench.sample(ended(ended_ms, moved(0, SampleKind::Reported, 4096, 1.0)));
+    }
     assert_eq!(bench.discarded, [Discard::Reordered; 2]);
-    assert_eq!(bench.health(&path(0)).sample_count, 1);
+    assert_eq!(bench.health(&path(0)).sample_count, 2);
     // A transfer that ended a minute ago is stale.
     bench.sample(ended(40_000, stuck(0, SampleKind::Reported, 512 * MIB, 5000.0)));
     assert_eq!(bench.discarded, [Discard::Reordered; 3]);
@@ -109,8 +111,8 @@ fn late_transfer_reports_are_ordered_within_their_own_track() {
 }
 
 #[test]
-fn an_implausibly_fast_canary_restores_the_path_but_gives_no_measurement() {
-    // The path is configured as 1 Gb/s, but the link runs at 10: 8 MiB take 7 ms instead of 67.
+fn an_implausibly_fast_report_restores_the_path_but_gives_no_measurement() {
+    // The engine reports seconds instead of milliseconds.
     let mut bench = Bench::new(Profile::Mesh, 1, 1.0);
     run(&mut bench, 10, true);
     bench.sample(stuck(0, SampleKind::Transfer, 512 * MIB, 9000.0));
@@ -118,7 +120,7 @@ fn an_implausibly_fast_canary_restores_the_path_but_gives_no_measurement() {
     bench.until(20_000);
     assert_eq!(bench.canaries.len(), 1);
     bench.until(20_007);
-    bench.sample(moved(0, SampleKind::Bulk, 8 * MIB, 7.0));
+    bench.sample(moved(0, SampleKind::Reported, 8 * MIB, 0.07));
     assert_eq!(bench.discarded, [Discard::Implausible], "the sample still counts as discarded");
     let health = bench.health(&path(0));
     assert_eq!((health.state, health.failed_bytes), (PathState::Restored, 0));
@@ -131,7 +133,7 @@ fn an_implausibly_fast_canary_restores_the_path_but_gives_no_measurement() {
 
     // Without an earlier failure, the same sample is only discarded.
     bench.newest = None;
-    bench.sample(moved(0, SampleKind::Bulk, 8 * MIB, 7.0));
+    bench.sample(moved(0, SampleKind::Reported, 8 * MIB, 0.07));
     assert_eq!((bench.discarded.len(), bench.newest.is_none()), (2, true));
 }
 

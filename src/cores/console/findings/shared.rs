@@ -19,9 +19,12 @@ impl<'a> Findings<'a> {
         let (shared, others): (Vec<_>, Vec<_>) = bad.iter().copied().partition(|pair| self.is_witness(pair));
         let sources: BTreeSet<&NodeName> = shared.iter().map(|(source, _)| *source).collect();
         let destinations: BTreeSet<&NodeName> = shared.iter().map(|(_, cell)| &cell.to).collect();
-        // A source whose paths are bad while another source's are good is itself at fault.
-        let is_one_source = sources.len() == 1 && all.iter().any(|(source, _)| !sources.contains(source));
-        if 2 * shared.len() <= all.len() || destinations.len() < 2 || is_one_source {
+        // A host is itself at fault if it is an end of every bad pair, and there are good pairs without it.
+        let explains_all = |node: &&NodeName| {
+            let is_end = |(source, cell): &Pair<'_>| source == node || cell.to == **node;
+            shared.iter().all(is_end) && !all.iter().all(is_end)
+        };
+        if 2 * shared.len() <= all.len() || destinations.len() < 2 || sources.iter().any(explains_all) {
             return bad;
         }
         if self.report_recovery("the network between most hosts", &shared) {

@@ -48,6 +48,20 @@ fn one_host_is_still_blamed_for_its_own_paths() {
 }
 
 #[test]
+fn a_host_with_both_roles_is_blamed_although_it_is_an_end_of_most_pairs() {
+    let cell = |to: &str, state: &str, blame: &str| json!({"to": to, "state": state, "blame": blame, "gbps": 100.0});
+    let bad = "degraded_usable";
+    let mesh = mesh([
+        ("p0", json!({"cells": [cell("p1", bad, "source"), cell("p2", bad, "source")]})),
+        ("p1", json!({"cells": [cell("p0", bad, "destination"), cell("p2", "healthy", "between")]})),
+        ("p2", json!({"cells": [cell("p0", bad, "destination"), cell("p1", "healthy", "between")]})),
+        ("d0", json!({})),
+    ]);
+    assert!(mesh.findings.iter().all(|it| it.text.contains(" p0 is slow")), "{:?}", mesh.findings);
+    assert!(!mesh.findings.is_empty());
+}
+
+#[test]
 fn two_faulty_hosts_do_not_replace_each_other() {
     let mesh = mesh([("d0", json!({"slow_times": 5.0})), ("d1", json!({"slow_times": 5.0}))]);
     assert_eq!(drains(&mesh), ["seamctl drain d0 --for 1h"]);
@@ -86,7 +100,8 @@ fn a_limit_that_no_healthy_path_meets_is_one_finding_about_its_class() {
     let diagnose = |paths: &[PathDetail]| unmet_latency_limit(&node("p0"), &class, paths, true);
     assert_eq!(diagnose(&[path("healthy", 31.0), path("healthy", 29.0)]), None);
     assert_eq!(diagnose(&[path("degraded_usable", 31.0)]), None, "a gray path is the network's fault");
-    let diagnoses = Vec::from_iter(diagnose(&[path("healthy", 31.0)]));
+    let unused = unmet_latency_limit(&node("p1"), &class, &[path("healthy", 31.0)], false);
+    let diagnoses = unused.into_iter().chain(diagnose(&[path("healthy", 31.0)])).collect();
     let members = [("p0", refusing(&json!([["d0", "rejected_latency_sla_violation"]]))), ("d0", json!({}))];
     let mesh = mesh_with(members, &Evidence { diagnoses, ..Evidence::default() });
     assert_eq!(mesh.findings.len(), 1, "{:?}", mesh.findings);

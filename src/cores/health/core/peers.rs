@@ -8,7 +8,7 @@ use crate::base::model::PathId;
 use crate::cores::health::pace::MAX_DEADLINE_MS;
 use crate::cores::health::{Canary, MeshTrack, SampleKind};
 
-/// A path is compared with at most this many peers, so that a sample's cost does not grow with the mesh.
+/// A path is compared with at most this many peers, which bounds the samples that one comparison reads.
 const MAX_PEERS: usize = 8;
 /// The most tests that all paths together may have had recently. The default budget of bulk probes covers as many.
 const MAX_RECENT_TESTS: usize = 5;
@@ -38,7 +38,7 @@ impl HealthCore {
     }
 
     /// Starts a bulk probe on a path whose last transfer was suspect, if the budget allows it. Transfers may be too
-    /// rare to confirm a fault soon. The probe has the size of the scheduled ones, so none is sent if they are disabled.
+    /// rare to confirm a fault soon. The probe has the size of an earlier one, or it could not be judged.
     pub(super) fn start_test(&mut self, now: Mono, path: &PathId) -> Option<Canary> {
         let tracks = self.paths.values().filter_map(|tracked| tracked.track.as_mesh());
         if tracks.map(|track| track.recent_tests(now)).sum::<usize>() >= MAX_RECENT_TESTS {

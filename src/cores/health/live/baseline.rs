@@ -23,10 +23,14 @@ const ENOUGH_SAMPLES: usize = 16;
 /// congestion from becoming the norm.
 const RENEW_MS: u64 = 10_000;
 /// An outlier may be noise, or the first sign of a fault. It counts as noise if its path is still healthy after this
-/// many milliseconds.
+/// many milliseconds, and after this many ordinary transfers.
 const PROBATION_MS: u64 = 10_000;
-/// A sample is a neighbour if it differs in size by at most this many times as much as the nearest one does.
+const PROBATION_TRANSFERS: u8 = 4;
+/// A sample is a neighbour if its distance is at most this many times that of the nearest one. At equal load, that is a
+/// factor of two in size.
 const NEIGHBOURHOOD: f64 = 4.0;
+/// A sample at a greater distance, which is a factor of 16 in size, says nothing about a transfer.
+const MAX_DISTANCE: f64 = 256.0;
 /// A path whose median time is this many times that of the fastest path says nothing about healthy paths. It may have
 /// been slow from the start.
 const SLOW_PATH: f64 = 2.0;
@@ -71,8 +75,9 @@ struct BaselineSample {
     bytes: f64,
     all_bytes: f64,
     ms: f64,
+    /// For an outlier, the ordinary transfers that its path has made since.
     #[serde(default)]
-    is_outlier: bool,
+    ordinary_since: Option<u8>,
 }
 
 impl BaselineSample {
@@ -81,7 +86,7 @@ impl BaselineSample {
     }
 
     fn is_on_probation(&self, now: Mono) -> bool {
-        self.is_outlier && now.ms_since(self.taken) < PROBATION_MS
+        self.ordinary_since.is_some_and(|count| count < PROBATION_TRANSFERS || now.ms_since(self.taken) < PROBATION_MS)
     }
 
     /// Scales this sample's time to another size. The time `fixed_ms` does not shrink with the size.
@@ -99,6 +104,11 @@ impl Baseline {
     /// Records a transfer of the healthy path, unless its size class has enough recent samples.
     pub(super) fn record(&mut self, taken: Mono, size: Size, ms: f64, is_outlier: bool) {
         self.0.retain(|sample| taken.ms_since(sample.taken) < PROVEN_FOR_MS);
+        if !is_outlier {
+            for count in self.0.iter_mut().filter_map(|sample| sample.ordinary_since.as_mut()) {
+                *count = count.saturating_add(1);
+            }
+        }
         let class = size.class();
         if self.in_class(class).count() >= ENOUGH_SAMPLES {
             if self.in_class(class).any(|sample| taken.ms_since(sample.taken) < RENEW_MS) {
@@ -110,7 +120,8 @@ impl Baseline {
             let fullest = classes.max_by_key(|class| self.in_class(*class).count());
             self.evict_oldest(fullest.unwrap_or(class));
         }
-        self.0.push_back(BaselineSample { taken, bytes: size.bytes, all_bytes: size.all_bytes, ms, is_outlier });
+        let ordinary_since = if is_outlier { Some(0) } else { None };
+        self.0.push_back(BaselineSample { taken, bytes: size.bytes, all_bytes: size.all_bytes, ms, ordinary_since });
     }
 
     /// Forgets the outliers on probation, after they have turned out to be a fault.
@@ -150,10 +161,13 @@ pub(super) struct Expected {
 }
 
 impl Expected {
-    /// Pools the neighbours of `size` from several paths' baselines. Returns `None` if they have no samples.
+    /// Pools the neighbours of `size` from several paths' baselines. Returns `None` if they have none.
     pub(super) fn of(baselines: &[&Baseline], now: Mono, size: Size) -> Option<Self> {
         let all = || baselines.iter().flat_map(|baseline| baseline.valid_at(now));
         let nearest = all().map(|sample| size.distance(sample.size())).reduce(f64::min)?;
+        if nearest > MAX_DISTANCE {
+            return None;
+        }
         // The fastest transfer of any size is an upper bound of the time that does not depend on the size.
         let fixed_ms = all().map(|sample| sample.ms).reduce(f64::min)?;
         let mut paths = Vec::new();

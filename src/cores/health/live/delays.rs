@@ -12,29 +12,27 @@ use crate::cores::health::window::{Point, WindowStats};
 
 /// Delays count once this many samples of the window have one.
 const DELAYS_TO_CONFIRM: usize = 4;
-/// One stall of the peer delays all transfers in flight. Of Seam's own transfers that end within this many milliseconds
-/// of each other, only one counts as delayed.
-const SAME_STALL_MS: u64 = 250;
+/// One stall of the peer delays all transfers in flight. So the window takes at most one of Seam's own transfers in
+/// this many milliseconds, whether that one is delayed or not.
+const SPACING_MS: u64 = 250;
 
 /// A path's newest small transfers, each with its delay beyond the usual time.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Delays {
     window: FreshWindow,
-    last_delayed: Option<Mono>,
 }
 
 impl Delays {
     /// Adds a transfer, and returns false if it is out of order. `is_own` says that Seam made it. An engine reports its
     /// transfers in batches, so their end times do not show whether they met the same stall.
     pub(super) fn add(&mut self, taken: Mono, point: Point, is_own: bool) -> bool {
-        if self.window.newest().is_some_and(|newest| taken < newest) {
-            return false;
-        }
-        if is_own && point.latency_ms > 0.0 {
-            if self.last_delayed.is_some_and(|last| taken.ms_since(last) < SAME_STALL_MS) {
+        if let Some(newest) = self.window.newest() {
+            if taken < newest {
+                return false;
+            }
+            if is_own && taken.ms_since(newest) < SPACING_MS {
                 return true;
             }
-            self.last_delayed = Some(taken);
         }
         self.window.push(taken, point);
         true

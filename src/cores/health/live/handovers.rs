@@ -6,7 +6,7 @@ use super::baseline::{Baseline, Expected, Size};
 use crate::base::core::Mono;
 use crate::cores::health::{Handover, Thresholds};
 
-/// Handovers are not judged until this many of a similar size are known.
+/// With fewer handovers of a similar size than this, the margins are too narrow, and the expected time is widened.
 const MIN_SAMPLES: usize = 8;
 /// Tolerated multiple of the expected time, because sizes are estimated from text length.
 const MARGIN: f64 = 1.5;
@@ -18,22 +18,26 @@ pub(super) fn size_of(handover: &Handover) -> Size {
     Size::new(handover.bytes, handover.beside_bytes)
 }
 
-/// Returns the handover's speed as a fraction of the expected one, in (0, 1], and adds a normal one to `baseline`.
-/// Returns `None` if too little is known, or if the handover is normal at the lower bound of its duration but slow at
+/// Returns the handover's speed as a fraction of the expected one, in (0, 1], and adds a normal one to `baseline`,
+/// if that is given. Returns `None` if no similar handover is known, or if the handover is normal at the lower bound of its duration but slow at
 /// the upper bound.
 pub(super) fn relative_speed(
     thresholds: &Thresholds,
     now: Mono,
     handover: &Handover,
     expected: Option<Expected>,
-    baseline: &mut Baseline,
+    baseline: Option<&mut Baseline>,
 ) -> Option<f64> {
-    let known = expected.filter(|expected| expected.samples >= MIN_SAMPLES);
-    let allowed_ms = known.map(|expected| expected.tail_ms * MARGIN + SLACK_MS);
+    let allowed_ms = expected.map(|expected| {
+        let tail_ms = if expected.samples >= MIN_SAMPLES { expected.tail_ms } else { expected.cautious_tail_ms() };
+        tail_ms * MARGIN + SLACK_MS
+    });
     let is_slow = |ms: f64| allowed_ms.is_some_and(|allowed_ms| allowed_ms < ms * thresholds.bandwidth_degraded);
     if !is_slow(handover.most_ms) {
         // The baseline is conservative: it has the upper bound of the time with the lower bound of the size.
-        if handover.new_bytes > 0 {
+        if let Some(baseline) = baseline
+            && handover.new_bytes > 0
+        {
             baseline.record(now, Size::new(handover.new_bytes, handover.beside_bytes), handover.most_ms, false);
         }
     } else if !is_slow(handover.least_ms) {

@@ -37,6 +37,7 @@ impl MeshTrack {
         if !timing.is_large {
             // A rail without an achieved bandwidth has carried no large transfer, so its bandwidth does not matter.
             if sample.kind == SampleKind::Bulk && sample.inflight_bytes == 0 && rail.share(taken).is_some() {
+                rail.record(taken, measured.idle_wire_ms / moving_ms);
                 self.short_probes.add(taken, sample.bytes, moving_ms, self.bandwidth.state());
             }
             let point = Point { latency_ms: timing.delay_ms, drop_rate: 0.0, bytes: sample.bytes };
@@ -53,10 +54,10 @@ impl MeshTrack {
         }
         // One sample can show a collapse only if it is Seam's own transfer. An engine need not report its concurrent
         // traffic, so its samples are less reliable.
-        if sample.kind == SampleKind::Transfer && timing.usual_ms >= LONG_WIRE_MS {
+        if sample.kind == SampleKind::Transfer && timing.usual_ms >= LONG_WIRE_MS && timing.is_far_outlier() {
             self.bandwidth.collapse(thresholds, taken, timing.speed, timing.unexplained_ms);
         }
-        self.is_suspect = is_own && timing.speed < thresholds.bandwidth_restricted;
+        self.is_suspect = is_own && timing.is_far_outlier();
         self.bandwidth.add(taken, timing.speed)
     }
 

@@ -32,10 +32,14 @@ pub(crate) struct Noise {
 }
 
 impl Noise {
-    /// Learns an answered probe, if it fits the path's past.
-    pub(super) fn learn(&mut self, latency_ms: f64) {
+    /// Learns an answered probe, if it fits the path's past. `is_healthy` is the path's condition after that probe.
+    pub(super) fn learn(&mut self, latency_ms: f64, is_healthy: bool) {
         let difference_ms = latency_ms - self.mean_ms;
-        if self.probes >= FIRST_PROBES && difference_ms > FITTING_DEVIATIONS * self.jitter_ms() + QUIET_JITTER_MS {
+        let fits = difference_ms <= FITTING_DEVIATIONS * self.jitter_ms() + QUIET_JITTER_MS;
+        // Each learned probe widens what fits, so a degraded path would in time learn its fault. It learns only if it
+        // has been noisy from the start, and may be degraded just because that noise is not known well yet.
+        let is_warming_up = self.probes < WINDOW_SAMPLES as u32 && !self.is_quiet();
+        if self.probes >= FIRST_PROBES && !(fits && (is_healthy || is_warming_up)) {
             return;
         }
         self.probes = self.probes.saturating_add(1).min(WINDOW_SAMPLES as u32);
@@ -47,7 +51,9 @@ impl Noise {
     /// Returns the noise that all these paths share, if it is more than that of a quiet network. A single path shares
     /// nothing. Noise that would restrict a path is a fault even if all paths have had it from the start.
     pub(super) fn shared_by(thresholds: &Thresholds, paths: impl Iterator<Item = Self> + Clone) -> Option<Self> {
-        let measured = paths.filter(|noise| noise.probes > 0);
+        // A path that has just joined would look quieter than it is.
+        let most_probes = paths.clone().map(|noise| noise.probes).max()?;
+        let measured = paths.filter(move |noise| noise.probes >= (most_probes / 2).max(1));
         if measured.clone().count() < 2 {
             return None;
         }
@@ -58,8 +64,7 @@ impl Noise {
             mean_drop_rate: 0.0,
             sample_count: quietest.probes,
         };
-        let is_quiet = quietest.excused_latency_ms() == 0.0 && quietest.excused_jitter_ms() == 0.0;
-        if is_quiet || gfs(thresholds, &stats) > RESTRICTED_ABOVE { None } else { Some(quietest) }
+        if quietest.is_quiet() || gfs(thresholds, &stats) > RESTRICTED_ABOVE { None } else { Some(quietest) }
     }
 
     /// Returns a window's figures without this noise. Losses are never subtracted.
@@ -80,6 +85,10 @@ impl Noise {
     /// The standard deviation of the latency, in milliseconds.
     pub(crate) fn jitter_ms(&self) -> f64 {
         libm::sqrt(self.variance)
+    }
+
+    fn is_quiet(&self) -> bool {
+        self.excused_latency_ms() == 0.0 && self.excused_jitter_ms() == 0.0
     }
 
     fn tail_ms(&self) -> f64 {

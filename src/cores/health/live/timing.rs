@@ -4,8 +4,10 @@ use super::MIN_BULK_WIRE_MS;
 use super::baseline::{Expected, Size};
 use crate::cores::health::Sample;
 
-/// A transfer is an outlier if its relative speed is below this.
+/// A transfer is an outlier if the allowed time is less than this share of its own time, and a far outlier below the
+/// second share.
 const OUTLIER_BELOW: f64 = 0.6;
+const FAR_OUTLIER_BELOW: f64 = 0.4;
 /// A stall of this host explains a delay of up to this many times its length, because the timer that measures stalls
 /// misses the start of each, and misses short ones entirely.
 const STALL_FACTOR: f64 = 2.0;
@@ -25,6 +27,8 @@ pub(super) struct Timing {
     pub(super) unexplained_ms: f64,
     /// The transfer is long enough to measure bandwidth. Otherwise it measures delay.
     pub(super) is_large: bool,
+    /// The allowed time as a share of the transfer's, in (0, 1].
+    allowed_share: f64,
 }
 
 impl Timing {
@@ -34,10 +38,13 @@ impl Timing {
         let unexplained_ms = (moving_ms - STALL_FACTOR * sample.late_ms).max(0.0);
         // Scheduling alone can add a few milliseconds to any transfer.
         let allowed_ms = expected.cautious_tail_ms() + MIN_BULK_WIRE_MS;
-        let speed = allowed_ms / unexplained_ms.max(allowed_ms);
+        let allowed_share = allowed_ms / unexplained_ms.max(allowed_ms);
+        let is_outlier = allowed_share < OUTLIER_BELOW;
         Self {
-            speed,
-            delay_ms: if speed < OUTLIER_BELOW { unexplained_ms - expected.usual_ms } else { 0.0 },
+            // The margins decide whether a transfer is different, but must not understate by how much.
+            speed: if is_outlier { expected.tail_ms / unexplained_ms } else { allowed_share },
+            allowed_share,
+            delay_ms: if is_outlier { unexplained_ms - expected.usual_ms } else { 0.0 },
             usual_ms: expected.usual_ms * size_of(sample).own_share(),
             unexplained_ms,
             is_large: is_large(sample, expected.usual_ms),
@@ -45,7 +52,11 @@ impl Timing {
     }
 
     pub(super) fn is_outlier(&self) -> bool {
-        self.speed < OUTLIER_BELOW
+        self.allowed_share < OUTLIER_BELOW
+    }
+
+    pub(super) fn is_far_outlier(&self) -> bool {
+        self.allowed_share < FAR_OUTLIER_BELOW
     }
 }
 

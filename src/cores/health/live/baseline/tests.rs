@@ -26,7 +26,8 @@ fn the_time_grows_with_size_and_load_but_keeps_its_fixed_part() {
     assert_eq!(usual_ms(MB, 0), 30.0);
     assert_eq!(usual_ms(2 * MB, 0), 60.0);
     assert_eq!(usual_ms(MB, 2 * MB), 90.0);
-    assert_eq!(usual_ms(MB / 100, 0), 30.0, "all 30 ms may be overhead");
+    assert_eq!(usual_ms(MB / 10, 0), 30.0, "all 30 ms may be overhead");
+    assert_eq!(expected(&[&past], 1, 100 * MB), None, "so distant a size is not judged");
 }
 
 #[test]
@@ -56,6 +57,10 @@ fn few_samples_widen_the_tail() {
 fn an_outlier_counts_after_its_probation_unless_it_was_a_fault() {
     let mut past = path(4, MB, 10.0);
     past.record(at(1), Size::new(MB, 0), 90.0, true);
+    assert_eq!(expected(&[&past], 60, MB).unwrap().tail_ms, 10.0, "no ordinary transfer has followed");
+    for _ in 0..PROBATION_TRANSFERS {
+        past.record(at(2), Size::new(MB, 0), 10.0, false);
+    }
     assert_eq!(expected(&[&past], 10, MB).unwrap().tail_ms, 10.0);
     assert_eq!(expected(&[&past], 11, MB).unwrap().tail_ms, 90.0);
     past.drop_recent_outliers(at(5));
