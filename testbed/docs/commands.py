@@ -15,6 +15,7 @@ from lib.processes import Process, stop_all, wait_until
 ROOT = Path(__file__).resolve().parents[2]
 API = "http://127.0.0.1:7980"
 TIMEOUT_S = 120
+FIRST_MESH = ("Start the agents", "Send load", "Make a path jittery", "Read the scores", "Replay the incident")
 # The addresses of gpu-0 and gpu-1 in the namespace. KV transfers between two hosts cannot use loopback addresses.
 HOSTS = ("192.0.2.2", "192.0.2.3")
 
@@ -77,7 +78,7 @@ def readme_class(state: Path, started: list[Process]) -> None:
 
 
 def first_mesh(state: Path, started: list[Process]) -> None:
-    page = blocks("docs/first-mesh.md")
+    page = [block for heading in FIRST_MESH for block in blocks("docs/first-mesh.md", heading)]
     (_, start), *_ = page
     if start not in (ROOT / "README.md").read_text():
         raise RuntimeError("the README and docs/first-mesh.md start the mesh with different commands")

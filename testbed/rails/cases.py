@@ -53,6 +53,12 @@ def all_cases() -> list[Case]:
     machines = list(itertools.product(("mock", "quic"), (1, 10, 400), (0, 2)))
     healthy = [Case(hosts, *machine, tuple(SIZES)) for hosts in (2, 5) for machine in machines]
     healthy += [Case(5, backend, 400, 0, tuple(SIZES)) for backend in ("nixl", "ucx")]
-    # A collapse costs a small cache a few milliseconds, which is no fault, so it meets only the larger sizes.
-    sizes = {fault: itertools.cycle(list(SIZES)[fault == "collapse" :] + ["mixed"] * (fault != "collapse")) for fault in FAULTS}
-    return healthy + [Case(5, *machine, (next(sizes[fault]),), fault) for fault in FAULTS for machine in machines]
+    faulty = []
+    for fault in FAULTS:
+        # A collapse costs a small cache a few milliseconds, which is no fault, so it meets only the larger sizes.
+        names = [name for name in SIZES if fault != "collapse" or name != "small"]
+        for number, machine in enumerate(machines):
+            # The second term keeps a size from always meeting the same machine.
+            sizes = names[(number + number // len(names)) % len(names)]
+            faulty.append(Case(5, *machine, (sizes,), fault))
+    return healthy + faulty

@@ -8,6 +8,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -49,7 +50,7 @@ class Mesh:
             agents = []
             for name in self.ports:
                 agents.append(stack.enter_context(start_agent(self.programs, self.configure(name))))
-                wait_until(lambda: get(f"{self.url(agents[-1].log.stem)}/v1/status") is not None, START_LIMIT_S, "it is up", agents)
+                wait_until(partial(self.is_up, name), START_LIMIT_S, f"{name} is up", agents)
             wait_until(self.is_measured, START_LIMIT_S, "every path is measured", agents)
             yield
 
@@ -76,6 +77,9 @@ class Mesh:
         port = self.ports[name]
         return write_config(self.folder, name, role, more, mesh=port, api=port, seeds=[self.ports["p0"]])
 
+    def is_up(self, name: str) -> bool:
+        return get(f"{self.url(name)}/v1/status") is not None
+
     def is_measured(self) -> bool:
         paths = [path for name in self.prefill for path in self.call(name, "paths")]
         proven = [path for path in paths if path["health"]["sample_count"] >= 3]
@@ -100,7 +104,8 @@ class Mesh:
     def findings(self) -> list[dict[str, Any]]:
         """Each finding of the mesh, together with its diagnosis."""
         overview = self.call("p0", "mesh")
-        return [diagnosis | finding for diagnosis, finding in zip(overview["diagnoses"], overview["findings"], strict=True)]
+        pairs = zip(overview["diagnoses"], overview["findings"], strict=True)
+        return [diagnosis | finding for diagnosis, finding in pairs]
 
     def decisions(self) -> list[dict[str, Any]]:
         return [record for name in self.prefill for record in self.call(name, "decisions?limit=1000")]

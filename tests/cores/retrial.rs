@@ -6,7 +6,7 @@ use std::sync::Arc;
 use seam::core::{Core, Now};
 use seam::health::{HealthCore, Thresholds};
 use seam::journal::{Entry, Gap, Part, Said, Taped, Turn};
-use seam::model::{Profile, RequestId};
+use seam::model::{Profile, RequestId, Workload, builtin_workloads};
 use seam::policy::Policy;
 use seam::policy::record::DecisionRecord;
 use seam::replay::retrial::{Chooser, ClassRow, Explained, Import, Report, Retrial, RetrialError, Rules, Settings};
@@ -83,7 +83,9 @@ fn tried(entries: &[Entry], settings: Settings) -> (Report, Vec<Explained>) {
 fn blind() -> Rules {
     let thresholds =
         Thresholds { latency_quarantine_ms: 4_000.0, jitter_restricted_ms: 800.0, ..Thresholds::of(Profile::Mesh) };
-    Rules { thresholds: Some(thresholds), ..Rules::default() }
+    let tolerant = |class| Arc::new(Workload { jitter_tolerance: 1.0, ..class });
+    let workloads = builtin_workloads().into_iter().map(tolerant).collect();
+    Rules { thresholds: Some(thresholds), workloads: Some(workloads), ..Rules::default() }
 }
 
 /// The p99 latency that interactive requests would have seen, in milliseconds.

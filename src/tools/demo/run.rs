@@ -28,7 +28,7 @@ use crate::base::api::{Done, PathLine};
 use crate::base::model::{BackendKind, ModelName, NodeName, PathId, PathState, RailName};
 use crate::cores::policy::record::DecisionRecord;
 
-/// The delay of the gray path, in milliseconds. It exceeds the latency limits of the strict classes, but not that of batch.
+/// The delay of the gray path, in milliseconds. It exceeds the strict classes' latency limits, but not batch's.
 const FAULT_MS: f64 = 32.0;
 
 /// Maximum requests in flight; further ones wait.

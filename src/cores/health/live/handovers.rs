@@ -19,8 +19,8 @@ pub(super) fn size_of(handover: &Handover) -> Size {
 }
 
 /// Returns the handover's speed as a fraction of the expected one, in (0, 1], and adds a normal one to `baseline`,
-/// if that is given. Returns `None` if no similar handover is known, or if the handover is normal at the lower bound of its duration but slow at
-/// the upper bound.
+/// if that is given. Returns `None` if no similar handover is known, or if the handover is normal at the lower bound
+/// of its duration but slow at the upper bound.
 pub(super) fn relative_speed(
     thresholds: &Thresholds,
     now: Mono,
