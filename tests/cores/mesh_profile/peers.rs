@@ -100,6 +100,19 @@ fn paths_that_are_slow_from_the_start_stand_out_against_one_healthy_peer() {
 }
 
 #[test]
+fn a_transfer_that_shares_its_rail_fully_is_no_slower_than_those_that_hardly_did() {
+    let mut bench = started(1, 8.0);
+    bench.sample(moved(0, SampleKind::Transfer, 100_000_000, 100.0));
+    let beside_others =
+        |ms| Sample { inflight_bytes: 3_000_000_000, ..moved(0, SampleKind::Transfer, 500_000_000, ms) };
+    for ms in [600.0; 16].into_iter().chain([3_500.0; 5]) {
+        bench.until(bench.ms() + 4_000);
+        bench.sample(beside_others(ms));
+    }
+    assert_eq!(bench.transitions, []);
+}
+
+#[test]
 fn a_fault_does_not_become_the_norm_when_reports_are_rare() {
     let mut bench = started(1, 10.0);
     for ms in [100.0; 20].into_iter().chain([1_000.0; 3]) {

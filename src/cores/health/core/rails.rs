@@ -8,8 +8,7 @@ use crate::base::model::RailName;
 use crate::cores::health::live::Noise;
 
 impl HealthCore {
-    /// The highest rate of a recent large sample on each rail that has had one, in gigabits per second. A rate above
-    /// the declared bandwidth is reported as that bandwidth.
+    /// The highest rate of a recent large sample on each rail that has had one, in gigabits per second.
     pub(crate) fn achieved_gbps(&self, now: Mono) -> BTreeMap<RailName, f64> {
         let mut achieved = BTreeMap::new();
         for ((rail, _), proven) in &self.rails {

@@ -190,6 +190,11 @@ impl Expected {
         })
     }
 
+    /// Raises both times to `ms`, if they are shorter.
+    pub(super) fn at_least(self, ms: f64) -> Self {
+        Self { usual_ms: self.usual_ms.max(ms), tail_ms: self.tail_ms.max(ms), ..self }
+    }
+
     /// The tail, widened if it rests on few samples.
     pub(super) fn cautious_tail_ms(&self) -> f64 {
         self.tail_ms * widening(self.samples)

@@ -29,7 +29,12 @@ impl MeshTrack {
     ) -> bool {
         let thresholds = &settings.thresholds;
         let moving_ms = (sample.elapsed_ms - self.stats(thresholds).base_latency_ms).max(MIN_MOVING_MS);
-        let timing = Timing::of(sample, moving_ms, reference.expected);
+        // The neighbours may have overlapped their concurrent traffic less than this transfer did. So it is always
+        // allowed the time that all the bytes in flight need at the rail's best rate.
+        let best_wire_ms = rail.share(taken).map_or(0.0, |share| measured.idle_wire_ms / share);
+        let shared_wire_ms = best_wire_ms / timing::size_of(sample).own_share();
+        let timing =
+            Timing::of(sample, moving_ms, reference.expected.map(|expected| expected.at_least(shared_wire_ms)));
         if !self.state().is_degraded() {
             self.baseline_mut(sample.kind).record(taken, timing::size_of(sample), moving_ms, timing.is_outlier());
         }

@@ -21,7 +21,7 @@ impl Proven {
     /// Records that a path of the rail achieved this fraction.
     pub(in crate::cores::health) fn record(&mut self, now: Mono, share: f64) {
         self.rotate(now);
-        self.best = self.best.max(share.min(1.0));
+        self.best = self.best.max(share);
     }
 
     /// Returns the best fraction at `now`, if there is one.
@@ -57,6 +57,6 @@ mod tests {
         assert_eq!(proven.share(at(122)), Some(0.25), "the rail is slower now");
         assert_eq!(proven.share(at(400)), None);
         proven.record(at(400), 7.0);
-        assert_eq!(proven.share(at(400)), Some(1.0), "never more than what is configured");
+        assert_eq!(proven.share(at(400)), Some(7.0), "the declared bandwidth may be too low");
     }
 }
