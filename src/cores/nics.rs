@@ -166,6 +166,9 @@ pub struct Nic {
     pub carries_kv: Option<bool>,
     /// The GPUs that have no nearer port in the PCIe tree, counted from 0 in the order of their PCI addresses.
     pub gpus: Vec<u16>,
+    /// The numbers that CUDA or HIP gives to those GPUs. Empty if they are not known.
+    #[serde(skip)]
+    pub(crate) gpu_ordinals: Vec<u16>,
 }
 
 impl Nic {

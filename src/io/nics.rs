@@ -8,6 +8,7 @@ mod counters;
 pub(crate) mod devices;
 mod host;
 mod inventory;
+mod ordinals;
 mod topology;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -43,23 +43,26 @@ pub fn names(nics: &[Nic], engine: EngineLayout<'_>) -> Vec<String> {
 
 /// The ranks of an engine that use a port, or may use it.
 pub fn of_port(nic: &Nic, all: &[Nic], engine: EngineLayout<'_>) -> Vec<u16> {
-    let gpus = all.iter().flat_map(|nic| &nic.gpus).max().map_or(0, |last| usize::from(*last) + 1);
-    (0..).take(engine.ranks).filter(|rank| uses(engine, *rank, nic, all, gpus)).collect()
+    let ordinals = all.iter().flat_map(|nic| &nic.gpu_ordinals).max().map_or(0, |last| usize::from(*last) + 1);
+    (0..).take(engine.ranks).filter(|rank| uses(engine, *rank, nic, all, ordinals)).collect()
 }
 
-fn uses(engine: EngineLayout<'_>, rank: u16, nic: &Nic, all: &[Nic], gpus: usize) -> bool {
+/// `ordinals` is the number of GPUs that ranks can select, or 0 if their order is not known.
+fn uses(engine: EngineLayout<'_>, rank: u16, nic: &Nic, all: &[Nic], ordinals: usize) -> bool {
     let EngineLayout { listed, ranks, is_only_engine } = engine;
     if !listed.is_empty() {
         let (first, end) =
             (usize::from(rank) * listed.len() / ranks, ((usize::from(rank) + 1) * listed.len()).div_ceil(ranks));
         return listed.get(first..end).is_some_and(|own| own.contains(&nic.name));
     }
-    match gpus {
-        0 => nic.may_carry_kv(all),
-        _ if nic.carries_kv == Some(false) => false,
-        _ if nic.carries_kv == Some(true) && nic.gpus.is_empty() => true,
+    if all.iter().all(|nic| nic.gpus.is_empty()) {
+        return nic.may_carry_kv(all);
+    }
+    match nic.carries_kv {
+        Some(false) => false,
+        Some(true) if nic.gpus.is_empty() => true,
         // With fewer ranks than GPUs, sysfs does not show which GPUs a rank has.
-        _ if is_only_engine && gpus == ranks => nic.gpus.contains(&rank),
+        _ if is_only_engine && ordinals == ranks => nic.gpu_ordinals.contains(&rank),
         _ => !nic.gpus.is_empty(),
     }
 }
@@ -75,6 +78,7 @@ mod tests {
             rdma_layer: (name != "eth").then(|| "InfiniBand".to_owned()),
             fault: (name == faulty).then(|| "flaps".to_owned()),
             gpus: gpus.to_vec(),
+            gpu_ordinals: gpus.to_vec(),
             ..Nic::default()
         };
         ["a", "b", "c", "d", "eth"].into_iter().zip(gpus).map(nic).collect()

@@ -1,11 +1,11 @@
 //! One round over a host's NICs: reads them, ties them to GPUs, and has them judged.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::inventory::{Inventory, missing_port};
 use super::topology::{self, PlacedPort};
-use super::{Reader, Selection};
+use super::{Reader, Selection, ordinals};
 use crate::base::core::Now;
 use crate::cores::nics::{Monitor, Nic, Reading};
 
@@ -21,6 +21,8 @@ pub(crate) struct HostNics {
     gaps: Vec<PlacedPort>,
     /// The GPUs of each port and placeholder.
     gpus: BTreeMap<String, Vec<u16>>,
+    /// The PCI folder of each GPU.
+    gpu_folders: Vec<PathBuf>,
 }
 
 impl HostNics {
@@ -42,7 +44,13 @@ impl HostNics {
         }
         let required = Vec::from_iter(required.iter().chain(self.gpus.keys()).cloned());
         let mut nics = self.monitor.update(now, &readings, &required);
-        nics.iter_mut().for_each(|nic| nic.gpus = self.gpus.get(&nic.name).cloned().unwrap_or_default());
+        // Ordinals change without any change of the ports, when the GPUs' driver is loaded or a GPU is partitioned.
+        let ordinals = ordinals::read(sysfs, &self.gpu_folders).unwrap_or_default();
+        for nic in &mut nics {
+            nic.gpus = self.gpus.get(&nic.name).cloned().unwrap_or_default();
+            nic.gpu_ordinals =
+                nic.gpus.iter().filter_map(|gpu| ordinals.get(usize::from(*gpu))).flatten().copied().collect();
+        }
         self.inventory.record_verdicts(&nics);
         nics
     }
@@ -63,6 +71,7 @@ impl HostNics {
                 self.gaps.iter_mut().zip(unknown).for_each(|((placeholder, _), name)| placeholder.clone_from(name));
             }
             self.gpus = topology::nearest_gpus(sysfs, &[in_use.as_slice(), &self.gaps].concat(), &unused);
+            self.gpu_folders = topology::gpus(sysfs).collect();
             self.placed = [in_use, unused];
         }
     }

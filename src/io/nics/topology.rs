@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 
 use crate::io::transport::verbs::sysfs::{names, text};
 
+const NVIDIA: &str = "0x10de";
+pub(super) const AMD: &str = "0x1002";
 /// The PCI vendor and class of GPUs: NVIDIA's 3D and VGA controllers, and AMD's accelerators and display controllers.
-const GPUS: [(&str, &str); 4] =
-    [("0x10de", "0x0302"), ("0x10de", "0x0300"), ("0x1002", "0x1200"), ("0x1002", "0x0380")];
+const GPUS: [(&str, &str); 4] = [(NVIDIA, "0x0302"), (NVIDIA, "0x0300"), (AMD, "0x1200"), (AMD, "0x0380")];
 
 /// The name of an RDMA port, and the folder of its PCI device.
 pub(super) type PlacedPort = (String, PathBuf);
@@ -64,7 +65,7 @@ pub(super) fn nearest_gpus(sysfs: &Path, in_use: &[PlacedPort], unused: &[Placed
 }
 
 /// The folders of the GPUs, in the order of their addresses, which is that of `nvidia-smi`.
-fn gpus(sysfs: &Path) -> impl Iterator<Item = PathBuf> {
+pub(super) fn gpus(sysfs: &Path) -> impl Iterator<Item = PathBuf> {
     let devices = sysfs.join("bus/pci/devices");
     names(&devices).into_iter().filter_map(move |address| {
         let folder = devices.join(address).canonicalize().ok()?;

@@ -8,6 +8,7 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::base::core::Mono;
+use crate::cores::nics::ranks::{self, EngineLayout};
 
 const COMPUTE: &str = "MT_0000000838";
 const STORAGE: &str = "MT_0000000834";
@@ -45,6 +46,38 @@ impl Host {
         host.port("mlx5_8", &[0xa0, 0xa1], STORAGE, 200);
         host.port("mlx5_9", &[0xa0, 0xa2], COMPUTE, 200);
         host
+    }
+
+    /// The same with AMD's accelerators, whose driver has not been loaded.
+    fn instinct() -> Self {
+        let host = Self::hgx();
+        for gpu in Vec::from_iter(topology::gpus(host.sysfs.path())) {
+            fs::write(gpu.join("vendor"), "0x1002").unwrap();
+            fs::write(gpu.join("class"), "0x120000").unwrap();
+        }
+        host
+    }
+
+    fn kfd_node(&self, number: usize) -> PathBuf {
+        self.sysfs.path().join(format!("class/kfd/kfd/topology/nodes/{number}"))
+    }
+
+    /// Writes KFD's nodes: those of two CPUs, and then one for each partition of each GPU in `order`.
+    fn load_kfd(&self, order: [u32; 8], partitions: u32) {
+        let nodes_of = |gpu: u32| (0..partitions).map(move |part| (304, ((0x10 * (gpu + 1) + 1) << 8) | part));
+        let nodes = [(0, 0); 2].into_iter().chain(order.into_iter().flat_map(nodes_of));
+        for (number, (simds, location)) in nodes.enumerate() {
+            fs::create_dir_all(self.kfd_node(number)).unwrap();
+            let properties = format!("simd_count {simds}\nsimd_id_base 0\nlocation_id {location}\ndomain 0\n");
+            fs::write(self.kfd_node(number).join("properties"), properties).unwrap();
+        }
+    }
+
+    /// The ranks of the host's only engine that use a port, or may use it.
+    fn ranks_of(&mut self, port: &str, ranks: usize) -> Vec<u16> {
+        let nics = self.read();
+        let nic = nics.iter().find(|nic| nic.name == port).unwrap();
+        ranks::of_port(nic, &nics, EngineLayout { listed: &[], ranks, is_only_engine: true })
     }
 
     /// Makes the folder of a PCI device, given the bus numbers from the root down to it, and a link to that folder.
@@ -358,4 +391,39 @@ fn a_port_does_not_hide_its_missing_sibling() {
     assert_eq!(host.faults(), ["mlx5_2 is down (its device is missing) [2, 3]"]);
     host.nics = HostNics::default();
     assert_eq!(host.faults(), ["gpu2-nic is down (its device is missing) [2, 3]"]);
+}
+
+/// The GPUs, counted by PCI address, in the order of their KFD nodes.
+const KFD_ORDER: [u32; 8] = [3, 2, 0, 1, 7, 6, 4, 5];
+
+#[test]
+fn ranks_follow_pci_addresses_on_nvidia_hosts_and_kfd_nodes_on_amd_hosts() {
+    let tied = |mut host: Host| Vec::from_iter((0..8).flat_map(|port| host.ranks_of(&format!("mlx5_{port}"), 8)));
+    assert_eq!(tied(Host::hgx()), [0, 1, 2, 3, 4, 5, 6, 7]);
+    let mut host = Host::instinct();
+    host.load_kfd(KFD_ORDER, 1);
+    assert_eq!(host.read()[0].gpus, [0], "operators see GPUs in the order of their PCI addresses");
+    assert_eq!(tied(host), [2, 3, 1, 0, 6, 7, 5, 4]);
+}
+
+#[test]
+fn no_rank_is_singled_out_while_the_order_of_amd_gpus_is_unknown() {
+    let every_rank = Vec::from_iter(0..8);
+    let mut host = Host::instinct();
+    assert_eq!(host.ranks_of("mlx5_0", 8), every_rank, "the driver is not loaded");
+    assert_eq!(host.ranks_of("mlx5_8", 8), [0; 0], "a storage port still serves no rank");
+    host.load_kfd(KFD_ORDER, 1);
+    assert_eq!(host.ranks_of("mlx5_0", 8), [2]);
+    fs::remove_file(host.kfd_node(3).join("properties")).unwrap();
+    assert_eq!(host.ranks_of("mlx5_0", 8), every_rank, "a node is unreadable");
+    fs::remove_dir(host.kfd_node(3)).unwrap();
+    assert_eq!(host.ranks_of("mlx5_0", 7), every_rank[..7], "a GPU has no node");
+}
+
+#[test]
+fn the_partitions_of_an_amd_gpu_share_its_port() {
+    let mut host = Host::instinct();
+    host.load_kfd(KFD_ORDER, 2);
+    assert_eq!(host.ranks_of("mlx5_0", 16), [4, 5]);
+    assert_eq!(host.ranks_of("mlx5_0", 8), Vec::from_iter(0..8), "the engine has only some of the partitions");
 }
