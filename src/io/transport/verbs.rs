@@ -22,6 +22,8 @@ mod pair;
 mod plan;
 #[cfg(feature = "verbs")]
 mod queue_pair;
+#[cfg(feature = "verbs")]
+mod region;
 #[cfg(any(test, feature = "verbs"))]
 mod status;
 pub mod sysfs;

@@ -22,16 +22,22 @@ pub(super) struct AsyncEvent {
     pub(super) kind: c_int,
 }
 
+pub(super) type RegMr = unsafe extern "C" fn(*mut sys::ibv_pd, *mut c_void, usize, c_int) -> *mut sys::ibv_mr;
+pub(super) type RegMrIova2 =
+    unsafe extern "C" fn(*mut sys::ibv_pd, *mut c_void, usize, u64, c_uint) -> *mut sys::ibv_mr;
+
 macro_rules! functions {
     ($($name:ident($($argument:ty),*) -> $result:ty;)+) => {
         /// The loaded functions, named without their prefix. Valid while this value lives.
         pub(super) struct Api {
             $(pub(super) $name: unsafe extern "C" fn($($argument),*) -> $result,)+
+            /// Absent before rdma-core 28.
+            pub(super) reg_mr_iova2: Option<RegMrIova2>,
             _library: Library,
         }
 
         impl Api {
-            /// Loads the library and finds every function.
+            /// Loads the library and finds its functions.
             ///
             /// # Errors
             /// The library's path, with the dynamic loader's message or the name of the missing symbol.
@@ -50,6 +56,8 @@ macro_rules! functions {
                         // symbol version 1.1, which the dynamic loader resolves by default.
                         *unsafe { library.get(symbol) }.map_err(|_| failed(format!("{symbol} is missing")))?
                     },)+
+                    // SAFETY: these are the arguments that the library's header declares.
+                    reg_mr_iova2: unsafe { library.get::<RegMrIova2>("ibv_reg_mr_iova2") }.ok().map(|found| *found),
                     _library: library,
                 })
             }

@@ -1,21 +1,17 @@
-//! An open device and the memory registered in it.
+//! An open device, and the errors of using it.
 
-use std::ffi::{CStr, c_int, c_void};
+use std::ffi::{CStr, c_int};
 use std::io;
 use std::os::fd::BorrowedFd;
 use std::path::Path;
-use std::sync::Arc;
 
 use rdma_sys as sys;
-use rustix::process::{Resource, getrlimit};
 
 use super::api::{Api, AsyncEvent, query_port};
 use super::sysfs::{self, Address, NoPort, Port};
 use super::window::MAX_WRITES;
 use super::{VerbsConfig, handshake};
 
-/// The access flags for receiving: remote write, and local write, which remote write requires.
-pub(super) const RECEIVE_ACCESS: c_int = 1 | 2;
 /// Receives kept posted for announcements; many times what arrives between two polls.
 pub(super) const RECEIVE_DEPTH: u32 = 256;
 /// The smallest queue depth that a device must support.
@@ -283,69 +279,6 @@ fn open(api: &Api, name: &str) -> Result<*mut sys::ibv_context, VerbsError> {
     })
 }
 
-/// Memory that the device may read, and that peers may write if so registered.
-pub(super) struct Region {
-    region: *mut sys::ibv_mr,
-    pub(super) address: u64,
-    pub(super) bytes: u64,
-    device: Arc<Device>,
-}
-
-impl Region {
-    /// Registers memory. `all` is the total that this rail registers, for the error about the locked-memory limit.
-    ///
-    /// # Safety
-    /// The memory must stay mapped, with no Rust reference into it, while the region lives.
-    pub(super) unsafe fn new(
-        device: &Arc<Device>,
-        address: usize,
-        bytes: u64,
-        receives: bool,
-        all: u64,
-    ) -> Result<Self, VerbsError> {
-        let length = usize::try_from(bytes).map_err(|error| VerbsError::System(error.to_string()))?;
-        let access = if receives { RECEIVE_ACCESS } else { 0 };
-        // SAFETY: the domain belongs to this device; the caller guarantees that the memory stays mapped.
-        let region = unsafe { (device.api.reg_mr)(device.domain, address as *mut c_void, length, access) };
-        if region.is_null() {
-            let error = io::Error::last_os_error();
-            return Err(not_registered(bytes, all, &error, getrlimit(Resource::Memlock).current));
-        }
-        Ok(Self { region, address: address as u64, bytes, device: Arc::clone(device) })
-    }
-
-    pub(super) fn local_key(&self) -> u32 {
-        // SAFETY: the region stays registered until `self` is dropped.
-        unsafe { (*self.region).lkey }
-    }
-
-    /// The address, size and key that a peer needs to write to it.
-    pub(super) fn memory(&self) -> handshake::Memory {
-        // SAFETY: as above.
-        let key = unsafe { (*self.region).rkey };
-        handshake::Memory { address: self.address, bytes: self.bytes, key }
-    }
-}
-
-/// Builds the error for a failed registration. `ENOMEM` is blamed on the locked-memory limit even if this rail alone
-/// would fit, because other rails count against the same limit.
-fn not_registered(bytes: u64, all: u64, error: &io::Error, limit: Option<u64>) -> VerbsError {
-    match (error.raw_os_error(), limit) {
-        (Some(libc::ENOMEM), Some(limit)) => VerbsError::Memlock { bytes, limit, needed: all },
-        _ => VerbsError::Call { call: "ibv_reg_mr", detail: format!("{bytes} bytes: {error}") },
-    }
-}
-
-impl Drop for Region {
-    fn drop(&mut self) {
-        // SAFETY: the region was registered by `new` and is not used again.
-        if unsafe { (self.device.api.dereg_mr)(self.region) } != 0 {
-            // Its pages stay pinned for the device, so nothing else in this process can reuse them.
-            tracing::warn!(bytes = self.bytes, "deregistering memory failed; it stays pinned until exit");
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::event_loop::fault;
@@ -364,19 +297,5 @@ mod tests {
         let error = check_route("ibv_modify_qp to RTR", libc::EINVAL).unwrap_err();
         assert!(matches!(fault(error), FabricError::Local(_)));
         assert_eq!(check_route("ibv_modify_qp to RTR", 0), Ok(()));
-    }
-
-    #[test]
-    fn a_failed_registration_names_the_memlock_limit_if_there_is_one() {
-        let refused =
-            |limit| not_registered(1_000, 3_000, &io::Error::from_raw_os_error(libc::ENOMEM), limit).to_string();
-        for limit in [2_000, 5_000] {
-            let detail = refused(Some(limit));
-            assert!(
-                detail.contains(&format!("lock at most {limit} bytes (RLIMIT_MEMLOCK), this rail needs 3000")),
-                "{detail}"
-            );
-        }
-        assert!(refused(None).starts_with("ibv_reg_mr: 1000 bytes: "), "{}", refused(None));
     }
 }

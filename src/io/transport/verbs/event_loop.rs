@@ -11,11 +11,12 @@ use memmap2::MmapRaw;
 use tokio::sync::oneshot;
 
 use super::VerbsError;
-use super::device::{Device, RECEIVE_DEPTH, Region};
+use super::device::{Device, RECEIVE_DEPTH};
 use super::handshake::{self, End};
 use super::pair::{Receiving, Sending};
 use super::plan::Limits;
 use super::queue_pair::{Channel, QueuePair, RetrySettings};
+use super::region::Region;
 use super::sysfs::Address;
 use super::window::MAX_WRITES;
 use super::worker::{Command, Ready, Releases, Shared};

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use rdma_sys as sys;
 use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
 
-use super::device::{Device, RECEIVE_ACCESS, VerbsError, check_errno, check_route, failed};
+use super::device::{Device, VerbsError, check_errno, check_route, failed};
+use super::region::RECEIVE_ACCESS;
 use super::sysfs::Address;
 use super::{handshake, status};
 
