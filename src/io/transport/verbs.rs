@@ -56,7 +56,8 @@ pub struct VerbsConfig {
     /// The device's port, 1 to 255. Defaults to the first usable one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub port: Option<u8>,
-    /// The index of the port's address (GID). Defaults to the best one of a suitable type.
+    /// The index of the port's address (GID). Defaults to that of the rail's address, or else to the best one of a
+    /// suitable type.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub gid_index: Option<u8>,
     /// The packets' traffic class, by which the network recognises lossless traffic. On Ethernet, the upper six bits

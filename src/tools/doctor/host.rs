@@ -143,7 +143,8 @@ fn verbs_rails(kernel: &Kernel, config: Option<&Config>) -> Vec<Finding> {
     let verbs = rails.filter(|rail| rail.backend == BackendKind::Verbs);
     let finding = |rail: &RailConfig| {
         let what = format!("device for rail {}", rail.name);
-        match sysfs::choose(&kernel.root, &rail.verbs.clone().unwrap_or_default()) {
+        let verbs = sysfs::at_address(&kernel.root, rail.verbs.clone().unwrap_or_default(), rail.bind.ip());
+        match sysfs::choose_for(&kernel.root, &verbs, Some(rail.bind.ip())) {
             Ok(chosen) => {
                 let Port { device, number, .. } = &chosen.port;
                 Finding::ok(&what, format!("port {number} of {device}, GID index {}", chosen.gid_index))
@@ -279,6 +280,25 @@ mod tests {
             rails.concat()
         );
         Config::from_toml(&text, "seam.toml").unwrap()
+    }
+
+    #[test]
+    fn a_verbs_rail_is_reported_with_the_gid_of_its_address() {
+        let files = [
+            ("state", "4: ACTIVE"),
+            ("link_layer", "Ethernet"),
+            ("gid_attrs/types/0", "RoCE v2"),
+            ("gids/0", "::ffff:10.77.0.1"),
+            ("gid_attrs/types/1", "RoCE v2"),
+            ("gids/1", "::ffff:10.77.7.1"),
+        ];
+        let files = files.map(|(file, text)| (format!("{PORT}/{file}"), text));
+        let (_dir, kernel) = kernel(&files.each_ref().map(|(path, text)| (path.as_str(), *text)));
+        let mut config = config();
+        config.rails[1].backend = BackendKind::Verbs;
+        config.rails[1].bind = "10.77.7.1:0".parse().unwrap();
+        let expected = Finding::ok("device for rail r1", "port 1 of mlx5_0, GID index 1");
+        assert_eq!(verbs_rails(&kernel, Some(&config)), [expected]);
     }
 
     #[cfg(feature = "verbs")]

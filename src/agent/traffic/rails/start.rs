@@ -154,7 +154,8 @@ fn fabric(config: &Config, rail: &RailConfig, arena: &Arc<Arena>) -> Result<Opti
         BackendKind::Verbs => {
             let options = verbs_config(rail);
             let receives = config.has_role(crate::base::model::Role::Decode);
-            let verbs = crate::io::transport::verbs::Verbs::start(&options, receives, arena.clone());
+            let address = Some(rail.bind.ip());
+            let verbs = crate::io::transport::verbs::Verbs::start_at(&options, address, receives, arena.clone());
             verbs.map(|verbs| Some(Arc::new(verbs) as Arc<dyn Fabric>)).map_err(|error| error.to_string())
         }
         #[cfg(feature = "ucx")]

@@ -2,13 +2,14 @@
 
 use std::ffi::{CStr, c_int};
 use std::io;
+use std::net::IpAddr;
 use std::os::fd::BorrowedFd;
 use std::path::Path;
 
 use rdma_sys as sys;
 
 use super::api::{Api, AsyncEvent, query_port};
-use super::sysfs::{self, Address, NoPort, Port};
+use super::sysfs::{self, Address, GidSelector, NoPort, Port};
 use super::window::MAX_WRITES;
 use super::{VerbsConfig, handshake};
 
@@ -128,8 +129,7 @@ fn load(config: &VerbsConfig) -> Result<Api, VerbsError> {
 /// registered in it.
 pub(super) struct Device {
     pub(super) port: Port,
-    /// The configured GID index, if any.
-    gid_index: Option<u8>,
+    gid: GidSelector,
     pub(super) traffic_class: u8,
     pub(super) service_level: u8,
     /// The largest message of the port, in bytes.
@@ -149,12 +149,12 @@ unsafe impl Send for Device {}
 unsafe impl Sync for Device {}
 
 impl Device {
-    pub(super) fn open(config: &VerbsConfig) -> Result<Self, VerbsError> {
+    pub(super) fn open(config: &VerbsConfig, address: Option<IpAddr>) -> Result<Self, VerbsError> {
         let api = load(config)?;
         let port = sysfs::choose(Path::new("/"), config)?.port;
         let context = open(&api, &port.device)?;
         let mut device = Self {
-            gid_index: config.gid_index,
+            gid: GidSelector::new(config.gid_index, address),
             traffic_class: config.traffic_class(port.is_ethernet()),
             service_level: config.service_level.unwrap_or_default(),
             port,
@@ -195,7 +195,7 @@ impl Device {
 
     /// Looks up the source address for a new connection.
     pub(super) fn address(&self) -> Result<Address, VerbsError> {
-        Ok(self.port.address_now(self.gid_index)?)
+        Ok(self.port.select_address(self.gid)?)
     }
 
     /// Describes the local end of a link.

@@ -1,5 +1,6 @@
 //! Verbs as a fabric.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -34,7 +35,17 @@ impl Verbs {
     /// # Errors
     /// If the library, the device or its port is unusable, or the locked-memory limit is too low.
     pub fn start(config: &VerbsConfig, receives: bool, arena: Arc<Arena>) -> Result<Self, VerbsError> {
-        let (worker, ready) = Worker::start(config, receives, arena)?;
+        Self::start_at(config, None, receives, arena)
+    }
+
+    /// As [`start`](Self::start), but uses the GID of `address` if the port has it and no index is configured.
+    pub(crate) fn start_at(
+        config: &VerbsConfig,
+        address: Option<IpAddr>,
+        receives: bool,
+        arena: Arc<Arena>,
+    ) -> Result<Self, VerbsError> {
+        let (worker, ready) = Worker::start(config, address, receives, arena)?;
         Ok(Self { worker: Arc::new(worker), ready: Arc::new(ready), receives })
     }
 }

@@ -86,6 +86,45 @@ pub struct Address {
     pub gid: [u8; 16],
 }
 
+/// Selects one of a port's GIDs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum GidSelector {
+    /// The GID at this index, and no other.
+    Index(u8),
+    /// The GID of this IP address. A rail may use an address of another device for its control messages, so a port
+    /// that lacks this one falls back to `Any`.
+    Address(IpAddr),
+    /// The GID with the widest reach, and of those the first.
+    Any,
+}
+
+impl GidSelector {
+    /// A configured index takes precedence over the IP address.
+    pub(crate) fn new(index: Option<u8>, address: Option<IpAddr>) -> Self {
+        match (index, address) {
+            (Some(index), _) => Self::Index(index),
+            (None, Some(address)) if !address.is_unspecified() && !address.is_loopback() => Self::Address(address),
+            (None, _) => Self::Any,
+        }
+    }
+
+    fn index(self) -> Option<u8> {
+        match self {
+            Self::Index(index) => Some(index),
+            Self::Address(_) | Self::Any => None,
+        }
+    }
+
+    /// Whether no address that the port gains later would be preferred to this GID.
+    fn is_first_choice(self, gid: [u8; 16]) -> bool {
+        match self {
+            Self::Index(_) => true,
+            Self::Address(address) => is_gid_of(gid, address),
+            Self::Any => is_ipv4(&gid),
+        }
+    }
+}
+
 /// A port and the address to use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Chosen {
@@ -215,8 +254,7 @@ impl Port {
 
     /// Whether this IP address is among the port's GIDs.
     pub(crate) fn has_address(&self, address: IpAddr) -> bool {
-        !address.is_unspecified()
-            && self.gids.iter().filter_map(|gid| gid.raw).any(|raw| Ipv6Addr::from(raw).to_canonical() == address)
+        self.gids.iter().filter_map(|gid| gid.raw).any(|raw| is_gid_of(raw, address))
     }
 
     /// The index of the first partition in which the port is a full member, which UCX takes too.
@@ -230,7 +268,7 @@ impl Port {
         (0..=u16::MAX).map_while(key).find(|(_, key)| *key > FULL_MEMBER).map_or(0, |(index, _)| index)
     }
 
-    fn choose(&self, index: Option<u8>) -> Result<Chosen, NoPort> {
+    fn choose(&self, selector: GidSelector) -> Result<Chosen, NoPort> {
         if !self.has_connections() {
             let device = &self.device;
             return Err(NoPort::None(format!("{device} has no reliable connections, like EFA; use the backend nixl")));
@@ -239,7 +277,7 @@ impl Port {
             let (device, port) = (self.device.clone(), self.number);
             return Err(NoPort::Down { device, port, state: self.state.clone() });
         }
-        let Address { gid_index, gid } = self.address(index)?;
+        let Address { gid_index, gid } = self.address(selector)?;
         Ok(Chosen { port: self.clone(), gid_index, gid })
     }
 
@@ -249,19 +287,29 @@ impl Port {
     /// # Errors
     /// [`NoPort`] says what the port has instead.
     pub fn address_now(&self, index: Option<u8>) -> Result<Address, NoPort> {
-        // A table has up to 1,024 files. An IPv4 address ranks first, so a known one that is still there is the answer.
-        let known = self.address(index).ok().filter(|known| is_ipv4(&known.gid));
-        let is_there = |known: &Address| {
-            gid(&self.folder, known.gid_index.into()).is_some_and(|gid| gid.raw == Some(known.gid) && self.fits(&gid))
-        };
-        known.filter(is_there).map_or_else(|| Self { gids: gids(&self.folder), ..self.clone() }.address(index), Ok)
+        self.select_address(GidSelector::new(index, None))
     }
 
-    fn address(&self, index: Option<u8>) -> Result<Address, NoPort> {
+    /// As [`address_now`](Self::address_now), for any selector.
+    pub(crate) fn select_address(&self, selector: GidSelector) -> Result<Address, NoPort> {
+        // A table has up to 1,024 files, so it is not read again while a known first choice is still in its place.
+        if let Ok(known) = self.address(selector)
+            && selector.is_first_choice(known.gid)
+            && gid(&self.folder, known.gid_index.into())
+                .is_some_and(|gid| gid.raw == Some(known.gid) && self.fits(&gid))
+        {
+            return Ok(known);
+        }
+        Self { gids: gids(&self.folder), ..self.clone() }.address(selector)
+    }
+
+    fn address(&self, selector: GidSelector) -> Result<Address, NoPort> {
+        let index = selector.index();
         let (device, port) = (self.device.clone(), self.number);
         let usable = |gid: &&Gid| self.fits(gid) && gid.raw.is_some_and(|raw| raw != [0; 16]);
         let wanted = |gid: &&Gid| index.is_none_or(|index| gid.index == u32::from(index));
-        let best = self.gids.iter().filter(usable).filter(wanted).min_by_key(|gid| (rank(gid), gid.index));
+        let order = |gid: &&Gid| (!gid.raw.is_some_and(|raw| selector.is_first_choice(raw)), rank(gid), gid.index);
+        let best = self.gids.iter().filter(usable).filter(wanted).min_by_key(order);
         let chosen = best.and_then(|gid| Some(Address { gid_index: u8::try_from(gid.index).ok()?, gid: gid.raw? }));
         match (chosen, index) {
             (Some(address), _) => Ok(address),
@@ -281,6 +329,10 @@ pub fn is_active(state: &str) -> bool {
 #[must_use]
 pub fn is_ipv4(gid: &[u8; 16]) -> bool {
     u128::from_be_bytes(*gid) >> 32 == 0xffff
+}
+
+fn is_gid_of(gid: [u8; 16], address: IpAddr) -> bool {
+    !address.is_unspecified() && Ipv6Addr::from(gid).to_canonical() == address.to_canonical()
 }
 
 /// Orders addresses by reach: IPv4, then IPv6, then link-local.
@@ -349,6 +401,11 @@ pub fn ports(root: &Path) -> Vec<Port> {
 /// # Errors
 /// If no matching port is usable; [`NoPort`] gives the reason for each.
 pub fn choose(root: &Path, config: &VerbsConfig) -> Result<Chosen, NoPort> {
+    choose_for(root, config, None)
+}
+
+/// As [`choose`], but prefers the GID of `address` unless an index is configured.
+pub(crate) fn choose_for(root: &Path, config: &VerbsConfig, address: Option<IpAddr>) -> Result<Chosen, NoPort> {
     let all = ports(root);
     if all.is_empty() {
         return Err(NoPort::NoDevice);
@@ -360,7 +417,7 @@ pub fn choose(root: &Path, config: &VerbsConfig) -> Result<Chosen, NoPort> {
     };
     let mut tried: Vec<Result<Chosen, NoPort>> = Vec::new();
     for port in all.iter().filter(is_configured) {
-        match port.choose(config.gid_index) {
+        match port.choose(GidSelector::new(config.gid_index, address)) {
             Ok(chosen) => return Ok(chosen),
             error => tried.push(error),
         }

@@ -1,6 +1,7 @@
 //! The handle to the thread that owns the queue pairs.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -85,9 +86,14 @@ pub(super) struct Worker {
 
 impl Worker {
     /// Opens the device, registers the arena and starts the threads. `receives` says whether peers will put into it.
-    pub(super) fn start(config: &VerbsConfig, receives: bool, arena: Arc<Arena>) -> Result<(Self, Ready), VerbsError> {
+    pub(super) fn start(
+        config: &VerbsConfig,
+        address: Option<IpAddr>,
+        receives: bool,
+        arena: Arc<Arena>,
+    ) -> Result<(Self, Ready), VerbsError> {
         let arena_bytes = arena.size();
-        let device = Arc::new(Device::open(config)?);
+        let device = Arc::new(Device::open(config, address)?);
         let port = PortWatch::start(Arc::clone(&device))?;
         let waker = Waker::new().map_err(|error| VerbsError::System(format!("eventfd: {error}")))?;
         let shared = Arc::new(Shared { waker, releases: Mutex::default(), stuck: Mutex::default() });

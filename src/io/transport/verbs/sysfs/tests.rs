@@ -3,6 +3,7 @@ use tempfile::TempDir;
 use super::*;
 
 const V4: &str = "0000:0000:0000:0000:0000:ffff:0a4d:0101";
+const VLAN: &str = "0000:0000:0000:0000:0000:ffff:0a4d:0701";
 const LINK: &str = "fe80:0000:0000:0000:5054:00ff:fe12:3456";
 const V6: &str = "2001:0db8:0000:0000:0000:0000:0000:0001";
 const NONE: &str = "0000:0000:0000:0000:0000:0000:0000:0000";
@@ -135,6 +136,34 @@ fn a_rail_prefers_the_port_that_has_its_address() {
     assert_eq!(device(VerbsConfig::default(), "10.77.1.1").as_deref(), Some("b"));
     assert_eq!(device(named("a"), "10.77.1.1").as_deref(), Some("a"));
     assert_eq!(device(VerbsConfig::default(), "127.0.0.1"), None);
+}
+
+#[test]
+fn the_gid_is_that_of_the_rails_address_unless_an_index_is_configured() {
+    let dir = TempDir::new().unwrap();
+    let gids = [("RoCE v2", LINK), ("RoCE v2", V4), ("IB/RoCE v1", VLAN), ("RoCE v2", VLAN), ("RoCE v2", V6)];
+    device(&dir, "a", "4: ACTIVE", "Ethernet", &gids);
+    let index = |gid_index, address: &str| {
+        let config = VerbsConfig { gid_index, ..named("a") };
+        choose_for(dir.path(), &config, Some(address.parse().unwrap())).unwrap().gid_index
+    };
+    assert_eq!(index(None, "10.77.7.1"), 3);
+    assert_eq!(index(None, "2001:db8::1"), 4);
+    assert_eq!(index(Some(1), "10.77.7.1"), 1);
+    for elsewhere in ["192.0.2.1", "127.0.0.1", "0.0.0.0", "::"] {
+        assert_eq!(index(None, elsewhere), 1, "{elsewhere}");
+    }
+}
+
+#[test]
+fn the_rails_address_is_used_once_the_port_has_it() {
+    let dir = TempDir::new().unwrap();
+    device(&dir, "a", "4: ACTIVE", "Ethernet", &[("RoCE v2", V4)]);
+    let port = ports(dir.path()).remove(0);
+    let index = || port.select_address(GidSelector::Address("10.77.7.1".parse().unwrap())).unwrap().gid_index;
+    assert_eq!(index(), 0);
+    device(&dir, "a", "4: ACTIVE", "Ethernet", &[("RoCE v2", V4), ("RoCE v2", VLAN)]);
+    assert_eq!(index(), 1);
 }
 
 #[test]
