@@ -9,12 +9,12 @@ use tokio::net::UdpSocket;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::rdma;
 use crate::cores::kv_network::links::Links;
 use crate::cores::kv_network::ports::{Listener, Port};
 use crate::cores::kv_network::train::Train;
 use crate::io::net::trains::{Egress, Responder, Sender};
 use crate::io::transport::fabric::Fabric;
-use crate::io::transport::verbs::VerbsConfig;
 
 /// A responder waits this long after a train's first packet, so that one wakeup serves all.
 const BATCH_DELAY: Duration = Duration::from_millis(1);
@@ -33,7 +33,7 @@ pub(super) struct OpenPort {
     unread_trains: u32,
     pub(super) fabric: Option<Arc<dyn Fabric>>,
     /// The last attempt to open the RDMA device.
-    pub(super) verbs_attempt: Option<(VerbsConfig, Instant)>,
+    pub(super) verbs_attempt: Option<(rdma::Settings, Instant)>,
     /// Opening the sockets has failed, which is logged once.
     pub(super) has_failed: bool,
 }

@@ -1,6 +1,7 @@
 //! Asks the decode hosts for their KV ports, and sends the probes that are due.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,9 +33,12 @@ const MAX_VAIN_REQUESTS: u32 = 5;
 /// which other members have kept it in the mesh.
 const SILENCE_MS: u64 = 6_000;
 
+/// The IP addresses of a link's own port and of the peer's.
+type Addresses = [Option<IpAddr>; 2];
+
 enum Event {
     Ports { peer: NodeName, asked_at: Mono, response: Option<PortsResponse> },
-    Written { link: u64, result: Result<(Arc<dyn fabric::Link>, Duration), FabricError> },
+    Written { link: u64, addresses: Addresses, result: Result<(Arc<dyn fabric::Link>, Duration), FabricError> },
 }
 
 #[derive(Default)]
@@ -51,8 +55,8 @@ struct Prober {
     parts: Arc<Parts>,
     config: Arc<AgentConfig>,
     peers: BTreeMap<NodeName, Peer>,
-    /// The RDMA connection of each link whose last write has passed.
-    connections: BTreeMap<u64, Arc<dyn fabric::Link>>,
+    /// The RDMA connection of each link whose last write has passed, and the addresses that it was made for.
+    connections: BTreeMap<u64, (Addresses, Arc<dyn fabric::Link>)>,
     /// At most one for each peer, and one for each port.
     tasks: JoinSet<Event>,
     verdicts: Verdicts,
@@ -106,9 +110,14 @@ impl Prober {
             let (from_port, to_port) = (link.own.name.clone(), link.theirs.name.clone());
             let request =
                 ConnectRequest { from: self.config.node.name.clone(), from_port, to_port, greeting: Vec::new() };
-            let connection = self.connections.remove(&id);
+            let addresses = [link.own.address(), link.theirs.address()];
+            // A queue pair keeps its GIDs, so it would go on probing the network of a port's former address.
+            let connection = match self.connections.remove(&id) {
+                Some((made_for, connection)) if made_for == addresses => Some(connection),
+                _ => None,
+            };
             let write = Write { cores: parts.cores.clone(), fabric, peer: link.peer.clone(), request, connection };
-            self.spawn(Box::pin(async move { Event::Written { link: id, result: write.run().await } }));
+            self.spawn(Box::pin(async move { Event::Written { link: id, addresses, result: write.run().await } }));
         } else if writes {
             links.record_write(id, Written::NotSent);
         }
@@ -172,11 +181,11 @@ impl Prober {
         let network = &self.parts.kv_network;
         let state = &mut *network.lock();
         match event {
-            Event::Written { link, result: Ok((connection, took)) } => {
-                self.connections.insert(link, connection);
+            Event::Written { link, addresses, result: Ok((connection, took)) } => {
+                self.connections.insert(link, (addresses, connection));
                 state.links.record_write(link, Written::Passed { us: took.as_micros() as u32 });
             }
-            Event::Written { link, result: Err(error) } => {
+            Event::Written { link, result: Err(error), .. } => {
                 tracing::debug!(peer = state.links.get(link).map(|it| it.peer.as_str()), %error, "RDMA probe failed");
                 let is_lost = matches!(error, FabricError::PeerGone(_) | FabricError::TimedOut);
                 state.links.record_write(link, if is_lost { Written::Failed } else { Written::NotSent });

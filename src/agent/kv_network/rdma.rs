@@ -2,6 +2,7 @@
 //!
 //! The queue pairs are set up over the mesh, so a port needs no IP address. Peers can write only to probe memory.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -18,19 +19,27 @@ const WRITE_BYTES: u32 = 16 << 10;
 /// The device gives up sooner.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// What an RDMA device is opened with.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct Settings {
+    pub(super) verbs: VerbsConfig,
+    /// The address of the port's UDP probes. RDMA probes use its GID, so that both take the same network.
+    pub(super) address: Option<IpAddr>,
+}
+
 /// Blocks while the device is opened.
 #[cfg(feature = "verbs")]
-pub(super) fn open(config: &VerbsConfig, receives: bool) -> Result<Arc<dyn Fabric>, String> {
+pub(super) fn open(settings: &Settings, receives: bool) -> Result<Arc<dyn Fabric>, String> {
     let arena =
         crate::io::arena::Arena::anonymous(crate::base::model::PAGE_BYTES).map_err(|error| error.to_string())?;
-    match crate::io::transport::verbs::Verbs::start(config, receives, Arc::new(arena)) {
+    match crate::io::transport::verbs::Verbs::start_at(&settings.verbs, settings.address, receives, Arc::new(arena)) {
         Ok(verbs) => Ok(Arc::new(verbs)),
         Err(error) => Err(error.to_string()),
     }
 }
 
 #[cfg(not(feature = "verbs"))]
-pub(super) fn open(_: &VerbsConfig, _: bool) -> Result<Arc<dyn Fabric>, String> {
+pub(super) fn open(_: &Settings, _: bool) -> Result<Arc<dyn Fabric>, String> {
     Err("this build lacks the feature verbs, which the packages have".to_owned())
 }
 

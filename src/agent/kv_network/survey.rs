@@ -58,6 +58,8 @@ pub(crate) async fn run(parts: Arc<Parts>, config: watch::Receiver<Arc<AgentConf
 #[derive(Default)]
 struct Survey {
     interfaces: Vec<Interface>,
+    /// The same, in the order in which an RDMA port with several addresses prefers them.
+    preferred: Vec<Interface>,
     nics: Vec<Nic>,
     /// Each RDMA port, and whether it was up when it was looked up.
     rdma: BTreeMap<String, (bool, Option<RdmaDevice>)>,
@@ -85,15 +87,16 @@ impl Survey {
     }
 
     fn read_devices(&mut self, parts: &Parts, config: &AgentConfig) {
-        let interfaces = device::interfaces();
-        if interfaces != self.interfaces {
+        self.interfaces = device::interfaces();
+        let preferred = by_preference(&self.interfaces, config);
+        if preferred != self.preferred {
             self.rdma.clear();
         }
-        self.interfaces = interfaces;
+        self.preferred = preferred;
         self.nics.clone_from(&parts.nics.borrow());
         self.rdma.retain(|name, (was_up, _)| self.nics.iter().any(|nic| nic.name == *name && nic.is_up == *was_up));
         for nic in self.nics.iter().filter(|nic| nic.rdma_layer.is_some()) {
-            let look_up = || (nic.is_up, rdma_device(&config.nics.sysfs, &nic.name, &self.interfaces));
+            let look_up = || (nic.is_up, rdma_device(&config.nics.sysfs, &nic.name, &self.preferred));
             self.rdma.entry(nic.name.clone()).or_insert_with(look_up);
         }
     }
@@ -263,15 +266,17 @@ impl Survey {
         for (name, (is_up, device)) in &self.rdma {
             let Some(mut verbs) = device.as_ref().map(|it| it.verbs.clone()) else { continue };
             verbs.traffic_class = config.nics.traffic_class.or(verbs.traffic_class);
+            let address = parts.kv_network.lock().ports.get(name).and_then(|open| open.port.address());
+            let settings = rdma::Settings { verbs, address };
             let is_due = parts.kv_network.lock().ports.get(name).is_some_and(|open| {
-                open.verbs_attempt
-                    .as_ref()
-                    .is_none_or(|(tried, at)| *tried != verbs || open.fabric.is_none() && at.elapsed() >= VERBS_RETRY)
+                open.verbs_attempt.as_ref().is_none_or(|(tried, at)| {
+                    *tried != settings || open.fabric.is_none() && at.elapsed() >= VERBS_RETRY
+                })
             });
             if !is_due || !is_up {
                 continue;
             }
-            let opened = rdma::open(&verbs, config.has_role(Role::Decode));
+            let opened = rdma::open(&settings, config.has_role(Role::Decode));
             let mut state = parts.kv_network.lock();
             let Some(open) = state.ports.get_mut(name) else { continue };
             if open.verbs_attempt.is_none()
@@ -284,9 +289,49 @@ impl Survey {
                 };
                 tracing::warn!(port = name, cause, "RDMA probes are not possible, so this port {effect}");
             }
-            open.verbs_attempt = Some((verbs, Instant::now()));
+            open.verbs_attempt = Some((settings, Instant::now()));
             open.port.has_verbs = opened.is_ok();
             open.fabric = opened.ok();
         }
+    }
+}
+
+/// Puts the interfaces that are named as carrying KV caches first, and then the addresses of rails.
+fn by_preference(interfaces: &[Interface], config: &AgentConfig) -> Vec<Interface> {
+    let mut preferred = interfaces.to_vec();
+    // Without RDMA probes, a named VLAN must not come to stand for its port, or nothing would probe it.
+    if config.nics.probe_rdma {
+        let named = config.kv_interfaces();
+        let has_rail = |it: &Interface| config.kv_rails().any(|rail| rail.bind.ip() == it.subnet.address);
+        preferred.sort_by_key(|it| (!named.contains(&it.name), !has_rail(it)));
+    }
+    preferred
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cores::kv_network::ports::Subnet;
+
+    #[test]
+    fn a_port_prefers_a_named_interface_and_then_the_address_of_a_rail() {
+        let interfaces =
+            [("eth0", "10.0.0.1"), ("eth0.7", "10.0.7.1"), ("eth0.8", "10.0.8.1")].map(|(name, address)| Interface {
+                name: name.to_owned(),
+                index: 0,
+                subnet: Subnet { address: address.parse().unwrap(), prefix: 24 },
+            });
+        let first = |rail: &str, nics: &str| {
+            let text = format!(
+                "[node]\nname = 'p0'\nroles = ['prefill']\n[tls]\ndev = true\nallow_insecure_dev = true\n\
+                 [arena]\npath = 'x'\nsize = '64MiB'\n\
+                 [[rails]]\nname = 'r0'\nbind = '{rail}:0'\n[nics]\n{nics}"
+            );
+            by_preference(&interfaces, &AgentConfig::from_toml(&text, "seam.toml").unwrap()).remove(0).name
+        };
+        assert_eq!(first("192.0.2.1", ""), "eth0");
+        assert_eq!(first("10.0.7.1", ""), "eth0.7");
+        assert_eq!(first("10.0.7.1", "kv = ['eth0.8']"), "eth0.8");
+        assert_eq!(first("10.0.7.1", "kv = ['eth0.8']\nprobe_rdma = false"), "eth0");
     }
 }

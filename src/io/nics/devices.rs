@@ -16,7 +16,8 @@ pub(crate) struct RdmaDevice {
     pub(crate) verbs: VerbsConfig,
 }
 
-/// Looks up the RDMA port with this name in readings. That reads its whole GID table.
+/// Looks up the RDMA port with this name in readings. That reads its whole GID table. If the port has the addresses of
+/// several `interfaces`, it gets the first.
 pub(crate) fn rdma_device(root: &Path, name: &str, interfaces: &[Interface]) -> Option<RdmaDevice> {
     let (device, number) = name.split_once(':').unwrap_or((name, "1"));
     let folder = root.join("class/infiniband").join(device);
