@@ -11,6 +11,8 @@ mod memory;
 mod proxy;
 #[cfg(feature = "verbs")]
 mod verbs_only;
+#[cfg(feature = "verbs")]
+mod verbs_unreachable;
 mod world;
 
 use std::sync::Arc;

@@ -93,7 +93,7 @@ fn nixl() -> seam::transport::nixl::NixlConfig {
 const DEVICES: &str = "SEAM_VERBS_DEVICES";
 
 #[cfg(feature = "verbs")]
-fn verbs(node: &str) -> seam::transport::verbs::VerbsConfig {
+pub(crate) fn verbs(node: &str) -> seam::transport::verbs::VerbsConfig {
     let devices = std::env::var(DEVICES).ok();
     let mut devices = devices.iter().flat_map(|devices| devices.split(',')).map(str::to_owned);
     let (first, second) = (devices.next(), devices.next());

@@ -1,31 +1,24 @@
-//! The event loop of the thread that owns the queue pairs.
+//! The event loop of the thread that owns the connected queue pairs. A call that waits for one peer would
+//! stall the writes to all others, so it must not be made here.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::sync::mpsc::{Receiver, TryRecvError};
 use std::time::{Duration, Instant};
 
 use memmap2::MmapRaw;
-use tokio::sync::oneshot;
 
 use super::VerbsError;
-use super::device::{Device, RECEIVE_DEPTH};
-use super::handshake::{self, End};
+use super::device::Device;
 use super::pair::{Receiving, Sending};
 use super::plan::Limits;
-use super::queue_pair::{Channel, QueuePair, RetrySettings};
+use super::queue_pair::{Channel, QueuePair};
 use super::region::Region;
-use super::sysfs::Address;
-use super::window::MAX_WRITES;
 use super::worker::{Command, Ready, Releases, Shared};
 use crate::io::arena::Arena;
-use crate::io::transport::fabric::{Arrivals, FabricError, Put, scratch};
+use crate::io::transport::fabric::{FabricError, Put, scratch};
 use crate::io::transport::waker::wait;
 
-/// The most queue pairs open at once; further ones are refused.
-const MAX_PAIRS: usize = 4_096;
 /// The most commands per iteration, so that completions are not starved.
 const MAX_COMMANDS_PER_ITERATION: usize = 64;
 /// The largest write in bytes; small enough that puts interleave.
@@ -34,12 +27,6 @@ const MAX_WRITE_BYTES: u64 = 256 * 1024;
 const MAX_GATHER_ENTRIES: usize = 16;
 /// The pause after a wake-up from the device that yields no event.
 const EMPTY_PAUSE: Duration = Duration::from_millis(10);
-/// The retry settings of every queue pair. With Soft-RoCE, a dead peer is detected after 5 timeouts of 134 ms. The
-/// InfiniBand specification lets a device take up to four times as long, 2.7 s. The retry counts stay below 7, which
-/// some devices treat as infinite. A shorter timeout would let a brief host stall trigger a retransmission. Soft-RoCE
-/// in Linux 6.1 retransmits from the middle of a message, which its own receiver rejects as invalid. If the peer has no
-/// receive posted, the sender retries for a quarter of a second.
-const RETRY: RetrySettings = RetrySettings { timeout: 15, retries: 4, receive_retries: 6, receive_pause: 24 };
 
 /// Logs a panic of the thread, after which every call fails.
 struct PanicLogger;
@@ -60,7 +47,8 @@ pub(super) fn fault(error: VerbsError) -> FabricError {
     }
 }
 
-enum Pair {
+/// A connected queue pair.
+pub(super) enum Pair {
     Sending(Sending),
     Receiving(Receiving),
 }
@@ -72,12 +60,8 @@ pub(super) struct EventLoop {
     busy: BTreeSet<u64>,
     /// Queue pairs with completions left to poll.
     ready: BTreeSet<u64>,
-    next: u64,
-    channel: Rc<Channel>,
+    channel: Arc<Channel>,
     _regions: [Region; 2],
-    device: Arc<Device>,
-    receives: bool,
-    limits: Limits,
     _arena: Arc<Arena>,
     _scratch: MmapRaw,
     shared: Arc<Shared>,
@@ -86,6 +70,7 @@ pub(super) struct EventLoop {
 impl EventLoop {
     pub(super) fn new(
         device: &Arc<Device>,
+        channel: Arc<Channel>,
         receives: bool,
         arena: Arc<Arena>,
         shared: Arc<Shared>,
@@ -117,12 +102,8 @@ impl EventLoop {
             pairs: BTreeMap::new(),
             busy: BTreeSet::new(),
             ready: BTreeSet::new(),
-            next: 1,
-            channel: Rc::new(Channel::new(device)?),
+            channel,
             _regions: [arena_region, scratch_region],
-            device: Arc::clone(device),
-            receives,
-            limits,
             _arena: arena,
             _scratch: scratch,
             shared,
@@ -219,18 +200,13 @@ impl EventLoop {
 
     fn execute(&mut self, command: Command) {
         match command {
-            Command::Greet(address, over, reply) => {
-                let created = self.sending(address, over);
-                self.reply(reply, created);
-            }
-            Command::Welcome(address, peer, arrivals, reply) => {
-                let created = self.receiving(address, &peer, arrivals);
-                self.reply(reply, created);
-            }
-            Command::Connect(number, peer, reply) => {
-                let connected = self.connect(number, &peer).map_err(fault);
-                // Fails only if the caller is gone, which also releases the pair.
-                let _ = reply.send(connected);
+            Command::Add(mut pair, reply) => {
+                let number = pair.queue_pair().tag();
+                self.pairs.insert(number, *pair);
+                // A caller that is gone may have released the pair before this command was read.
+                if reply.send(()).is_err() {
+                    self.destroy(number);
+                }
             }
             Command::Put(number, job) => match self.pairs.get_mut(&number) {
                 Some(Pair::Sending(sending)) => {
@@ -251,71 +227,12 @@ impl EventLoop {
         }
     }
 
-    fn reply(
-        &mut self,
-        reply: oneshot::Sender<Result<(u64, End), FabricError>>,
-        created: Result<(u64, End), FabricError>,
-    ) {
-        // The caller is gone and will never release the pair.
-        if let Err(Ok((number, _))) = reply.send(created) {
-            self.destroy(number);
-        }
-    }
-
     fn destroy(&mut self, number: u64) {
         if let Some(Pair::Receiving(receiving)) = self.pairs.remove(&number)
             && !receiving.close()
         {
             self.shared.stuck().insert(number);
         }
-    }
-
-    fn sending(&mut self, address: Address, over: Arc<AtomicBool>) -> Result<(u64, End), FabricError> {
-        // This end receives nothing, but the device needs a receive queue of at least one entry.
-        let (number, queue_pair, end) = self.queue_pair(address, MAX_WRITES, 1, self.limits.gather_entries, false)?;
-        self.pairs.insert(number, Pair::Sending(Sending::new(queue_pair, end.first_packet, over)));
-        Ok((number, end))
-    }
-
-    fn receiving(&mut self, address: Address, peer: &End, arrivals: Arc<Arrivals>) -> Result<(u64, End), FabricError> {
-        let (number, mut queue_pair, end) = self.queue_pair(address, 1, RECEIVE_DEPTH, 1, self.receives)?;
-        // Post receives before the first announcement can arrive.
-        (0..RECEIVE_DEPTH).try_for_each(|_| queue_pair.receive()).map_err(fault)?;
-        queue_pair.receive_from(peer, RETRY).map_err(fault)?;
-        self.pairs.insert(number, Pair::Receiving(Receiving::new(queue_pair, arrivals)));
-        Ok((number, end))
-    }
-
-    fn connect(&mut self, number: u64, peer: &End) -> Result<(), VerbsError> {
-        let Some(Pair::Sending(sending)) = self.pairs.get_mut(&number) else {
-            return Err(VerbsError::System("the link is closed".to_owned()));
-        };
-        sending.connect(peer, RETRY)
-    }
-
-    fn queue_pair(
-        &mut self,
-        address: Address,
-        sends: u32,
-        receives: u32,
-        gather_entries: usize,
-        is_writable: bool,
-    ) -> Result<(u64, QueuePair, End), FabricError> {
-        if self.pairs.len() >= MAX_PAIRS {
-            return Err(FabricError::Local(format!("queue pair limit reached: {MAX_PAIRS} are open")));
-        }
-        let number = self.next;
-        self.next += 1;
-        let mut queue_pair =
-            QueuePair::new(&self.channel, address, number, sends, receives, gather_entries).map_err(fault)?;
-        queue_pair.initialise(is_writable).map_err(fault)?;
-        queue_pair.arm().map_err(fault)?;
-        // Use a random first PSN, so that stale packets for an earlier pair with this number are dropped.
-        let mut first_packet = [0; 4];
-        getrandom::fill(&mut first_packet).map_err(|error| FabricError::Local(error.to_string()))?;
-        let end =
-            self.device.end(address, queue_pair.number(), u32::from_le_bytes(first_packet) & handshake::MAX_PACKET);
-        Ok((number, queue_pair, end))
     }
 }
 

@@ -9,10 +9,11 @@ use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use super::handshake::{self, End, Memory};
-use super::pair::Job;
+use super::pair::{Job, Receiving, Sending};
 use super::plan::Plan;
+use super::queue_pair::QueuePair;
 use super::worker::{Ready, Worker};
-use super::{VerbsConfig, VerbsError};
+use super::{VerbsConfig, VerbsError, event_loop};
 use crate::base::codec;
 use crate::base::model::NodeName;
 use crate::io::arena::Arena;
@@ -57,11 +58,10 @@ impl Fabric for Verbs {
 
     fn greet<'a>(&'a self, _peer: &'a NodeName) -> BoxFuture<'a, Result<Greeting, FabricError>> {
         Box::pin(async {
-            let over = Arc::new(AtomicBool::new(false));
-            let (pair, end) = self.worker.greet(Arc::clone(&over)).await?;
-            let pair = Pair { worker: Arc::clone(&self.worker), number: pair };
+            let (queue_pair, end) = self.worker.setup()?.create_sender().await?;
             let words = encoded(&handshake::Greeting { end: end.clone() })?;
-            let opening = VerbsOpening { pair, end, over, ready: Arc::clone(&self.ready) };
+            let opening =
+                VerbsOpening { queue_pair, end, worker: Arc::clone(&self.worker), ready: Arc::clone(&self.ready) };
             Ok(Greeting { words, opening: Box::new(opening) })
         })
     }
@@ -73,8 +73,9 @@ impl Fabric for Verbs {
                 return Err(FabricError::Local("this host only sends, and accepts no incoming transfers".to_owned()));
             }
             let arrivals = Arc::new(Arrivals::default());
-            let (pair, end) = self.worker.welcome(&greeting, Arc::clone(&arrivals)).await?;
-            let pair = Pair { worker: Arc::clone(&self.worker), number: pair };
+            let (queue_pair, end) = self.worker.setup()?.accept(&greeting).await?;
+            let pair = Pair { worker: Arc::clone(&self.worker), number: queue_pair.tag() };
+            self.worker.add(event_loop::Pair::Receiving(Receiving::new(queue_pair, Arc::clone(&arrivals)))).await?;
             let scratch = half(&self.ready.scratch);
             let words = encoded(&handshake::Welcome { end, arena: self.ready.arena, scratch })?;
             Ok(Welcome { words, entry: Arc::new(VerbsEntry { pair, arrivals }) })
@@ -113,18 +114,21 @@ impl Drop for Pair {
 }
 
 struct VerbsOpening {
-    pair: Pair,
+    queue_pair: QueuePair,
     end: End,
-    over: Arc<AtomicBool>,
+    worker: Arc<Worker>,
     ready: Arc<Ready>,
 }
 
 impl Opening for VerbsOpening {
     fn connect(self: Box<Self>, welcome: Vec<u8>) -> BoxFuture<'static, Result<Arc<dyn Link>, FabricError>> {
         Box::pin(async move {
-            let Self { pair, end, over, ready } = *self;
-            let handshake::Welcome { end, arena, scratch } = handshake::welcome(&welcome, &end, u64::from(HALF))?;
-            pair.worker.connect(pair.number, end).await?;
+            let Self { queue_pair, end: own, worker, ready } = *self;
+            let handshake::Welcome { end, arena, scratch } = handshake::welcome(&welcome, &own, u64::from(HALF))?;
+            let queue_pair = worker.setup()?.connect_sender(queue_pair, &own, end).await?;
+            let pair = Pair { worker, number: queue_pair.tag() };
+            let over = Arc::new(AtomicBool::new(false));
+            pair.worker.add(event_loop::Pair::Sending(Sending::new(queue_pair, Arc::clone(&over)))).await?;
             Ok(Arc::new(VerbsLink { pair, arena, scratch, over, ready }) as Arc<dyn Link>)
         })
     }

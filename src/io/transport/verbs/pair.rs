@@ -8,9 +8,8 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
 use super::device::VerbsError;
-use super::handshake::End;
 use super::plan::Plan;
-use super::queue_pair::{QueuePair, Request, RetrySettings};
+use super::queue_pair::{QueuePair, Request};
 use super::status;
 use super::window::Window;
 use crate::io::transport::fabric::{Arrivals, FabricError, Put};
@@ -47,7 +46,6 @@ struct Transfer {
 /// The sending end of a link.
 pub(super) struct Sending {
     queue_pair: QueuePair,
-    first_packet: u32,
     window: Window,
     transfers: VecDeque<Transfer>,
     /// Tells the link's owner that it has failed.
@@ -56,14 +54,9 @@ pub(super) struct Sending {
 }
 
 impl Sending {
-    pub(super) fn new(queue_pair: QueuePair, first_packet: u32, over: Arc<AtomicBool>) -> Self {
+    pub(super) fn new(queue_pair: QueuePair, over: Arc<AtomicBool>) -> Self {
         let (window, transfers) = (Window::default(), VecDeque::new());
-        Self { queue_pair, first_packet, window, transfers, over, failed: None }
-    }
-
-    pub(super) fn connect(&mut self, peer: &End, retry: RetrySettings) -> Result<(), VerbsError> {
-        self.queue_pair.receive_from(peer, retry)?;
-        self.queue_pair.send_from(self.first_packet, retry)
+        Self { queue_pair, window, transfers, over, failed: None }
     }
 
     pub(super) fn queue_pair(&mut self) -> &mut QueuePair {

@@ -2,11 +2,11 @@
 
 use std::ffi::{c_int, c_void};
 use std::os::fd::BorrowedFd;
-use std::rc::Rc;
 use std::sync::Arc;
 
 use rdma_sys as sys;
 use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::device::{Device, VerbsError, check_errno, check_route, failed};
 use super::region::RECEIVE_ACCESS;
@@ -18,6 +18,11 @@ pub(super) struct Channel {
     channel: *mut sys::ibv_comp_channel,
     device: Arc<Device>,
 }
+
+// SAFETY: libibverbs locks a channel's state, so its queues may be created and destroyed on several threads at once.
+unsafe impl Send for Channel {}
+// SAFETY: as above.
+unsafe impl Sync for Channel {}
 
 impl Channel {
     pub(super) fn new(device: &Arc<Device>) -> Result<Self, VerbsError> {
@@ -54,7 +59,7 @@ impl Channel {
 
 impl Drop for Channel {
     fn drop(&mut self) {
-        // SAFETY: every completion queue on this channel holds an `Rc` of it, so none is left.
+        // SAFETY: every completion queue on this channel holds an `Arc` of it, so none is left.
         unsafe { (self.device.api.destroy_comp_channel)(self.channel) };
     }
 }
@@ -67,7 +72,18 @@ pub(super) struct QueuePair {
     address: Address,
     /// Destroying the pair has failed.
     is_leaked: bool,
-    channel: Rc<Channel>,
+    slot: Slot,
+    channel: Arc<Channel>,
+}
+
+// SAFETY: libibverbs ties neither a queue pair nor a completion queue to the thread that created it.
+unsafe impl Send for QueuePair {}
+
+/// A queue pair's identity within its port, and its share of the port's limit.
+pub(super) struct Slot {
+    /// The number that its completion events carry.
+    pub(super) tag: u64,
+    pub(super) _permit: OwnedSemaphorePermit,
 }
 
 /// A completion.
@@ -107,20 +123,19 @@ pub(super) struct RetrySettings {
 }
 
 impl QueuePair {
-    /// Creates a pair with queue depths `sends` and `receives`, and `gather_entries` per send. Its events carry
-    /// `tag`.
+    /// Creates a pair with queue depths `sends` and `receives`, and `gather_entries` per send.
     pub(super) fn new(
-        channel: &Rc<Channel>,
+        channel: &Arc<Channel>,
         address: Address,
-        tag: u64,
+        slot: Slot,
         sends: u32,
         receives: u32,
         gather_entries: usize,
     ) -> Result<Self, VerbsError> {
-        let (channel, Device { api, context, domain, .. }) = (Rc::clone(channel), &*channel.device);
+        let (channel, Device { api, context, domain, .. }) = (Arc::clone(channel), &*channel.device);
         let entries = c_int::try_from(sends.saturating_add(receives)).unwrap_or(c_int::MAX);
         // SAFETY: the device is open and the channel belongs to it.
-        let queue = unsafe { (api.create_cq)(*context, entries, tag as *mut c_void, channel.channel, 0) };
+        let queue = unsafe { (api.create_cq)(*context, entries, slot.tag as *mut c_void, channel.channel, 0) };
         if queue.is_null() {
             return Err(failed("ibv_create_cq"));
         }
@@ -138,11 +153,15 @@ impl QueuePair {
             unsafe { (api.destroy_cq)(queue) };
             return Err(error);
         }
-        Ok(Self { pair, queue, address, is_leaked: false, channel })
+        Ok(Self { pair, queue, address, is_leaked: false, slot, channel })
     }
 
     fn device(&self) -> &Device {
         &self.channel.device
+    }
+
+    pub(super) fn tag(&self) -> u64 {
+        self.slot.tag
     }
 
     pub(super) fn number(&self) -> u32 {
@@ -161,7 +180,7 @@ impl QueuePair {
         self.modify("ibv_modify_qp to INIT", to, &mask)
     }
 
-    /// Moves to RTR (ready to receive), from this peer only.
+    /// Moves to RTR (ready to receive), from this peer only. Blocks while the peer's address is resolved.
     pub(super) fn receive_from(&mut self, peer: &handshake::End, retry: RetrySettings) -> Result<(), VerbsError> {
         use sys::ibv_qp_attr_mask as Mask;
         let mut to = attributes(sys::ibv_qp_state::IBV_QPS_RTR);

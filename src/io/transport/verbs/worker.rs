@@ -2,22 +2,23 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::{oneshot, watch};
 
 use super::device::Device;
-use super::event_loop::{EventLoop, fault};
-use super::handshake::{self, End, Memory};
+use super::event_loop::{EventLoop, Pair};
+use super::handshake::Memory;
 use super::pair::Job;
 use super::plan::Limits;
-use super::sysfs::Address;
+use super::queue_pair::Channel;
+use super::setup::Setup;
 use super::watch::PortWatch;
 use super::{VerbsConfig, VerbsError};
 use crate::io::arena::Arena;
-use crate::io::transport::fabric::{Arrivals, FabricError, Put};
+use crate::io::transport::fabric::{FabricError, Put};
 use crate::io::transport::starting;
 use crate::io::transport::waker::Waker;
 
@@ -36,12 +37,8 @@ pub(super) struct Ready {
 }
 
 pub(super) enum Command {
-    /// Creates a sending queue pair.
-    Greet(Address, Arc<AtomicBool>, oneshot::Sender<Result<(u64, End), FabricError>>),
-    /// Connects a sending queue pair to its peer.
-    Connect(u64, End, oneshot::Sender<Result<(), FabricError>>),
-    /// Creates a queue pair that receives from a peer.
-    Welcome(Address, End, Arc<Arrivals>, oneshot::Sender<Result<(u64, End), FabricError>>),
+    /// Takes over a connected queue pair.
+    Add(Box<Pair>, oneshot::Sender<()>),
     Put(u64, Job),
     /// Destroys a receiving queue pair.
     Close(u64, oneshot::Sender<bool>),
@@ -80,7 +77,7 @@ pub(super) struct Worker {
     shared: Arc<Shared>,
     puts: AtomicU64,
     ended: watch::Receiver<()>,
-    device: Arc<Device>,
+    setup: Setup,
     pub(super) port: PortWatch,
 }
 
@@ -100,10 +97,13 @@ impl Worker {
         let (commands, received) = sync_channel(MAX_COMMANDS);
         let (ready, started) = std::sync::mpsc::channel();
         let (alive, ended) = watch::channel(());
-        let (opened, thread_shared) = (Arc::clone(&device), Arc::clone(&shared));
+        let channel = Arc::new(Channel::new(&device)?);
+        let opened = Arc::clone(&device);
+        let thread_channel = Arc::clone(&channel);
+        let thread_shared = Arc::clone(&shared);
         let run = move || {
             let _ended_when_dropped = alive;
-            match EventLoop::new(&opened, receives, arena, thread_shared) {
+            match EventLoop::new(&opened, thread_channel, receives, arena, thread_shared) {
                 Ok((event_loop, known)) => {
                     // Fails only if the caller is gone, in which case the command channel is closed too.
                     let _ = ready.send(Ok(known));
@@ -115,40 +115,25 @@ impl Worker {
         let thread = std::thread::Builder::new().name("seam-verbs".to_owned());
         thread.spawn(run).map_err(|error| VerbsError::System(error.to_string()))?;
         let ready = starting::started(&started, "verbs", arena_bytes).map_err(VerbsError::System)??;
-        Ok((Self { commands, shared, puts: AtomicU64::new(1), ended, device, port }, ready))
+        let setup = Setup::new(device, channel, ready.limits.gather_entries);
+        Ok((Self { commands, shared, puts: AtomicU64::new(1), ended, setup, port }, ready))
     }
 
-    pub(super) async fn greet(&self, over: Arc<AtomicBool>) -> Result<(u64, End), FabricError> {
-        let address = self.address().await?;
-        self.call(|reply| Command::Greet(address, over, reply)).await
-    }
-
-    pub(super) async fn connect(&self, pair: u64, peer: End) -> Result<(), FabricError> {
-        self.call(|reply| Command::Connect(pair, peer, reply)).await
-    }
-
-    pub(super) async fn welcome(&self, greeting: &[u8], arrivals: Arc<Arrivals>) -> Result<(u64, End), FabricError> {
-        let address = self.address().await?;
-        let peer = handshake::greeting(greeting, &self.device.end(address, 0, 0))?.end;
-        self.call(|reply| Command::Welcome(address, peer, arrivals, reply)).await
-    }
-
-    /// Looks up the source address for a new connection. Reading sysfs is slow, so it runs off the verbs thread.
-    async fn address(&self) -> Result<Address, FabricError> {
+    /// Sets up queue pairs, unless the port is down or the rail is closed.
+    pub(super) fn setup(&self) -> Result<&Setup, FabricError> {
         self.check_port()?;
-        let device = Arc::clone(&self.device);
-        let address = tokio::task::spawn_blocking(move || device.address()).await;
-        address.map_err(|error| FabricError::Local(error.to_string()))?.map_err(fault)
+        if self.ended.has_changed().is_err() {
+            return Err(ended());
+        }
+        Ok(&self.setup)
     }
 
-    async fn call<T>(
-        &self,
-        command: impl FnOnce(oneshot::Sender<Result<T, FabricError>>) -> Command,
-    ) -> Result<T, FabricError> {
-        self.check_port()?;
-        let (reply, response) = oneshot::channel();
-        self.send_command(command(reply))?;
-        response.await.unwrap_or_else(|_| Err(ended()))
+    /// Hands a connected queue pair to the thread. The caller must [`forget`](Self::forget) it later, even if it drops
+    /// this future.
+    pub(super) async fn add(&self, pair: Pair) -> Result<(), FabricError> {
+        let (reply, added) = oneshot::channel();
+        self.send_command(Command::Add(Box::new(pair), reply))?;
+        added.await.map_err(|_| ended())
     }
 
     /// Allocates a put number.
