@@ -147,7 +147,9 @@ fn a_single_failed_request_is_a_finding_with_any_gateway_version() {
 
 #[test]
 fn one_bad_path_blames_no_host() {
-    let mesh = mesh([("p0", gray("d1", "between")), ("d0", json!({})), ("d1", json!({}))]);
+    let mut p0 = gray("d1", "between");
+    p0["cells"].as_array_mut().unwrap().insert(0, json!({"to": "d0", "state": "healthy", "gbps": 100.0}));
+    let mesh = mesh([("p0", p0), ("d0", json!({})), ("d1", json!({}))]);
     assert!(mesh.headline.starts_with("p0>d1 is gray since 18:09: check the network"), "{}", mesh.headline);
     assert_eq!(mesh.findings[0].next.as_ref().unwrap().command(), "seamctl take-out 'p0>d1' --for 1h");
     assert!(answer(&mesh, "Which host").starts_with("none"));

@@ -5,6 +5,7 @@ use std::ops::Bound;
 use super::{HealthCore, TrackedPath};
 use crate::base::core::Mono;
 use crate::base::model::PathId;
+use crate::cores::health::live::{MIN_BULK_WIRE_MS, Reference};
 use crate::cores::health::pace::MAX_DEADLINE_MS;
 use crate::cores::health::{Canary, MeshTrack, SampleKind};
 
@@ -44,7 +45,12 @@ impl HealthCore {
         if tracks.map(|track| track.recent_tests(now)).sum::<usize>() >= MAX_RECENT_TESTS {
             return None;
         }
-        let bytes = self.with_peers(path, SampleKind::Bulk).into_iter().find_map(MeshTrack::bulk_probe_bytes)?;
+        let peers = self.with_peers(path, SampleKind::Bulk);
+        let bytes = peers.iter().find_map(|track| track.bulk_probe_bytes())?;
+        // A short probe cannot measure bandwidth, and other hosts' transfers would make it look like a collapse.
+        if Reference::for_bulk_probe(now, bytes, &peers).usual_ms() < MIN_BULK_WIRE_MS {
+            return None;
+        }
         self.paths.get_mut(path)?.track.as_mesh_mut()?.record_test(now);
         Some(Canary { path: path.clone(), bytes, deadline_ms: MAX_DEADLINE_MS })
     }

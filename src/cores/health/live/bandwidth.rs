@@ -103,12 +103,17 @@ impl BandwidthTrack {
         if self.proven != Some(1.0) {
             return None;
         }
-        let mut shares: Vec<f64> = self.newest.iter().map(|bulk| bulk.share).collect();
-        shares.sort_by(f64::total_cmp);
+        let shares = self.sorted_shares();
         let middle = shares.len() / 2;
         let upper = shares.get(middle).copied()?;
         let odd = shares.len() % 2 == 1;
         Some(if odd { upper } else { (shares.get(middle.checked_sub(1)?)? + upper) / 2.0 })
+    }
+
+    fn sorted_shares(&self) -> Vec<f64> {
+        let mut shares: Vec<f64> = self.newest.iter().map(|bulk| bulk.share).collect();
+        shares.sort_by(f64::total_cmp);
+        shares
     }
 
     /// Inserts a large sample in time order. Returns false if it is too old to be kept.
@@ -163,8 +168,10 @@ impl BandwidthTrack {
         // Do not degrade the path if its newest sample is good: the earlier ones may have been slow only because the
         // peer stalled.
         let newest = self.newest.back().map_or(0.0, |bulk| bulk.share);
+        // More than half of the samples must agree. The mean of two would let a single hiccup degrade the path.
+        let upper_median = self.sorted_shares().get(self.newest.len() / 2).copied().unwrap_or(0.0);
         let indicated = match ratio {
-            Some(ratio) if self.newest.len() >= MIN_BULK_SAMPLES => bandwidth_state(thresholds, ratio.max(newest)),
+            Some(_) if self.newest.len() >= MIN_BULK_SAMPLES => bandwidth_state(thresholds, upper_median.max(newest)),
             _ => PathState::Healthy,
         };
         if worse(self.state, indicated) != self.state {
@@ -231,6 +238,13 @@ mod tests {
         assert_eq!(feed(&mut track, 0, 0.1), Healthy);
         assert_eq!(track.ratio(), Some(0.1));
         assert_eq!(feed(&mut track, 1, 0.1), QuarantineCandidate);
+    }
+
+    #[test]
+    fn one_hiccup_after_one_good_sample_does_not_degrade_a_path() {
+        let mut track = BandwidthTrack::default();
+        feed(&mut track, 0, 1.0);
+        assert_eq!(feed(&mut track, 1, 0.05), Healthy);
     }
 
     #[test]

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::window::{FreshStats, FreshWindow};
 use crate::base::core::Mono;
-use crate::cores::health::Thresholds;
 use crate::cores::health::window::{Point, WindowStats};
+use crate::cores::health::{SampleKind, Thresholds};
 
 /// Delays count once this many samples of the window have one.
 const DELAYS_TO_CONFIRM: usize = 4;
@@ -23,14 +23,14 @@ pub(super) struct Delays {
 }
 
 impl Delays {
-    /// Adds a transfer, and returns false if it is out of order. `is_own` says that Seam made it. An engine reports its
-    /// transfers in batches, so their end times do not show whether they met the same stall.
-    pub(super) fn add(&mut self, taken: Mono, point: Point, is_own: bool) -> bool {
+    /// Adds a sample, and returns false if it is out of order. Only Seam's own transfers are spaced out. Bulk probes
+    /// never overlap, and an engine reports in batches, so its end times do not show which transfers met one stall.
+    pub(super) fn add(&mut self, taken: Mono, point: Point, kind: SampleKind) -> bool {
         if let Some(newest) = self.window.newest() {
             if taken < newest {
                 return false;
             }
-            if is_own && taken.ms_since(newest) < SPACING_MS {
+            if kind == SampleKind::Transfer && taken.ms_since(newest) < SPACING_MS {
                 return true;
             }
         }

@@ -46,7 +46,7 @@ impl MeshTrack {
                 self.short_probes.add(taken, sample.bytes, moving_ms, self.bandwidth.state());
             }
             let point = Point { latency_ms: timing.delay_ms, drop_rate: 0.0, bytes: sample.bytes };
-            if !self.delays.add(taken, point, is_own) {
+            if !self.delays.add(taken, point, sample.kind) {
                 return false;
             }
             self.observe_window(settings, taken, false);

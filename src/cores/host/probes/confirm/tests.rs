@@ -294,9 +294,9 @@ fn a_link_so_slow_that_all_bulk_probes_overlap_is_noticed() {
 
 #[test]
 fn a_lasting_loss_of_bandwidth_costs_one_more_bulk_probe() {
-    // The bandwidth track takes the median of five samples. The latency track needs one, and the first follow-up
-    // probe is sent in the same second.
-    for (backend, samples) in [("quic", 3), ("verbs", 2)] {
+    // The bandwidth track takes the median of five samples. A short probe's delay counts once four have had it,
+    // which the follow-up probes supply at once.
+    for (backend, samples) in [("quic", 3), ("verbs", 4)] {
         let (mut bench, mut sent) = (Bench::warm(backend, Profile::Mesh, 200), 0);
         while bench.alarms.is_empty() && bench.now < Mono(0).plus_ms(200_000) {
             bench.run(1, SampleKind::Bulk, |_| {
