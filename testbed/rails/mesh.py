@@ -44,7 +44,7 @@ class Mesh:
         """Starts the busy loops and then the agents, and waits until every path has enough samples."""
         with ExitStack() as stack:
             for _ in range(self.case.busy_loops):
-                # The loop stays in this session, so that the scheduler gives it no group of its own.
+                # Without setsid, the loop shares a scheduler autogroup with the agents, and competes with them.
                 loop = [sys.executable, "-c", "while True: pass"]
                 stack.enter_context(Process("a busy loop", loop, self.folder / "busy.log", own_session=False))
             agents = []
