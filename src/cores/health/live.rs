@@ -54,6 +54,7 @@ pub(crate) use probe_speed::is_far_slower;
 pub use proven::{PROVEN_FOR_MS, Proven};
 pub(super) use reference::Reference;
 pub use silence::SILENCE_MS;
+pub(crate) use timing::LATENESS_FACTOR;
 pub use transfers::{Stage, TransferTrack};
 use window::FreshStats;
 pub use window::FreshWindow;

@@ -121,12 +121,8 @@ impl<'a> Findings<'a> {
     fn blamed_host(&mut self, node: &NodeName, blame: Blame, cells: &[(&NodeName, &Cell)]) {
         let network = format!("the network {} {node}", if blame == Blame::Source { "from" } else { "to" });
         let symptom = if cells.iter().all(|(_, cell)| cell.lossy) { "loses packets" } else { "is slow" };
-        let rails: BTreeSet<_> = cells.iter().map(|(_, cell)| cell.only_rail.as_ref()).collect();
-        let rail = match rails.first() {
-            Some(Some(rail)) if rails.len() == 1 => format!(" on {rail}"),
-            _ => String::new(),
-        };
-        let (effect, figures) = (format!("{network} {symptom}{rail}"), self.figures(cells));
+        let effect = format!("{network} {symptom}{}", on_rail(cells));
+        let figures = self.figures(cells);
         let found = match self.evidence.nics.get(node).and_then(|nics| self.nic_fault(node, likely_cause(nics)?)) {
             Some(fault) => {
                 let evidence = if figures.is_empty() { effect } else { format!("{effect}: {figures}") };
@@ -144,7 +140,8 @@ impl<'a> Findings<'a> {
                     .with_alert("SeamNodeGfsHigh")
             }
         };
-        self.warn(Diagnosis { wants_drain: rails.contains(&None), ..found.blaming([node]) });
+        let wants_drain = cells.iter().any(|(_, cell)| cell.only_rail.is_none());
+        self.warn(Diagnosis { wants_drain, ..found.blaming([node]) });
     }
 
     /// Whether `source` can still send if this cell's worst path is taken out.
@@ -184,7 +181,7 @@ impl<'a> Findings<'a> {
                 ttl: Some(OTHERS_FOR.to_owned()),
                 ..OrderRequest::of(Action::TakeOut)
             };
-            let advice = format!("{check}; taking it out stops all traffic");
+            let advice = format!("{check}; taking it out also moves the tolerant classes off it");
             self.add(Level::Warning, found.with_advice(advice).with_alert("SeamPathGray"), Some(next));
         }
     }
@@ -193,4 +190,13 @@ impl<'a> Findings<'a> {
 /// The first faulty NIC that may carry KV caches.
 pub(super) fn likely_cause(nics: &[Nic]) -> Option<&Nic> {
     nics.iter().find(|nic| nic.fault.is_some() && nic.may_carry_kv(nics))
+}
+
+/// Returns " on RAIL" if the same single rail is bad in all these pairs, and otherwise an empty text.
+pub(super) fn on_rail(cells: &[(&NodeName, &Cell)]) -> String {
+    let rails: BTreeSet<_> = cells.iter().map(|(_, cell)| cell.only_rail.as_ref()).collect();
+    match rails.first() {
+        Some(Some(rail)) if rails.len() == 1 => format!(" on {rail}"),
+        _ => String::new(),
+    }
 }

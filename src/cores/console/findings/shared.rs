@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::Findings;
-use super::network::likely_cause;
+use super::network::{likely_cause, on_rail};
 use crate::base::model::NodeName;
 use crate::cores::console::Cell;
 use crate::cores::console::text::{names, since};
@@ -31,11 +31,7 @@ impl<'a> Findings<'a> {
             return others;
         }
         let symptom = if shared.iter().all(|(_, cell)| cell.lossy) { "lose packets" } else { "are slow" };
-        let rails: BTreeSet<_> = shared.iter().map(|(_, cell)| cell.only_rail.as_ref()).collect();
-        let rail = match rails.first() {
-            Some(Some(rail)) if rails.len() == 1 => format!(" on {rail}"),
-            _ => String::new(),
-        };
+        let rail = on_rail(&shared);
         let since = since(shared.iter().filter_map(|(_, cell)| cell.since_ms).min(), self.mesh.now_ms);
         let line = format!("the paths of {} of {} host pairs {symptom}{rail}{since}", shared.len(), all.len());
         let mut evidence = format!("from {} to {}", names(&sources), names(&destinations));

@@ -30,8 +30,8 @@ impl MeshTrack {
         let thresholds = &settings.thresholds;
         let moving_ms = (sample.elapsed_ms - self.stats(thresholds).base_latency_ms).max(MIN_MOVING_MS);
         // The neighbours may have overlapped their concurrent traffic less than this transfer did. So it is always
-        // allowed the time that all the bytes in flight need at the rail's best rate.
-        let best_wire_ms = rail.share(taken).map_or(0.0, |share| measured.idle_wire_ms / share);
+        // allowed the time that all the bytes in flight need at the rail's best rate, or at first at its declared one.
+        let best_wire_ms = measured.idle_wire_ms / rail.share(taken).unwrap_or(1.0);
         let shared_wire_ms = best_wire_ms / timing::size_of(sample).own_share();
         let timing =
             Timing::of(sample, moving_ms, reference.expected.map(|expected| expected.at_least(shared_wire_ms)));
@@ -39,11 +39,13 @@ impl MeshTrack {
             self.baseline_mut(sample.kind).record(taken, timing::size_of(sample), moving_ms, timing.is_outlier());
         }
         let is_own = sample.kind != SampleKind::Reported;
+        // The whole time counts, because what is left of it after the round trip can be next to nothing.
+        let achieved_share = measured.idle_wire_ms / sample.elapsed_ms.max(MIN_MOVING_MS);
         if !timing.is_large {
             // A rail without an achieved bandwidth has carried no large transfer, so its bandwidth does not matter.
             if sample.kind == SampleKind::Bulk && sample.inflight_bytes == 0 && rail.share(taken).is_some() {
-                rail.record(taken, measured.idle_wire_ms / moving_ms);
-                self.short_probes.add(taken, sample.bytes, moving_ms, self.bandwidth.state());
+                rail.record(taken, achieved_share);
+                self.short_probes.add(taken, sample.bytes, moving_ms.max(best_wire_ms), self.bandwidth.state());
             }
             let point = Point { latency_ms: timing.delay_ms, drop_rate: 0.0, bytes: sample.bytes };
             if !self.delays.add(taken, point, sample.kind) {
@@ -53,7 +55,7 @@ impl MeshTrack {
             self.is_suspect = is_own && timing.is_outlier() && self.delays.count(thresholds, taken) > 1;
             return true;
         }
-        rail.record(taken, measured.idle_wire_ms / moving_ms);
+        rail.record(taken, achieved_share);
         if reference.expected.is_none() {
             return true;
         }

@@ -10,7 +10,7 @@ const OUTLIER_BELOW: f64 = 0.6;
 const FAR_OUTLIER_BELOW: f64 = 0.4;
 /// A stall of this host explains a delay of up to this many times its length, because the timer that measures stalls
 /// misses the start of each, and misses short ones entirely.
-const STALL_FACTOR: f64 = 2.0;
+pub(crate) const LATENESS_FACTOR: f64 = 2.0;
 /// The time of a transfer of up to this many bytes is mostly overhead, however long it is.
 const SMALL_BYTES: u64 = 64 * 1024;
 
@@ -35,7 +35,7 @@ impl Timing {
     /// `moving_ms` is the sample's time less the path's round trip. Without an expected time, the transfer is ordinary.
     pub(super) fn of(sample: &Sample, moving_ms: f64, expected: Option<Expected>) -> Self {
         let expected = expected.unwrap_or(Expected { usual_ms: moving_ms, tail_ms: moving_ms, samples: 1 });
-        let unexplained_ms = (moving_ms - STALL_FACTOR * sample.late_ms).max(0.0);
+        let unexplained_ms = (moving_ms - LATENESS_FACTOR * sample.late_ms).max(0.0);
         // Scheduling alone can add a few milliseconds to any transfer.
         let allowed_ms = expected.cautious_tail_ms() + MIN_BULK_WIRE_MS;
         let allowed_share = allowed_ms / unexplained_ms.max(allowed_ms);

@@ -12,6 +12,7 @@ use std::f64::consts::FRAC_1_SQRT_2;
 
 use crate::base::core::Mono;
 use crate::base::model::Profile;
+use crate::cores::health::live::LATENESS_FACTOR;
 use crate::cores::health::state::RELEASE_BELOW;
 use crate::cores::health::{RAIL_QUEUE_BYTES, SampleKind, Settings};
 use crate::cores::host::transfers::{Ended, Measured};
@@ -28,10 +29,7 @@ const BULK_MARGIN: f64 = 0.25;
 /// A bulk probe that overlaps others may take up to this multiple of its usual time without counting as slow. There
 /// must be a limit, because on a slow link all bulk probes overlap.
 const MAX_CROWDING: f64 = 16.0;
-/// A measured stall explains a probe delay of up to this many times its length. Stalls are underestimated, because the
-/// timer that detects them misses the start of each, and misses short ones entirely. The factor is larger for a bulk
-/// probe, which spans many scheduler time slices.
-const LATENESS_FACTOR: f64 = 2.0;
+/// A bulk probe spans many scheduler time slices, so a stall explains more of its delay than [`LATENESS_FACTOR`] says.
 const BULK_LATENESS_FACTOR: f64 = 4.0;
 
 /// Confirmation thresholds, derived from the health settings.
