@@ -253,3 +253,12 @@ fn transfers_that_keep_their_host_busy_do_not_freeze_it() {
     }
     assert!(bench.frozen.is_empty());
 }
+
+#[test]
+fn the_first_large_transfer_of_a_rail_may_take_its_time_on_the_wire() {
+    let mut bench = started(1, 100.0);
+    bench.sample(Sample { inflight_bytes: 9_000_000_000, ..moved(0, SampleKind::Transfer, 412_000_000, 66.0) });
+    bench.until(bench.ms() + 700);
+    bench.sample(Sample { inflight_bytes: 412_000_000, ..moved(0, SampleKind::Transfer, 9_000_000_000, 752.0) });
+    assert_eq!(bench.transitions, []);
+}
