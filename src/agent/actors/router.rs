@@ -231,7 +231,7 @@ impl RouterHandle {
 
     /// [`Fleet::prefixes`], with the plain hashes that all gateways share.
     pub(crate) fn prefixes(&self, engine: &NodeName, rank: u16) -> Vec<(u64, u64)> {
-        let mut blocks = self.read(|fleet, _| fleet.prefixes(engine, rank));
+        let mut blocks = self.read(|fleet, _| fleet.engines.prefixes(engine, rank));
         if let Some(key) = self.key.get() {
             blocks.iter_mut().for_each(|(hash, _)| *hash = key.remove(*hash));
         }

@@ -24,7 +24,7 @@ impl Drained {
         }
         cores.router.read(|fleet, _| {
             let mut names = BTreeMap::from_iter(hosts.iter().map(|host| (host.clone(), host.clone())));
-            names.extend(fleet.engines_named_by(&hosts));
+            names.extend(fleet.engines.engines_named_by(&hosts));
             Self { names, is_watching: fleet.coverage().is_watching }
         })
     }

@@ -116,7 +116,7 @@ impl Orders {
         let closed = &on_all_rails - &pairs(|it| it.action == Action::PutBack);
         let drained = book.drained(now, |host| self.generation_of(host));
         let current = Restrictions { with_open_rails: &taken_out - &closed, taken_out, tags, drained };
-        if cores.router.read(|fleet, _| *fleet.restrictions() != current) {
+        if cores.router.read(|fleet, _| fleet.engines.restrictions != current) {
             cores.router.report(Input::Restrictions(current));
         }
     }

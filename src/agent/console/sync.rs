@@ -61,7 +61,7 @@ impl OrderSync {
         let drained = console.orders.drained_hosts();
         hosts.retain(|host, _| drained.contains(host));
         let have_reported =
-            || cores.router.read(|fleet, _| hosts.keys().all(|host| fleet.agent_hosts().any(|it| it == host)));
+            || cores.router.read(|fleet, _| hosts.keys().all(|host| fleet.engines.agent_hosts().any(|it| it == host)));
         let mut changes = cores.router.subscribe();
         let _ = timeout(START_TIMEOUT, async { while !have_reported() && changes.changed().await.is_ok() {} }).await;
     }

@@ -63,7 +63,8 @@ impl EngineAdmin {
             if name_or_url.contains(':') && !name_or_url.contains("://") { &as_http } else { name_or_url };
         // If an agent has taken over a direct engine, the router knows the engine by the name that the agent reports.
         let direct = self.direct.find(name_or_url);
-        let current = direct.and_then(|name| cores.router.read(|fleet, _| Some(fleet.contact(&name)?.name.clone())));
+        let current =
+            direct.and_then(|name| cores.router.read(|fleet, _| Some(fleet.engines.contact(&name)?.name.clone())));
         let url = name_or_url.parse::<EngineUrl>().map(String::from).ok();
         let is_meant = |engine: &EngineView| {
             current.as_ref().map_or(engine.name.as_str() == name_or_url || url.as_ref() == Some(&engine.url), |it| {

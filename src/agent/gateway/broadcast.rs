@@ -44,7 +44,7 @@ pub(super) async fn serve(
     request: &Request,
     accounting: Accounting,
 ) -> Response {
-    let engines = gateway.cores.router.read(|fleet, _| fleet.engines_for(&request.demand));
+    let engines = gateway.cores.router.read(|fleet, _| fleet.engines.engines_for(&request.demand));
     let (method, is_authenticated) = (line.method.clone(), caller.name.is_some());
     let sender = &PassThrough { gateway, method, headers: &caller.headers, is_authenticated, timeout: TIMEOUT };
     let target = &format!("{}{}", line.path, line.query);

@@ -140,7 +140,7 @@ impl Pair {
     /// Makes any decode engine fetch the KV cache, only so that the prefill engine frees it.
     async fn discard(&self) {
         let OwnedCall { gateway, target: prefill, request, .. } = &*self.prefill;
-        let target = gateway.cores.router.read(|fleet, _| fleet.discarder(&request.demand, prefill.endpoint));
+        let target = gateway.cores.router.read(|fleet, _| fleet.placer().discarder(&request.demand, prefill.endpoint));
         let Some(call) = target.map(|target| Arc::new(self.prefill.for_cleanup(target))) else { return };
         let (LegFields::Unlimited(fields) | LegFields::OneToken(fields)) = &self.legs.decode;
         let fields = LegFields::OneToken(fields.clone());

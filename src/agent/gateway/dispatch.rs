@@ -290,7 +290,7 @@ async fn copy_cors_headers(gateway: &Gateway, origin: HeaderValue, path: &str, r
 
 /// Forwards a CORS preflight request to any engine that is up, and returns its response.
 async fn preflight(gateway: &Gateway, path: &str, headers: &HeaderMap) -> Response {
-    let Some(engine) = gateway.cores.router.read(|fleet, _| fleet.any_engine().cloned()) else {
+    let Some(engine) = gateway.cores.router.read(|fleet, _| fleet.engines.any_engine().cloned()) else {
         return readiness(gateway, false);
     };
     let request =

@@ -28,8 +28,9 @@ impl LastRecords {
             directory.peers().iter().map(|(node, peer)| (node.clone(), peer.record.clone())).collect()
         });
         let (orphans, hosts) = cores.router.read(|fleet, _| {
-            let orphans = Vec::from_iter(fleet.provable_orphans_with_hosts().map(|(id, host)| (id, host.clone())));
-            (orphans, BTreeSet::from_iter(fleet.agent_hosts().cloned()))
+            let orphans =
+                Vec::from_iter(fleet.engines.provable_orphans_with_hosts().map(|(id, host)| (id, host.clone())));
+            (orphans, BTreeSet::from_iter(fleet.engines.agent_hosts().cloned()))
         });
         for host in hosts.iter().chain(orphans.iter().map(|(_, host)| host)) {
             if let Some(record) = self.0.remove(host) {

@@ -23,7 +23,7 @@ pub(super) async fn get(
     is_authenticated: bool,
 ) -> Result<Response, GatewayError> {
     let mut engines: Vec<_> =
-        gateway.cores.router.read(|fleet, _| fleet.engines_up().map(|(_, it)| it.clone()).collect());
+        gateway.cores.router.read(|fleet, _| fleet.engines.engines_up().map(|(_, it)| it.clone()).collect());
     engines.sort_by_key(|engine| (engine.credentials.is_untrusted, engine.kind.map(|kind| kind.as_str())));
     engines.dedup_by_key(|engine| engine.kind);
     let request = PassThrough { gateway, method: Method::GET, headers, is_authenticated, timeout: TIMEOUT };

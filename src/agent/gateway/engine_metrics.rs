@@ -18,7 +18,8 @@ const MAX_PAGE_BYTES: usize = 256 << 20;
 /// Scrapes the engines that are up, and leaves out those that return no metrics.
 pub(super) async fn get(gateway: &Gateway, is_operator: bool, headers: &HeaderMap) -> Result<String, GatewayError> {
     workers::authorize(gateway, is_operator, headers)?;
-    let engines: Vec<_> = gateway.cores.router.read(|fleet, _| fleet.engines_up().map(|(_, it)| it.clone()).collect());
+    let engines: Vec<_> =
+        gateway.cores.router.read(|fleet, _| fleet.engines.engines_up().map(|(_, it)| it.clone()).collect());
     let headers = &HeaderMap::new();
     let request = PassThrough { gateway, method: Method::GET, headers, is_authenticated: true, timeout: TIMEOUT };
     let mut page = Page::default();

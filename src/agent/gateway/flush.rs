@@ -30,7 +30,7 @@ pub(super) async fn flush_all(
 ) -> Result<Response, GatewayError> {
     workers::authorize(gateway, is_operator, headers)?;
     let router = &gateway.cores.router;
-    let engines: Vec<_> = router.read(|fleet, _| fleet.engines_up().map(|(id, it)| (id, it.clone())).collect());
+    let engines: Vec<_> = router.read(|fleet, _| fleet.engines.engines_up().map(|(id, it)| (id, it.clone())).collect());
     if engines.is_empty() {
         return Err(no_engine());
     }

@@ -73,9 +73,10 @@ pub(crate) async fn follow(
         engine_hosts.keep_only(&hosts);
         // This also catches a last report that arrived while its task was being aborted.
         let is_gone = |host: &&NodeName| **host != node && !engine_hosts.0.contains_key(*host);
-        let gone = cores.router.read(|fleet, _| BTreeSet::from_iter(fleet.agent_hosts().filter(is_gone).cloned()));
+        let gone =
+            cores.router.read(|fleet, _| BTreeSet::from_iter(fleet.engines.agent_hosts().filter(is_gone).cloned()));
         // A member's clean departure may become known only after it has been declared down, so check those hosts again.
-        let lost = cores.router.read(|fleet, _| BTreeSet::from_iter(fleet.lost_hosts().cloned()));
+        let lost = cores.router.read(|fleet, _| BTreeSet::from_iter(fleet.engines.lost_hosts().cloned()));
         for host in gone.union(&lost) {
             if cores.has_left(host) {
                 cores.router.report(Input::AgentLeft(host.clone()));
@@ -124,7 +125,7 @@ pub(crate) async fn follow(
 
 /// The `node.model` of each member whose engine is not up.
 fn awaited_models(cores: &Cores) -> BTreeSet<String> {
-    let up = cores.router.read(|fleet, _| fleet.hosts_up());
+    let up = cores.router.read(|fleet, _| fleet.engines.hosts_up());
     cores.read_directory(|directory| {
         let down = directory.peers().iter().filter(|(node, _)| !up.contains(*node)).map(|(_, peer)| &peer.record);
         let hosts = down.filter(|record| record.has_role(Role::Prefill) || record.has_role(Role::Decode));

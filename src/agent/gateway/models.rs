@@ -28,7 +28,7 @@ struct Entry {
 
 /// OpenAI's list of models, or the one model `id`.
 pub(super) async fn get(gateway: &Gateway, id: Option<&str>, headers: &HeaderMap) -> Result<Response, GatewayError> {
-    let mut models = gateway.cores.router.read(|fleet, _| fleet.models());
+    let mut models = gateway.cores.router.read(|fleet, _| fleet.engines.models(fleet.now));
     // Without keys of its own, the gateway lets engines check the client's key.
     if gateway.handle.access().keys.is_none() {
         let request = PassThrough { gateway, method: Method::GET, headers, is_authenticated: false, timeout: TIMEOUT };
@@ -52,17 +52,18 @@ pub(super) async fn get(gateway: &Gateway, id: Option<&str>, headers: &HeaderMap
 /// Returns an engine's refusal, if the gateway knows the models only by a key that the client does not have.
 async fn check_key(request: &PassThrough<'_>) -> Result<Option<Response>, GatewayError> {
     let router = &request.gateway.cores.router;
-    if router.read(|fleet, _| fleet.are_models_public()) {
+    if router.read(|fleet, _| fleet.engines.are_models_public()) {
         return Ok(None);
     }
-    let engine = router.read(|fleet, _| fleet.any_engine().cloned()).ok_or_else(no_engine)?;
+    let engine = router.read(|fleet, _| fleet.engines.any_engine().cloned()).ok_or_else(no_engine)?;
     Ok(Some(request.relay(&engine, MODELS_ROUTE).await?).filter(|response| !response.status().is_success()))
 }
 
 /// Adds the models that engines list only for the client's key. Returns the refusal of one that did not.
 async fn add_hidden(request: &PassThrough<'_>, models: &mut Vec<Model>) -> Option<Response> {
     let router = &request.gateway.cores.router;
-    let engines: Vec<_> = router.read(|fleet, _| fleet.engines_with_hidden_models().take(MAX_ASKED).cloned().collect());
+    let engines: Vec<_> =
+        router.read(|fleet, _| fleet.engines.engines_with_hidden_models().take(MAX_ASKED).cloned().collect());
     let responses = join_all(engines.iter().map(|engine| request.send(engine, MODELS_ROUTE))).await;
     let (lists, refusals): (Vec<_>, Vec<_>) = responses.into_iter().flatten().partition(|it| it.status().is_success());
     for model in lists.iter().filter_map(|list| parse_models(list.body(), wall_ms() / 1_000).ok()).flatten() {

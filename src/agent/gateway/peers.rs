@@ -110,8 +110,9 @@ async fn inherit_prefixes(cores: &Arc<Cores>, own: &NodeName, gateway: &NodeName
         let endpoints: BTreeSet<_> = cores.router.read(|fleet, _| {
             // Forget an engine only when it is removed. A restarted engine has lost its cache, so copying the peer's
             // index again could bring back stale prefixes.
-            inherited.retain(|(engine, _)| fleet.contact(engine).is_some());
+            inherited.retain(|(engine, _)| fleet.engines.contact(engine).is_some());
             fleet
+                .engines
                 .prompt_engines()
                 .flat_map(|(engine, ranks)| (0..ranks).map(move |rank| (engine.clone(), rank)))
                 .collect()

@@ -94,7 +94,11 @@ pub(super) async fn report(gateway: Weak<Gateway>) {
         sleep(REPORT_INTERVAL).await;
         let Some(gateway) = gateway.upgrade() else { return };
         let views = gateway.cores.router.read(|fleet, _| {
-            if fleet.paths.has_gray() && fleet.agent_hosts().next().is_some() { fleet.pair_views() } else { Vec::new() }
+            if fleet.paths.has_gray() && fleet.engines.agent_hosts().next().is_some() {
+                fleet.pair_views()
+            } else {
+                Vec::new()
+            }
         });
         let mut gray = BTreeMap::<NodeName, Vec<GrayPair>>::new();
         for view in views.into_iter().filter(|view| view.health.state.is_degraded()) {

@@ -43,8 +43,12 @@ fn worker_type(role: EngineRole) -> &'static str {
 }
 
 fn is_serving(gateway: &Gateway, engine: &EngineView) -> bool {
-    let hides_models =
-        || gateway.cores.router.read(|fleet, _| fleet.engines_with_hidden_models().any(|it| it.name == engine.name));
+    let hides_models = || {
+        gateway
+            .cores
+            .router
+            .read(|fleet, _| fleet.engines.engines_with_hidden_models().any(|it| it.name == engine.name))
+    };
     engine.state == State::Up && !engine.draining && (!engine.models.is_empty() || hides_models())
 }
 
@@ -135,7 +139,7 @@ pub(super) async fn add_by_query(
     authorize(gateway, is_operator, headers)?;
     let EngineView { name, url, .. } = register(gateway, parse_query(uri)?).await?;
     let polled = async {
-        while gateway.cores.router.read(|fleet, _| fleet.state(&name)) == State::Unknown {
+        while gateway.cores.router.read(|fleet, _| fleet.engines.state(&name)) == State::Unknown {
             tokio::time::sleep(FIRST_STATUS_POLL).await;
         }
     };

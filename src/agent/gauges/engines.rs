@@ -88,8 +88,9 @@ pub(super) fn update(parts: &Parts, drained: &Drained, interval: Duration, previ
 fn update_models(parts: &Parts, interval: Duration) {
     let cores = &parts.cores;
     let (waiting, demand, served) = cores.router.read(|fleet, _| {
-        let demand = fleet.demand().map(|(model, role, engines)| (vec![model.to_owned(), role.to_string()], engines));
-        (fleet.waiting_by_model(), Vec::from_iter(demand), fleet.served_models())
+        let demand =
+            fleet.demand.gauges().map(|(model, role, engines)| (vec![model.to_owned(), role.to_string()], engines));
+        (fleet.waiting_by_model(), Vec::from_iter(demand), fleet.engines.served_models())
     });
     for (model, count) in waiting.iter().filter(|(_, count)| **count > 0) {
         parts

@@ -59,7 +59,7 @@ impl ServiceInner {
             let rotation = rotation.finish() % hosts.len() as u64;
             hosts.rotate_left(usize::try_from(rotation).unwrap_or_default());
         }
-        let hosts_up = self.cores.router.read(|fleet, _| fleet.hosts_up());
+        let hosts_up = self.cores.router.read(|fleet, _| fleet.engines.hosts_up());
         hosts.sort_by_key(|host| !hosts_up.contains(host));
         hosts
     }

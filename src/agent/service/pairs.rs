@@ -60,8 +60,9 @@ impl ServiceInner {
         for (order, until) in book.holding(reporter.now.mono).filter(|(order, _)| order.action == Action::TakeOut) {
             let Some(ends) = order.host.clone().zip(order.to.clone()) else { continue };
             let (from, to, has_open_rail) = self.cores.router.read(|fleet, _| {
-                let engines = |name: &NodeName| BTreeMap::from_iter(fleet.engines_named_by(&[name.clone()].into()));
-                (engines(&ends.0), engines(&ends.1), fleet.restrictions().with_open_rails.contains(&ends))
+                let engines =
+                    |name: &NodeName| BTreeMap::from_iter(fleet.engines.engines_named_by(&[name.clone()].into()));
+                (engines(&ends.0), engines(&ends.1), fleet.engines.restrictions.with_open_rails.contains(&ends))
             });
             // Only agents can choose another rail.
             let is_named = |it: &&mut EnginePair| {

@@ -70,7 +70,7 @@ impl Fleet {
     pub fn gone(&mut self, now: Mono, node: &NodeName) {
         self.real.mark_agent_gone(now, node);
         self.real.expire(now);
-        self.real.trust_orphan(node);
+        self.real.engines.trust_orphan(self.real.now, node);
         self.departed.insert(node.clone());
         self.cards.retain(|node, _| !self.departed.contains(node) || self.real.engines.id_of(node).is_some());
         self.departed.retain(|node| self.cards.contains_key(node));
@@ -79,7 +79,7 @@ impl Fleet {
 
     fn update_decode_hosts(&mut self) {
         let decodes = self.cards.iter().filter(|(_, card)| card.roles.contains(&Role::Decode));
-        self.real.set_decode_hosts(decodes.map(|(node, _)| node.clone()).collect());
+        self.real.engines.set_decode_hosts(decodes.map(|(node, _)| node.clone()).collect());
     }
 
     fn endpoint(&self, node: &NodeName) -> Option<EndpointId> {
@@ -87,7 +87,7 @@ impl Fleet {
     }
 
     pub fn blamed(&mut self, nodes: &[NodeName]) {
-        self.real.set_blamed(nodes);
+        self.real.engines.set_blamed(nodes);
     }
 
     pub fn cards(&self) -> impl Iterator<Item = (&NodeName, &Card)> {
@@ -96,7 +96,7 @@ impl Fleet {
 
     #[must_use]
     pub fn any(&self) -> Option<&Card> {
-        self.cards.get(&self.real.any_engine()?.name)
+        self.cards.get(&self.real.engines.any_engine()?.name)
     }
 
     #[must_use]
@@ -106,7 +106,7 @@ impl Fleet {
 
     #[must_use]
     pub fn state(&self, node: &NodeName) -> State {
-        self.real.state(node)
+        self.real.engines.state(node)
     }
 
     #[must_use]
@@ -131,17 +131,17 @@ impl Fleet {
 
     #[must_use]
     pub fn load(&self, node: &NodeName) -> Option<&Load> {
-        self.real.load(node)
+        self.real.engines.load(node)
     }
 
     #[must_use]
     pub fn models(&self) -> Vec<Served> {
-        self.real.models()
+        self.real.engines.models(self.real.now)
     }
 
     #[must_use]
     pub fn tells_models(&self) -> bool {
-        self.real.are_models_public()
+        self.real.engines.are_models_public()
     }
 
     #[must_use]
@@ -182,7 +182,7 @@ impl Fleet {
 
     #[must_use]
     pub fn moving(&self, ask: &Ask, prefill: &Chosen, decode: &NodeName) -> Moving {
-        let per_token = self.real.load(decode).map_or(0, |load| load.bytes_per_token);
+        let per_token = self.real.engines.load(decode).map_or(0, |load| load.bytes_per_token);
         Moving {
             prefill: prefill.target.engine.name.clone(),
             decode: decode.clone(),
@@ -193,7 +193,8 @@ impl Fleet {
 
     #[must_use]
     pub fn fetcher(&self, _now: Mono, ask: &Ask, prefill: &NodeName) -> Option<(NodeName, String)> {
-        let engine = self.real.discarder(&ask.demand(), self.real.engines.id_of(prefill)?.first_rank())?.engine;
+        let engine =
+            self.real.placer().discarder(&ask.demand(), self.real.engines.id_of(prefill)?.first_rank())?.engine;
         Some((engine.name.clone(), engine.url.clone()))
     }
 
@@ -208,15 +209,15 @@ impl Fleet {
 
     #[must_use]
     pub fn cached(&self, node: &NodeName) -> Vec<(u64, u64)> {
-        self.real.prefixes(node, 0)
+        self.real.engines.prefixes(node, 0)
     }
 
     pub fn inherit(&mut self, node: &NodeName, cached: &[(u64, u64)]) {
-        self.real.inherit_prefixes(node, 0, cached);
+        self.real.engines.inherit_prefixes(node, 0, cached);
     }
 
     pub fn computing(&self) -> impl Iterator<Item = &NodeName> {
         let is_prefill = |node: &&NodeName| self.cards.get(*node).is_some_and(|it| it.roles.contains(&Role::Prefill));
-        self.real.prompt_engines().map(|(node, _)| node).filter(is_prefill)
+        self.real.engines.prompt_engines().map(|(node, _)| node).filter(is_prefill)
     }
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 /// later step copies only what it changes.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(transparent)]
-pub(super) struct CopyOnWrite<T>(Arc<T>);
+pub(crate) struct CopyOnWrite<T>(Arc<T>);
 
 impl<T> From<T> for CopyOnWrite<T> {
     fn from(value: T) -> Self {

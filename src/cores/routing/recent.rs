@@ -6,6 +6,7 @@ use foldhash::fast::FixedState;
 use serde::{Deserialize, Serialize};
 
 use super::copy_on_write::CopyOnWrite;
+
 use crate::base::core::Mono;
 
 /// The entries of one generation. At least this many are kept, and at most twice as many.
@@ -19,7 +20,7 @@ type Map<V> = CopyOnWrite<HashMap<u64, V, FixedState>>;
 
 /// Two generations, keyed by hashes. When the new one is full, it replaces the old one.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Recent<V> {
+pub(crate) struct Recent<V> {
     new: Map<V>,
     old: Map<V>,
     old_since: Mono,

@@ -1,13 +1,18 @@
 //! A client's request. Only the top-level fields of its body are parsed, so that a long prompt is scanned once and
 //! unknown fields pass through unchanged.
 
+mod class;
 mod extras;
 mod legs;
 mod length;
 mod options;
+mod outline;
 mod parts;
+mod pieces;
+mod profile;
 mod prompt;
 mod resume_plan;
+mod route;
 mod unescape;
 
 use std::borrow::Cow;
@@ -20,17 +25,22 @@ use serde::de::{IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
-use super::demand::{hash_of, key_of};
-use super::outline::Outline;
-use super::prefix::{blocks, tokens_of};
-use super::{BYTES_PER_TOKEN, Demand, Route, Unsplittable};
-use crate::engines::reserved::without_reserved_members;
+use super::BYTES_PER_TOKEN;
+use super::cache::{blocks, tokens_of};
+pub use class::Class;
 pub use extras::Extras;
 pub use legs::{Additions, Leg};
 use options::Options;
+pub(crate) use outline::Outline;
 pub(crate) use parts::Parts;
+pub use pieces::Pieces;
+pub use profile::{Demand, Lookup, Unsplittable};
+pub(super) use profile::{TOKEN_RATIOS, hash_of, key_of};
 use prompt::Prompt;
 pub use resume_plan::ResumePlan;
+pub use route::Route;
+
+use crate::engines::reserved::without_reserved_members;
 
 /// Engines share no cache between requests that differ in one of these, or in their model. Options of a chat template
 /// may change the very start of the prompt.

@@ -1,5 +1,7 @@
 //! The gateway's [`Core`]: every change to the fleet and every request passes through [`Router::step`].
 
+mod input_fields;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -8,18 +10,21 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::copy_on_write::CopyOnWrite;
-use super::fleet::Owner;
-use super::{
-    Cause, CheckResult, Class, Contact, Demand, EndpointId, EngineId, Fleet, LegEnd, PeerUpdate, Progress, Proof,
-    Remedy, RequestState, Restrictions, Rules, StatusUpdate, Step, StepResult, Subject, Target, TestEvent, TestMode,
-    Trace, Usage, Verdict,
-};
-use crate::base::core::{Core, Mono, Now};
+use super::engines::{Contact, EndpointId, EngineId, Proof, Restrictions, StatusUpdate, Target};
+use super::fleet::{Fleet, PeerUpdate};
+use super::health::{CheckResult, Subject};
+use super::lifecycle::{Cause, LegEnd, Progress, Remedy, RequestState, Step, StepResult, Trace, Verdict};
+use super::paths::{Owner, TestEvent};
+use super::request::{Class, Demand};
+use super::response::Usage;
+use super::rules::{Rules, TestMode};
 use crate::base::model::{NodeName, WorkloadName};
 use crate::cores::health::{Handover, Thresholds};
 use crate::cores::policy::limits::Limits;
 use crate::cores::policy::objections::Objection;
 use crate::engines::{EngineStatus, Incarnation};
+
+use crate::base::core::{Core, Mono, Now};
 
 /// How often expired state is dropped, in milliseconds.
 const UPKEEP_MS: u64 = 250;
@@ -356,27 +361,27 @@ impl Core for Router {
             fleet.queue.unblock();
         }
         match input {
-            Input::Tick => fleet.sample_demand(now),
+            Input::Tick => fleet.demand.sample(now, &mut fleet.engines, &fleet.queue),
             Input::Configure(rules, thresholds) => self.configure(rules, *thresholds),
             Input::Status(update) => fleet.update(now, *update),
             Input::EngineRemoved(name) => fleet.remove_direct(&name),
-            Input::StatusOfRemoved(name, status) => fleet.update_removed(now, &name, *status),
+            Input::StatusOfRemoved(name, status) => fleet.engines.update_removed(now, &name, *status),
             Input::AgentGone(host) => fleet.mark_agent_gone(now, &host),
             Input::AgentLeft(host) => fleet.mark_agent_left(now, &host),
-            Input::SlowAgent(host) => fleet.pause_agent(&host),
-            Input::Restrictions(restrictions) => fleet.set_restrictions(restrictions),
+            Input::SlowAgent(host) => fleet.engines.pause_agent(fleet.now, &host),
+            Input::Restrictions(restrictions) => fleet.engines.set_restrictions(restrictions),
             Input::Objections(request, objections) => {
                 if let Some(state) = self.requests.get_mut(&request) {
                     state.objections = Some(objections);
                 }
             }
             Input::Proof(engine, proof) => fleet.record_proof(now, engine, proof),
-            Input::ProcessFound(engine, found) => fleet.record_process(now, engine, found),
-            Input::DecodeHosts(hosts) => fleet.set_decode_hosts(hosts),
-            Input::UnreadyPods(sockets) => fleet.set_unready_pods(sockets),
-            Input::PodGone(socket) => fleet.retire_pod(socket),
-            Input::ConfiguredModels(models) => fleet.catalog.configured = models,
-            Input::MemberModels(models) => fleet.catalog.of_members = models,
+            Input::ProcessFound(engine, found) => fleet.engines.record_process(now, engine, found),
+            Input::DecodeHosts(hosts) => fleet.engines.set_decode_hosts(hosts),
+            Input::UnreadyPods(sockets) => fleet.engines.set_unready_pods(sockets),
+            Input::PodGone(socket) => fleet.engines.retire_pod(socket),
+            Input::ConfiguredModels(models) => fleet.engines.catalog.configured = models,
+            Input::MemberModels(models) => fleet.engines.catalog.of_members = models,
             Input::Trial { endpoint, is_answered } => fleet.record_trial(now, endpoint, is_answered),
             Input::Checked { result, is_own } => fleet.record_check(&result, is_own),
             Input::CheckNow { engine, is_quick } => {
@@ -390,10 +395,10 @@ impl Core for Router {
                 }
             }
             Input::TokenTime(endpoint, ms) => fleet.record_token_time(endpoint, ms),
-            Input::Blamed(hosts) => fleet.set_blamed(&hosts),
+            Input::Blamed(hosts) => fleet.engines.set_blamed(&hosts),
             Input::Unreachable(engines) => fleet.health.unreachable = engines,
             Input::Peer(gateway, update) => fleet.apply_peer_update(&gateway, &update),
-            Input::PeerPrefixes(engine, rank, blocks) => fleet.inherit_prefixes(&engine, rank, &blocks),
+            Input::PeerPrefixes(engine, rank, blocks) => fleet.engines.inherit_prefixes(&engine, rank, &blocks),
             Input::Transfer { .. } => {}
             Input::Paused(pause) => fleet.record_pause(pause),
             Input::Test(test, event) => fleet.record_test(test, event),
@@ -458,9 +463,9 @@ impl Core for Router {
                     state.abandon_move(&mut fleet.dispatcher(None));
                 }
             }
-            Input::Evacuate(name) => fleet.evacuate(now, &name),
+            Input::Evacuate(name) => fleet.engines.evacuate(now, &name),
             Input::CacheFlushed(engine) => {
-                fleet.clear_prefixes(engine);
+                fleet.engines.clear_prefixes(engine);
                 fleet.update_checks(|checker| checker.discard_failures(engine));
             }
             Input::FirstByte(request) => {

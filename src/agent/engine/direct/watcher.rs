@@ -49,7 +49,7 @@ pub(super) async fn run(direct: Arc<DirectEngines>, engine: Arc<DirectEngine>) {
         last: initial_status(spec).into(),
     };
     let mut resolve_at = Instant::now();
-    while direct.has(&engine) || direct.cores.router.read(|fleet, _| fleet.is_finishing(&spec.name)) {
+    while direct.has(&engine) || direct.cores.router.read(|fleet, _| fleet.engines.is_finishing(&spec.name)) {
         if watcher.guard.is_none() && Instant::now() >= resolve_at && direct.has(&engine) {
             direct.resolve(&engine).await;
             resolve_at = Instant::now() + RESOLVE_INTERVAL;
@@ -109,7 +109,7 @@ impl Watcher<'_> {
     /// Operators usually drain a host and then stop its agent, so an order that names the former agent still drains the
     /// engine. The generation is 0 because an engine is not a mesh member.
     fn is_drained(&self) -> bool {
-        let former_agent = self.direct.cores.router.read(|fleet, _| fleet.last_host_of(self.name()));
+        let former_agent = self.direct.cores.router.read(|fleet, _| fleet.engines.last_host_of(self.name()));
         let (book, now) = (self.direct.console.orders.book(), self.direct.cores.clock.now().mono);
         former_agent.iter().chain([self.name()]).any(|host| book.drains(now, host, 0))
     }

@@ -39,7 +39,7 @@ impl Guard {
 
     /// Takes over from the agent that polled the engine until now, starting from that agent's last report.
     pub(crate) fn take_over(&mut self, cores: &Cores, spec: &EngineSpec) {
-        let reported = cores.router.read(|fleet, _| fleet.status_of_direct(&spec.name).map(Process::of));
+        let reported = cores.router.read(|fleet, _| fleet.engines.status_of_direct(&spec.name).map(Process::of));
         self.identity = Identity::inherited(cores.clock.now().mono, reported.unwrap_or_default());
         self.last = initial_status(spec);
     }

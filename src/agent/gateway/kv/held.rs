@@ -89,8 +89,8 @@ impl Leftover {
     fn discarder(&self) -> Option<(OwnedCall, bool)> {
         let OwnedCall { gateway, target: prefill, request, .. } = &*self.prefill;
         let (target, can_reject) = gateway.cores.router.read(|fleet, _| {
-            let target = fleet.discarder(&request.demand, prefill.endpoint)?;
-            let can_reject = fleet.frees_by_rejection(&request.demand, target.endpoint.engine);
+            let target = fleet.placer().discarder(&request.demand, prefill.endpoint)?;
+            let can_reject = fleet.engines.frees_by_rejection(&request.demand, target.endpoint.engine);
             Some((target, can_reject))
         })?;
         if self.offer.unreachable_address(&prefill.engine.url, &target.engine.url).is_some() {

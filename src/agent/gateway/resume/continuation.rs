@@ -45,7 +45,7 @@ impl Continuation {
     ) -> impl Future<Output = Result<Self, String>> + Send + use<> {
         let ((mut transcript, events), cut_tokens) = (transcript.continuation(cut), cut.tokens);
         let chat = (plan.demand().route == Route::Chat)
-            .then(|| origin.gateway.cores.router.read(|fleet, _| fleet.chat_support(plan.demand())));
+            .then(|| origin.gateway.cores.router.read(|fleet, _| fleet.engines.chat_support(plan.demand())));
         let remaining = plan.remaining_tokens(cut_tokens);
         let as_text = chat.filter(|chat| transcript.is_plain_chat() && (prefers_text || chat.missing_flag.is_some()));
         let context = as_text.and_then(|chat| chat.context.or(remaining.map(|_| u64::MAX)));

@@ -5,16 +5,16 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::checks::SharedVerdict;
-use super::demand_meter::Backlogs;
-use super::endpoint::Work;
-use super::paths::{SharedPair, SharedSample};
-use super::placement::RecentPrompts;
-use super::{Endpoint, EndpointId, Fleet};
-use crate::base::model::{NodeName, Role};
+use super::Fleet;
 use crate::cores::health::Handover;
-use crate::cores::routing::prefix::samples;
-use crate::cores::routing::{Blocks, CheckMode, PREFIX_HASH_VERSION, SharedCheck};
+use crate::cores::routing::cache::{Blocks, PREFIX_HASH_VERSION, samples};
+use crate::cores::routing::engines::{Endpoint, EndpointId, Engines, Work};
+use crate::cores::routing::health::{CheckMode, SharedCheck, SharedVerdict};
+use crate::cores::routing::paths::{SharedPair, SharedSample};
+use crate::cores::routing::placement::RecentPrompts;
+use crate::cores::routing::queue::Backlogs;
+
+use crate::base::model::{NodeName, Role};
 
 /// One gateway's update for another. Later versions may add fields.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -128,7 +128,7 @@ impl Fleet {
                 samples(blocks).for_each(|(block, _)| endpoint.young.forget_if_idle(block));
                 endpoint.remember_prompt(blocks);
                 endpoint.served_at = self.now;
-                self.dispatcher(None).record_arrival(blocks);
+                self.protection.record_arrival(self.now, blocks);
             }
         }
         for engine in self.engines.iter_mut() {
@@ -154,26 +154,25 @@ impl Fleet {
             }
         }
     }
+}
 
+impl Engines {
     /// The prefix index of one endpoint, for a gateway that has just started: each block with its tokens.
     pub(crate) fn prefixes(&self, engine: &NodeName, rank: u16) -> Vec<(u64, u64)> {
-        let endpoint = self.engines.named(engine).and_then(|engine| engine.endpoints.get(usize::from(rank)));
+        let endpoint = self.named(engine).and_then(|engine| engine.endpoints.get(usize::from(rank)));
         endpoint.map(|endpoint| endpoint.prefixes.entries().collect()).unwrap_or_default()
     }
 
     /// Merges another gateway's [`prefixes`](Self::prefixes).
     pub(crate) fn inherit_prefixes(&mut self, engine: &NodeName, rank: u16, blocks: &[(u64, u64)]) {
-        if let Some(endpoint) =
-            self.engines.id_of(engine).and_then(|engine| self.engines.endpoint_mut(EndpointId { engine, rank }))
-        {
+        if let Some(endpoint) = self.id_of(engine).and_then(|engine| self.endpoint_mut(EndpointId { engine, rank })) {
             endpoint.inherit_prefixes(blocks);
         }
     }
 
     /// The available prefill and aggregated engines, each with its number of ranks.
     pub(crate) fn prompt_engines(&self) -> impl Iterator<Item = (&NodeName, u16)> {
-        let engines =
-            self.engines.iter().filter(|engine| engine.has_role(Role::Prefill) || engine.status.aggregated_only);
+        let engines = self.iter().filter(|engine| engine.has_role(Role::Prefill) || engine.status.aggregated_only);
         engines.filter(|engine| engine.is_serving()).map(|engine| (&engine.contact.name, engine.endpoints.len() as u16))
     }
 }

@@ -2,8 +2,9 @@
 
 use super::legs::members_without;
 use super::resume_plan::is_set;
+use super::route::Route;
 use super::{Request, member};
-use crate::cores::routing::{Contact, Route};
+use crate::cores::routing::engines::Contact;
 
 const STREAM_OPTIONS: &str = "stream_options";
 const FINAL_USAGE: &str = "include_usage";

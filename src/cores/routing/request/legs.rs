@@ -5,11 +5,13 @@ use std::io::Write as _;
 
 use bytes::Bytes;
 
-use super::{Extras, Field, Request, SAMPLING_PARAMS, TopLevel};
-use crate::cores::routing::pieces::ObjectBuilder;
-use crate::cores::routing::{Pieces, Route};
-use crate::engines::connector::LegFields;
+use super::extras::Extras;
+use super::pieces::{ObjectBuilder, Pieces};
+use super::route::Route;
+use super::{Field, Request, SAMPLING_PARAMS, TopLevel};
 use crate::engines::reserved::is_reserved_field;
+
+use crate::engines::connector::LegFields;
 
 /// Fields that a leg for one output token sets itself, or must not have.
 const OUTPUT_FIELDS: [&str; 7] = [

@@ -3,8 +3,11 @@
 use bytes::Bytes;
 use serde_json::value::RawValue;
 
-use super::{Additions, BadBody, Leg, Prompt, Request, is_prompt_list};
-use crate::cores::routing::{Outline, Route};
+use super::legs::{Additions, Leg};
+use super::outline::Outline;
+use super::prompt::Prompt;
+use super::route::Route;
+use super::{BadBody, Request, is_prompt_list};
 
 /// The limit on prompts times choices. A larger request goes to one engine.
 const MAX_PARTS: usize = 4_096;

@@ -12,10 +12,10 @@ use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Visito
 use serde_json::value::RawValue;
 use twox_hash::XxHash64;
 
+use super::outline::Outline;
 use super::unescape::unescape;
 use super::{Text, member, string};
 use crate::cores::routing::BYTES_PER_TOKEN;
-use crate::cores::routing::outline::Outline;
 
 /// The estimate for an image, a sound or a file. Vision models use some hundreds to some thousands of tokens.
 const MEDIA_TOKENS: u64 = 1_000;
@@ -34,7 +34,7 @@ const TEXT_TYPES: [&str; 7] = ["text", "input_text", "output_text", "refusal", "
 
 /// The text of a prompt, built from its fields in the order in which templates render them.
 #[derive(Default)]
-pub(super) struct Prompt {
+pub(crate) struct Prompt {
     text: Vec<u8>,
     /// The bytes of `text` that are placeholders for media or token ids. `opaque_tokens` is their token count.
     opaque_bytes: usize,

@@ -8,11 +8,12 @@ use bytes::Bytes;
 use serde_json::value::RawValue;
 
 use super::legs::members_without;
+use super::profile::{Demand, hash_of};
+use super::route::Route;
 use super::{BadBody, Request, member, string};
-use crate::cores::routing::demand::hash_of;
-use crate::cores::routing::prefix::tokens_of;
-use crate::cores::routing::resume::{STRUCTURED, StreamOptions};
-use crate::cores::routing::{Blocks, Demand, Route, Transcript};
+use crate::cores::routing::cache::{Blocks, tokens_of};
+use crate::cores::routing::response::{STRUCTURED, StreamOptions, Transcript};
+
 use crate::engines::{EngineKind, Feature, Features};
 
 /// The fields that give the output a grammar, beside `response_format` and `tool_choice`.

@@ -25,7 +25,7 @@ fn prompt_and_output_together_must_fit_the_context() {
         let demand = Demand { max_output_tokens: Some(output), ..runs(&[('a', tokens)]) };
         assert_eq!(short_and_long().route(&demand), format!("aggregated {expected}"), "{tokens} + {output}");
     }
-    assert_eq!(short_and_long().fleet().models()[0].max_model_len, Some(8_000));
+    assert_eq!(short_and_long().fleet().engines.models(NOW)[0].max_model_len, Some(8_000));
 }
 
 #[test]
@@ -56,8 +56,8 @@ fn sizes_follow_what_the_engines_of_that_model_count() {
     let mut gateway = short_and_long();
     report_usage(&mut gateway, &long('a'), 1_500, None);
     let size = |gateway: &Gateway, mut demand: Demand| {
-        gateway.fleet().calibrate(&mut demand);
-        gateway.fleet().calibrate(&mut demand);
+        gateway.fleet().engines.calibrate(&mut demand);
+        gateway.fleet().engines.calibrate(&mut demand);
         demand.tokens
     };
     assert_eq!(size(&gateway, runs(&[('b', 1_600)])), 2_400);
@@ -106,7 +106,7 @@ fn a_prompt_that_was_not_computed_is_not_cached() {
     let mut gateway = Gateway::direct([("p0", prefill()), ("d0", decode())]);
     gateway.change("d0", |status| status.load.running = 4);
     gateway.begin(&long('a'), "wait");
-    assert_eq!(gateway.fleet().prefixes(&name("p0"), 0), []);
+    assert_eq!(gateway.fleet().engines.prefixes(&name("p0"), 0), []);
 }
 
 #[test]

@@ -1,10 +1,11 @@
 //! Engines and agents that come and go, and the models that follow from them.
 
 use super::*;
+use crate::cores::routing::lifecycle::Trouble;
 use crate::engines::{Incarnation, Secret};
 
 fn model_ids(gateway: &Gateway) -> Vec<String> {
-    gateway.fleet().models().into_iter().map(|model| model.id).collect()
+    gateway.fleet().engines.models(gateway.fleet().now).into_iter().map(|model| model.id).collect()
 }
 
 #[test]
@@ -59,11 +60,11 @@ fn base_models_precede_adapters_and_survive_a_restart() {
 fn models_are_public_unless_every_engine_has_a_key() {
     let mut gateway = mesh();
     for mut update in gateway.reports.clone().into_values() {
-        assert!(gateway.fleet().are_models_public());
+        assert!(gateway.fleet().engines.are_models_public());
         update.credentials.key = Some(Secret("k".to_owned()));
         gateway.send(Input::Status(Box::new(update)));
     }
-    assert!(!gateway.fleet().are_models_public());
+    assert!(!gateway.fleet().engines.are_models_public());
 }
 
 #[test]
@@ -186,7 +187,7 @@ fn the_key_survives_the_restart_of_an_agent() {
     update.credentials.key = Some(Secret("k".to_owned()));
     gateway.send(Input::Status(Box::new(update)));
     gateway.report("d0", EngineStatus::default());
-    assert!(gateway.fleet().contact(&name("d0")).unwrap().credentials.key.is_some());
+    assert!(gateway.fleet().engines.contact(&name("d0")).unwrap().credentials.key.is_some());
 }
 
 #[test]
@@ -220,11 +221,11 @@ fn requests_on_a_removed_engine_end_if_it_hangs() {
     let request = gateway.begin(&short(), "aggregated a");
     gateway.send(Input::EngineRemoved(name("a")));
     let death = |gateway: &Gateway| gateway.fleet().engines.death(gateway.target(request).endpoint, false, u64::MAX);
-    assert!(gateway.fleet().is_finishing(&name("a")) && death(&gateway).is_none());
+    assert!(gateway.fleet().engines.is_finishing(&name("a")) && death(&gateway).is_none());
     gateway.send(Input::StatusOfRemoved(name("a"), Box::new(EngineStatus { state: State::Stuck, ..worker() })));
     assert!(death(&gateway).is_some() && gateway.views().is_empty());
     gateway.end(request);
-    assert!(!gateway.at(1_000).fleet().is_finishing(&name("a")));
+    assert!(!gateway.at(1_000).fleet().engines.is_finishing(&name("a")));
 }
 
 #[test]
@@ -268,7 +269,10 @@ fn a_terminating_pod_is_still_stopping_after_its_next_poll() {
     gateway.send(Input::UnreadyPods([socket].into()));
     gateway.send(Input::EngineRemoved(name("w0")));
     gateway.send(Input::StatusOfRemoved(name("w0"), Box::new(worker())));
-    assert_eq!(gateway.fleet().trouble(&gateway.target(request), 0), Some(fleet::Trouble::Stopping));
+    assert_eq!(
+        gateway.fleet().engines.trouble(gateway.fleet().now, &gateway.target(request), 0),
+        Some(Trouble::Stopping)
+    );
 }
 
 #[test]

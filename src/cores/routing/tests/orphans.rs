@@ -65,7 +65,7 @@ fn a_request_waits_for_the_proof_of_the_only_engine() {
     for how in [Input::AgentGone, Input::AgentLeft] {
         let mut gateway = orphaned(how);
         let request = gateway.begin(&short(), "wait");
-        assert!(!gateway.router.is_ready() && gateway.fleet().any_engine().is_none());
+        assert!(!gateway.router.is_ready() && gateway.fleet().engines.any_engine().is_none());
         assert_eq!(gateway.prove("d0").next(request, StepResult::Waited), "aggregated d0");
         assert_eq!((gateway.router.is_ready(), gateway.conditions()), (true, vec!["up"]));
     }
@@ -95,7 +95,10 @@ fn another_process_gets_nothing_even_if_no_engine_is_left() {
         let request = gateway.begin(&short(), "503 no_engine");
         assert!(gateway.message(request).contains("d0 has lost its agent"));
         assert!(gateway.views()[0].detail.contains(why), "{:?}", gateway.views());
-        assert_eq!((gateway.fleet().any_engine(), gateway.fleet().engines_to_check(&name("g")).count()), (None, 0));
+        assert_eq!(
+            (gateway.fleet().engines.any_engine(), gateway.fleet().engines_to_check(&name("g")).count()),
+            (None, 0)
+        );
     }
 }
 
@@ -142,7 +145,7 @@ fn a_watcher_that_has_not_polled_yet_proves_nothing() {
     assert_eq!(gateway.route(&short()), "wait");
     gateway.prove("d0").send(status_input(None, "heir", "d0", EngineStatus::default()));
     assert_eq!(gateway.route(&short()), "503 no_engine");
-    assert_eq!(gateway.fleet().contact(&name("heir")).unwrap().credentials.key, None);
+    assert_eq!(gateway.fleet().engines.contact(&name("heir")).unwrap().credentials.key, None);
 }
 
 #[test]

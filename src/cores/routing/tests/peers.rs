@@ -61,7 +61,7 @@ fn an_update_without_ranks_is_spread_over_them_and_gives_no_rank_affinity() {
     let sent = json!([["w0", long('a').blocks], ["w1", long('b').blocks], ["unknown", long('c').blocks]]);
     gateway.send(peer_input(json!({"sent": sent, "work": {"w0": {"answering": 4}, "w1": {"answering": 2}}})));
     assert_eq!(gateway.requests(), [2, 1, 1, 2]);
-    assert!((0..3).all(|rank| gateway.fleet().prefixes(&name("w0"), rank).is_empty()));
+    assert!((0..3).all(|rank| gateway.fleet().engines.prefixes(&name("w0"), rank).is_empty()));
     assert_eq!(gateway.route(&long('b')), "aggregated w1");
 }
 
@@ -88,7 +88,7 @@ fn a_new_gateway_inherits_the_prefix_index_of_each_rank() {
     let (mut there, mut here) = (three_ranks(), three_ranks());
     let steps = ['a', 'b', 'c'].map(|letter| there.route(&long(letter)));
     for rank in 0..4 {
-        here.send(Input::PeerPrefixes(name("w0"), rank, there.fleet().prefixes(&name("w0"), rank)));
+        here.send(Input::PeerPrefixes(name("w0"), rank, there.fleet().engines.prefixes(&name("w0"), rank)));
     }
     for (letter, step) in ['a', 'b', 'c'].into_iter().zip(steps).rev() {
         assert_eq!(here.route(&long(letter)), step);
@@ -104,7 +104,7 @@ fn prompts_with_another_kind_of_hash_are_dropped_and_the_load_is_kept() {
         update.keep_hashes_of(PREFIX_HASH_VERSION);
         let mut gateway = pool();
         gateway.send(Input::Peer(name("g1"), update));
-        (gateway.fleet().prefixes(&name("w0"), 0).len(), gateway.requests()[0])
+        (gateway.fleet().engines.prefixes(&name("w0"), 0).len(), gateway.requests()[0])
     };
     assert_eq!([None, Some(PREFIX_HASH_VERSION), Some(99)].map(update), [(0, 3), (2, 3), (0, 3)]);
 }

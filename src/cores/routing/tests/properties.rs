@@ -6,8 +6,9 @@ use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::orphans::PROCESS;
-use super::*;
 use crate::base::sweep::sweep;
+
+use super::*;
 
 const SEEDS: u64 = 18;
 const INPUTS: usize = 500;
@@ -117,7 +118,7 @@ impl Simulation {
             2 => Input::Blamed(vec![name(engine)]),
             3 => Input::DecodeHosts([name("d0"), name(engine)].into()),
             4 => Input::Peer(name("g1"), self.gateway.fleet().peer_update(&mut Some(self.log.len() / 8)).0),
-            5 => Input::PeerPrefixes(name(engine), 0, self.gateway.fleet().prefixes(&name("p0"), 1)),
+            5 => Input::PeerPrefixes(name(engine), 0, self.gateway.fleet().engines.prefixes(&name("p0"), 1)),
             6 => {
                 let due = self.gateway.fleet().due_tests(self.gateway.now, &[]).pop();
                 let began = due.map(|test| TestEvent::Began(test.legs.ids(), test.tokens));

@@ -239,7 +239,12 @@ fn a_cold_prompt_waits_for_room_on_a_prefill_engine() {
     assert_ne!(gateway.start(&turn('a', 6)), "wait");
     gateway.begin(&long('c'), "wait");
     assert!(
-        gateway.after(1).fleet().demand().all(|(_, role, engines)| (engines > 0.0) == (role == EngineRole::Prefill))
+        gateway
+            .after(1)
+            .fleet()
+            .demand
+            .gauges()
+            .all(|(_, role, engines)| (engines > 0.0) == (role == EngineRole::Prefill))
     );
 }
 
@@ -301,7 +306,7 @@ fn young_tokens_and_cold_prompts_count_as_demand() {
     let (mut gateway, _) = nearly_full();
     gateway.begin(&runs(&[('c', 5_000)]), "wait");
     (0..400).for_each(|_| _ = gateway.after(250));
-    let engines: f64 = gateway.fleet().demand().map(|(.., engines)| engines).sum();
+    let engines: f64 = gateway.fleet().demand.gauges().map(|(.., engines)| engines).sum();
     assert!((engines - (8_192.0 / 8_500.0 + 0.5)).abs() < 0.01, "{engines}");
 }
 

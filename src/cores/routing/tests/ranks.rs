@@ -130,7 +130,7 @@ fn a_route_that_ignores_the_rank_header_names_no_rank_and_builds_no_affinity() {
         assert_eq!(gateway.target(request).rank, None);
         assert!(gateway.end(request).attempts[0].decode_why.starts_with("the engine picks the rank"));
     }
-    assert!((0..2).all(|rank| gateway.fleet().prefixes(&name("w0"), rank).is_empty()));
+    assert!((0..2).all(|rank| gateway.fleet().engines.prefixes(&name("w0"), rank).is_empty()));
 }
 
 #[test]
@@ -182,7 +182,7 @@ fn requests_in_flight_survive_a_restart_with_another_rank_count() {
         let mut gateway = Gateway::direct([("w0", ranked(worker(), 0..4))]);
         let requests = ['a', 'b', 'c', 'd'].map(|letter| gateway.begin_as(&long(letter), Class::FIRST, None).0);
         gateway.poll("w0", ranked(worker(), 0..count));
-        assert!(gateway.fleet().prefixes(&name("w0"), 0).is_empty(), "the new process has nothing cached");
+        assert!(gateway.fleet().engines.prefixes(&name("w0"), 0).is_empty(), "the new process has nothing cached");
         assert!(gateway.next(requests[3], failed(Cause::Lost)).starts_with("aggregated w0"));
         let rank = gateway.target(requests[3]).rank.unwrap();
         assert!(rank.count == count && rank.index < count, "{rank:?}");

@@ -13,7 +13,7 @@ impl Gateway {
 
     /// Each series, to a tenth of an engine.
     fn demand(&self) -> Vec<String> {
-        self.fleet().demand().map(|(model, role, engines)| format!("{model} {role} {engines:.1}")).collect()
+        self.fleet().demand.gauges().map(|(model, role, engines)| format!("{model} {role} {engines:.1}")).collect()
     }
 
     fn settled(&mut self) -> Vec<String> {
@@ -80,7 +80,7 @@ fn prefill_counts_the_time_that_it_computes_and_its_backlog() {
         gateway.change("d", |_| ());
         gateway.run(500);
     }
-    let prefill = gateway.fleet().demand().next().unwrap().2;
+    let prefill = gateway.fleet().demand.gauges().next().unwrap().2;
     assert!((prefill - 0.55).abs() < 0.02, "half of the time, and a tenth of the horizon while it computes: {prefill}");
 
     for letter in ['ä', 'ö'] {
@@ -140,11 +140,11 @@ fn a_request_for_a_configured_model_without_engines_creates_demand() {
     assert_eq!(gateway.settled(), idle);
     for _ in 0..9 {
         assert_eq!(gateway.route(&short()), "503 model_unavailable");
-        assert!(gateway.run(250).fleet().demand().all(|(.., engines)| engines > 0.0));
+        assert!(gateway.run(250).fleet().demand.gauges().all(|(.., engines)| engines > 0.0));
         gateway.run(10_000);
     }
     assert_eq!(gateway.demand(), ["m prefill 0.5", "m decode 0.5", "m both 0.5"]);
-    assert!(gateway.run(120_000).fleet().demand().all(|(.., engines)| engines == 0.0));
+    assert!(gateway.run(120_000).fleet().demand.gauges().all(|(.., engines)| engines == 0.0));
 }
 
 #[test]

@@ -26,7 +26,7 @@ enum Reports {
 /// An engine that runs a few legs at a time, in order of arrival.
 struct Engine {
     name: &'static str,
-    status: EngineStatus,
+    pub(crate) status: EngineStatus,
     slots: usize,
     /// Each leg's request, and the ticks that it still needs.
     legs: VecDeque<(u64, u32)>,

@@ -30,7 +30,7 @@ impl Baseline {
     pub(super) fn choose(&mut self, fleet: &Fleet, request: &Request) -> Option<RankPath> {
         let view = self.view;
         let partners = |from: EndpointId| {
-            fleet.offered_decodes(from, &request.demand).filter_map(move |decode| {
+            fleet.engines.offered_decodes(from, &request.demand).filter_map(move |decode| {
                 let health = fleet.path_health(from, decode.id);
                 let is_seen = match view {
                     Choosable::UpAndNotFull => health.state.carries(),
@@ -40,7 +40,7 @@ impl Baseline {
                 if is_seen { Some((decode, health)) } else { None }
             })
         };
-        let prefills = fleet.offered_prefills(&request.demand);
+        let prefills = fleet.engines.offered_prefills(&request.demand);
         let prefills = prefills.filter_map(|prefill| best_health(partners(prefill.id)).map(|health| (prefill, health)));
         let prefill = self.pick(None, prefills.collect())?;
         let decode = self.pick(Some(prefill.id), partners(prefill.id).collect())?;

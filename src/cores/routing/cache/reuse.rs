@@ -1,0 +1,92 @@
+//! Learns how soon a model's cached tokens are used again, and from that the age up to which they are worth protecting.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::core::Mono;
+use crate::cores::routing::engines::EndpointId;
+use crate::cores::routing::recent::Recent;
+
+/// The upper bounds of the histogram of ages, in milliseconds.
+const AGES_MS: [u64; 16] = [
+    250, 500, 1_000, 2_000, 3_000, 4_000, 6_000, 8_000, 12_000, 16_000, 24_000, 32_000, 48_000, 64_000, 128_000,
+    256_000,
+];
+/// No age is protected unless this share of the idle tokens is used again by then.
+const MIN_REUSED_SHARE: f64 = 0.4;
+
+/// The last use of a sampled block. It outlasts the eviction, or nothing would be learned while caches thrash.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct LastUse {
+    pub(super) endpoint: EndpointId,
+    pub(super) model: u64,
+    pub(super) tokens: u64,
+    /// `None` once a request has brought the block again.
+    pub(crate) idle_since: Option<Mono>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Protection {
+    pub(crate) last_uses: Recent<LastUse>,
+    /// By the hash of the base model.
+    pub(crate) models: BTreeMap<u64, Reuse>,
+    /// The spans that have lost their protection for lack of space in the gateway.
+    pub(crate) dropped: u64,
+}
+
+/// Decaying sums of tokens.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Reuse {
+    updated_at: Mono,
+    /// The tokens that their last request has released, and those of them that a later one brought at each age.
+    released: f64,
+    reused: [f64; AGES_MS.len()],
+    /// The mean size of the prompts that brought them, weighted by those tokens.
+    pub(super) prompt_tokens: f64,
+    /// The prompt tokens that were not cached, and those of them that had been evicted.
+    pub(super) computed: f64,
+    pub(super) recomputed: f64,
+}
+
+impl Reuse {
+    pub(super) fn record_reuse(&mut self, age_ms: u64, tokens: u64, prompt_tokens: u64) {
+        if let Some(reused) = self.reused.get_mut(AGES_MS.partition_point(|bound| *bound < age_ms)) {
+            *reused += tokens as f64;
+            let weight = tokens as f64 / self.reused.iter().sum::<f64>().max(1.0);
+            self.prompt_tokens += weight * (prompt_tokens as f64 - self.prompt_tokens);
+        }
+    }
+
+    /// `fill_ms` is the time in which an endpoint would compute its whole cache, and the half-life of the sums.
+    pub(super) fn record_release(&mut self, now: Mono, tokens: u64, fill_ms: f64) {
+        let elapsed_ns = now.0.saturating_sub(std::mem::replace(&mut self.updated_at, now).0);
+        let factor = libm::exp2(-(elapsed_ns as f64) / 1e6 / fill_ms.max(1.0));
+        for sum in self.reused.iter_mut().chain([&mut self.released, &mut self.computed, &mut self.recomputed]) {
+            *sum *= factor;
+        }
+        self.released += tokens as f64;
+    }
+
+    /// The share of the recent prefill that was of evicted tokens; 0 after a lull that is longer than any age.
+    pub(crate) fn recomputed_share(&self, now: Mono) -> f64 {
+        let is_recent = AGES_MS.last() > Some(&now.ms_since(self.updated_at));
+        if is_recent { self.recomputed / self.computed.max(1.0) } else { 0.0 }
+    }
+
+    /// The age at which keeping tokens gains most; 0 if it gains nothing. Both sides are shares of an endpoint: a reused
+    /// token saves its compute time and the decoding that this stalls, and a kept one occupies memory while it is idle.
+    pub(super) fn protected_age_ms(&self, fill_ms: f64) -> u64 {
+        let (mut idle, mut gain, mut from_ms) = (self.released, 0.0, 0);
+        let (mut best_gain, mut best_ms) = (0.0, 0);
+        for (to_ms, reused) in AGES_MS.into_iter().zip(self.reused) {
+            gain += reused * fill_ms * 2.0 - (idle - reused / 2.0).max(0.0) * (to_ms - from_ms) as f64;
+            (idle, from_ms) = (idle - reused, to_ms);
+            if gain > best_gain && idle <= (1.0 - MIN_REUSED_SHARE) * self.released {
+                (best_gain, best_ms) = (gain, to_ms);
+            }
+        }
+
+        best_ms
+    }
+}

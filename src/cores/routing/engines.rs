@@ -1,0 +1,45 @@
+//! The list of engines, and what each has reported: its ranks, load, pace, models and adapters.
+//!
+//! [`Engines`] owns the list. `membership.rs` adds and removes engines, `status.rs` applies their reports, and the other
+//! components read the result.
+
+mod adapters;
+mod address;
+mod agent_pause;
+mod calibration;
+mod catalog;
+mod endpoint;
+mod endpoint_name;
+mod engine;
+mod engine_queue;
+mod fetch_counts;
+mod lockstep;
+mod median;
+mod membership;
+mod models;
+mod orders;
+mod orphans;
+mod outside_traffic;
+mod pace;
+mod pairs;
+mod pods;
+mod prompts;
+mod registry;
+mod restrictions;
+mod siblings;
+mod status;
+mod target;
+
+pub use address::Address;
+pub(super) use endpoint::{Endpoint, Work};
+pub use endpoint_name::EndpointName;
+pub use engine::EngineRole;
+pub(super) use engine::{AgentWatch, Engine};
+pub(super) use median::lower_median;
+pub use membership::StatusUpdate;
+pub use orphans::Proof;
+pub(super) use prompts::Prompt;
+pub(super) use registry::Engines;
+pub use restrictions::Restrictions;
+pub(super) use target::Purpose;
+pub use target::{Contact, EndpointId, EngineId, Target};

@@ -1,0 +1,147 @@
+//! The LoRA adapters that compete for the slots of one endpoint.
+//!
+//! Engines give a free slot to the adapter that has waited longest, and an adapter keeps its slot until its last request
+//! ends. So the order of arrival tells which adapters run, long before a poll could.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::core::Mono;
+use crate::cores::routing::placement::EXPECTED_TOKENS;
+use crate::cores::routing::request::{Demand, key_of};
+
+use crate::engines::EngineStatus;
+
+/// The cost of taking an endpoint's last slot, in microseconds. It keeps an adapter on few endpoints until they are busy,
+/// so that other adapters find a slot.
+const LAST_SLOT_US: u64 = 300_000;
+/// The time per output token of an endpoint that has not shown its own, in milliseconds.
+const DEFAULT_TOKEN_MS: f64 = 20.0;
+/// The key of the base model, where that takes a slot.
+const BASE: u64 = 0;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+enum Slots {
+    /// All of the engine's adapters can run at once.
+    #[default]
+    Enough,
+    Scarce {
+        count: usize,
+        includes_base: bool,
+    },
+    /// The engine has several adapters, and does not report its limit.
+    Unknown,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Adapter {
+    key: u64,
+    since: Mono,
+    /// The sequence numbers of this gateway's requests. Empty if only the engine has named the adapter.
+    requests: BTreeSet<u64>,
+    has_responded: bool,
+}
+
+/// Bounded by the requests in flight and by the engine's report.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Adapters {
+    slots: Slots,
+    /// Those that have a slot come first.
+    in_use: Vec<Adapter>,
+}
+
+impl Adapters {
+    pub(super) fn report(&mut self, now: Mono, status: &EngineStatus) {
+        let listed = || status.models.iter().filter(|model| model.parent.is_some());
+        let reported = status.adapter_slots.as_ref().filter(|slots| slots.count > 0);
+        self.slots = match reported.map(|slots| (slots.count as usize, slots.includes_base)) {
+            Some((count, includes_base)) if listed().count() + usize::from(includes_base) > count => {
+                Slots::Scarce { count, includes_base }
+            }
+            None if listed().count() > 1 => Slots::Unknown,
+            _ => Slots::Enough,
+        };
+        let names = reported.into_iter().flat_map(|slots| &slots.in_use);
+        let names = names.filter(|name| listed().any(|model| model.id == **name));
+        let keys = Vec::from_iter(names.map(|name| key_of(name.as_bytes())));
+        self.in_use.retain(|adapter| !adapter.requests.is_empty() || keys.contains(&adapter.key));
+        keys.into_iter().for_each(|key| _ = self.enter(now, key));
+    }
+
+    /// Counts the request with this sequence number. Returns whether it has to wait for a slot.
+    pub(crate) fn add(&mut self, now: Mono, demand: &Demand, choice: u64) -> bool {
+        let Some(at) = self.key_for(demand).map(|key| self.enter(now, key)) else { return false };
+        self.in_use.get_mut(at).into_iter().for_each(|adapter| _ = adapter.requests.insert(choice));
+        matches!(self.slots, Slots::Scarce { count, .. } if at >= count)
+    }
+
+    /// A response proves that its adapter has a slot.
+    pub(crate) fn record_response(&mut self, choice: u64) {
+        let Some((at, adapter)) = self.find(choice) else { return };
+        adapter.has_responded = true;
+        if matches!(self.slots, Slots::Scarce { count, .. } if at >= count) {
+            self.in_use.get_mut(..=at).into_iter().for_each(|ahead| ahead.rotate_right(1));
+        }
+    }
+
+    pub(crate) fn release(&mut self, choice: u64) {
+        if let Some((at, adapter)) = self.find(choice)
+            && adapter.requests.remove(&choice)
+            && adapter.requests.is_empty()
+        {
+            self.in_use.remove(at);
+        }
+    }
+
+    /// This gateway's requests that wait for a slot. They do not show that the endpoint is full.
+    #[inline]
+    pub(super) fn blocked_requests(&self) -> u32 {
+        let count = |adapter: &Adapter| adapter.requests.len() as u32;
+        match self.slots {
+            Slots::Scarce { count: slots, .. } => self.in_use.iter().skip(slots).map(count).sum(),
+            Slots::Unknown if self.in_use.iter().any(|adapter| adapter.has_responded) => {
+                self.in_use.iter().filter(|adapter| !adapter.has_responded).map(count).sum()
+            }
+            Slots::Unknown | Slots::Enough => 0,
+        }
+    }
+
+    /// The cost of a slot for the request, in microseconds.
+    #[inline]
+    pub(super) fn cost_us(&self, now: Mono, demand: &Demand, token_ms: Option<f64>) -> u64 {
+        let (Slots::Scarce { count, .. }, Some(key)) = (self.slots, self.key_for(demand)) else { return 0 };
+        let response_us = (EXPECTED_TOKENS as f64 * token_ms.unwrap_or(DEFAULT_TOKEN_MS) * 1e3).min(1e9) as u64;
+        let taken = self.in_use.len();
+        match self.in_use.iter().position(|adapter| adapter.key == key) {
+            // Each further request keeps the slot from the adapters that wait, which would otherwise never get it.
+            Some(at) if at < count => self.in_use.get(count).map_or(0, |next| now.ms_since(next.since) * 1_000),
+            Some(at) => response_us * (at / count) as u64 - response_us / 2,
+            None if taken < count => LAST_SLOT_US * (taken + 1) as u64 / count as u64,
+            None => response_us * (taken / count) as u64 + LAST_SLOT_US,
+        }
+    }
+
+    /// The key under which the request needs a slot, if it competes for one.
+    #[inline]
+    fn key_for(&self, demand: &Demand) -> Option<u64> {
+        let key = match self.slots {
+            Slots::Enough => None,
+            Slots::Scarce { includes_base: true, .. } => demand.adapter.or(Some(BASE)),
+            Slots::Scarce { .. } | Slots::Unknown => demand.adapter,
+        };
+        key.filter(|_| !demand.route.only_tokenizes())
+    }
+
+    /// The position of an adapter, which is appended if it is new.
+    fn enter(&mut self, now: Mono, key: u64) -> usize {
+        self.in_use.iter().position(|adapter| adapter.key == key).unwrap_or_else(|| {
+            self.in_use.push(Adapter { key, since: now, requests: BTreeSet::new(), has_responded: false });
+            self.in_use.len() - 1
+        })
+    }
+
+    fn find(&mut self, choice: u64) -> Option<(usize, &mut Adapter)> {
+        self.in_use.iter_mut().enumerate().find(|(_, adapter)| adapter.requests.contains(&choice))
+    }
+}

@@ -1,0 +1,86 @@
+//! Corrects the estimates of the cost function by measurements: the size of prompts and what is cached, from the usage
+//! that engines report, and each endpoint's prefill speed.
+
+use std::collections::BTreeMap;
+
+use super::endpoint::Endpoint;
+use super::median::lower_median;
+use super::registry::Engines;
+use super::target::Target;
+use crate::cores::routing::request::{Demand, TOKEN_RATIOS};
+use crate::cores::routing::response::Usage;
+
+use crate::base::core::Mono;
+
+/// The shortest prompt that is used for calibration. In a shorter one, most tokens come from the chat template.
+const MIN_SIZE_TOKENS: u64 = 256;
+/// The weight of a new sample in the moving average.
+const WEIGHT: f64 = 0.125;
+/// The shortest prefix whose absence counts as a cache miss. The estimate of a shorter one is too rough.
+const MIN_MISS_TOKENS: u64 = 512;
+
+impl Engines {
+    /// Corrects a text prompt's token estimate by the ratio measured for its model. Calling it again has no effect.
+    pub(crate) fn calibrate(&self, demand: &mut Demand) {
+        if let Some(ratio) = self.token_ratios.get(demand.model.as_deref().unwrap_or("")).filter(|_| demand.is_text) {
+            demand.tokens = (demand.block_tokens as f64 * ratio).ceil() as u64;
+        }
+    }
+
+    /// Drops the token ratios of models that no engine has any more.
+    pub(super) fn expire_token_ratios(&mut self) {
+        let mut ratios = std::mem::take(&mut self.token_ratios);
+        ratios.retain(|model, _| model.is_empty() || self.has_model(model));
+        self.token_ratios = ratios;
+    }
+
+    /// Gives each endpoint the medians for its model: of the time per prompt token, and of the delay in a queue.
+    pub(super) fn refresh_paces(&mut self, now: Mono) {
+        let mut by_model: BTreeMap<&str, [Vec<f64>; 3]> = BTreeMap::new();
+        for (engine, model) in self.iter().filter_map(|engine| Some((engine, engine.base_model()?))) {
+            let [means, current, delays] = by_model.entry(model).or_default();
+            means.extend(engine.endpoints.iter().filter_map(|rank| rank.pace.mean_us()));
+            current.extend(engine.endpoints.iter().filter_map(|rank| rank.pace.current_us(now)));
+            delays.extend(engine.endpoints.iter().map(|rank| rank.queue.own_delay_us as f64).filter(|us| *us > 0.0));
+        }
+        let medians =
+            BTreeMap::from_iter(by_model.into_iter().map(|(model, values)| (model, values.map(lower_median))));
+        let medians: Vec<_> = self.iter().map(|engine| medians.get(engine.base_model()?).copied()).collect();
+        for (engine, medians) in self.all.iter_mut().zip(medians) {
+            let [usual, current, delay] = medians.unwrap_or_default();
+            for Endpoint { pace, prompts, queue, shared_step, .. } in &mut engine.endpoints {
+                // A rank's own times are mostly its siblings' if they step together.
+                pace.refresh(now, usual, if shared_step.is_some() { None } else { current });
+                prompts.expire(now, pace.own_us);
+                queue.usual_delay_us = delay.map(|us| us as u64);
+            }
+        }
+    }
+
+    /// Learns from reported usage. `computed_on` is the reporting endpoint, unless it fetched the KV cache from
+    /// another.
+    pub(crate) fn record_usage(&mut self, demand: &Demand, usage: Usage, computed_on: Option<&Target>) {
+        let sample = usage.prompt_tokens as f64 / demand.block_tokens.max(1) as f64;
+        if demand.is_text && demand.block_tokens >= MIN_SIZE_TOKENS && TOKEN_RATIOS.contains(&sample) {
+            let model = demand.model.as_deref().unwrap_or("");
+            match self.token_ratios.get_mut(model) {
+                Some(ratio) => *ratio += WEIGHT * (sample - *ratio),
+                None => _ = self.token_ratios.insert(model.to_owned(), sample),
+            }
+        }
+        let Some((target, cached)) = computed_on.zip(usage.cached_tokens) else { return };
+        // Scale to the engine's count, so that an error in the size estimate does not count as a miss.
+        let expected =
+            demand.tokens.saturating_sub(target.uncached_tokens) * usage.prompt_tokens / demand.tokens.max(1);
+        let Some(endpoint) = self.endpoint_mut(target.endpoint) else { return };
+        // Only whole blocks hit, and speculative decoding computes the last of them again.
+        let block = endpoint.hit_alignment.or_else(|| target.engine.pairing.block_tokens()).unwrap_or(1).max(1);
+        let certain = (expected / block).saturating_sub(1) * block;
+        if let Some(last_use) = target.prefix_use.filter(|_| certain >= MIN_MISS_TOKENS) {
+            endpoint.record_expected_hit(last_use, cached >= certain / 2);
+        }
+        if cached >= expected + MIN_MISS_TOKENS.max(usage.prompt_tokens / 4) {
+            endpoint.record_unexpected_hit();
+        }
+    }
+}

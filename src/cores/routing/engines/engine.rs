@@ -1,0 +1,335 @@
+//! One engine as the router knows it: who watches it, what it can serve, and its endpoints.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::address::Address;
+use super::agent_pause::Pause;
+use super::endpoint::Endpoint;
+use super::target::{Contact, EndpointId, EngineId};
+use crate::base::model::{NodeName, Role, coded};
+use crate::cores::routing::request::{Demand, Lookup, Route, hash_of, key_of};
+
+use crate::base::core::Mono;
+use crate::engines::{EngineKind, EngineStatus, Features, State};
+
+coded!(
+    /// The legs that an engine serves.
+    EngineRole {
+        /// Computes prompts for decode engines.
+        Prefill = "prefill",
+        /// Generates responses from the KV caches of prefill engines.
+        Decode = "decode",
+        /// Serves aggregated requests.
+        Both = "both",
+    }
+);
+
+/// The agent that reports an engine.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct AgentWatch {
+    pub(crate) host: NodeName,
+    /// The agent's name for the engine.
+    pub(super) name: NodeName,
+    /// The last time that a report, or a check by the gateway, confirmed which process listens at the engine's address.
+    pub(super) confirmed_at: Mono,
+    /// Set once the agent is gone, or has stopped reporting.
+    pub(crate) orphan: Option<Box<Orphan>>,
+    pub(crate) pause: Pause,
+}
+
+/// The record of an engine whose agent is gone. `orphans.rs` has the transitions.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Orphan {
+    /// The agent left the mesh cleanly.
+    pub(crate) has_left: bool,
+    pub(super) standing: OrphanState,
+}
+
+/// Whether an orphan has proved to be the process that its agent last reported.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum OrphanState {
+    Unproven {
+        since: Mono,
+    },
+    /// With `is_polled`, the gateway also reads the engine's state and load.
+    Proven {
+        until: Mono,
+        is_polled: bool,
+    },
+    Abandoned {
+        since: Mono,
+        why: String,
+    },
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Engine {
+    pub(crate) id: EngineId,
+    pub(crate) agent: Option<AgentWatch>,
+    /// The host of the last agent that has reported it.
+    pub(crate) last_host: Option<NodeName>,
+    /// The engine's name in the gateway's configuration, if it has one. The gateway polls such an engine whenever no
+    /// agent does.
+    pub(crate) direct_name: Option<NodeName>,
+    /// Its rack in that configuration, which applies unless its agent names one.
+    pub(super) direct_rack: Option<String>,
+    /// The engine was removed because its pod is not ready. It keeps its prefix indexes for as long as that pod exists.
+    pub(super) may_return: bool,
+    pub(crate) address: Address,
+    pub(crate) contact: Arc<Contact>,
+    /// The last status, without `ranks`, which are stored in `endpoints`.
+    pub(crate) status: EngineStatus,
+    /// The context length, in tokens of prompt and output together; `u64::MAX` if the engine does not report it.
+    pub(crate) max_model_len: u64,
+    /// One endpoint for each data-parallel rank; never empty.
+    pub(crate) endpoints: Vec<Endpoint>,
+    /// Names the engines whose ranks may step together, by one of them; `None` if its only rank has no siblings.
+    pub(crate) sibling_group: Option<EngineId>,
+    /// The engine's host is blamed for its degraded outgoing network paths.
+    pub(crate) is_blamed: bool,
+    /// The time in which its model's pairs usually transfer the KV cache of a token, in microseconds; 0 if unknown.
+    pub(crate) transfer_us: u64,
+    /// What a strict request pays for two ranks of its model that are not connected, in microseconds.
+    pub(crate) handshake_us: u64,
+    /// The engine gets no prefill legs until this time, because one returned no usable KV cache.
+    pub(crate) no_kv_until: Option<Mono>,
+    /// The features that the engine's kind and version cannot split. Until `learned_until`, also the routes on which it
+    /// returned no KV cache.
+    pub(crate) unsplittable: Features,
+    pub(crate) learned_until: Option<Mono>,
+    /// The time at which the engine went down; `None` if it is not down, or is still finishing its requests.
+    pub(crate) down_since: Option<Mono>,
+    /// The time at which it last joined, restarted or woke up.
+    pub(crate) up_since: Mono,
+    /// See [`StatusUpdate::poll_began`](super::StatusUpdate::poll_began).
+    pub(crate) poll_began: Option<Mono>,
+    /// As `poll_began`, or when an agent's report arrived.
+    pub(crate) polled_at: Mono,
+    /// When its metrics were read. Behind an agent, that can be seconds before `polled_at`.
+    #[serde(default)]
+    pub(crate) metrics_at: Mono,
+    /// The time at which an operator asked for its streams to be moved. It applies while the engine is drained.
+    pub(crate) evacuated_at: Option<Mono>,
+    /// Its watcher or its pod says that it is draining. `status.draining` also includes the orders that the gateway knows.
+    #[serde(default)]
+    pub(super) reports_draining: bool,
+    /// The sequence number of the fleet's latest routing choice when the engine's last status arrived.
+    pub(crate) choices_at_status: u64,
+}
+
+impl Engine {
+    /// The host of the engine's agent; `None` if it has no agent, or the agent is gone.
+    pub(crate) fn live_agent(&self) -> Option<&NodeName> {
+        self.agent.as_ref().filter(|agent| agent.orphan.is_none()).map(|agent| &agent.host)
+    }
+
+    /// Whether an agent or the gateway polls the engine, so that its status is current.
+    pub(crate) fn is_watched(&self) -> bool {
+        self.direct_name.is_some() || self.live_agent().is_some() || self.is_polled_orphan()
+    }
+
+    /// Whether the engine has been removed. It stays in the fleet while it has requests, or may return.
+    pub(crate) fn is_removed(&self) -> bool {
+        self.agent.is_none() && self.direct_name.is_none()
+    }
+
+    /// Whether nothing is left to do or to remember about the engine.
+    pub(super) fn is_finished(&self) -> bool {
+        self.is_removed() && !self.may_return && self.is_idle()
+    }
+
+    pub(crate) fn is_up(&self) -> bool {
+        self.status.state == State::Up && !self.is_removed()
+    }
+
+    /// Whether the engine is up and takes new requests.
+    pub(crate) fn is_serving(&self) -> bool {
+        self.is_up() && !self.status.draining
+    }
+
+    /// Whether the engine may be sent new requests, if only as a last resort.
+    #[inline]
+    pub(crate) fn is_available(&self) -> bool {
+        !self.verdict().is_out()
+    }
+
+    /// Whether an operator has paused the engine or put it to sleep, so that it will serve again.
+    pub(crate) fn is_resting(&self) -> bool {
+        (self.status.state == State::Asleep || self.status.is_paused) && !self.status.draining && self.is_watched()
+    }
+
+    pub(crate) fn role(&self) -> EngineRole {
+        match (self.has_role(Role::Prefill), self.has_role(Role::Decode)) {
+            (true, false) => EngineRole::Prefill,
+            (false, true) if !self.status.aggregated_only => EngineRole::Decode,
+            _ => EngineRole::Both,
+        }
+    }
+
+    pub(crate) fn has_role(&self, role: Role) -> bool {
+        self.status.roles.contains(&role)
+    }
+
+    pub(crate) fn has_model(&self, model: Option<&str>) -> bool {
+        model.is_none_or(|model| self.status.models.iter().any(|served| served.id == model))
+    }
+
+    /// The engine's base model, as opposed to its adapters. Engines are compared only if they have the same base model.
+    pub(crate) fn base_model(&self) -> Option<&str> {
+        self.status.models.iter().find(|model| model.parent.is_none()).map(|model| model.id.as_str())
+    }
+
+    pub(crate) fn model_key(&self) -> u64 {
+        hash_of(self.base_model())
+    }
+
+    /// Whether both have the same base model, and a role in common.
+    pub(crate) fn is_peer_of(&self, other: &Self) -> bool {
+        self.base_model() == other.base_model() && self.status.roles.iter().any(|role| other.has_role(*role))
+    }
+
+    /// Whether the engine's base model has this key.
+    pub(super) fn has_base(&self, key: u64) -> bool {
+        self.base_model().is_some_and(|own| key_of(own.as_bytes()) == key)
+    }
+
+    pub(super) fn has_route(&self, route: Route) -> bool {
+        !route.is_native() || self.contact.kind.is_some_and(|kind| kind.adapter().native_routes.contains(&route.path()))
+    }
+
+    /// Whether the engine has the request's model and route.
+    pub(crate) fn serves(&self, demand: &Demand) -> bool {
+        (self.has_model(demand.model.as_deref()) || self.may_load(demand)) && self.has_route(demand.route)
+    }
+
+    /// Whether the engine may be able to serve the request's model without listing it.
+    #[inline]
+    fn may_load(&self, demand: &Demand) -> bool {
+        let checks_name = || demand.model.as_deref().is_some_and(|name| self.checks_name(name));
+        match demand.lookup {
+            Lookup::Listed => false,
+            Lookup::Unknown if self.status.lacks_model_list => true,
+            Lookup::Unknown if self.status.hides_models => !demand.is_key_removed,
+            Lookup::Unknown => self.base_model().is_some() && checks_name(),
+            Lookup::OnDemand(base) => self.has_base(base) && checks_name(),
+            Lookup::Alias(base) => self.has_base(base),
+        }
+    }
+
+    /// Whether the engine would reject this unlisted name rather than serve another model under it.
+    pub(super) fn checks_name(&self, name: &str) -> bool {
+        self.contact.kind.is_some_and(|kind| (kind.adapter().may_have_model)(name, &self.status.models))
+    }
+
+    /// Whether a request that names a model can be routed to the engine.
+    pub(crate) fn has_any_model(&self) -> bool {
+        !self.status.models.is_empty() || self.status.hides_models || self.status.lacks_model_list
+    }
+
+    /// Whether a prompt stays cached on the engine after it is served. A prefill or aggregated engine may have a cache
+    /// in its connector, even if its own prefix cache is off.
+    pub(crate) fn keeps_prompts(&self) -> bool {
+        !self.status.lacks_prefix_cache || self.status.aggregated_only || self.has_role(Role::Prefill)
+    }
+
+    /// Whether the engine sends this request to the rank that the router chose, rather than picking one itself.
+    pub(crate) fn obeys_rank(&self, demand: &Demand) -> bool {
+        self.obeys_rank_on(demand.route)
+    }
+
+    pub(crate) fn obeys_rank_on(&self, route: Route) -> bool {
+        let is_rank_aware =
+            |kind: EngineKind| kind.adapter().rank_selector_on(route.path(), &self.status.pairing.facts).is_some();
+        // An agent of 0.2 reports no ranks, but the bootstrap server may list several.
+        let has_one_rank = match &self.endpoints[..] {
+            [only] => only.global_rank.is_some() || self.status.pairing.ranks.len() <= 1,
+            _ => false,
+        };
+        has_one_rank || self.contact.kind.is_some_and(is_rank_aware)
+    }
+
+    pub(crate) fn max_prompt_tokens(&self) -> u64 {
+        self.status.pairing.max_prompt_tokens.unwrap_or(u64::MAX)
+    }
+
+    /// The engine's limit for this request, in tokens of prompt and output together.
+    pub(super) fn context(&self, demand: &Demand) -> u64 {
+        self.max_prompt_tokens().saturating_add(demand.max_output_tokens.unwrap_or(0)).min(self.max_model_len)
+    }
+
+    /// Like [`context`](Self::context), for a prefill leg. That leg needs no space for output, unless the connector
+    /// sends the whole request to both engines.
+    pub(super) fn prefill_context(&self, demand: &Demand) -> u64 {
+        if self.status.pairing.connector.is_concurrent() {
+            return self.context(demand);
+        }
+        self.max_prompt_tokens().min(self.max_model_len).saturating_add(demand.max_output_tokens.unwrap_or(0))
+    }
+
+    /// Whether the engine can take the request's decode leg from some prefill engine.
+    pub(crate) fn can_decode(&self, demand: &Demand) -> bool {
+        self.has_role(Role::Decode) && self.is_available() && self.serves(demand)
+    }
+
+    /// Whether the engine can take the prefill leg of a request that needs `context` tokens.
+    pub(crate) fn can_prefill(&self, demand: &Demand, context: u64) -> bool {
+        self.has_role(Role::Prefill)
+            && self.is_available()
+            && self.serves(demand)
+            && !self.status.aggregated_only
+            && !self.unsplittable.intersects(demand.features)
+            && self.prefill_context(demand) >= context
+            && (self.status.pairing.connector.protocol().rank_directory.is_none() || self.obeys_rank(demand))
+    }
+
+    pub(crate) fn can_aggregate(&self, demand: &Demand, context: u64) -> bool {
+        (self.status.serves_aggregated() || demand.route.only_tokenizes()) && self.context(demand) >= context
+    }
+
+    /// Whether the two engines' connectors and KV layouts match.
+    pub(crate) fn is_compatible(&self, other: &Self) -> bool {
+        !self.status.aggregated_only
+            && !other.status.aggregated_only
+            && self.status.pairing.is_compatible(&other.status.pairing)
+    }
+
+    /// Whether `other` can decode from this engine's KV cache, for a request that needs `context` tokens.
+    pub(crate) fn pairs_with(&self, other: &Self, demand: &Demand, context: u64) -> bool {
+        self.prefill_context(demand).min(other.context(demand)) >= context
+            && self.is_compatible(other)
+            && !other.unsplittable.intersects(demand.features)
+            && (demand.names_one_model() || self.shares_default_model(other))
+    }
+
+    /// Whether this engine and `other` have the same possible partners for this request.
+    pub(crate) fn is_interchangeable(&self, other: &Self, demand: &Demand) -> bool {
+        let (ours, theirs) = (&self.status.pairing, &other.status.pairing);
+        ours.connector == theirs.connector
+            && ours.facts == theirs.facts
+            && (demand.names_one_model() || self.shares_default_model(other))
+    }
+
+    /// Whether `other` has one of this engine's base models. A request that names no model runs on each engine's
+    /// default model, and one model's KV cache is garbage to another.
+    pub(crate) fn shares_default_model(&self, other: &Self) -> bool {
+        let mut base_models = self.status.models.iter().filter(|model| model.parent.is_none()).peekable();
+        base_models.peek().is_none() || base_models.any(|model| other.has_model(Some(&model.id)))
+    }
+
+    /// The time since which all of the engine's ranks have reported no requests.
+    pub(crate) fn idle_since(&self) -> Option<Mono> {
+        self.endpoints.iter().try_fold(Mono(0), |latest, rank| Some(latest.max(rank.idle_since?)))
+    }
+
+    /// Whether this gateway has no request in flight on the engine.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.endpoints.iter().all(Endpoint::is_idle)
+    }
+
+    /// The engine's endpoints, with their ids.
+    pub(crate) fn ranks(&self) -> impl Iterator<Item = (EndpointId, &Endpoint)> + Clone {
+        (0..).zip(&self.endpoints).map(|(rank, endpoint)| (EndpointId { engine: self.id, rank }, endpoint))
+    }
+}

@@ -1,0 +1,92 @@
+//! Data-parallel ranks that take each step together, as those of a model with expert parallelism do.
+//!
+//! Such a step lasts as long as its busiest rank needs. A new prompt waits for the current step on whichever rank it is
+//! sent to, so only the tokens that wait for the next step tell the ranks apart.
+//!
+//! vLLM does not report whether its ranks step together, but their prefill legs show it: they end at the same moments,
+//! and a later one does not overtake an earlier one.
+
+use serde::{Deserialize, Serialize};
+
+use super::target::EndpointId;
+
+use crate::base::core::Mono;
+
+/// The responses of one step reach the gateway within this many milliseconds.
+const SAME_STEP_MS: u64 = 25;
+/// Each pair of prompts that end together adds 1 to a group's score, and each overtaken prompt takes this much off.
+const OVERTAKEN_WEIGHT: i8 = 3;
+/// Ranks step together from this score on, and apart from its negative on. The score is capped at four times as much.
+const DECISIVE_SCORE: i8 = 6;
+
+/// What the prefill legs on one group of sibling ranks have shown.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Siblings {
+    score: i8,
+    last: Option<Finished>,
+    /// The finished prompt that was sent last.
+    newest: Option<Finished>,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Finished {
+    pub(super) rank: EndpointId,
+    pub(super) sent_at: Mono,
+    pub(super) at: Mono,
+}
+
+impl Siblings {
+    pub(super) fn step_together(&self) -> bool {
+        self.score >= DECISIVE_SCORE
+    }
+
+    pub(super) fn step_apart(&self) -> bool {
+        self.score <= -DECISIVE_SCORE
+    }
+
+    pub(super) fn record(&mut self, new: Finished) {
+        let has_overtaken = |other: Finished| {
+            other.sent_at.ms_since(new.sent_at) > SAME_STEP_MS && new.at.ms_since(other.at) > SAME_STEP_MS
+        };
+        // Equal prompts that are sent together end together on any engine.
+        let has_waited_for = |other: Finished| {
+            let apart_ms = other.sent_at.ms_since(new.sent_at).max(new.sent_at.ms_since(other.sent_at));
+            other.rank != new.rank && new.at.ms_since(other.at) <= SAME_STEP_MS && apart_ms > 2 * SAME_STEP_MS
+        };
+        if self.newest.is_some_and(has_overtaken) {
+            self.score -= OVERTAKEN_WEIGHT;
+        } else if self.last.is_some_and(has_waited_for) {
+            self.score += 1;
+        }
+        self.score = self.score.clamp(-4 * DECISIVE_SCORE, 4 * DECISIVE_SCORE);
+        self.last = Some(new);
+        if self.newest.is_none_or(|newest| newest.sent_at <= new.sent_at) {
+            self.newest = Some(new);
+        }
+    }
+}
+
+/// The step that a prefill rank is taking with its siblings.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct SharedStep {
+    pub(super) began: Mono,
+    pub(super) own_tokens: u64,
+    /// The tokens of the busiest rank.
+    pub(super) most_tokens: u64,
+}
+
+impl SharedStep {
+    /// The wait of a new prompt on its rank, in microseconds. It grows while the rank's prompts are overdue.
+    pub(super) fn queue_us(self, now: Mono, queued_tokens: u64, pace_us: u64, busy_us: u64) -> u64 {
+        let step_us = self.most_tokens * pace_us;
+        let overdue_us = busy_us.saturating_sub(step_us + 2 * queued_tokens * pace_us);
+        let waiting_us = queued_tokens.saturating_sub(self.own_tokens) * pace_us;
+        // Measured paces include the wait for a step, which is about half of their time.
+        step_us.saturating_sub(now.ms_since(self.began) * 1_000) / 2 + overdue_us + waiting_us
+    }
+
+    /// Lowers the rank's part of the step to what it still has. Cancelled prompts and those of other gateways end unseen.
+    pub(crate) fn limit_to(&mut self, queued_tokens: u64) {
+        self.own_tokens = self.own_tokens.min(queued_tokens);
+    }
+}

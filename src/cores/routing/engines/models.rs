@@ -1,0 +1,142 @@
+//! The models that the fleet serves: lists them for clients, and looks up the model of each request.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::registry::Engines;
+use super::target::{Contact, EngineId, Target};
+use crate::cores::routing::request::{Demand, Lookup, key_of};
+
+use crate::base::core::Mono;
+use crate::engines::Model;
+
+impl Engines {
+    /// Every model of every engine, once each and with its longest context. Base models come before adapters, because
+    /// clients take the first.
+    pub(crate) fn models(&self, now: Mono) -> Vec<Model> {
+        let (mut models, mut positions) = (Vec::<Model>::new(), BTreeMap::new());
+        let engines = self.iter().filter(|it| it.is_watched() || it.is_serving() || it.is_awaited(now));
+        for model in engines.flat_map(|engine| &engine.status.models) {
+            let at = *positions.entry(&model.id).or_insert(models.len());
+            match models.get_mut(at) {
+                Some(first) => first.max_model_len = first.max_model_len.max(model.max_model_len),
+                None => models.push(model.clone()),
+            }
+        }
+        models.sort_by_key(|model| model.parent.is_some());
+        models
+    }
+
+    /// Whether some engine lists its models without a key, so that the gateway may do the same.
+    pub(crate) fn are_models_public(&self) -> bool {
+        let mut engines = self.iter().filter(|engine| !engine.status.models.is_empty()).peekable();
+        engines.peek().is_none() || engines.any(|engine| engine.contact.credentials.key.is_none())
+    }
+
+    /// The models and adapters that are configured, or that an engine lists.
+    pub(crate) fn served_models(&self) -> BTreeSet<String> {
+        let names: BTreeSet<&String> =
+            self.listed_models().map(|model| &model.id).chain(&self.catalog.configured).collect();
+        names.into_iter().cloned().collect()
+    }
+
+    /// Calibrates a new request and sets its model lookup. Returns whether the model is known.
+    pub(crate) fn prepare(&self, now: Mono, demand: &mut Demand) -> bool {
+        if let Some(adapter) = demand.lora_path.take().and_then(|path| self.adapter_at(demand.model.as_deref(), &path))
+        {
+            demand.model = Some(adapter.id.as_str().into());
+        }
+        self.calibrate(demand);
+        let Some(model) = demand.model.as_deref() else { return false };
+        let is_served = |base: &u64| self.iter().any(|engine| engine.has_base(*base));
+        let is_base_model = || self.listed_models().any(|listed| listed.id == model && listed.parent.is_none());
+        demand.lookup = match self.catalog.lookup(model) {
+            // An engine may have answered under this name while the engines of that base model were down.
+            Some(Lookup::OnDemand(base)) if is_served(&base) && !is_base_model() => Lookup::OnDemand(base),
+            _ if self.has_model(model) => Lookup::Listed,
+            _ if self.may_be_unlisted(model) => Lookup::Unknown,
+            _ if self.catalog.expects(model) => Lookup::Listed,
+            // The engine with this model may not have reported yet.
+            None if self.is_starting(now) => return false,
+            known => self
+                .only_base_model(model, matches!(known, Some(Lookup::Alias(_))))
+                .map_or(Lookup::Unknown, Lookup::Alias),
+        };
+        let is_adapter = matches!(demand.lookup, Lookup::OnDemand(_))
+            || self.listed_models().find(|listed| listed.id == model).is_some_and(|listed| listed.parent.is_some());
+        demand.adapter = is_adapter.then(|| key_of(model.as_bytes()));
+        matches!(demand.lookup, Lookup::Listed | Lookup::OnDemand(_))
+    }
+
+    /// Whether an engine whose models are not known should get this one. A server without a list may answer under any
+    /// name, so it gets none that is known to be another engine's.
+    fn may_be_unlisted(&self, model: &str) -> bool {
+        let is_known =
+            || self.catalog.has_had_engine(model) || matches!(self.catalog.lookup(model), Some(Lookup::Alias(_)));
+        let mut engines = self.iter().filter(|it| it.is_up() || it.is_resting());
+        engines.any(|it| it.status.hides_models || it.status.lacks_model_list && !is_known())
+    }
+
+    fn listed_models(&self) -> impl Iterator<Item = &Model> {
+        self.iter().filter(|engine| engine.is_listed()).flat_map(|engine| &engine.status.models)
+    }
+
+    /// The listed adapter that `lora_path` selects. An adapter in the name of the model takes precedence.
+    fn adapter_at(&self, model: Option<&str>, lora_path: &str) -> Option<&Model> {
+        let is_any_base = model.is_none_or(|name| !name.contains(':') && !self.has_model(name));
+        self.listed_models().find(|it| it.is_selected_by(lora_path) && (is_any_base || it.parent.as_deref() == model))
+    }
+
+    /// The key of the base model that all engines have, if some of them would serve it under the unlisted `name`. An
+    /// engine whose models are not known yet may have another, but takes nothing from a name that `was_served`.
+    fn only_base_model(&self, name: &str, was_served: bool) -> Option<u64> {
+        let engines = || self.iter().filter(|it| !it.is_removed() && (it.has_any_model() || !was_served));
+        let base = engines().find(|engine| !engine.checks_name(name))?.base_model()?;
+        let is_only = engines().all(|engine| engine.base_model() == Some(base))
+            && (was_served || self.unreported_hosts.is_empty());
+        is_only.then(|| key_of(base.as_bytes()))
+    }
+
+    /// The engines that are up, and list their models only for a client's key, or not at all.
+    pub(crate) fn engines_with_hidden_models(&self) -> impl Iterator<Item = &Arc<Contact>> {
+        self.iter()
+            .filter(|it| (it.status.hides_models || it.status.lacks_model_list) && (it.is_up() || it.is_resting()))
+            .map(|engine| &engine.contact)
+    }
+
+    /// The engines that are up, paused or asleep, drained ones included.
+    pub(crate) fn engines_up(&self) -> impl Iterator<Item = (EngineId, &Arc<Contact>)> {
+        self.iter().filter(|it| it.is_up() || it.is_resting()).map(|engine| (engine.id, &engine.contact))
+    }
+
+    /// The engines with a request's model that may still get requests, now or after a pause or a drain.
+    pub(crate) fn engines_for(&self, demand: &Demand) -> Vec<Arc<Contact>> {
+        let engines = self.iter().filter(|it| it.is_up() || it.is_resting() || it.is_available());
+        engines.filter(|it| it.serves(demand)).map(|engine| engine.contact.clone()).collect()
+    }
+
+    /// Forgets the prompts of an engine that has emptied its prefix cache.
+    pub(crate) fn clear_prefixes(&mut self, id: EngineId) {
+        self.by_id_mut(id).into_iter().flat_map(|engine| &mut engine.endpoints).for_each(|it| it.forget_prefixes());
+    }
+
+    /// The engine of `target`, and all that are known to have the same base model.
+    pub(crate) fn engines_like(&self, target: &Target) -> impl Iterator<Item = EngineId> {
+        let base = self.by_id(target.endpoint.engine).and_then(|engine| engine.base_model());
+        let own = target.endpoint.engine;
+        self.iter().filter(move |it| it.id == own || base.is_some() && it.base_model() == base).map(|it| it.id)
+    }
+
+    /// Records that `target` has begun to serve a request, in case no engine lists its model.
+    pub(crate) fn record_model(&mut self, demand: &Demand, target: &Target) {
+        let base = || Some(key_of(self.by_id(target.endpoint.engine)?.base_model()?.as_bytes()));
+        let lookup = match demand.lookup {
+            Lookup::Unknown => base().map(Lookup::OnDemand),
+            alias @ Lookup::Alias(_) => Some(alias),
+            Lookup::Listed | Lookup::OnDemand(_) => None,
+        };
+        if let Some((model, lookup)) = demand.model.as_deref().zip(lookup) {
+            self.catalog.add(model, lookup);
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! Applies operators' orders to the engines: drains, and pairs that are taken out.
+
+use std::collections::BTreeSet;
+
+use super::engine::Engine;
+use super::registry::Engines;
+use super::restrictions::Restrictions;
+use super::target::EngineId;
+use crate::cores::routing::placement::Exclusions;
+use crate::cores::routing::request::Demand;
+
+use crate::base::model::NodeName;
+
+impl Restrictions {
+    /// Whether an order has taken out a path between these engines, or between their hosts.
+    pub(crate) fn takes_out(&self, prefill: &Engine, decode: &Engine) -> bool {
+        self.taken_out.iter().any(|pair| names_pair(pair, prefill, decode))
+    }
+
+    /// Whether no path is left between them. Only agents can choose a rail.
+    fn separates(&self, prefill: &Engine, decode: &Engine) -> bool {
+        let has_agents = prefill.live_agent().is_some() && decode.live_agent().is_some();
+        let mut pairs = self.taken_out.iter().filter(|pair| names_pair(pair, prefill, decode));
+        pairs.any(|pair| !has_agents || !self.with_open_rails.contains(pair))
+    }
+
+    /// Whether an order names the engine or its host, whether an agent or the gateway polls it.
+    pub(crate) fn drains(&self, engine: &Engine) -> bool {
+        engine.name_among(&self.drained).is_some()
+    }
+}
+
+fn names_pair((from, to): &(NodeName, NodeName), prefill: &Engine, decode: &Engine) -> bool {
+    prefill.names_in_orders().any(|name| name == from) && decode.names_in_orders().any(|name| name == to)
+}
+
+impl Engine {
+    fn names_in_orders(&self) -> impl Iterator<Item = &NodeName> {
+        self.last_host.iter().chain(&self.direct_name)
+    }
+
+    fn name_among(&self, names: &BTreeSet<NodeName>) -> Option<&NodeName> {
+        self.names_in_orders().find(|name| names.contains(*name))
+    }
+}
+
+impl Engines {
+    /// The engines that drains of these hosts and engines apply to, each with the name in `names` that matches it.
+    pub(crate) fn engines_named_by(&self, names: &BTreeSet<NodeName>) -> Vec<(NodeName, NodeName)> {
+        self.iter().filter_map(|it| Some((it.contact.name.clone(), it.name_among(names)?.clone()))).collect()
+    }
+
+    /// Excludes the decode engines to which orders have left `prefill` no path.
+    pub(crate) fn exclude_taken_out(&self, prefill: EngineId, from: &mut Exclusions) {
+        if !self.restrictions.taken_out.is_empty()
+            && let Some(source) = self.by_id(prefill)
+        {
+            let separated = self.iter().filter(|decode| self.restrictions.separates(source, decode));
+            separated.for_each(|decode| from.add_engine(decode.id));
+        }
+    }
+
+    /// Excludes the prefill engines that orders have separated from all their partners in service.
+    pub(crate) fn exclude_isolated(&self, demand: &Demand, from: &mut Exclusions) {
+        if self.restrictions.taken_out.is_empty() {
+            return;
+        }
+        let context = self.needed_context(demand);
+        for prefill in self.iter().filter(|engine| engine.can_prefill(demand, context)) {
+            let mut partners = self.partners(prefill, demand, context).filter(|it| it.is_serving()).peekable();
+            if partners.peek().is_some() && partners.all(|decode| self.restrictions.separates(prefill, decode)) {
+                from.add_engine(prefill.id);
+            }
+        }
+    }
+
+    pub(crate) fn set_restrictions(&mut self, restrictions: Restrictions) {
+        for engine in self.all.iter_mut().filter(|engine| !engine.is_removed()) {
+            engine.status.draining = engine.reports_draining || restrictions.drains(engine);
+        }
+        self.restrictions = restrictions;
+    }
+}

@@ -1,0 +1,207 @@
+//! Health: takes the evidence about engines, and gives one [`Verdict`] for each endpoint and pair.
+//!
+//! The evidence is the watchers' reports, the outcomes of legs (breaker.rs and outliers.rs), the time that requests go
+//! unanswered (silence.rs), the times of tokens (speed.rs), and the output check (../checks.rs). Slowness is no
+//! verdict: placement reads it as a cost, as it does a gray path (../paths.rs).
+
+mod breaker;
+mod broken_streams;
+mod checks;
+mod error_rate;
+mod outliers;
+mod poison;
+mod readiness;
+mod silence;
+mod speed;
+mod stalls;
+mod verdict;
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::engines::{Endpoint, EndpointId, Engine, EngineId, Engines, Purpose, Target};
+use super::placement::Exclusions;
+use crate::base::model::NodeName;
+use crate::cores::health::Thresholds;
+use crate::engines::State;
+use breaker::Breakers;
+pub(super) use breaker::{BreakerKey, MAX_OPEN_MS};
+pub(super) use broken_streams::BrokenStreams;
+use checks::Verdicts;
+pub use checks::{
+    Check, CheckMode, CheckReport, CheckResult, Finding, Grade, LastResult, ModelResults, NamedSubject, NotExcluded,
+    Part, Sample, SharedCheck, Subject,
+};
+pub(super) use checks::{Checker, Checks, Culprit, SharedVerdict};
+pub(super) use error_rate::ErrorRate;
+use outliers::Outliers;
+pub(super) use poison::MAX_CRASHES;
+use poison::{Failure, Poison};
+pub(super) use silence::Silence;
+pub(super) use speed::Speed;
+pub(super) use verdict::{Problem, Verdict};
+
+use crate::base::core::Mono;
+
+/// An operator's abort or pause shows on all engines within this many milliseconds: two polls, and some slack.
+pub(crate) const ABORT_SETTLES_MS: u64 = 1_500;
+
+/// What the gateway has learned about its engines from their failures and their speed. Each endpoint also has its own
+/// [`Silence`] and [`Speed`].
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Health {
+    pub(crate) thresholds: Thresholds,
+    pub(super) breakers: Breakers,
+    pub(super) outliers: Outliers,
+    pub(crate) poison: Poison,
+    pub(super) broken_streams: BrokenStreams,
+    pub(super) output: Verdicts,
+    /// The time at which each engine has last aborted a request, if that was recently.
+    pub(super) aborts: BTreeMap<EngineId, Mono>,
+    /// See [`Input::Unreachable`](crate::cores::routing::Input::Unreachable).
+    #[serde(default)]
+    pub(crate) unreachable: BTreeMap<NodeName, String>,
+    refreshed_at: Mono,
+}
+
+impl Health {
+    /// The verdict on all ranks of an engine.
+    #[inline]
+    pub(super) fn of_engine(&self, now: Mono, engine: &Engine) -> Verdict {
+        let reach = Problem::Dead.last_resort_if(self.connect_error(engine).is_some());
+        engine.verdict().max(self.of_breaker(now, BreakerKey::Engine(engine.id))).max(reach)
+    }
+
+    /// Why this gateway cannot connect to an engine that is reported as up.
+    #[inline]
+    pub(super) fn connect_error(&self, engine: &Engine) -> Option<&String> {
+        if self.unreachable.is_empty() || !engine.is_up() {
+            return None;
+        }
+        self.unreachable.get(&engine.contact.name)
+    }
+
+    /// The verdict on one rank. That on its engine applies too.
+    #[inline(always)]
+    pub(super) fn of_rank(&self, now: Mono, (id, rank): (EndpointId, &Endpoint)) -> Verdict {
+        match rank.state {
+            State::Asleep => Verdict::Out(Problem::Asleep),
+            _ if self.output.excludes(Culprit::Endpoint(id)) => Verdict::Out(Problem::Wrong),
+            State::Dead => Verdict::LastResort(Problem::Dead),
+            State::Stuck => Verdict::LastResort(Problem::Stuck),
+            _ if rank.silence.is_silent() => Verdict::LastResort(Problem::Silent),
+            State::Up | State::Unknown if self.breakers.is_open(now, BreakerKey::Rank(id)) => {
+                Verdict::LastResort(Problem::Ejected)
+            }
+            State::Up | State::Unknown if self.outliers.sits_out(id) => Verdict::LastResort(Problem::Outlier),
+            State::Up | State::Unknown => Problem::Unchecked.last_resort_if(self.output.unchecked.contains_key(&id)),
+        }
+    }
+
+    /// Like [`of_rank`](Self::of_rank), for one kind of leg.
+    #[inline(always)]
+    pub(super) fn of_leg(&self, now: Mono, rank @ (id, _): (EndpointId, &Endpoint), purpose: Purpose) -> Verdict {
+        match purpose {
+            Purpose::Prefill if self.output.excludes(Culprit::Sender(id)) => Verdict::Out(Problem::Wrong),
+            Purpose::Decode { .. } if self.output.excludes(Culprit::Receiver(id)) => Verdict::Out(Problem::Wrong),
+            _ => self.of_rank(now, rank),
+        }
+    }
+
+    /// Whether a leg would run on something that gives wrong output and is not excluded.
+    #[inline]
+    pub(super) fn is_wrong_in_service(&self, id: EndpointId, purpose: Purpose) -> bool {
+        let is_wrong = |culprit| self.output.in_service.contains(&culprit);
+        !self.output.in_service.is_empty()
+            && match purpose {
+                _ if is_wrong(Culprit::Endpoint(id)) => true,
+                Purpose::Prefill => is_wrong(Culprit::Sender(id)),
+                Purpose::Decode { prefill } => {
+                    is_wrong(Culprit::Receiver(id)) || is_wrong(Culprit::Pair(prefill.engine, id.engine))
+                }
+                Purpose::Aggregated => false,
+            }
+    }
+
+    /// The verdict on KV transfers between two engines.
+    #[inline]
+    pub(super) fn of_pair(&self, now: Mono, prefill: EngineId, decode: EngineId) -> Verdict {
+        match self.output.excludes(Culprit::Pair(prefill, decode)) {
+            true => Verdict::Out(Problem::Wrong),
+            false => self.of_breaker(now, BreakerKey::Pair { prefill, decode }),
+        }
+    }
+
+    #[inline]
+    fn of_breaker(&self, now: Mono, key: BreakerKey) -> Verdict {
+        Problem::Ejected.last_resort_if(self.breakers.is_open(now, key))
+    }
+
+    pub(super) fn is_ejected(&self, now: Mono, engine: EngineId) -> bool {
+        self.breakers.is_open(now, BreakerKey::Engine(engine))
+    }
+
+    /// Whether some pair is ejected or wrong.
+    pub(super) fn has_bad_pairs(&self) -> bool {
+        self.breakers.has_pairs() || !self.output.excluded.is_empty()
+    }
+
+    /// The prefill and the decode engine of each pair whose circuit breaker is open.
+    pub(super) fn ejected_pairs(&self, now: Mono) -> impl Iterator<Item = (EngineId, EngineId)> {
+        self.breakers.open_pairs(now)
+    }
+
+    /// Whether an endpoint, or its pair with `source`, has failed a request and served none since.
+    pub(super) fn has_failed(&self, id: EndpointId, source: Option<EngineId>) -> bool {
+        BreakerKey::all(id, source).any(|key| self.breakers.has_errors(key))
+    }
+
+    /// Records that a leg is sent. `source` is the prefill endpoint of a decode leg, here and below.
+    pub(super) fn record_start(&mut self, now: Mono, target: &Target, source: Option<&Target>) {
+        BreakerKey::of_leg(target, source).for_each(|key| self.breakers.start_request(now, key));
+    }
+
+    pub(super) fn record_success(&mut self, target: &Target, source: Option<&Target>) {
+        BreakerKey::of_leg(target, source).for_each(|key| self.breakers.close(key, target.choice));
+    }
+
+    /// Records that the request with this fingerprint has failed on `engine`, for the detection of poison requests.
+    /// `choices` is the sequence number of the latest routing choice. The record expires at `until`.
+    pub(super) fn record_crash(
+        &mut self,
+        now: Mono,
+        (fingerprint, sent_at, until, choices): (u64, Mono, Mono, u64),
+        (engine, up_since, is_crash): (EngineId, Mono, bool),
+    ) {
+        // The breaker alone does not show a restart, because the other requests of this crash have charged it again.
+        let has_restarted = self.poison.last_failure(fingerprint, engine).is_some_and(|at| at < up_since);
+        let has_recovered = has_restarted || !self.breakers.has_errors(BreakerKey::Engine(engine));
+        self.poison.record(fingerprint, Failure { engine, sent_at, at: now, choices, is_crash, until }, has_recovered);
+    }
+
+    /// Excludes the engines that have just aborted requests, probably on the same order.
+    pub(crate) fn exclude_aborting(&self, from: &mut Exclusions) {
+        self.aborts.keys().for_each(|engine| from.add_engine(*engine));
+    }
+
+    /// Closes the breakers of an engine that has recovered or is gone.
+    pub(super) fn close_breakers(&mut self, engine: EngineId) {
+        self.breakers.forget(engine);
+        self.outliers.forget(engine);
+    }
+
+    pub(super) fn has_recent_aborts(&self) -> bool {
+        !self.aborts.is_empty()
+    }
+
+    /// Drops expired evidence, and compares the endpoints with their peers again.
+    pub(super) fn refresh(&mut self, now: Mono, engines: &mut Engines) {
+        self.aborts.retain(|_, at| now.ms_since(*at) < 2 * ABORT_SETTLES_MS);
+        self.poison.expire(now);
+        self.broken_streams.expire(now);
+        speed::compare(engines, &self.thresholds);
+        self.outliers.decay(engines, now, self.refreshed_at);
+        silence::compare(engines, now, std::mem::replace(&mut self.refreshed_at, now));
+    }
+}

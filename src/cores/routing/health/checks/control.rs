@@ -1,0 +1,63 @@
+//! Chooses the control for a failed check: a peer that gets the same prompt, to show that the model can pass it.
+
+use std::hash::BuildHasher;
+
+use foldhash::quality::FixedState;
+
+use super::check::{CheckMode, Grade, Subject};
+use super::state::{Checker, Checks, Culprit};
+use crate::cores::routing::engines::{EndpointId, Engine, Target};
+
+use crate::engines::copy_prompt::PromptKind;
+
+impl Checker<'_, &Checks> {
+    /// The peer that is likeliest to be healthy. `seed` spreads the controls over those that are equally likely.
+    /// What is excluded already needs none.
+    pub fn control_for(&self, (failed, kind): (Subject, PromptKind), seed: u64) -> Option<Subject<Target>> {
+        if Culprit::all_of(failed).any(|culprit| self.checks.verdicts.excludes(culprit))
+            && self.checks.is_convicted(failed, kind)
+        {
+            return None;
+        }
+        let own = self.engines.by_id(failed.target.engine)?;
+        let (model, key, is_chat) = (own.base_model(), own.checkpoint(), self.checkpoint(own).is_chat);
+        // Another checkpoint has to have survived the prompt in this form.
+        let takes_prompt = |engine: &&Engine| {
+            let checkpoint = self.checkpoint(engine);
+            engine.checkpoint() == key || checkpoint.is_chat == is_chat && checkpoint.trials[kind].is_harmless
+        };
+        let peers = || {
+            let is_peer =
+                |it: &&Engine| self.model_to_check(it) == model && !it.status.is_balancer && it.has_one_model();
+            self.engines.iter().filter(is_peer).filter(|_| self.checks.mode != CheckMode::Off)
+        };
+        let best = |engines: &mut dyn Iterator<Item = &Engine>, avoided: Option<EndpointId>| {
+            let ranks = engines.filter(takes_prompt).flat_map(Engine::ranks_up);
+            let ranks = ranks.filter(|(id, rank)| !rank.silence.is_silent() && !self.checks.is_wrong(*id));
+            let ranked = ranks.map(|(id, _)| {
+                let (grade, is_involved) =
+                    (self.checks.of(id).grade(), failed.endpoints().any(|it| it.engine == id.engine));
+                let doubts =
+                    (Some(id) == avoided, grade == Some(Grade::Wrong), grade != Some(Grade::Right), is_involved);
+                (doubts, FixedState::with_seed(seed).hash_one((id.engine, id.rank)), id)
+            });
+            ranked.min().map(|((is_avoided, has_failed, ..), _, id)| (id, is_avoided, has_failed))
+        };
+        // The endpoint that has just failed may have the prompt cached, with the same fault.
+        let alone = best(&mut peers().filter(|it| it.status.serves_aggregated()), Some(failed.target));
+        let alone = alone.filter(|(_, is_avoided, _)| !is_avoided);
+        let split = || {
+            let sends = |it: &&Engine| self.check_partners(it, true).next().is_some();
+            let (prefill, ..) = best(&mut peers().filter(sends), failed.prefill)?;
+            let mut partners = self.check_partners(self.engines.by_id(prefill.engine)?, true);
+            let (decode, is_same, _) = best(&mut partners, Some(failed.target))?;
+            (!is_same || failed.prefill.is_some_and(|it| it != prefill)).then(|| Subject::split(prefill, decode))
+        };
+        let control = match alone {
+            Some((id, _, false)) => Subject::aggregated(id),
+            Some((id, _, true)) if failed.prefill.is_none() => Subject::aggregated(id),
+            _ => split().or(alone.map(|(id, ..)| Subject::aggregated(id)))?,
+        };
+        self.legs(control)
+    }
+}

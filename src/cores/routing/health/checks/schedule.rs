@@ -1,0 +1,420 @@
+//! Decides which checks are due. The times are those of all gateways' checks, so one gateway's check spares the others.
+
+use std::collections::BTreeMap;
+
+use super::check::{Check, CheckMode, Grade, Subject};
+use super::doubts::UNANSWERED_TO_REPORT;
+use super::state::{Case, Checker, Checks, Culprit, FAILURES_TO_CONVICT, PairRecord};
+use crate::base::model::Role;
+use crate::cores::routing::engines::{Endpoint, EndpointId, Engine, EngineId};
+use crate::engines::copy_prompt::PromptKind;
+
+use crate::base::core::Mono;
+use crate::engines::State;
+
+/// The interval between the short checks of an endpoint or pair that serves traffic, in milliseconds.
+const INTERVAL_MS: u64 = 30_000;
+/// The same for an endpoint that is avoided as slow or silent, well below the time for which a token time is valid.
+const AVOIDED_INTERVAL_MS: u64 = 5_000;
+/// A prefill engine checks all its pairs in this time, if that fits its budget, and one at least that often.
+const PAIR_ROUND_MS: u64 = 40_000;
+const MAX_PAIR_INTERVAL_MS: u64 = 15_000;
+/// The backoff of a convicted case starts at `AVOIDED_INTERVAL_MS`, and doubles up to this.
+const MAX_RECHECK_MS: u64 = 60_000;
+/// The longest interval for an endpoint that cannot be checked.
+const MAX_BACKOFF_MS: u64 = 1_800_000;
+/// The share of an endpoint's time for each of three things: its long prompts, its pairs' long ones, and their short ones.
+const BUDGET_SHARE: f64 = 0.001_5;
+/// Each gateway but the first waits this much longer, and a second more for each further one before it.
+const FOLLOWER_DELAY_MS: u64 = 3_000;
+/// A routine check waits this much more, so that it outlasts the timeout of the first gateway's.
+const FOLLOWER_ROUTINE_DELAY_MS: u64 = 13_000;
+/// The cached and the long prompt are awaited by `seamctl check` for this long after an order or a start.
+const AWAITED_MS: u64 = 120_000;
+/// From this many confirmed failures on, which healthy endpoints rarely reach, a case makes its other checks at once.
+const FAILURES_TO_HURRY: u32 = 2;
+/// More long prompts at once would stall the engine's streams.
+const MAX_PARALLEL_LONG: u32 = 4;
+/// The timeout of one prompt, which is shorter than the time after which a silent endpoint gets requests again.
+const TIMEOUT_MS: u64 = 15_000;
+/// A prompt that waits behind other requests gets up to this much longer.
+const MAX_EXTENSION_MS: u64 = 300_000;
+/// The limit on a gateway's checks in flight.
+const MAX_CHECKS: usize = 256;
+
+impl Engine {
+    /// The milliseconds in which one of its ranks earns the time to compute a prompt of this kind.
+    pub(super) fn earning_ms(&self, rank: &Endpoint, kind: PromptKind) -> u64 {
+        let stalled_ranks = if self.status.steps_together { self.endpoints.len() as u64 } else { 1 };
+        let tokens = (kind.max_tokens() + self.padding_tokens(kind)) * stalled_ranks;
+        (tokens as f64 * rank.pace.usual_us as f64 / 1e3 / BUDGET_SHARE) as u64
+    }
+}
+
+/// The time from the start of a check that got no output to the next, if this many in a row have got none.
+fn repeat_ms(unanswered: u32) -> u64 {
+    if unanswered < UNANSWERED_TO_REPORT { AVOIDED_INTERVAL_MS } else { INTERVAL_MS }
+}
+
+/// Why a pair is due, most urgent first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Reason {
+    Asked,
+    Rotation,
+}
+
+/// The checks that a pass looks for.
+#[derive(Clone, Copy)]
+enum Wanted {
+    All,
+    /// Those that are not routine: of this engine, or of all.
+    Pending(Option<EngineId>),
+}
+
+/// One pass over the fleet.
+struct Planner<'a> {
+    checker: &'a Checker<'a, &'a Checks>,
+    now: Mono,
+    /// The time by which this gateway lets the others go first.
+    delay_ms: u64,
+    wanted: Wanted,
+    /// The number of checks in flight or planned.
+    running: BTreeMap<Subject, u32>,
+    /// Their endpoints, and whether one of an endpoint's checks is split.
+    busy: BTreeMap<EndpointId, bool>,
+    free: usize,
+    due: Vec<Check>,
+    /// The last time that an engine of each model has served another router.
+    outside_traffic_at: BTreeMap<&'a str, Mono>,
+}
+
+impl Checker<'_, &Checks> {
+    /// The checks to begin now, besides those that are `running`. A check stays due until its result is recorded.
+    pub fn due_checks(&self, now: Mono, running: &[Subject]) -> Vec<Check> {
+        let ahead = self.checks.peers.values().filter(|(ticket, _)| *ticket < self.checks.ticket).count() as u64;
+        self.plan(
+            now,
+            running,
+            ahead.checked_sub(1).map_or(0, |further| FOLLOWER_DELAY_MS + 1_000 * further),
+            Wanted::All,
+        )
+    }
+
+    /// Whether to give up a prompt that has had no response for this many milliseconds.
+    pub fn is_check_late(&self, subject: Subject, waited_ms: u64) -> bool {
+        let extension_ms = |rank: &Endpoint| match rank.load.is_read {
+            _ if rank.batch_size() <= 1 || rank.state != State::Up || rank.silence.is_silent() => 0,
+            true => MAX_EXTENSION_MS,
+            false => rank.silence.answer_ms().min(MAX_EXTENSION_MS),
+        };
+        let ranks = subject.endpoints().filter_map(|id| self.engines.endpoint(*id));
+        waited_ms >= TIMEOUT_MS + ranks.map(extension_ms).max().unwrap_or(0)
+    }
+
+    /// Whether a prompt would have to wait for a place in the batch.
+    fn is_full(&self, subject: Subject) -> bool {
+        let is_full = |rank: &Endpoint| rank.load.waiting > 0 || rank.free_sessions() == 0;
+        self.engines.endpoint(subject.target).is_some_and(is_full)
+    }
+
+    /// Whether any gateway has a check to make that is not routine, for this engine or for any.
+    pub(super) fn has_pending_checks(&self, now: Mono, engine: Option<EngineId>) -> bool {
+        // Checks are held back until a poll has shown whether the last ones have crashed their engines.
+        let checkpoint = engine.and_then(|id| self.engines.by_id(id)).map(|it| it.checkpoint());
+        let is_held = self.checks.suspects.iter().any(|it| checkpoint.is_none_or(|own| own == it.checkpoint));
+        is_held || !self.plan(now, &[], 0, Wanted::Pending(engine)).is_empty()
+    }
+
+    fn plan(&self, now: Mono, running: &[Subject], delay_ms: u64, wanted: Wanted) -> Vec<Check> {
+        let (free, due) = (if matches!(wanted, Wanted::All) { MAX_CHECKS } else { 1 }, Vec::new());
+        let mut planner = Planner {
+            checker: self,
+            now,
+            delay_ms,
+            wanted,
+            running: BTreeMap::new(),
+            busy: BTreeMap::new(),
+            free,
+            due,
+            outside_traffic_at: BTreeMap::new(),
+        };
+        running.iter().for_each(|subject| planner.occupy(*subject));
+        let is_on = self.checks.mode != CheckMode::Off;
+        for (&(subject, kind), case) in &self.checks.cases {
+            planner.plan_case(subject, kind, case);
+        }
+        let engines = || self.engines.iter().filter_map(|engine| Some((engine, self.model_to_check(engine)?)));
+        for (engine, model) in engines() {
+            for seen_at in engine.endpoints.iter().map(|rank| rank.outside_traffic.seen_at).filter(|at| *at > Mono(0)) {
+                let latest = planner.outside_traffic_at.entry(model).or_default();
+                *latest = seen_at.max(*latest);
+            }
+        }
+        for (engine, model) in engines() {
+            let model = Some(model).filter(|_| is_on && engine.has_one_model());
+            engine.ranks_up().for_each(|rank| planner.plan_endpoint(engine, model, rank));
+        }
+        for (engine, model) in engines().filter(|(engine, _)| is_on && engine.has_role(Role::Prefill)) {
+            planner.plan_pairs(engine, model);
+        }
+        // These take longest, and find least.
+        for (engine, _) in engines().filter(|(engine, _)| is_on && engine.has_one_model()) {
+            engine.ranks_up().for_each(|(id, _)| planner.plan_extra(engine, id));
+        }
+        planner.due
+    }
+}
+
+impl Planner<'_> {
+    fn occupy(&mut self, subject: Subject) {
+        *self.running.entry(subject).or_default() += 1;
+        subject.endpoints().for_each(|id| *self.busy.entry(*id).or_default() |= subject.prefill.is_some());
+        self.free = self.free.saturating_sub(1);
+    }
+
+    fn add(&mut self, subject: Subject, kind: PromptKind, is_routine: bool) -> Option<()> {
+        let engines = &self.checker.engines;
+        let is_wanted = match self.wanted {
+            Wanted::All => true,
+            Wanted::Pending(engine) => {
+                !is_routine && subject.endpoints().any(|id| engine.is_none_or(|it| it == id.engine))
+            }
+        };
+        let engine = engines.by_id(subject.target.engine).filter(|_| is_wanted && self.free > 0)?;
+        let running = self.running.iter().flat_map(|(subject, count)| std::iter::repeat_n(*subject, *count as usize));
+        let legs = self.checker.may_try(engine, kind, running).then(|| self.checker.legs(subject))??;
+        let (model, checkpoint) = (engine.base_model()?, self.checker.checkpoint(engine));
+        // The prompt has to fit the control too.
+        let peers = engines.iter().filter(|engine| kind != PromptKind::Short && engine.base_model() == Some(model));
+        let context_tokens = peers.map(|it| it.max_model_len.min(it.max_prompt_tokens())).fold(u64::MAX, u64::min);
+        let case = self.checker.checks.cases.get(&(subject, kind));
+        // In a full engine each prompt waits its turn, so the control does not wait for the result.
+        let is_failure_likely = case.map_or(kind == PromptKind::Short && self.checker.is_full(subject), |case| {
+            case.conviction.is_none() && (case.confirmed > 0 || self.checker.is_full(subject))
+        });
+        self.due.push(Check {
+            legs,
+            model: model.to_owned(),
+            kind,
+            is_chat: checkpoint.is_chat,
+            padding_tokens: engine.padding_tokens(kind),
+            context_tokens,
+            is_failure_likely: is_failure_likely && checkpoint.trials[kind].is_harmless,
+        });
+        self.occupy(subject);
+        Some(())
+    }
+
+    fn has_come(&self, time: Mono) -> bool {
+        time.plus_ms(self.delay_ms) <= self.now
+    }
+
+    fn has_come_for_routine(&self, time: Mono) -> bool {
+        self.has_come(time.plus_ms(if self.delay_ms > 0 { FOLLOWER_ROUTINE_DELAY_MS } else { 0 }))
+    }
+
+    /// Whether a check that began at this time is older than a request for one. An operator's request does not wait for
+    /// the other gateways, which do not know of it.
+    fn is_asked(&self, checked_at: Mono, (asked_at, ordered_at): (Mono, Mono)) -> bool {
+        checked_at < ordered_at || checked_at < asked_at && self.has_come(asked_at)
+    }
+
+    fn plan_case(&mut self, subject: Subject, kind: PromptKind, case: &Case) {
+        let (checker, checks) = (self.checker, self.checker.checks);
+        // A fault of one endpoint explains its split checks too, so that question comes first.
+        let is_in_doubt = |id: &EndpointId| checks.has_active_case(Subject::aggregated(*id));
+        let must_wait = subject.prefill.is_some() && subject.endpoints().any(is_in_doubt);
+        if must_wait || !case.is_active(checks.rate(&case.model, kind)) {
+            return;
+        }
+        let asked = (checker.latest(subject, |it| it.asked_at), checker.latest(subject, |it| it.ordered_at));
+        let is_waiting = case.conviction.is_some() && case.passes == 0 && !self.is_asked(case.checked_at, asked);
+        let backoff_ms =
+            if is_waiting { (AVOIDED_INTERVAL_MS << case.fruitless.min(8)).min(MAX_RECHECK_MS) } else { 0 };
+        let due_at = case.checked_at.plus_ms(backoff_ms);
+        let has_come = if is_waiting { self.has_come_for_routine(due_at) } else { self.has_come(due_at) };
+        let is_ordered = case.checked_at < asked.1;
+        if !(has_come || is_ordered || case.is_own && due_at <= self.now) {
+            return;
+        }
+        // No more checks run than a conviction needs, so that none which would have passed is left out.
+        let needed = FAILURES_TO_CONVICT.saturating_sub(case.confirmed);
+        let most = if kind == PromptKind::Long { MAX_PARALLEL_LONG } else { FAILURES_TO_CONVICT };
+        let is_hurried =
+            case.confirmed + u32::from(checker.is_full(subject)) >= FAILURES_TO_HURRY && case.conviction.is_none();
+        let wanted = if is_hurried { needed.clamp(1, most) } else { 1 };
+        for _ in self.running.get(&subject).copied().unwrap_or(0)..wanted {
+            self.add(subject, kind, is_waiting);
+        }
+    }
+
+    /// `model` is `None` if the engine's output is not graded.
+    fn plan_endpoint(&mut self, engine: &Engine, model: Option<&str>, (id, rank): (EndpointId, &Endpoint)) {
+        let state = self.checker.checks.of(id);
+        if self.free == 0 || self.busy.contains_key(&id) {
+            return;
+        }
+        let checked_at = state.last.map_or(Mono(0), |(at, _)| at);
+        let is_avoided = rank.silence.is_silent() || rank.speed.if_slow().is_some() && rank.batch_size() == 0;
+        let is_due = |model| {
+            let interval_ms = if state.unanswered > 0 {
+                repeat_ms(state.unanswered)
+            } else if self.is_often_wrong(model, id) {
+                AVOIDED_INTERVAL_MS
+            } else if rank.has_served_since(checked_at) || self.may_have_outside_traffic(model, checked_at) {
+                self.interval_ms(model, id)
+            } else {
+                return false;
+            };
+            self.has_come_for_routine(checked_at.plus_ms(interval_ms))
+        };
+        let is_asked = self.is_asked(checked_at, (state.asked_at.max(Mono(1)), state.ordered_at));
+        if model.is_some() && is_asked {
+            self.add_endpoint((engine, id), PromptKind::Short, false);
+        } else if is_avoided && self.has_come(checked_at.plus_ms(AVOIDED_INTERVAL_MS)) || model.is_some_and(is_due) {
+            self.add_endpoint((engine, id), PromptKind::Short, true);
+        }
+    }
+
+    /// An engine that hangs or fails counts no tokens, so it looks idle while another router keeps sending to it. Hence
+    /// its peers' traffic counts too, and one more check follows the end of all traffic.
+    fn may_have_outside_traffic(&self, model: &str, checked_at: Mono) -> bool {
+        self.outside_traffic_at.get(model).is_some_and(|at| at.plus_ms(INTERVAL_MS) > checked_at)
+    }
+
+    /// Whether more prompts are needed to tell a fault that comes and goes from chance, or to see its end.
+    fn is_often_wrong(&self, model: &str, id: EndpointId) -> bool {
+        let (checks, kind) = (self.checker.checks, PromptKind::Short);
+        let (state, rate) = (checks.of(id), checks.rate(model, kind));
+        let is_suspect =
+            state.recent[kind].lately_wrong() >= 2 && state.grade() == Some(Grade::Right) && !rate.is_hopeless();
+        is_suspect || state.worse_than[kind].is_some() && state.grade() == Some(Grade::Right)
+    }
+
+    /// Plans the cached or the long prompt that follows a short one.
+    fn plan_extra(&mut self, engine: &Engine, id: EndpointId) {
+        let state = self.checker.checks.of(id);
+        let Some(kind) = state.extra.filter(|_| self.free > 0 && !self.busy.contains_key(&id)) else { return };
+        let is_awaited = self.now.ms_since(state.long_ordered_at.max(state.renewed_at)) < AWAITED_MS;
+        let is_ordered = is_awaited && state.long_ordered_at > state.renewed_at;
+        if is_ordered || self.has_come_for_routine(state.extra_at) {
+            self.add_endpoint((engine, id), kind, !is_awaited);
+        }
+    }
+
+    fn add_endpoint(&mut self, (engine, id): (&Engine, EndpointId), kind: PromptKind, is_routine: bool) {
+        let subject = match engine.status.serves_aggregated() {
+            true => Some(Subject::aggregated(id)),
+            false => self.with_partner(engine, id),
+        };
+        if let Some(subject) = subject.filter(|subject| !self.checker.checks.is_followed_up(*subject, kind)) {
+            self.add(subject, kind, is_routine);
+        }
+    }
+
+    /// The interval between the routine checks of an endpoint.
+    fn interval_ms(&self, model: &str, id: EndpointId) -> u64 {
+        let (state, rate) = (self.checker.checks.of(id), self.checker.checks.rate(model, PromptKind::Short));
+        let Some((checked_at, grade)) = state.last else { return 0 };
+        let since_asked_ms = checked_at.ms_since(state.asked_at);
+        // Waiting as long again as the endpoint has not passed is an exponential backoff.
+        let backoff_ms = since_asked_ms.min(checked_at.ms_since(state.passed_at[PromptKind::Short]));
+        match grade {
+            Grade::Wrong if rate.passed > 0 => INTERVAL_MS,
+            Grade::Wrong | Grade::Rejected => backoff_ms.clamp(INTERVAL_MS, MAX_BACKOFF_MS),
+            // An operator's abort also ends checks, and would leave a new endpoint unchecked for a whole interval.
+            Grade::Timeout | Grade::Failed if since_asked_ms < INTERVAL_MS => AVOIDED_INTERVAL_MS,
+            Grade::Right | Grade::Timeout | Grade::Failed => INTERVAL_MS,
+        }
+    }
+
+    /// A split check for an endpoint that serves only in pairs, with the healthy partner that has waited longest.
+    /// An idle partner is left alone if there is another.
+    fn with_partner(&self, engine: &Engine, id: EndpointId) -> Option<Subject> {
+        let (checks, is_prefill) = (self.checker.checks, engine.has_role(Role::Prefill));
+        let join = |other| if is_prefill { Subject::split(id, other) } else { Subject::split(other, id) };
+        let others = self.checker.check_partners(engine, is_prefill).flat_map(Engine::ranks_up);
+        let others = others.filter(|(other, rank)| {
+            let is_explained = Culprit::all_of(join(*other)).any(|it| checks.culprits.contains(&it));
+            !self.busy.contains_key(other) && !rank.silence.is_silent() && !is_explained
+        });
+        others
+            .min_by_key(|(id, rank)| (!rank.has_served_since(checks.of(*id).paired_at), checks.of(*id).paired_at))
+            .map(|(other, _)| join(other))
+    }
+
+    /// Plans at most one check for a pair of this prefill engine.
+    fn plan_pairs(&mut self, prefill: &Engine, model: &str) {
+        let (checker, checks) = (self.checker, self.checker.checks);
+        let Some((from, rank)) = self.next_rank(prefill).filter(|_| self.free > 0) else { return };
+        let (is_graded, timed_at) =
+            (checks.rate(model, PromptKind::Short).passed > 0, checks.latest(prefill, |it| it.timed_at));
+        let partners = Vec::from_iter(checker.check_partners(prefill, true));
+        let turn_ms = (PAIR_ROUND_MS / partners.len().max(1) as u64).max(prefill.earning_ms(rank, PromptKind::Short));
+        let turn_at = checks.latest(prefill, |it| it.paired_at).plus_ms(turn_ms.min(MAX_PAIR_INTERVAL_MS));
+        let may_check = is_graded && self.has_come_for_routine(turn_at);
+        let may_time =
+            self.has_come_for_routine(timed_at.plus_ms(prefill.earning_ms(rank, PromptKind::Long).max(INTERVAL_MS)));
+        let asked =
+            |engine: &Engine| (checks.latest(engine, |it| it.asked_at), checks.latest(engine, |it| it.ordered_at));
+        let ((own_asked_at, own_ordered_at), mut best) = (asked(prefill), None);
+        for decode in partners {
+            let PairRecord { began_at, unanswered, .. } =
+                checks.pairs.get(&(prefill.id, decode.id)).copied().unwrap_or_default();
+            let (short_at, long_at) = (began_at[PromptKind::Short], began_at[PromptKind::Long]);
+            let (asked_at, ordered_at) = asked(decode);
+            let asked = (asked_at.max(own_asked_at), ordered_at.max(own_ordered_at));
+            // An idle engine is left alone, unless it is idle because requests avoid it.
+            let is_in_use = |since: Mono| {
+                let serves = |it: &Engine| it.endpoints.iter().any(|rank| rank.has_served_since(since));
+                let is_avoided = |it: &Engine| it.ranks().any(|(id, _)| checks.is_wrong(id));
+                // A prefill engine generates no tokens, so only its partners show another router's traffic.
+                decode.endpoints.iter().any(|rank| rank.outside_traffic.seen_at > since)
+                    || (serves(prefill) || serves(decode))
+                        && [prefill, decode].iter().all(|it| serves(it) || is_avoided(it))
+            };
+            let is_stale = self.has_come_for_routine(short_at.plus_ms(INTERVAL_MS));
+            let is_repeated = unanswered > 0 && self.has_come_for_routine(short_at.plus_ms(repeat_ms(unanswered)));
+            let (reason, kind) = if is_graded && self.is_asked(short_at, asked) {
+                (Reason::Asked, PromptKind::Short)
+            } else if is_graded
+                && [prefill, decode].iter().any(|it| long_at < checks.latest(it, |it| it.long_ordered_at))
+            {
+                (Reason::Asked, PromptKind::Long)
+            } else if is_repeated || may_check && is_stale && is_in_use(short_at) {
+                (Reason::Rotation, PromptKind::Short)
+            } else if may_time && is_in_use(timed_at.max(asked.0)) {
+                (Reason::Rotation, PromptKind::Long)
+            } else {
+                continue;
+            };
+            let key = (reason, kind, began_at[kind]);
+            let is_other = matches!(self.wanted, Wanted::Pending(Some(id)) if id != prefill.id && id != decode.id);
+            if is_other || best.is_some_and(|(best, _)| best <= key) {
+                continue;
+            }
+            let subject = self.next_rank(decode).map(|(to, _)| Subject::split(from, to));
+            let is_excluded = checker.checks.verdicts.excludes(Culprit::Pair(prefill.id, decode.id));
+            if let Some(subject) = subject.filter(|subject| !is_excluded && !checks.is_followed_up(*subject, kind)) {
+                best = Some((key, subject));
+            }
+        }
+        if let Some(((reason, kind, _), subject)) = best {
+            self.add(subject, kind, reason != Reason::Asked);
+        }
+    }
+
+    /// The rank whose turn it is to take part in a pair's check; `None` while the engine has a split check.
+    fn next_rank<'e>(&self, engine: &'e Engine) -> Option<(EndpointId, &'e Endpoint)> {
+        let is_fit = |(id, rank): &(EndpointId, &Endpoint)| {
+            let is_in_doubt = self.checker.checks.has_active_case(Subject::aggregated(*id));
+            !self.busy.contains_key(id) && !rank.silence.is_silent() && !is_in_doubt
+        };
+        let has_split_check = engine.ranks().any(|(id, _)| self.busy.get(&id) == Some(&true));
+        engine
+            .ranks_up()
+            .filter(is_fit)
+            .min_by_key(|(id, _)| self.checker.checks.of(*id).paired_at)
+            .filter(|_| !has_split_check)
+    }
+}

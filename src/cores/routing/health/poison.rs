@@ -1,0 +1,125 @@
+//! Detects poison requests, which crash the engines that receive them, by their fingerprints.
+//!
+//! A crash fails all of an engine's requests, so one crash proves nothing. A request that is sent again, and is in
+//! flight when a second engine crashes, is refused for `gateway.poison_ttl`.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::core::Mono;
+use crate::cores::routing::engines::EngineId;
+
+/// The engines that one request, stream or kind of check may crash.
+pub(crate) const MAX_CRASHES: usize = 2;
+/// The maximum number of tracked fingerprints: more than the requests that several engines run at once.
+const MAX_FINGERPRINTS: usize = 16_384;
+/// The failures that are kept for one fingerprint.
+const MAX_FAILURES: usize = 8;
+/// A failure was a crash if its engine is found dead within this many milliseconds.
+pub(crate) const NOTICED_WITHIN_MS: u64 = 5_000;
+/// A request that crashes engines does so at about the same point each time. One that has run this many times as long
+/// as it was on an engine that crashed, plus `NOTICED_WITHIN_MS`, was not the cause of that crash.
+const OUTLIVED_FACTOR: u64 = 3;
+
+/// One failure of a request on an engine.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Failure {
+    pub(super) engine: EngineId,
+    pub(super) sent_at: Mono,
+    pub(super) at: Mono,
+    /// The sequence number of the fleet's latest routing choice at that time.
+    pub(super) choices: u64,
+    pub(super) is_crash: bool,
+    pub(super) until: Mono,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Poison {
+    by_fingerprint: BTreeMap<u64, Vec<Failure>>,
+    /// The number of failures dropped since startup because the table was full.
+    dropped: u64,
+}
+
+impl Poison {
+    #[inline]
+    pub(crate) fn refused_until(&self, fingerprint: u64) -> Option<Mono> {
+        let crashes = self.by_fingerprint.get(&fingerprint)?.iter().filter(|failure| failure.is_crash);
+        crashes.clone().nth(MAX_CRASHES - 1).and(crashes.map(|crash| crash.until).max())
+    }
+
+    /// The engine and the time of each crash of a request that has not had more than the limit.
+    pub(crate) fn crashes(&self, fingerprint: u64) -> impl Iterator<Item = (EngineId, Mono)> {
+        let failures = self.by_fingerprint.get(&fingerprint).filter(|failures| failures.len() <= MAX_CRASHES);
+        failures.into_iter().flatten().filter(|it| it.is_crash).map(|it| (it.engine, it.at))
+    }
+
+    pub(crate) fn has_crashed_another(&self, fingerprint: u64, engine: EngineId) -> bool {
+        self.by_fingerprint.get(&fingerprint).into_iter().flatten().any(|it| it.is_crash && it.engine != engine)
+    }
+
+    /// The engine and the time of each failure that could still prove to be the request's second crash.
+    pub(crate) fn unconfirmed(&self, fingerprint: u64) -> impl Iterator<Item = (EngineId, Mono)> {
+        let failures = self.by_fingerprint.get(&fingerprint).filter(|failures| failures.iter().any(|it| it.is_crash));
+        failures.into_iter().flatten().filter(|it| !it.is_crash).map(|it| (it.engine, it.at))
+    }
+
+    pub(super) fn last_failure(&self, fingerprint: u64, engine: EngineId) -> Option<Mono> {
+        Some(self.by_fingerprint.get(&fingerprint)?.iter().rfind(|it| it.engine == engine)?.at)
+    }
+
+    /// Whether to record a failure of the request that was routed as choice number `choice`. Counts it as dropped if
+    /// the table is full.
+    pub(crate) fn admit(&mut self, fingerprint: u64, choice: u64) -> bool {
+        match self.by_fingerprint.get(&fingerprint) {
+            // Identical requests that were in flight together count as one outage, however many engines failed.
+            Some(known) => !known.iter().any(|it| it.is_crash && it.choices >= choice),
+            None if self.by_fingerprint.len() >= MAX_FINGERPRINTS => {
+                self.dropped += 1;
+                false
+            }
+            None => true,
+        }
+    }
+
+    /// Records an admitted failure. `has_recovered` means that the engine has served or restarted since its last error.
+    pub(super) fn record(&mut self, fingerprint: u64, failure: Failure, has_recovered: bool) {
+        let Failure { engine, is_crash, .. } = failure;
+        let failures = self.by_fingerprint.entry(fingerprint).or_default();
+        // Keep one failure per engine. Count a second crash only if the engine has served or restarted since the first.
+        failures.retain(|it| it.engine != engine || it.is_crash && (has_recovered || !is_crash));
+        let is_known = !is_crash && !has_recovered && failures.iter().any(|it| it.engine == engine);
+        if !is_known && failures.len() < MAX_FAILURES {
+            failures.push(failure);
+        }
+    }
+
+    /// Forgets the crashes that the request has outlived, by running for `run_time_ms` on another engine.
+    /// `prompt_ms` is its prefill time there, which a cache hit may have saved on the first engine.
+    pub(crate) fn forget_outlived(&mut self, fingerprint: u64, run_time_ms: u64, prompt_ms: u64) {
+        let could_recur =
+            |it: &Failure| run_time_ms < OUTLIVED_FACTOR * (it.at.ms_since(it.sent_at) + prompt_ms) + NOTICED_WITHIN_MS;
+        self.by_fingerprint.get_mut(&fingerprint).into_iter().for_each(|failures| failures.retain(could_recur));
+    }
+
+    /// Clears a fingerprint after an engine has served the request to completion.
+    pub(crate) fn clear(&mut self, fingerprint: u64) {
+        self.by_fingerprint.remove(&fingerprint);
+    }
+
+    pub(crate) fn record_engine_crash(&mut self, engine: EngineId) {
+        let failures = self.by_fingerprint.values_mut().flatten();
+        failures.filter(|failure| failure.engine == engine).for_each(|failure| failure.is_crash = true);
+    }
+
+    pub(super) fn expire(&mut self, now: Mono) {
+        self.by_fingerprint.retain(|_, failures| {
+            failures.retain(|failure| failure.is_crash || now.ms_since(failure.at) < NOTICED_WITHIN_MS);
+            failures.iter().any(|failure| failure.until > now)
+        });
+    }
+
+    pub(crate) fn dropped(&self) -> u64 {
+        self.dropped
+    }
+}

@@ -1,0 +1,76 @@
+//! Whether engines can serve now or soon: the gateway's readiness check, and the wait of a request that finds none.
+
+use super::Health;
+use super::breaker::MAX_OPEN_MS;
+use crate::base::model::Role;
+use crate::cores::routing::engines::{Engine, EngineId, Engines};
+use crate::cores::routing::placement::Exclusions;
+use crate::cores::routing::request::Demand;
+
+use crate::base::core::Mono;
+use crate::engines::State;
+
+/// An engine that has slept for this many milliseconds is taken for a spare, which will not wake soon.
+const SPARE_AFTER_MS: u64 = 300_000;
+
+impl Engines {
+    /// Whether an engine for the request is expected back: it is paused or asleep, or its identity is being checked.
+    ///
+    /// `error_from` has an engine that has answered the request with an error, and the time. While that engine serves,
+    /// the error is held for a sleeping one only as long as an ejection lasts, and not at all for a spare.
+    pub(crate) fn expects_engine(
+        &self,
+        now: Mono,
+        demand: &Demand,
+        excluded: &Exclusions,
+        error_from: Option<(EngineId, Mono)>,
+    ) -> bool {
+        let is_worth_waiting = |resting: &Engine| match error_from {
+            Some((id, since)) if !resting.status.is_paused && self.by_id(id).is_some_and(Engine::is_serving) => {
+                now.ms_since(since) < MAX_OPEN_MS
+                    && resting.down_since.is_none_or(|asleep| now.ms_since(asleep) < SPARE_AFTER_MS)
+            }
+            _ => true,
+        };
+        let mut engines = self.iter().filter(|engine| !excluded.covers_engine(engine.id));
+        engines.any(|it| (it.is_resting() && is_worth_waiting(it) || it.is_awaited(now)) && it.serves(demand))
+    }
+
+    /// The time after which the engines that are down need another poll before a request is refused; `None` if each has
+    /// had one since it went down, and since the request arrived.
+    pub(crate) fn wanted_polls(&self, arrived: Mono) -> Option<Mono> {
+        let is_down = |it: &&Engine| matches!(it.status.state, State::Dead | State::Unknown) && it.is_watched();
+        let due = |it: &Engine| {
+            Some(arrived.max(it.down_since.unwrap_or(arrived))).filter(|due| it.poll_began.is_some_and(|at| at < *due))
+        };
+        self.iter().filter(is_down).filter_map(due).max()
+    }
+}
+
+impl Health {
+    /// Whether some request would be routed, now or after waiting. `is_local_allowed` is `gateway.local`.
+    ///
+    /// Engines that are full, ejected, paused or asleep count as able to serve. Otherwise all gateways would fail their
+    /// readiness checks at once, and clients would lose what only has to wait. Other last resorts count for their
+    /// `stuck_after`, so that a balancer can fail over after that.
+    pub(crate) fn can_serve(&self, now: Mono, engines: &Engines, is_local_allowed: bool) -> bool {
+        let is_recent = |it: &Engine| it.down_since.is_none_or(|since| now.ms_since(since) < it.status.patience_ms());
+        let counts =
+            |it: &&Engine| it.is_resting() || it.is_available() && is_recent(it) && self.connect_error(it).is_none();
+        let serving = || engines.iter().filter(counts).filter(|engine| engine.has_any_model());
+        let can_aggregate = |engine: &Engine| {
+            let model = engine.base_model();
+            let is_pool = || engines.iter().all(|other| other.status.is_pooled || !other.has_model(model));
+            engine.status.serves_aggregated() && (is_local_allowed || is_pool())
+        };
+        let has_partner = |prefill: &Engine| {
+            serving().any(|decode| {
+                decode.id != prefill.id
+                    && decode.has_role(Role::Decode)
+                    && prefill.is_compatible(decode)
+                    && prefill.shares_default_model(decode)
+            })
+        };
+        serving().any(|engine| can_aggregate(engine) || engine.has_role(Role::Prefill) && has_partner(engine))
+    }
+}

@@ -1,0 +1,121 @@
+//! Decides which ranks are slow, by comparing their times per token with those of the ranks with the same model.
+//!
+//! The times come without the stalls that prompts cause (`engines/rates.rs`). Agents follow this judgement, which they
+//! get as a part of each host's cost.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::core::Mono;
+use crate::base::model::Role;
+use crate::cores::health::Thresholds;
+use crate::cores::routing::engines::{Engine, Engines, lower_median};
+
+use crate::engines::{Load, TOKEN_TIME_HOLDS_MS};
+
+/// A token time must differ from the median by at least this, in milliseconds. Less is timer noise.
+const MIN_EXCESS_MS: f64 = 5.0;
+/// A slowdown counts once it has lasted this many milliseconds, or at once if it is `SEVERE_FACTOR` times the threshold.
+const MIN_SLOW_MS: u64 = 3_000;
+const SEVERE_FACTOR: f64 = 1.5;
+/// A healthy engine's step takes twice as long with this many requests, or with this share of its KV memory in use.
+const DOUBLING_LOAD: (f64, f64) = (32.0, 0.33);
+
+/// One rank's time per token, and how it compares.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Speed {
+    ms: Option<f64>,
+    /// See [`RankStatus::tokens_per_step`](crate::engines::RankStatus::tokens_per_step).
+    pub(crate) tokens_per_step: Option<f64>,
+    measured_at: Mono,
+    /// The factor by which its load at that time would slow down a healthy rank.
+    strain: f64,
+    /// The strain when `ms` was new. It still counts, because a value is also repeated while prompts hide the true one.
+    first_strain: f64,
+    slowdown: Option<f64>,
+    /// The time at which `slowdown` rose above the threshold.
+    slow_since: Option<Mono>,
+    is_slow: bool,
+    /// The end and the token time of the newest streams, if the gateway has to time them itself.
+    streams: [Option<(Mono, f64)>; 3],
+}
+
+impl Speed {
+    pub(crate) fn record_stream(&mut self, now: Mono, ms: f64) {
+        self.streams = [Some((now, ms)), self.streams[0], self.streams[1]];
+    }
+
+    /// The token time of the fastest recent stream. One that is slow alone may have had a slow client.
+    pub(crate) fn of_streams(&self, now: Mono) -> Option<f64> {
+        let [Some((at, _)), Some(_), _] = self.streams else { return None };
+        let fastest = self.streams.iter().flatten().map(|(_, ms)| *ms).reduce(f64::min);
+        fastest.filter(|_| now.ms_since(at) < TOKEN_TIME_HOLDS_MS)
+    }
+
+    /// `responses` is the gateway's own count, for an engine that reports no load.
+    pub(crate) fn report(&mut self, now: Mono, load: &Load, responses: u32, is_generating: bool) {
+        let running = if load.is_read { load.running } else { load.running.max(responses) };
+        let strain = 1.0 + (f64::from(running) / DOUBLING_LOAD.0).max(load.kv_use() / DOUBLING_LOAD.1);
+        // An idle engine repeats its last value, which belongs to the load that it had then.
+        if std::mem::replace(&mut self.ms, load.token_time_ms) != load.token_time_ms {
+            // The requests that the time was measured with may have just ended.
+            self.first_strain = if running == 0 { self.strain.max(1.0) } else { strain };
+        } else if !is_generating {
+            return;
+        }
+        self.strain = self.first_strain.max(strain);
+        self.measured_at = now;
+    }
+
+    /// The rank's time per token divided by the median, as far as a larger load does not explain it; 1 if unknown.
+    #[inline]
+    pub(crate) fn slowdown(&self) -> f64 {
+        self.slowdown.unwrap_or(1.0)
+    }
+
+    /// The milliseconds per token of a slow rank, and those that it should take.
+    #[inline]
+    pub(crate) fn if_slow(&self) -> Option<(f64, f64)> {
+        self.ms.filter(|_| self.is_slow).map(|ms| (ms, ms / self.slowdown()))
+    }
+
+    fn tokens_per_step(&self) -> f64 {
+        self.tokens_per_step.unwrap_or(1.0).max(1.0)
+    }
+
+    /// `usual` has the medians of the time of a token, the time of a step, and the strain.
+    fn compare(&mut self, usual: Option<[f64; 3]>, threshold: f64) {
+        self.slowdown = self.ms.zip(usual).map(|(ms, [usual_ms, usual_step_ms, usual_strain])| {
+            // With speculative decoding, text that is hard to predict takes more steps, on any rank.
+            let usual_ms = usual_ms.max(usual_step_ms / self.tokens_per_step());
+            let expected_ms = ms.clamp(usual_ms, usual_ms * (self.strain / usual_strain).max(1.0));
+            if (ms - expected_ms).abs() < MIN_EXCESS_MS { 1.0 } else { ms / expected_ms }
+        });
+        let is_degraded = self.slowdown() > 1.0 && self.slowdown() >= threshold;
+        self.slow_since = self.slow_since.or(Some(self.measured_at)).filter(|_| is_degraded);
+        let has_lasted = self.slow_since.is_some_and(|since| self.measured_at.ms_since(since) >= MIN_SLOW_MS);
+        self.is_slow = is_degraded && (self.is_slow || has_lasted || self.slowdown() >= threshold * SEVERE_FACTOR);
+    }
+}
+
+/// Compares each decoding rank with the median of all ranks that serve the same model.
+pub(super) fn compare(engines: &mut Engines, thresholds: &Thresholds) {
+    fn pool(engine: &Engine) -> Option<&str> {
+        engine.base_model().filter(|_| engine.has_role(Role::Decode) && engine.is_up() && engine.is_watched())
+    }
+    let mut pools: BTreeMap<&str, Vec<[f64; 3]>> = BTreeMap::new();
+    for (engine, pool) in engines.iter().filter_map(|engine| Some((engine, pool(engine)?))) {
+        let figures = |speed: &Speed| speed.ms.map(|ms| [ms, ms * speed.tokens_per_step(), speed.strain]);
+        pools.entry(pool).or_default().extend(engine.endpoints.iter().filter_map(|rank| figures(&rank.speed)));
+    }
+    let medians_of = |all: Vec<[f64; 3]>| {
+        let median = |figure: fn(&[f64; 3]) -> f64| lower_median(all.iter().map(figure).collect());
+        Some([median(|it| it[0])?, median(|it| it[1])?, median(|it| it[2])?])
+    };
+    let medians: BTreeMap<&str, _> = pools.into_iter().map(|(pool, all)| (pool, medians_of(all))).collect();
+    let medians: Vec<_> = engines.iter().map(|engine| *medians.get(pool(engine)?)?).collect();
+    for (engine, usual) in engines.iter_mut().zip(medians) {
+        engine.endpoints.iter_mut().for_each(|rank| rank.speed.compare(usual, thresholds.token_time_degraded));
+    }
+}

@@ -1,0 +1,98 @@
+//! Whether an endpoint or pair may be sent a request, and why not.
+
+use crate::cores::routing::engines::Engine;
+
+use crate::engines::State;
+
+/// Ordered from best to worst. A request goes only to the endpoints with the best verdict among those that could serve
+/// it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Verdict {
+    Usable,
+    /// It will probably fail the request. If nothing better is left, the request finds out, as with Envoy's panic mode.
+    LastResort(Problem),
+    /// It is never used: that would be unsafe or against an order, or its port refuses connections.
+    Out(Problem),
+}
+
+/// The cause of a verdict, from least to most severe. Those before `Ejected` do not show that it is broken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Problem {
+    /// It has just joined or woken up, and its output has not been checked yet.
+    Unchecked,
+    /// The request is being retried, and the endpoint's last request has failed too.
+    FailedOthers,
+    /// It returns more errors than its peers, and has had its share of the attempts.
+    Outlier,
+    /// The engine picks the rank on this route, and one of its ranks is down or wrong.
+    SickRank,
+    /// Several ranks of the engine have failed this request, so the fault is probably the engine's.
+    FailedSiblings,
+    /// An aggregated request would run on a prefill engine.
+    PrefillOnly,
+    /// The leg needs a KV transfer, and a NIC for that is down.
+    DeadNic,
+    Ejected,
+    Silent,
+    Stuck,
+    /// The engine's polls fail or time out, or its identity is in doubt.
+    Dead,
+    Asleep,
+    /// The output check has excluded it.
+    Wrong,
+    /// It is drained or removed, has not been polled yet, or has already failed this request.
+    Withdrawn,
+}
+
+impl Verdict {
+    #[inline]
+    pub(crate) fn is_out(self) -> bool {
+        matches!(self, Self::Out(_))
+    }
+
+    /// Whether the endpoint itself is at fault, whatever the request.
+    pub(crate) fn is_failing(self) -> bool {
+        self >= Self::LastResort(Problem::Ejected)
+    }
+
+    /// The fault of the endpoint itself, for `explain`.
+    pub(crate) fn fault(self) -> Option<&'static str> {
+        let (Self::LastResort(problem) | Self::Out(problem)) = self else { return None };
+        match problem {
+            Problem::Outlier => Some("more errors than its peers"),
+            Problem::Ejected => Some("ejected"),
+            Problem::Silent => Some("silent"),
+            Problem::Stuck => Some("stuck"),
+            Problem::Dead => Some("dead"),
+            Problem::Asleep => Some("asleep"),
+            Problem::Wrong => Some("wrong output"),
+            _ => None,
+        }
+    }
+}
+
+impl Problem {
+    #[inline]
+    pub(crate) fn last_resort_if(self, applies: bool) -> Verdict {
+        if applies { Verdict::LastResort(self) } else { Verdict::Usable }
+    }
+}
+
+impl Engine {
+    /// The verdict from the engine's reports alone.
+    #[inline]
+    pub(crate) fn verdict(&self) -> Verdict {
+        let status = &self.status;
+        // Agents of Seam 0.3 do not say whether an engine accepts connections. One that is late does.
+        let is_reachable = || status.accepts_connections || status.is_late && self.agent.is_some();
+        match status.state {
+            _ if status.draining || self.is_removed() => Verdict::Out(Problem::Withdrawn),
+            State::Up => Verdict::Usable,
+            State::Stuck if self.is_watched() => Verdict::LastResort(Problem::Stuck),
+            State::Dead if self.is_watched() && is_reachable() => Verdict::LastResort(Problem::Dead),
+            State::Dead | State::Stuck => Verdict::Out(Problem::Dead),
+            State::Asleep => Verdict::Out(Problem::Asleep),
+            State::Unknown => Verdict::Out(Problem::Withdrawn),
+        }
+    }
+}

@@ -1,0 +1,25 @@
+//! One request from its arrival to its end: its legs, retries, copies and moves.
+//!
+//! [`RequestState`] returns the request's next [`Step`]. It changes the fleet only through a [`Dispatcher`].
+
+mod abandoned;
+mod abandoned_leg;
+mod dispatcher;
+mod move_budget;
+mod outcomes;
+mod reservations;
+mod state;
+mod step;
+mod streams;
+
+pub(super) use abandoned_leg::AbandonedLeg;
+pub use abandoned_leg::LegEnd;
+pub(super) use dispatcher::Dispatcher;
+pub(super) use move_budget::MoveBudget;
+pub use state::{Move, MoveCause, Progress, Remedy, Verdict};
+pub(crate) use state::{QUEUE_FULL, RequestState};
+pub use step::{
+    Cause, Failure, NoPlacement, Placement, PlacementQuery, RejectReason, Rejection, Step, StepResult, Trace,
+};
+#[cfg(test)]
+pub(crate) use streams::Trouble;

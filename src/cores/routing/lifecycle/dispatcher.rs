@@ -1,0 +1,87 @@
+//! A request's access to the fleet.
+
+use std::ops::Deref;
+
+use super::move_budget::MoveBudget;
+use crate::cores::routing::cache::{Blocks, PinnedPrompt};
+use crate::cores::routing::engines::Target;
+use crate::cores::routing::fleet::Fleet;
+use crate::cores::routing::placement::Choice;
+use crate::cores::routing::queue::Queue;
+use crate::cores::routing::request::Demand;
+use crate::cores::routing::response::Usage;
+
+use crate::base::core::Mono;
+
+/// Lets a request read the fleet, wait, reserve and release capacity (`reservations.rs`), and report its outcomes
+/// (`outcomes.rs`). It cannot change engines, verdicts or settings.
+pub(crate) struct Dispatcher<'a> {
+    pub(crate) fleet: &'a mut Fleet,
+}
+
+impl Fleet {
+    /// Without `now`, the time of the last input applies.
+    pub(crate) fn dispatcher(&mut self, now: Option<Mono>) -> Dispatcher<'_> {
+        self.now = now.unwrap_or(self.now);
+        Dispatcher { fleet: self }
+    }
+}
+
+impl Dispatcher<'_> {
+    pub(crate) fn queue_mut(&mut self) -> &mut Queue {
+        &mut self.fleet.queue
+    }
+
+    pub(crate) fn move_budget_mut(&mut self) -> &mut MoveBudget {
+        &mut self.fleet.move_budget
+    }
+
+    pub(crate) fn record_usage(&mut self, demand: &Demand, usage: Usage, computed_on: Option<&Target>) {
+        self.fleet.engines.record_usage(demand, usage, computed_on);
+    }
+
+    pub(crate) fn record_model(&mut self, demand: &Demand, target: &Target) {
+        self.fleet.engines.record_model(demand, target);
+    }
+
+    /// Asks for the polls that a request has to wait for before it is refused.
+    pub(crate) fn request_polls(&mut self, arrived: Mono) {
+        self.fleet.polls_wanted_at =
+            self.fleet.polls_wanted_at.max(self.engines.wanted_polls(arrived).unwrap_or(Mono(0)));
+    }
+
+    pub(crate) fn record_arrival(&mut self, blocks: &Blocks) {
+        self.fleet.protection.record_arrival(self.fleet.now, blocks);
+    }
+
+    pub(crate) fn pin(&mut self, demand: &Demand, urgency: u8, choice: &Choice) -> Option<PinnedPrompt> {
+        self.fleet.protection.pin(&mut self.fleet.engines, demand, urgency, choice)
+    }
+
+    pub(crate) fn unpin(&mut self, prompt: Option<PinnedPrompt>, is_computed: bool) {
+        let Fleet { now, engines, protection, placement, .. } = &mut *self.fleet;
+        if let Some(prompt) = prompt {
+            protection.unpin(*now, engines, &mut placement.recent_prompts, prompt, is_computed);
+        }
+    }
+
+    pub(crate) fn record_rejection(&mut self, model: Option<&str>) {
+        self.fleet.demand.record_rejection(self.fleet.now, &self.fleet.engines, model);
+    }
+
+    pub(crate) fn record_split(&mut self, decode: &Target) {
+        self.fleet.unsplit_runs.record_split(&self.fleet.engines, decode);
+    }
+
+    pub(crate) fn record_unsplit(&mut self, target: &Target, reason: &str, failure: Option<&str>) {
+        self.fleet.unsplit_runs.record_unsplit(self.fleet.now, &self.fleet.engines, target, reason, failure);
+    }
+}
+
+impl Deref for Dispatcher<'_> {
+    type Target = Fleet;
+
+    fn deref(&self) -> &Fleet {
+        self.fleet
+    }
+}

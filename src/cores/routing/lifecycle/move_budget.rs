@@ -1,0 +1,82 @@
+//! The move budget: limits the streams that are being moved at once, so that the streams of a failed engine do not
+//! flood the others with prompts.
+//!
+//! A move holds a claim until its continuation has begun, so moves proceed at the rate at which the other engines
+//! compute their prompts.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::core::Mono;
+
+/// A waiting stream renews its claim at least once a second, unless its client has stopped reading. In milliseconds.
+const WAITING_EXPIRY_MS: u64 = 1_500;
+/// A move that takes longer than this does not hold back others any more, in milliseconds.
+const GRANTED_EXPIRY_MS: u64 = 30_000;
+
+/// A stream's position among the moves. The order of the fields is their priority.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Claim {
+    /// A hash of the model's name. Each model has its own budget.
+    model: u64,
+    is_waiting: bool,
+    /// The stream is still flowing.
+    is_optional: bool,
+    /// 100 minus the class's urgency.
+    patience: u8,
+    request: u64,
+}
+
+impl Claim {
+    pub(crate) fn new(model: u64, is_optional: bool, urgency: u8, request: u64) -> Self {
+        Self { model, is_waiting: true, is_optional, patience: 100_u8.saturating_sub(urgency), request }
+    }
+
+    fn granted(self) -> Self {
+        Self { is_waiting: false, ..self }
+    }
+}
+
+/// What the other endpoints can take at present.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Allowance {
+    pub(super) prefill_ms: u64,
+    pub(super) sessions: u32,
+}
+
+/// Bounded by the streams in flight.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct MoveBudget {
+    /// For each claim: the time that its prompt takes in milliseconds, and its expiry.
+    claims: BTreeMap<Claim, (u64, Mono)>,
+}
+
+impl MoveBudget {
+    /// Grants a claim if those before it leave some of the allowance, and queues it otherwise. The first always fits.
+    pub(crate) fn claim(&mut self, now: Mono, claim: Claim, ms: u64, allowance: Allowance) -> bool {
+        self.release(claim);
+        let first = Claim { model: claim.model, is_waiting: false, is_optional: false, patience: 0, request: 0 };
+        let (mut prefill_ms, mut sessions) = (0_u64, 0);
+        let fits = self.claims.range(first..claim).all(|(_, (ms, _))| {
+            (prefill_ms, sessions) = (prefill_ms.saturating_add(*ms), sessions + 1);
+            prefill_ms < allowance.prefill_ms && sessions < allowance.sessions
+        });
+        let (claim, expiry_ms) = if fits { (claim.granted(), GRANTED_EXPIRY_MS) } else { (claim, WAITING_EXPIRY_MS) };
+        self.claims.insert(claim, (ms, now.plus_ms(expiry_ms)));
+        fits
+    }
+
+    pub(crate) fn release(&mut self, claim: Claim) {
+        self.claims.remove(&claim);
+        self.claims.remove(&claim.granted());
+    }
+
+    pub(crate) fn expire(&mut self, now: Mono) {
+        self.claims.retain(|_, (_, until)| *until > now);
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.claims.is_empty()
+    }
+}

@@ -1,0 +1,219 @@
+//! Passes the outcome of each leg to health, and to the backoffs and pauses of the engine that it concerns.
+
+use super::dispatcher::Dispatcher;
+use super::step::Cause;
+use crate::base::model::NodeName;
+use crate::cores::policy::objections::Objection;
+use crate::cores::routing::engines::{EndpointId, EngineId, Target};
+use crate::cores::routing::fleet::Fleet;
+use crate::cores::routing::health::BreakerKey;
+use crate::cores::routing::request::Demand;
+
+use crate::base::core::Mono;
+use crate::engines::{Features, State};
+
+/// The first backoff of an overloaded endpoint, in milliseconds.
+pub(crate) const BACKOFF_MS: u64 = 250;
+/// The backoff doubles at most this many times, to 4 s.
+const MAX_DOUBLINGS: u32 = 4;
+/// How long an engine gets no prefill legs after it returned no KV cache, in milliseconds. Usually such an engine is
+/// misconfigured.
+const NO_KV_MS: u64 = 30_000;
+/// The same pause, if the engine may lack KV transfer on the request's route. It is longer, because only another
+/// version of the engine would fix that.
+const NO_KV_ON_ROUTE_MS: u64 = 600_000;
+
+impl Dispatcher<'_> {
+    /// Records that a leg has succeeded; `source` is the prefill endpoint of a decode leg.
+    pub(crate) fn record_success(&mut self, target: &Target, source: Option<&Target>) {
+        if let Some(endpoint) = self.fleet.engines.endpoint_mut(target.endpoint) {
+            endpoint.silence.record_response(self.fleet.now, target.choice);
+            endpoint.adapters.record_response(target.choice);
+            if target.choice > endpoint.overloaded_by {
+                endpoint.backoffs = 0;
+            }
+        }
+        self.fleet.health.record_success(target, source);
+    }
+
+    /// Counts a client disconnect against the endpoint, if the request was overdue.
+    pub(crate) fn record_abandoned(&mut self, target: &Target) {
+        if let Some(endpoint) = self.fleet.engines.endpoint_mut(target.endpoint) {
+            endpoint.silence.record_abandoned(self.fleet.now, target.choice);
+        }
+    }
+
+    /// Counts a failure. `is_certain` means that the request did not cause it. Otherwise, call
+    /// [`confirm`](Self::confirm) with the returned keys once another engine has served the request.
+    pub(crate) fn charge(
+        &mut self,
+        (target, source): (&Target, Option<&Target>),
+        cause: Cause,
+        is_certain: bool,
+    ) -> Vec<BreakerKey> {
+        self.fleet.health.breakers.charge(self.fleet.now, target, source, cause, is_certain)
+    }
+
+    pub(crate) fn record_abort(&mut self, engine: EngineId) {
+        self.fleet.health.aborts.insert(engine, self.fleet.now);
+        self.fleet.update_checks(|checker| checker.discard_failures(engine));
+    }
+
+    /// Records a stream that has broken, and that its client may send again. `key` is that of `BrokenStreams`.
+    pub(crate) fn record_broken_stream(&mut self, key: u64, engine: EngineId) {
+        self.fleet.health.broken_streams.record(self.fleet.now, key, engine);
+    }
+
+    /// The engine that has broken the stream which this request retries, if it seems to.
+    pub(crate) fn take_broken_stream(&mut self, demand: &Demand) -> Option<EngineId> {
+        self.fleet.health.broken_streams.take(demand)
+    }
+
+    /// Clears a request that was served of suspected crashes.
+    pub(crate) fn record_completion(&mut self, demand: &Demand) {
+        self.fleet.health.poison.clear(demand.fingerprint);
+    }
+
+    pub(crate) fn record_missing_model(&mut self, demand: &Demand) {
+        self.fleet.engines.catalog.forget(demand);
+    }
+
+    /// Confirms that these were at fault, because another engine has served the request.
+    pub(crate) fn confirm(&mut self, suspects: &[BreakerKey]) {
+        for key in suspects {
+            self.fleet.health.breakers.confirm(self.fleet.now, *key);
+            self.fleet.engines.abandon_if_unpolled(self.fleet.now, key.engine());
+        }
+    }
+
+    /// Counts an error response, regardless of its cause. `is_final` means that it is not retried. Returns whether the
+    /// endpoint has a higher error rate than its peers.
+    pub(crate) fn record_error(&mut self, demand: &Demand, target: &Target, is_final: bool) -> bool {
+        let is_outlier = self.fleet.health.outliers.record_error(&mut self.fleet.engines, target.endpoint, is_final);
+        if let Some(rank) = self.fleet.engines.endpoint(target.endpoint).filter(|_| is_outlier && is_final) {
+            self.fleet.placement.affinity.sever(self.fleet.now, demand, (target.endpoint, rank));
+        }
+        is_outlier
+    }
+
+    /// Clears a request of the crashes that it has outlived on `target`. Media may take any time to download.
+    pub(crate) fn forget_outlived_crashes(&mut self, demand: &Demand, target: &Target, sent_at: Mono) {
+        if let Some(rank) = self.fleet.engines.endpoint(target.endpoint).filter(|_| !demand.fetches_media) {
+            let prompt_ms = demand.tokens.saturating_mul(rank.pace.own_us) / 1_000;
+            self.fleet.health.poison.forget_outlived(demand.fingerprint, rank.run_time_ms(sent_at), prompt_ms);
+        }
+    }
+
+    /// Records that the request with this fingerprint has failed on `target`, which has crashed if `is_crash`.
+    /// `partner` had the request in flight at the same time. The record expires at `until`.
+    pub(crate) fn record_crash(
+        &mut self,
+        (fingerprint, sent_at, until): (u64, Mono, Mono),
+        (target, is_crash): (&Target, bool),
+        partner: Option<&Target>,
+    ) {
+        if !self.fleet.health.poison.admit(fingerprint, target.choice) {
+            return;
+        }
+        for (target, is_crash) in [(target, is_crash)].into_iter().chain(partner.map(|partner| (partner, false))) {
+            let (engine, choices) = (target.endpoint.engine, self.fleet.placement.choices);
+            let found = self.fleet.engines.by_id(engine);
+            let (status, up_since) = (found.map(|it| &it.status), found.map_or(Mono(0), |it| it.up_since));
+            let is_crash =
+                is_crash || status.is_some_and(|it| it.is_crashed() && !it.is_paused || it.state == State::Stuck);
+            self.fleet.health.record_crash(
+                self.fleet.now,
+                (fingerprint, sent_at, until, choices),
+                (engine, up_since, is_crash),
+            );
+        }
+    }
+
+    /// Opens the breaker of an engine that could not be reached.
+    pub(crate) fn eject_engine(&mut self, target: &Target) {
+        self.charge((target, None), Cause::Connect, true);
+        self.fleet.engines.revoke_proof(self.fleet.now, target.endpoint.engine);
+    }
+
+    /// Backs off briefly from an engine whose request got no lease.
+    pub(crate) fn back_off_for_leases(&mut self, engine: EngineId) {
+        let endpoints = self.fleet.engines.by_id_mut(engine).into_iter().flat_map(|engine| &mut engine.endpoints);
+        endpoints.for_each(|endpoint| endpoint.lease_backoff_until = self.fleet.now.plus_ms(BACKOFF_MS));
+    }
+
+    /// Backs off exponentially from an endpoint that returned 429 or 503, or from all ranks if the request selected
+    /// none.
+    pub(crate) fn mark_overloaded(&mut self, target: &Target) {
+        let Some(engine) = self.fleet.engines.by_id_mut(target.endpoint.engine) else { return };
+        for (rank, endpoint) in (0..).zip(&mut engine.endpoints) {
+            if (rank == target.endpoint.rank || target.rank.is_none()) && endpoint.backoff_until <= self.fleet.now {
+                endpoint.backoff_until = self.fleet.now.plus_ms(BACKOFF_MS << endpoint.backoffs.min(MAX_DOUBLINGS));
+                if endpoint.backoffs == 0 {
+                    endpoint.overloaded_by = target.choice;
+                }
+                endpoint.backoffs = endpoint.backoffs.saturating_add(1);
+            }
+        }
+    }
+
+    /// Suspends prefill legs on an engine that returned no usable KV cache. `demand` is set if the request's route may
+    /// be the cause: engines added KV transfer to some routes later than to others.
+    pub(crate) fn mark_no_kv(&mut self, prefill: &Target, demand: Option<&Demand>) {
+        let Some(engine) = self.fleet.engines.by_id_mut(prefill.endpoint.engine) else { return };
+        match demand.map(|demand| demand.features.intersection(Features::ROUTES)).filter(|it| it.first().is_some()) {
+            Some(route) => {
+                engine.unsplittable = engine.unsplittable.union(route);
+                engine.learned_until = Some(self.fleet.now.plus_ms(NO_KV_ON_ROUTE_MS));
+            }
+            None => engine.no_kv_until = Some(self.fleet.now.plus_ms(NO_KV_MS)),
+        }
+    }
+
+    pub(crate) fn mark_agent_silent(&mut self, target: &Target) {
+        if let Some(host) = &target.engine.agent {
+            self.fleet.engines.pause_agent(self.fleet.now, host);
+        }
+    }
+
+    /// Backs off from the request's decode engines that lack capacity by these objections. Returns whether there is one.
+    pub(crate) fn back_off_from_full_hosts(&mut self, demand: &Demand, objections: &[(NodeName, Objection)]) -> bool {
+        let full = self.engines.paired_decodes(demand).filter(|engine| engine.lacks_capacity(objections));
+        let full = Vec::from_iter(full.map(|engine| engine.id));
+        full.iter().for_each(|engine| self.back_off_for_leases(*engine));
+        !full.is_empty()
+    }
+}
+
+impl Fleet {
+    /// Records whether an endpoint has answered a request of the gateway's own in time.
+    pub(crate) fn record_trial(&mut self, now: Mono, id: EndpointId, has_succeeded: bool) {
+        if let Some(endpoint) = self.engines.endpoint_mut(id) {
+            endpoint.silence.record_check(now, has_succeeded);
+            endpoint.outside_traffic.record_check();
+        }
+    }
+
+    pub(crate) fn record_token_time(&mut self, id: EndpointId, ms: f64) {
+        self.engines.endpoint_mut(id).into_iter().for_each(|endpoint| endpoint.speed.record_stream(self.now, ms));
+    }
+
+    /// Whether the request with this fingerprint has seen one crash, and has failed on another engine since its last poll.
+    pub(crate) fn awaits_crash_report(&self, fingerprint: u64) -> bool {
+        let is_unpolled = |(id, at)| self.engines.by_id(id).is_some_and(|engine| engine.polled_at <= at);
+        self.health.poison.unconfirmed(fingerprint).any(is_unpolled)
+    }
+
+    /// The first of two engines that have crashed under the request with this fingerprint, if it has restarted while the
+    /// request was running on the second, from `sent_at`. It may only have waited there, unless the metrics showed no queue.
+    pub(crate) fn restarted_after(&self, fingerprint: u64, sent_at: Mono) -> Option<EngineId> {
+        let mut crashes =
+            self.health.poison.crashes(fingerprint).filter_map(|(id, at)| Some((self.engines.by_id(id)?, at)));
+        let ((first, crashed_at), (second, _)) = (crashes.next()?, crashes.next()?);
+        let has_run = second
+            .endpoints
+            .iter()
+            .all(|rank| rank.load.is_read && rank.load.waiting == 0 && rank.quiet_since.is_none());
+        let has_third = self.engines.peers_of(first).any(|peer| peer.id != second.id);
+        (has_run && has_third && first.is_serving() && first.up_since > crashed_at.max(sent_at)).then_some(first.id)
+    }
+}

@@ -1,0 +1,599 @@
+//! The state machine of one request: its next step, given the result of the last.
+//!
+//! ```text
+//!         short, or cannot be split                   ┌─── no capacity: WAITING ◀──┐
+//! NEW ──────────────────────────────────────────▶ AGGREGATED ───────────────────────┤
+//!  │                    no prefill engine, no path ▲  │ failed before the first byte │
+//!  ├─ decode has capacity ─▶ PREFILLING ───────────┤  └─▶ retry elsewhere ──────────┘
+//!  │                           ▲   │ computed
+//!  └─ all full ─▶ PLACING ─────┘   ▼
+//!                               DECODING ── failed before the first byte ─▶ retry from the start
+//! ```
+//!
+//! With a connector that sends both legs at once, the decode endpoint is chosen first, and CONCURRENT replaces
+//! PREFILLING. A transferred KV cache can be used only once, so a retry computes the prompt again.
+
+mod blame;
+mod choices;
+mod deferral;
+mod handover;
+mod hanging;
+mod moves;
+mod placed;
+mod rejections;
+mod retry;
+mod split;
+mod stalls;
+mod waiting;
+
+use serde::{Deserialize, Serialize};
+
+use super::dispatcher::Dispatcher;
+use super::step::{Placement, RejectReason, Rejection, Step, StepResult, Trace};
+use crate::base::model::NodeName;
+use crate::cores::policy::limits::Limits;
+use crate::cores::policy::objections::Objection;
+use crate::cores::routing::cache::{Blocks, PinnedPrompt};
+use crate::cores::routing::engines::{EndpointId, EngineId, Target};
+use crate::cores::routing::fleet::Fleet;
+use crate::cores::routing::health::{BreakerKey, BrokenStreams};
+use crate::cores::routing::placement::{Admission, Exclusions};
+use crate::cores::routing::queue::{Ticket, WaitReason};
+use crate::cores::routing::report::{Attempt, NotSplit, PathChoice, ServingMode};
+use crate::cores::routing::request::{Class, Demand, Unsplittable};
+use crate::cores::routing::response::Usage;
+use crate::cores::routing::rules::{QueueMode, Rules};
+use moves::MoveHistory;
+pub use moves::{Move, MoveCause, Progress, Verdict};
+use retry::FailedLeg;
+pub use stalls::Remedy;
+pub(crate) use waiting::QUEUE_FULL;
+
+use crate::base::core::Mono;
+
+/// The most attempts kept in a request's record. One that waits for capacity may have many.
+const MAX_ATTEMPTS: usize = 8;
+
+const NO_PARTNER: &str = "no decode engine is up that is compatible with a prefill engine (see `seamctl engines`)";
+
+/// The routing state of one request.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct RequestState {
+    /// The request's id in the router.
+    pub(crate) number: u64,
+    arrived: Mono,
+    demand: Demand,
+    rules: Rules,
+    name: String,
+    class: Class,
+    deadline: Option<Mono>,
+    stage: Stage,
+    attempts: Vec<Attempt>,
+    /// The choices of paths in those attempts, unless an agent has recorded all that mattered.
+    choices: Vec<PathChoice>,
+    attempt_count: u32,
+    is_traced: bool,
+    not_split: Option<NotSplit>,
+    /// The local and the split cost, in milliseconds, while a lower local cost is the reason for not splitting.
+    local_costs: Option<(u64, u64)>,
+    /// All the request's engines are aggregated engines.
+    is_pooled: bool,
+    /// The endpoints on which the prefill leg has failed.
+    failed_prefill: Exclusions,
+    /// The endpoints on which the decode leg, or the aggregated request, has failed.
+    failed_decode: Exclusions,
+    /// The prefill/decode pairs that have failed the request, where either engine may be at fault.
+    failed_pairs: Vec<(EngineId, EngineId)>,
+    failures: u32,
+    /// Excluded engines that come up after this time may be tried again.
+    failed_at: Mono,
+    /// The breakers that have counted its failures. They are at fault if another engine serves it.
+    suspects: Vec<BreakerKey>,
+    /// The number of overload responses from engines.
+    overloads: u32,
+    /// An engine has responded that it does not have the model.
+    is_model_missing: bool,
+    /// The engine whose error response the client gets if there is no further attempt, and the first one's time.
+    error_from: Option<(EngineId, Mono)>,
+    outcome: Outcome,
+    /// No attempt starts before this time.
+    not_before: Mono,
+    /// The number of consecutive attempts that got no decode endpoint although some had capacity.
+    unplaced: u32,
+    /// The decode endpoint on which the request counts while an agent places it.
+    expected_on: Option<EndpointId>,
+    /// See [`Input::Objections`](super::Input::Objections). They apply to the current attempt.
+    pub(crate) objections: Option<Vec<(NodeName, Objection)>>,
+    /// The endpoint that has aborted the request, and when.
+    aborted: Option<(Target, Mono)>,
+    /// The request's place while it is in the queue.
+    ticket: Option<Ticket>,
+    waiting_since: Option<Mono>,
+    /// The reason for its present wait in the queue, and the start of that.
+    waited_for: Option<WaitReason>,
+    queued_at: Mono,
+    /// The request has had its turn in the queue.
+    was_admitted: bool,
+    /// The start of its last attempt.
+    sent_at: Mono,
+    /// The only engine that may get its next attempt, after two crashes.
+    confined_to: Option<EngineId>,
+    /// The legs of the current attempt stay open without the request.
+    has_abandoned_legs: bool,
+    copy_of: Option<u64>,
+    /// The request has had a copy because its handover was overdue, or is such a copy.
+    is_hedged: bool,
+    /// The `retries` and `wait_ms` that such a copy gets back if it responds, so that its stream can be resumed.
+    suspended_limits: Option<(u32, u64)>,
+    /// The key that matches its client's retry, kept because `demand.blocks` is freed when the response begins.
+    retry_key: u64,
+    /// The engine that its first attempt avoids, because that has broken the client's last stream.
+    avoided: Option<EngineId>,
+    history: MoveHistory,
+    pinned: Option<PinnedPrompt>,
+    deferral: Deferral,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+enum Stage {
+    New,
+    Waiting(NextAttempt),
+    Placing { prefill: Target },
+    Prefilling { prefill: Target, plan: DecodePlan },
+    Concurrent { prefill: Target, decode: Target },
+    Decoding { prefill: Target, decode: Target },
+    Aggregated { target: Target },
+    Done,
+}
+
+/// The outcome of a request so far.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum Outcome {
+    Pending,
+    /// An engine has rejected the request as invalid.
+    Invalid,
+    Responding,
+    /// The response has failed after it began.
+    Broken,
+}
+
+/// A cold prompt's wait for room in a cache.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum Deferral {
+    None,
+    /// The request waits in a lane of cold prompts of about its size, where other requests pass it.
+    Waiting,
+    /// Its wait has reached the limit, so it goes ahead of its client's other requests.
+    Over,
+}
+
+/// The source of the decode endpoint for a request that is being prefilled.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+enum DecodePlan {
+    /// The prefill host's agent has chosen the host.
+    Placed(Placement),
+    /// The placement query to that agent is in flight.
+    Agent,
+    /// The router chooses when the prompt is done, by the load at that time.
+    Router,
+}
+
+/// The mode of a request's next attempt, for when it may start.
+#[derive(Clone, Copy, Debug, Hash, Serialize, Deserialize)]
+enum NextAttempt {
+    /// No engine is known for the request yet.
+    Undecided,
+    Split,
+    Aggregated,
+}
+
+impl NextAttempt {
+    fn split_if(split: bool) -> Self {
+        if split { Self::Split } else { Self::Aggregated }
+    }
+}
+
+impl RequestState {
+    pub(crate) fn new(demand: Demand, rules: Rules, name: String, class: Class, deadline: Option<Mono>) -> Self {
+        let mut excluded = Exclusions::default();
+        excluded.limits = class.default_limits();
+        excluded.admission = match rules.queue {
+            _ if demand.route.only_tokenizes() => Admission::Exempt,
+            _ if class.leaves > 0.0 => Admission::BelowReserve,
+            QueueMode::Gateway => Admission::Normal,
+            QueueMode::Engine => Admission::InEngine,
+        };
+        Self {
+            number: 0,
+            arrived: Mono(0),
+            demand,
+            rules,
+            name,
+            class,
+            deadline,
+            stage: Stage::New,
+            attempts: Vec::with_capacity(1),
+            choices: Vec::new(),
+            attempt_count: 0,
+            is_traced: false,
+            not_split: None,
+            local_costs: None,
+            is_pooled: false,
+            failed_prefill: excluded.clone(),
+            failed_decode: excluded,
+            failed_pairs: Vec::new(),
+            failures: 0,
+            failed_at: Mono(u64::MAX),
+            suspects: Vec::new(),
+            overloads: 0,
+            is_model_missing: false,
+            error_from: None,
+            outcome: Outcome::Pending,
+            not_before: Mono(0),
+            unplaced: 0,
+            expected_on: None,
+            objections: None,
+            aborted: None,
+            ticket: None,
+            waiting_since: None,
+            waited_for: None,
+            queued_at: Mono(0),
+            was_admitted: false,
+            sent_at: Mono(0),
+            confined_to: None,
+            has_abandoned_legs: false,
+            copy_of: None,
+            is_hedged: false,
+            suspended_limits: None,
+            retry_key: 0,
+            avoided: None,
+            history: MoveHistory::default(),
+            pinned: None,
+            deferral: Deferral::None,
+        }
+    }
+
+    pub(crate) fn set_limits(&mut self, limits: Limits) {
+        (self.failed_prefill.limits, self.failed_decode.limits) = (limits, limits);
+    }
+
+    fn limits(&self) -> Limits {
+        self.failed_decode.limits
+    }
+
+    /// Returns the first step.
+    pub(crate) fn begin(&mut self, fleet: &mut Dispatcher<'_>) -> Step {
+        self.arrived = fleet.now;
+        let step = self.classify(fleet);
+        self.settle(fleet, step)
+    }
+
+    /// Decides whether the request is split, and starts its first attempt.
+    fn classify(&mut self, fleet: &mut Dispatcher<'_>) -> Step {
+        if !fleet.engines.knows(&self.demand) {
+            return match self.admit(fleet, None) {
+                Err(reason) => self.wait(fleet, NextAttempt::Undecided, reason),
+                Ok(_) => self.reject_unknown(fleet),
+            };
+        }
+        fleet.engines.calibrate(&mut self.demand);
+        fleet.record_arrival(&self.demand.blocks);
+        let is_short = self.demand.tokens < self.rules.local_below_tokens;
+        self.is_pooled = fleet.engines.is_pool(&self.demand);
+        if self.demand.unsplittable.is_none() {
+            let may_aggregate = || self.rules.allows_aggregated(fleet, &self.demand);
+            let feature = fleet.engines.unsplittable_feature(&self.demand, may_aggregate);
+            self.demand.unsplittable = feature.map(Unsplittable::Feature);
+        }
+        self.not_split = match self.demand.unsplittable {
+            _ if self.is_pooled => Some(NotSplit::NoPrefill),
+            Some(_) => Some(NotSplit::CannotSplit),
+            None if self.is_hedged => self.not_split,
+            None => (is_short && self.rules.allows_aggregated(fleet, &self.demand)).then_some(NotSplit::Short),
+        };
+        self.avoid_broken_engine(fleet);
+        self.proceed(fleet, NextAttempt::split_if(self.not_split.is_none()))
+    }
+
+    /// Returns the step that follows from the result of the last one.
+    pub(crate) fn advance(&mut self, fleet: &mut Dispatcher<'_>, result: StepResult) -> Step {
+        if matches!(result, StepResult::PrefillFailed(_) | StepResult::Failed(_) | StepResult::LeaseRefused(_)) {
+            self.discard_prompt(fleet);
+        }
+        if !matches!(result, StepResult::Placed(Ok(_)) | StepResult::Prefilled(_)) {
+            self.avoided.take().into_iter().for_each(|engine| self.failed_decode.remove_engine(engine));
+        }
+        if !matches!(result, StepResult::Placed(Ok(_))) {
+            self.release_expectation(fleet);
+        }
+        let step = match (std::mem::replace(&mut self.stage, Stage::Done), result) {
+            (Stage::Placing { prefill }, StepResult::Placed(placed)) => self.on_placed(fleet, prefill, placed),
+            (Stage::Prefilling { prefill, plan }, StepResult::Prefilled(placed)) => {
+                fleet.finish_prompt(&prefill);
+                fleet.unpin(self.pinned.take(), true);
+                fleet.release_decode_claim(&prefill);
+                self.on_prefilled(fleet, prefill, plan, placed)
+            }
+            (Stage::Prefilling { prefill, .. }, StepResult::PrefillFailed(failure)) => {
+                fleet.release_prefill(&prefill);
+                self.fail(fleet, FailedLeg::Prefill { prefill: &prefill, decode: None }, &failure)
+            }
+            (Stage::Decoding { prefill, decode }, StepResult::Failed(failure)) => {
+                fleet.release_response(&decode);
+                match self.redirect_kv(fleet, &prefill, &decode, &failure) {
+                    Some(step) => step,
+                    None => self.fail(fleet, FailedLeg::Decode { prefill: &prefill, decode: &decode }, &failure),
+                }
+            }
+            (Stage::Concurrent { prefill, decode }, StepResult::PrefillFailed(failure)) => {
+                self.abort_concurrent(fleet, &prefill, &decode, &failure);
+                self.fail(fleet, FailedLeg::Prefill { prefill: &prefill, decode: Some(&decode) }, &failure)
+            }
+            (Stage::Concurrent { prefill, decode }, StepResult::Failed(failure)) => {
+                self.abort_concurrent(fleet, &prefill, &decode, &failure);
+                self.fail(fleet, FailedLeg::Decode { prefill: &prefill, decode: &decode }, &failure)
+            }
+            (Stage::Aggregated { target }, StepResult::Failed(failure)) => {
+                release_aggregated(fleet, &target);
+                self.fail(fleet, FailedLeg::Aggregated(&target), &failure)
+            }
+            (Stage::Aggregated { target }, StepResult::LeaseRefused(message)) => {
+                release_aggregated(fleet, &target);
+                fleet.back_off_for_leases(target.endpoint.engine);
+                self.update_attempt(|attempt| attempt.failed = Some(message));
+                self.proceed(fleet, NextAttempt::Aggregated)
+            }
+            (Stage::Waiting(next), StepResult::Waited) => self.on_waited(fleet, next),
+            (stage, result) => {
+                self.stage = stage;
+                self.end(fleet);
+                self.reject(RejectReason::Internal, format!("internal error: unexpected step result {result:?}"))
+            }
+        };
+        self.settle(fleet, step)
+    }
+
+    /// Records that the first bytes of the response have arrived.
+    pub(crate) fn start_response(&mut self, fleet: &mut Dispatcher<'_>) {
+        if let Some(limits) = self.suspended_limits.take() {
+            (self.rules.retries, self.rules.wait_ms) = limits;
+        }
+        match &self.stage {
+            // An engine that can generate nothing may still reject requests, and count tokens.
+            _ if self.outcome == Outcome::Invalid || self.demand.route.only_tokenizes() => {}
+            Stage::Decoding { prefill, decode } => fleet.record_success(decode, Some(prefill)),
+            Stage::Aggregated { target } => fleet.finish_prompt(target),
+            Stage::New
+            | Stage::Waiting(_)
+            | Stage::Placing { .. }
+            | Stage::Prefilling { .. }
+            | Stage::Concurrent { .. }
+            | Stage::Done => {}
+        }
+        if self.outcome == Outcome::Pending {
+            self.outcome = Outcome::Responding;
+            self.record_mode(fleet);
+            fleet.confirm(&std::mem::take(&mut self.suspects));
+            if let Some(target) = self.responder() {
+                fleet.record_model(&self.demand, target);
+            }
+        }
+        self.retry_key = BrokenStreams::key(&self.demand);
+        // A continuation would bring its own hashes.
+        self.demand.blocks = Blocks::default();
+    }
+
+    /// Records that an engine has rejected the request as invalid.
+    pub(crate) fn mark_invalid(&mut self, fleet: &mut Dispatcher<'_>) {
+        self.outcome = Outcome::Invalid;
+        self.discard_prompt(fleet);
+        // The gateway does not say which of two concurrent legs was rejected. The comparison with the peers shows that.
+        let (first, second) = match &self.stage {
+            Stage::Prefilling { prefill, .. } => (Some(prefill), None),
+            Stage::Concurrent { prefill, decode } => (Some(prefill), Some(decode)),
+            _ => (None, self.responder()),
+        };
+        for target in first.into_iter().chain(second) {
+            fleet.record_error(&self.demand, target, true);
+        }
+    }
+
+    /// Removes the prompt from the queue and the prefix index of an endpoint that did not compute it.
+    fn discard_prompt(&mut self, fleet: &mut Dispatcher<'_>) {
+        fleet.unpin(self.pinned.take(), false);
+        match &self.stage {
+            Stage::Prefilling { prefill: target, .. }
+            | Stage::Concurrent { prefill: target, .. }
+            | Stage::Aggregated { target } => fleet.discard_prompt(target),
+            Stage::New | Stage::Waiting(_) | Stage::Placing { .. } | Stage::Decoding { .. } | Stage::Done => {}
+        }
+    }
+
+    /// Records the prompt usage that the engine of the current leg reported.
+    pub(crate) fn record_usage(&self, fleet: &mut Dispatcher<'_>, usage: Usage) {
+        let computed_on = match &self.stage {
+            Stage::Prefilling { prefill: target, .. } | Stage::Aggregated { target } => Some(target),
+            // A decode engine counts what it has fetched as cached.
+            Stage::Decoding { .. } | Stage::Concurrent { .. } => None,
+            Stage::New | Stage::Waiting(_) | Stage::Placing { .. } | Stage::Done => return,
+        };
+        fleet.record_usage(&self.demand, usage, computed_on);
+    }
+
+    /// Releases all that the request holds. Calling it again has no effect.
+    pub(crate) fn end(&mut self, fleet: &mut Dispatcher<'_>) {
+        self.release_claim(fleet);
+        self.release_expectation(fleet);
+        self.leave_queue(fleet, false);
+        fleet.unpin(self.pinned.take(), self.outcome == Outcome::Responding);
+        match std::mem::replace(&mut self.stage, Stage::Done) {
+            Stage::New | Stage::Waiting(_) | Stage::Done => {}
+            Stage::Placing { prefill } | Stage::Prefilling { prefill, .. } => fleet.release_prefill(&prefill),
+            Stage::Concurrent { prefill, decode } => {
+                if self.has_abandoned_legs {
+                    fleet.leave_prompt(&prefill);
+                } else {
+                    fleet.release_prompt(&prefill);
+                }
+                fleet.release_response(&decode);
+            }
+            Stage::Decoding { decode, .. } => fleet.release_response(&decode),
+            Stage::Aggregated { target } => release_aggregated(fleet, &target),
+        }
+    }
+
+    /// The id of the current attempt in engines and agents.
+    pub(crate) fn attempt_name(&self) -> &str {
+        self.attempts.last().map_or("", |attempt| &attempt.name)
+    }
+
+    pub(crate) fn attempts(&self) -> &[Attempt] {
+        &self.attempts
+    }
+
+    /// The mode of the current attempt, and why it is not split.
+    pub(crate) fn mode(&self) -> (ServingMode, Option<NotSplit>) {
+        match self.not_split {
+            _ if self.is_pooled || self.demand.route.is_auxiliary() => (ServingMode::Whole, None),
+            None => (ServingMode::Split, None),
+            // A split attempt failed, and no engine took the aggregated fallback.
+            Some(_) if self.failures > 0 && self.attempts.last().is_some_and(|last| last.prefill.is_some()) => {
+                (ServingMode::Split, None)
+            }
+            reason => (ServingMode::Local, reason),
+        }
+    }
+
+    /// Moves the attempts out. Returns `None` after the first call.
+    pub(crate) fn take_trace(&mut self) -> Option<Trace> {
+        let (mode, not_split) = self.mode();
+        let is_first = !std::mem::replace(&mut self.is_traced, true);
+        is_first.then(|| Trace {
+            mode,
+            not_split,
+            attempts: std::mem::take(&mut self.attempts),
+            choices: std::mem::take(&mut self.choices),
+        })
+    }
+
+    /// The endpoint that generates the response, if one does.
+    pub(crate) fn responder(&self) -> Option<&Target> {
+        match &self.stage {
+            Stage::Decoding { decode: target, .. } | Stage::Aggregated { target } => Some(target),
+            Stage::New
+            | Stage::Waiting(_)
+            | Stage::Placing { .. }
+            | Stage::Prefilling { .. }
+            | Stage::Concurrent { .. }
+            | Stage::Done => None,
+        }
+    }
+
+    pub(crate) fn client(&self) -> u64 {
+        self.demand.client
+    }
+
+    /// The prefill endpoint of a split request, and the endpoint that generates the response.
+    pub(crate) fn legs(&self) -> Option<(Option<&Target>, &Target)> {
+        match &self.stage {
+            Stage::Decoding { prefill, decode } | Stage::Concurrent { prefill, decode } => {
+                Some((Some(prefill), decode))
+            }
+            Stage::Aggregated { target } => Some((None, target)),
+            Stage::New | Stage::Waiting(_) | Stage::Placing { .. } | Stage::Prefilling { .. } | Stage::Done => None,
+        }
+    }
+
+    /// Why the request's output cannot be trusted, if that is so.
+    pub(crate) fn wrong_output(&self, fleet: &Fleet) -> Option<String> {
+        self.legs().and_then(|(prefill, target)| fleet.checker().wrong_output(prefill, target))
+    }
+
+    /// Starts an attempt on one endpoint.
+    fn aggregate(&mut self, fleet: &mut Dispatcher<'_>, reason: NotSplit) -> Step {
+        self.not_split = Some(reason);
+        if !self.rules.allows_aggregated(fleet, &self.demand) {
+            return match (reason, self.admit(fleet, None).err()) {
+                (NotSplit::Short, _) => self.split(fleet),
+                (NotSplit::NoPrefill | NotSplit::NoPath, Some(why)) => self.wait(fleet, NextAttempt::Split, why),
+                _ => self.reject_aggregated(fleet, reason),
+            };
+        }
+        let best = fleet.placer().choose_aggregated(&self.demand, self.rules.policy, &self.failed_decode);
+        let (choice, why) = match self.admit(fleet, best) {
+            Ok(Some(pick)) => (pick.choice(&self.demand), pick.explain(&self.demand)),
+            // Engines that serve only in pairs may still have capacity.
+            _ if reason == NotSplit::Short
+                && self.local_costs.is_none()
+                && fleet.engines.has_paired_only_decode(&self.demand) =>
+            {
+                return self.split(fleet);
+            }
+            Ok(None) => return self.reject_no_engine(fleet),
+            Err(why) => {
+                let split = !self.is_pooled && self.demand.unsplittable.is_none() && reason != NotSplit::Short;
+                return self.wait(fleet, NextAttempt::split_if(split), why);
+            }
+        };
+        self.pinned = fleet.pin(&self.demand, self.class.urgency, &choice);
+        fleet.reserve(&self.demand, &choice, None);
+        let target = choice.target;
+        let not_split = match reason {
+            _ if self.is_pooled => "",
+            NotSplit::Short => "the prompt is short",
+            NotSplit::NoPrefill => "no prefill engine is available",
+            NotSplit::NoPath if self.is_hedged && self.is_copy() => "the KV path of its original is gray",
+            NotSplit::NoPath if fleet.engines.has_only_unpaired_prefill(&self.demand) => NO_PARTNER,
+            NotSplit::NoPath => "no decode engine could take the KV cache",
+            NotSplit::CannotSplit => self.demand.unsplittable.map_or("it cannot be split", |why| why.as_str()),
+        };
+        let not_split = self.local_costs.map_or_else(
+            || not_split.to_owned(),
+            |(local, split)| {
+                let why = match reason {
+                    NotSplit::NoPath => "a KV path is gray, so a decode engine computes the prompt",
+                    _ => "most of the prompt is cached on a decode engine",
+                };
+                format!("{why}: cost {local} ms there, {split} ms if split")
+            },
+        );
+        self.start_attempt();
+        self.update_attempt(|attempt| {
+            attempt.prefill_why = not_split;
+            (attempt.decode, attempt.decode_why) = (Some(target.engine.name.clone()), why);
+        });
+        if reason == NotSplit::NoPath {
+            self.record_unsplit(fleet);
+        }
+        self.stage = Stage::Aggregated { target: target.clone() };
+        Step::Aggregated { target }
+    }
+
+    fn reject(&mut self, reason: RejectReason, message: String) -> Step {
+        self.stage = Stage::Done;
+        Step::Reject(Rejection { reason, message })
+    }
+
+    fn start_attempt(&mut self) {
+        self.attempt_count += 1;
+        self.has_abandoned_legs = false;
+        if self.attempts.len() >= MAX_ATTEMPTS {
+            // Keep the first attempt and the newest ones.
+            self.attempts.remove(1);
+        }
+        let name = [&self.name, ".", &self.attempt_count.to_string()].concat();
+        self.attempts.push(Attempt { name, ..Attempt::default() });
+    }
+
+    /// Changes the record of the current attempt.
+    fn update_attempt(&mut self, change: impl FnOnce(&mut Attempt)) {
+        if let Some(attempt) = self.attempts.last_mut() {
+            change(attempt);
+        }
+    }
+}
+
+fn release_aggregated(fleet: &mut Dispatcher<'_>, target: &Target) {
+    fleet.release_prompt(target);
+    fleet.release_response(target);
+}

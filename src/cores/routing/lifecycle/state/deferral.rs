@@ -1,0 +1,51 @@
+//! Lets a cold prompt wait for a bounded time while it would evict young tokens. `fleet/protection.rs` measures that.
+
+use super::{NextAttempt, RequestState};
+use crate::cores::routing::fleet::Fleet;
+use crate::cores::routing::placement::Pick;
+use crate::cores::routing::rules::Policy;
+
+use crate::base::core::Mono;
+
+impl RequestState {
+    /// The time until which the request may be deferred. That must not make it miss a limit, so it leaves half of each.
+    pub(super) fn deferral_limit(&self) -> Mono {
+        let until_deadline_ms = self.deadline.map_or(u64::MAX, |deadline| deadline.ms_since(self.arrived));
+        self.arrived.plus_ms(self.rules.new_conversation_wait_ms.min(self.rules.wait_ms.min(until_deadline_ms) / 2))
+    }
+
+    /// The time at which a deferred request looks again, in case its prompt is not cold any more. The interval doubles.
+    pub(super) fn next_look(&self, now: Mono) -> Mono {
+        self.deferral_limit()
+            .min(self.arrived.plus_ms(1_000 * (now.ms_since(self.arrived) / 1_000 + 1).next_power_of_two()))
+    }
+
+    /// The endpoint for a request whose cheapest is `best`: that one, another with room, or `None` if it is deferred.
+    pub(super) fn find_room<'a>(&self, fleet: &'a Fleet, best: Pick<'a>) -> Option<Pick<'a>> {
+        let (demand, left_ms) = (&self.demand, self.deferral_limit().ms_since(fleet.now));
+        let may_wait = (left_ms > 0 && !self.was_admitted && demand.previous_response.is_none())
+            && (best.policy == Policy::Seam && (self.is_pooled || best.is_prefill()))
+            && !fleet.queue.is_closed;
+        // Earlier cold prompts of about this size go first.
+        let must_queue = !fleet.queue.is_empty()
+            && fleet
+                .queue
+                .has_other_head(self.lane_of(fleet, NextAttempt::split_if(best.is_prefill()), true), self.ticket);
+        if !may_wait
+            || !must_queue && best.endpoint.has_room(demand, self.class.urgency)
+            || !fleet.protection.is_cold(demand, &best)
+        {
+            return Some(best);
+        }
+        let mut excluded = self.failed_decode.clone();
+        excluded.needs_room_for = Some(self.class.urgency);
+        let other = match best.is_prefill() {
+            _ if must_queue => None,
+            true => fleet.placer().choose_prefill(demand, Policy::Seam, &excluded),
+            false => fleet.placer().choose_aggregated(demand, Policy::Seam, &excluded),
+        };
+        let other = other.filter(|other| !other.is_held)?;
+        // An endpoint may have room only because it is very slow. No request waits while one is idle, though.
+        Some(if other.cost.total_us() <= best.cost.total_us().saturating_add(left_ms * 1_000) { other } else { best })
+    }
+}

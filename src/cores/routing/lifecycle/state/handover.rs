@@ -1,0 +1,239 @@
+//! Keeps a strict request off a bad KV path: before its prompt is computed, between its legs, and while its handover is
+//! overdue.
+
+use super::split::DecodeChoice;
+use super::{NextAttempt, RequestState, Stage};
+use crate::cores::routing::engines::{EndpointId, Target};
+use crate::cores::routing::fleet::Fleet;
+use crate::cores::routing::health::Verdict;
+use crate::cores::routing::lifecycle::dispatcher::Dispatcher;
+use crate::cores::routing::lifecycle::step::{RejectReason, Step};
+use crate::cores::routing::paths::{Path, PathCondition, StallCost};
+use crate::cores::routing::placement::{DOUBT_US, DecodeSearch, Exclusions, Pick, SPLIT_US, Scope};
+use crate::cores::routing::report::NotSplit;
+use crate::cores::routing::rules::{HedgeMode, Policy, Rules};
+
+/// Another way for a request whose prompt has been computed once. Times are in microseconds.
+#[derive(Clone, Copy)]
+struct Detour {
+    /// The time until its first token.
+    delay_us: u64,
+    /// The cost of its own path, and of the streams that it stalls.
+    harm_us: u64,
+    /// Set if a decode engine computes the prompt.
+    stall: Option<StallCost>,
+}
+
+fn is_ready(pick: &Pick<'_>) -> bool {
+    pick.verdict == Verdict::Usable && !pick.is_held
+}
+
+fn prefill_awaits_transfer(prefill: &Target) -> bool {
+    prefill.engine.pairing.connector.protocol().prefill_awaits_transfer
+}
+
+impl RequestState {
+    /// Begins to time the request's handover if `step` starts it.
+    pub(crate) fn time_step(&self, fleet: &mut Dispatcher<'_>, step: &Step) {
+        match step {
+            Step::Decode { prefill, decode, .. } => fleet.begin_handover(self.number, &self.demand, prefill, decode),
+            Step::Concurrent { prefill, decode, .. } if prefill_awaits_transfer(prefill) => {
+                fleet.begin_handover(self.number, &self.demand, prefill, decode);
+            }
+            _ => {}
+        }
+    }
+
+    /// The end of a concurrent prefill leg is the end of the handover or its start, depending on the connector.
+    pub(crate) fn time_prefill_end(&self, fleet: &mut Dispatcher<'_>) {
+        match &self.stage {
+            Stage::Concurrent { prefill, .. } if prefill_awaits_transfer(prefill) => {
+                fleet.end_handover(self.number, true)
+            }
+            Stage::Concurrent { prefill, decode } => fleet.begin_handover(self.number, &self.demand, prefill, decode),
+            _ => {}
+        }
+    }
+
+    fn is_routed_by_cost(&self) -> bool {
+        [self.rules.policy, self.rules.prefill_policy, self.rules.decode_policy] == [Policy::Seam; 3]
+    }
+
+    /// The decode endpoint that would serve the request unsplit, if it may avoid a transfer between `ends` in that way.
+    fn unsplit_candidate<'a>(&self, fleet: &'a Fleet, ends: (EndpointId, EndpointId)) -> Option<(Pick<'a>, StallCost)> {
+        if !self.rules.splits_by_cost || !self.is_routed_by_cost() || !self.rules.allows_aggregated(fleet, &self.demand)
+        {
+            return None;
+        }
+        if fleet.paths.awaits_trial(fleet.engines.path(ends.0, ends.1)?, self.limits()) {
+            return None;
+        }
+        let pick =
+            fleet.placer().choose_aggregated(&self.demand, Policy::Seam, &self.failed_decode).filter(is_ready)?;
+        let stall = fleet.stall_of(&self.demand, &pick);
+        if fleet.may_stall(stall, ends, pick.uncached_tokens(&self.demand)) { Some((pick, stall)) } else { None }
+    }
+
+    /// The costs without and with splitting, in milliseconds, if the first is lower while a prefill engine has only
+    /// gray paths. `prefill` is the best prefill endpoint.
+    pub(super) fn avoids_gray_unsplit(&self, fleet: &Fleet, prefill: &Pick<'_>) -> Option<((u64, u64), StallCost)> {
+        if !fleet.paths.has_gray() || !fleet.placer().has_cut_off_prefill(&self.demand, &self.failed_decode) {
+            return None;
+        }
+        // Other requests would rather take a usable slow path than stall the streams of strict ones.
+        let is_urgent = self.limits().is_strict() && fleet.paths.refuses_any(self.limits());
+        if !is_urgent && prefill.cost.fault_us() < DOUBT_US {
+            return None;
+        }
+        let decode = fleet.placer().best_decode(self.search_by_cost(prefill, &self.failed_decode))?;
+        let (local, stall) = self.unsplit_candidate(fleet, (prefill.id, decode.id))?;
+        let local_us = local.cost.total_us() - local.cost.stall_us() + stall.total_us;
+        // The cost of a prefill endpoint already includes that of its best path.
+        let split_us =
+            SPLIT_US + prefill.cost.total_us() + decode.cost.total_us() - decode.path_excess_us(&self.demand);
+        if local_us < split_us { Some(((local_us / 1_000, split_us / 1_000), stall)) } else { None }
+    }
+
+    fn search_by_cost<'a>(&'a self, prefill: &Pick<'_>, excluded: &'a Exclusions) -> DecodeSearch<'a> {
+        DecodeSearch { demand: &self.demand, prefill: prefill.id, policy: Policy::Seam, excluded, scope: Scope::Any }
+    }
+
+    /// The best way that avoids the path between `ends` and has capacity now. `excluded` applies to its prefill leg.
+    ///
+    /// While others queue, the request takes no second prefill slot. Unsplit, it needs only the slot that it would take.
+    fn detour(&self, fleet: &Fleet, ends: (EndpointId, EndpointId), excluded: &Exclusions) -> Option<Detour> {
+        let path = fleet.engines.path(ends.0, ends.1)?;
+        if !self.is_routed_by_cost() || !fleet.paths.may_repeat(path) {
+            return None;
+        }
+        let placer = fleet.placer();
+        let prefill = placer.choose_prefill(&self.demand, Policy::Seam, excluded).filter(is_ready);
+        let split = prefill.filter(|_| fleet.queue.is_empty()).and_then(|prefill| {
+            let excluded = self.unusable_decodes(fleet, prefill.id.engine);
+            let decode = placer.best_decode(self.search_by_cost(&prefill, &excluded)).filter(is_ready)?;
+            if (prefill.id, decode.id) == ends || fleet.is_path_late(prefill.id, decode.id) {
+                return None;
+            }
+            let harm_us = decode.path_excess_us(&self.demand);
+            let delay_us = SPLIT_US + prefill.cost.delay_us() + decode.cost.delay_us().saturating_sub(harm_us);
+            Some(Detour { delay_us, harm_us, stall: None })
+        });
+        let mut unsplit = None;
+        if fleet.paths.state(path) == PathCondition::Gray {
+            unsplit = self.unsplit_candidate(fleet, ends).map(|(pick, stall)| Detour {
+                delay_us: pick.cost.delay_us(),
+                harm_us: stall.total_us,
+                stall: Some(stall),
+            });
+        }
+        split.into_iter().chain(unsplit).min_by_key(|detour| detour.delay_us + detour.harm_us)
+    }
+
+    /// Sends the decode leg, unless its path has turned bad while the prompt was computed and there is a better way.
+    pub(super) fn hand_over(&mut self, fleet: &mut Dispatcher<'_>, prefill: Target, mut choice: DecodeChoice) -> Step {
+        if fleet.is_path_clear(prefill.endpoint, choice.choice.target.endpoint) {
+            return self.decode(fleet, prefill, choice);
+        }
+        if let Some(host) = choice.placement.as_ref().map(|placement| &placement.node)
+            && let Ok(own) = self.choose_decode(fleet, &prefill, (Scope::Any, &format!("the agent chose {host}")))
+            && own.choice.target.endpoint.engine != choice.choice.target.endpoint.engine
+        {
+            choice = own;
+        }
+        let ends = (prefill.endpoint, choice.choice.target.endpoint);
+        let Some(path) = fleet.engines.path(ends.0, ends.1) else { return self.decode(fleet, prefill, choice) };
+        if self.is_hedged && self.is_copy() && fleet.paths.is_late(path) {
+            // It would only slow the transfers that are on that path already, among them perhaps its original's.
+            return self.reject(RejectReason::NoPair, "the copy's own KV path has turned bad".to_owned());
+        }
+        let may_leave = self.limits().is_strict() && self.attempt_count == 1 && !self.is_copy();
+        let Some(why) = fleet.paths.describe(path).filter(|_| may_leave) else {
+            return self.decode(fleet, prefill, choice);
+        };
+        let mut others = self.failed_prefill.clone();
+        others.add(&prefill, true);
+        let stay_us = fleet.placer().path_delay_us(path, self.limits(), choice.choice.target.uncached_tokens);
+        let Some(detour) = self.detour(fleet, ends, &others).filter(|it| it.delay_us + it.harm_us < stay_us) else {
+            return self.decode(fleet, prefill, choice);
+        };
+        fleet.charge_repeat(path);
+        let target = &choice.choice.target;
+        self.update_attempt(|attempt| attempt.failed = Some(format!("not sent to {target}: {why}")));
+        if let Some(stall) = detour.stall {
+            fleet.charge_stall(stall);
+            self.local_costs = Some(((detour.delay_us + detour.harm_us) / 1_000, stay_us / 1_000));
+            return self.aggregate(fleet, NotSplit::NoPath);
+        }
+        // The prefill engine has not failed the request, so a later retry may use it.
+        let earlier = std::mem::replace(&mut self.failed_prefill, others);
+        let step = self.proceed(fleet, NextAttempt::Split);
+        self.failed_prefill = earlier;
+        step
+    }
+
+    /// The way for a copy of a strict request whose handover is overdue, and the reason for that copy.
+    ///
+    /// The request first waits as long as the copy would take. Then the copy at most doubles the work of a transfer
+    /// that is only slow (the ski rental problem).
+    fn hedge_detour(&self, fleet: &Fleet) -> Option<(Path, Detour, String)> {
+        let overdue = fleet.overdue_handover(self.number)?;
+        let is_wanted = self.rules.hedge == HedgeMode::Strict && self.rules.retries > 0 && self.limits().is_strict();
+        let is_first = self.failures == 0 && !self.is_hedged && self.demand.previous_response.is_none();
+        let Stage::Decoding { prefill, decode } = &self.stage else { return None };
+        if !is_wanted || !is_first || !self.can_be_copied() || !fleet.queue.is_empty() {
+            return None;
+        }
+        if overdue.is_first && fleet.paths.state(overdue.path) != PathCondition::Gray {
+            return None;
+        }
+        let detour = self.detour(fleet, (prefill.endpoint, decode.endpoint), &self.failed_prefill)?;
+        if overdue.elapsed_ms < overdue.expected_ms + detour.delay_us / 1_000 {
+            return None;
+        }
+        let (elapsed_ms, expected_ms) = (overdue.elapsed_ms, overdue.expected_ms);
+        let why =
+            format!("the KV transfer from {prefill} to {decode} took over {elapsed_ms} ms, against {expected_ms} ms");
+        Some((overdue.path, detour, why))
+    }
+
+    /// Whether the request's handover is overdue on a gray path, and a copy of it would get no better one.
+    pub(super) fn has_only_gray_paths(&self, fleet: &Fleet) -> bool {
+        let best = || fleet.placer().choose_prefill(&self.demand, Policy::Seam, &self.failed_prefill);
+        fleet
+            .overdue_handover(self.number)
+            .is_some_and(|overdue| fleet.paths.state(overdue.path) == PathCondition::Gray)
+            && !self.rules.allows_aggregated(fleet, &self.demand)
+            && best().is_none_or(|pick| pick.cost.fault_us() >= DOUBT_US)
+    }
+
+    pub(super) fn hedge_reason(&self, fleet: &Fleet) -> Option<String> {
+        self.hedge_detour(fleet).map(|(.., why)| why)
+    }
+
+    /// The state of a copy that avoids the request's path. It never waits, has no retries, and uses none of the request's.
+    pub(crate) fn hedge(&mut self, fleet: &mut Dispatcher<'_>, name: String) -> Option<Self> {
+        let (path, detour, _) = self.hedge_detour(fleet)?;
+        self.is_hedged = true;
+        fleet.charge_repeat(path);
+        fleet.count_hedge();
+        let rules = Rules { retries: 0, wait_ms: 0, ..self.rules };
+        let mut copy = Self::new(self.demand.clone(), rules, name, self.class, self.deadline);
+        copy.set_limits(self.limits());
+        if let Some((Some(prefill), decode)) = self.legs() {
+            copy.exclude_path(prefill, decode);
+        }
+        let mut not_split = None;
+        if let Some(stall) = detour.stall {
+            fleet.charge_stall(stall);
+            not_split = Some(NotSplit::NoPath);
+        }
+        Some(Self {
+            copy_of: Some(self.number),
+            is_hedged: true,
+            was_admitted: true,
+            suspended_limits: Some((self.rules.retries, self.rules.wait_ms)),
+            not_split,
+            ..copy
+        })
+    }
+}

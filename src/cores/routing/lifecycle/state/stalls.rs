@@ -1,0 +1,183 @@
+//! Requests that an engine has accepted but does not finish: they show no progress, or it has aborted them.
+//!
+//! Neither is proof that the engine has failed, because an operator may have paused all engines. So such a request is
+//! tried elsewhere only if a healthy endpoint can take it. Otherwise it stays, or its client gets the aborted response.
+
+use super::retry::FailedLeg;
+use super::{RequestState, Stage};
+use crate::cores::routing::engines::Target;
+use crate::cores::routing::fleet::Fleet;
+use crate::cores::routing::health::ABORT_SETTLES_MS;
+use crate::cores::routing::lifecycle::dispatcher::Dispatcher;
+use crate::cores::routing::lifecycle::step::Cause;
+use crate::cores::routing::placement::Exclusions;
+use crate::cores::routing::request::{Demand, Route};
+use crate::cores::routing::rules::{DEFAULT_WAIT_MS, Rules};
+
+/// Without `engine.stuck_after`, a response that has begun is given up after this many milliseconds on a stuck engine.
+const STUCK_RESPONSE_MS: u64 = 300_000;
+const KV_HANGS: &str = "the KV transfer hangs";
+
+/// What to do about a leg that shows no progress. Holds the sign of that.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Remedy {
+    /// Begin a copy, unless one is running. Whichever responds first is served, and the other is given up.
+    Copy(String),
+    /// Likewise, for a strict request whose KV transfer is overdue. Begin the copy with `Input::Hedge`.
+    Hedge(String),
+    /// Give up the leg, and report it as lost.
+    Abandon(String),
+    /// Give up the leg, and report that its KV transfer hangs.
+    Reroute(String),
+    /// Give up the leg, because its output will be wrong.
+    Discard(String),
+}
+
+impl RequestState {
+    /// The remedy for the leg on `target`, if it needs one. `loss` is the reason to think that its engine has lost it.
+    pub(crate) fn remedy(&self, fleet: &Fleet, target: &Target, loss: Option<String>) -> Option<Remedy> {
+        // A prefill leg that runs beside its decode leg may have to finish, so only the latter is given up.
+        let is_responder = self.legs().is_some_and(|(_, responder)| responder.endpoint == target.endpoint);
+        if let Some(why) = self.wrong_output(fleet).filter(|_| is_responder) {
+            return Some(Remedy::Discard(why));
+        }
+        if let Some(why) = self.hedge_reason(fleet) {
+            return Some(Remedy::Hedge(why));
+        }
+        let hangs = is_responder && fleet.overdue_handover(self.number).is_some_and(|it| it.hangs);
+        let is_ignored = || match fleet.engines.is_ignored(fleet.now, target) {
+            true => Some("the engine answers no requests"),
+            false if hangs => Some(KV_HANGS),
+            false => None,
+        };
+        let loss = loss.or_else(|| self.is_copy().then(is_ignored)?.map(str::to_owned));
+        // Nothing is lost with a copy or an optional move, because the original is still running.
+        if loss.is_some()
+            && (self.is_copy() || self.history.is_optional || fleet.engines.gives_up_requests(target.endpoint))
+        {
+            return loss.map(Remedy::Abandon);
+        }
+        let can_go_elsewhere = |may_wait: bool| {
+            let may_aggregate = self.rules.allows_aggregated(fleet, &self.demand);
+            self.failures < self.rules.retries
+                && self.demand.previous_response.is_none()
+                && fleet
+                    .offer(&self.demand, may_aggregate, &self.without(fleet, target))
+                    .is_some_and(|offer| offer.makes_progress && (may_wait || !offer.is_held))
+        };
+        // A leg that is given up is lost, so its retry must not run into a short limit on waiting.
+        let abandon = |why| can_go_elsewhere(self.rules.wait_ms >= DEFAULT_WAIT_MS).then_some(Remedy::Abandon(why));
+        if self.stalled_leg().is_none() {
+            if loss.is_none() && is_responder && self.can_leave_hanging_path(fleet) {
+                return Some(Remedy::Reroute(KV_HANGS.to_owned()));
+            }
+            return abandon(loss?);
+        }
+        let why = loss.as_deref().or_else(is_ignored)?;
+        // One copy may try other ranks of the same pair. The last retries are kept until there is a good path.
+        if hangs && loss.is_none() && self.failures > 0 && self.has_only_gray_paths(fleet) {
+            return None;
+        }
+        // After one crash, a leg and its copy could cause two more. A hang counts as the second, which stops the copy.
+        if fleet.health.poison.has_crashed_another(self.demand.fingerprint, target.endpoint.engine)
+            && !fleet.engines.has_hung(fleet.now, target)
+            && let Some(remedy) = abandon(why.to_owned())
+        {
+            return Some(remedy);
+        }
+        can_go_elsewhere(self.rules.wait_ms > 0).then(|| Remedy::Copy(format!("{target}: {why}")))
+    }
+
+    /// The reason to give up a response that has begun and has had no byte for `silent_ms`, if there is one.
+    pub(crate) fn death(&self, fleet: &Fleet, silent_ms: u64) -> Option<String> {
+        let target = self.responder()?;
+        if fleet.engines.gives_up_requests(target.endpoint) {
+            return fleet.engines.death(target.endpoint, target.rank.is_some(), silent_ms);
+        }
+        let is_stuck =
+            silent_ms >= STUCK_RESPONSE_MS && self.has_failed(fleet, silent_ms) && !fleet.engines.is_resting(target);
+        let may_aggregate = || self.rules.allows_aggregated(fleet, &self.demand);
+        let peer = is_stuck.then(|| fleet.offer(&self.demand, may_aggregate(), &self.without(fleet, target)))?;
+        let why = || format!("{target} has generated nothing for {} s, while another engine serves", silent_ms / 1_000);
+        peer.is_some_and(|peer| peer.makes_progress).then(why)
+    }
+
+    /// Whether other engines still serve after the request's own has aborted it; `None` while it is too early to tell.
+    pub(crate) fn is_abort_isolated(&self, fleet: &Fleet) -> Option<bool> {
+        self.may_retry_abort(fleet, &self.demand, &Exclusions::default())
+    }
+
+    /// The leg in flight, if the request can be copied. Legs that run together hold slots for minutes after they are
+    /// given up, and an engine may store a response.
+    fn stalled_leg(&self) -> Option<FailedLeg<'_>> {
+        let leg = match &self.stage {
+            Stage::Aggregated { target } => FailedLeg::Aggregated(target),
+            Stage::Prefilling { prefill, .. } => FailedLeg::Prefill { prefill, decode: None },
+            Stage::Decoding { prefill, decode } => FailedLeg::Decode { prefill, decode },
+            _ => return None,
+        };
+        let is_original = !self.history.is_continuation() && !self.is_copy();
+        (is_original && leg.partner().is_none() && self.demand.route != Route::Responses).then_some(leg)
+    }
+
+    pub(super) fn can_be_copied(&self) -> bool {
+        self.stalled_leg().is_some()
+    }
+
+    pub(super) fn is_copy(&self) -> bool {
+        self.copy_of.is_some()
+    }
+
+    fn without(&self, fleet: &Fleet, target: &Target) -> Exclusions {
+        let mut excluded = self.failed_decode.clone();
+        fleet.engines.readmit_restarted(self.readmits_since(fleet.now), &mut excluded);
+        excluded.add(target, true);
+        excluded.is_retry = true;
+        excluded.is_copy = true;
+        excluded
+    }
+
+    /// The state of a copy of this request. It counts as one of its retries, and has none of its own.
+    pub(crate) fn copy(&mut self, fleet: &mut Dispatcher<'_>, name: String) -> Option<Self> {
+        let target = self.stalled_leg()?.target().clone();
+
+        self.failures += 1;
+        // A KV transfer that hangs is no sign of a crash, unless the engine has stopped too.
+        if fleet.overdue_handover(self.number).is_none() || fleet.engines.has_hung(fleet.now, &target) {
+            self.suspect_crash(fleet, FailedLeg::Aggregated(&target), Cause::Lost);
+        }
+        let excluded = self.without(fleet, &target);
+        let copy = Self::new(self.demand.clone(), Rules { retries: 0, ..self.rules }, name, self.class, self.deadline);
+        let copy = Self { copy_of: Some(self.number), ..copy };
+        Some(Self { failed_prefill: excluded.clone(), failed_decode: excluded, was_admitted: true, ..copy })
+    }
+
+    /// The original of a copy that has waited and reached no engine.
+    pub(crate) fn original_if_unused(&self) -> Option<u64> {
+        self.copy_of.filter(|_| self.attempt_count == 0 && self.waiting_since.is_some() && !self.is_hedged)
+    }
+
+    /// Returns the retry of such a copy. The request could otherwise stay on its stalled engine for ever.
+    pub(crate) fn refund_copy(&mut self) {
+        self.failures = self.failures.saturating_sub(1);
+    }
+
+    pub(super) fn mark_aborted(&mut self, fleet: &mut Dispatcher<'_>, target: &Target) {
+        fleet.record_abort(target.endpoint.engine);
+        self.aborted = Some((target.clone(), fleet.now));
+    }
+
+    /// Whether an aborted request may go to another engine; `None` while it is too early to tell whether the same order
+    /// has reached that one too. True for a request that was not aborted.
+    pub(super) fn may_retry_abort(&self, fleet: &Fleet, demand: &Demand, excluded: &Exclusions) -> Option<bool> {
+        let Some((origin, at)) = self.aborted.as_ref().filter(|(origin, _)| !fleet.engines.is_going_away(origin))
+        else {
+            return Some(true);
+        };
+        let mut others = excluded.clone();
+        others.add_engine(origin.endpoint.engine);
+        fleet.health.exclude_aborting(&mut others);
+        let has_other = fleet.engines.has_healthy_decode(demand, &others);
+        (!has_other || fleet.now.ms_since(*at) >= ABORT_SETTLES_MS).then_some(has_other)
+    }
+}

@@ -1,0 +1,238 @@
+//! Admission control: decides when a request starts an attempt, waits, or has waited too long.
+//!
+//! No estimate ends a wait. A request fails here only if the queue is full, the gateway stops, or a limit has run out
+//! that the operator or the client set. Retries and copies pass the same admission as other requests, so they need no
+//! budget of their own.
+
+use std::cmp::Reverse;
+
+use super::{Deferral, NextAttempt, RequestState, Stage};
+use crate::cores::routing::fleet::Fleet;
+use crate::cores::routing::lifecycle::dispatcher::Dispatcher;
+use crate::cores::routing::lifecycle::outcomes::BACKOFF_MS;
+use crate::cores::routing::lifecycle::step::{RejectReason, Step};
+use crate::cores::routing::placement::{Admission, Pick};
+use crate::cores::routing::queue::{LaneId, WaitReason};
+use crate::cores::routing::report::NotSplit;
+
+use crate::base::core::Mono;
+
+pub(crate) const QUEUE_FULL: &str = "all engines are at capacity and the queue is full; retry later, or add engines";
+/// A request waits this many milliseconds for an engine with right output, before it goes to a wrong one.
+const WAIT_FOR_RIGHT_MS: u64 = 60_000;
+const STOPPING: &str = "this gateway is stopping, and no engine had capacity for the request; send it to another one";
+
+impl RequestState {
+    /// Decides whether the request waits, given the best endpoint for its first leg. If it does not, returns the endpoint
+    /// to use; `None` if there is none to wait for.
+    pub(super) fn admit<'a>(&self, fleet: &'a Fleet, best: Option<Pick<'a>>) -> Result<Option<Pick<'a>>, WaitReason> {
+        let is_reserved = |best: &Pick<'_>| {
+            self.failed_decode.admission != Admission::Exempt
+                && self.class.leaves > 0.0
+                && fleet.placer().is_reserved(&self.demand, self.class.leaves, best.is_prefill())
+        };
+        let is_engine_expected = || {
+            self.awaits_model(fleet)
+                || fleet.engines.expects_engine(fleet.now, &self.demand, &self.failed_decode, self.error_from)
+                || self.failures == 0 && fleet.engines.wanted_polls(self.arrived).is_some()
+        };
+        let can_wait_for_right = || fleet.now.ms_since(self.arrived) < WAIT_FOR_RIGHT_MS.min(self.rules.wait_ms / 2);
+        match best {
+            Some(best) if self.is_copy() && best.verdict.is_failing() => Ok(None),
+            Some(best) if best.is_held || is_reserved(&best) => Err(WaitReason::Capacity),
+            Some(best) if best.is_wrong_overflow && can_wait_for_right() => Err(WaitReason::Capacity),
+            Some(best) => self.find_room(fleet, best).map(Some).ok_or(WaitReason::Cache),
+            None if !self.is_model_missing && self.rules.wait_ms > 0 && is_engine_expected() => Err(WaitReason::Engine),
+            None => Ok(None),
+        }
+    }
+
+    /// Whether the operator lets the request wait for an engine with its model to start.
+    pub(super) fn awaits_model(&self, fleet: &Fleet) -> bool {
+        let is_listed = |model: &str| fleet.engines.catalog.configured.contains(model);
+        self.rules.awaits_models
+            && self.demand.model.as_deref().is_some_and(is_listed)
+            && self.failed_decode.endpoints().is_empty()
+            && self.failed_prefill.endpoints().is_empty()
+    }
+
+    /// Starts an attempt, unless the request is over, or others in the queue are ahead of it.
+    pub(super) fn proceed(&mut self, fleet: &mut Dispatcher<'_>, next: NextAttempt) -> Step {
+        self.readmit(fleet, self.readmits_since(fleet.now));
+        // If the last attempt was aggregated only to use a decode endpoint's cache and was not served there, split this
+        // one.
+        let next = if self.local_costs.take().is_some() { NextAttempt::Split } else { next };
+        if let Some(rejection) = self.reject_if_poison(fleet).or_else(|| self.reject_if_late(fleet.now)) {
+            return rejection;
+        }
+        match self.may_retry_abort(fleet, &self.demand, &self.failed_decode) {
+            Some(true) => self.aborted = None,
+            Some(false) => {
+                return self.reject(RejectReason::EnginesFailed, "the engines aborted the request".to_owned());
+            }
+            None => return self.pause(fleet, next, fleet.now.plus_ms(BACKOFF_MS)),
+        }
+        self.await_late_poll(fleet);
+        if fleet.now < self.not_before {
+            // This wait protects the engines, so `gateway.wait` does not shorten it. Nor does free capacity, for
+            // which the queue would wake the request again and again.
+            self.leave_queue(fleet, false);
+            self.stage = Stage::Waiting(next);
+            return Step::Wait(self.deadline.into_iter().fold(self.not_before, Mono::min));
+        }
+        if self.deferral == Deferral::Waiting && (self.was_admitted || fleet.now >= self.deferral_limit()) {
+            self.deferral = Deferral::Over;
+        }
+        let lane = (!fleet.queue.is_empty() && !self.history.is_optional).then(|| self.lane(fleet, next));
+        if lane.is_some_and(|lane| fleet.queue.is_behind(lane, self.ticket)) {
+            return self.enqueue(fleet, next, self.waited_for.unwrap_or(WaitReason::Capacity));
+        }
+        if matches!(self.failed_decode.admission, Admission::Normal | Admission::Backlog) {
+            let has_backlog = self.ticket.is_some() || lane.is_some_and(|lane| fleet.queue.has(lane));
+            self.failed_decode.admission = if has_backlog { Admission::Backlog } else { Admission::Normal };
+            self.failed_prefill.admission = self.failed_decode.admission;
+        }
+        match next {
+            NextAttempt::Undecided => self.classify(fleet),
+            NextAttempt::Split => self.split(fleet),
+            NextAttempt::Aggregated => self.aggregate(fleet, self.not_split.unwrap_or(NotSplit::NoPath)),
+        }
+    }
+
+    /// Takes the request out of the queue unless `step` is another wait, and returns `step`.
+    pub(super) fn settle(&mut self, fleet: &mut Dispatcher<'_>, step: Step) -> Step {
+        match step {
+            Step::Wait(_) => return step,
+            Step::Reject(_) if self.attempt_count == 0 => fleet.record_rejection(self.demand.model.as_deref()),
+            Step::Reject(_) => {}
+            _ => {
+                self.was_admitted = true;
+                self.sent_at = fleet.now;
+                self.confined_to = None;
+                self.explain_wait(fleet.now);
+            }
+        }
+        self.leave_queue(fleet, !matches!(step, Step::Reject(_)));
+        step
+    }
+
+    /// Adds the wait that has just ended to the record of the attempt.
+    fn explain_wait(&mut self, now: Mono) {
+        let Some(reason) = self.waited_for.take() else { return };
+        let ms = now.ms_since(self.queued_at);
+        if let Some(attempt) = self.attempts.last_mut().filter(|_| ms > 0) {
+            let why = if attempt.prefill.is_some() { &mut attempt.prefill_why } else { &mut attempt.decode_why };
+            why.push_str(&format!("; after {ms} ms in the gateway's queue, {}", reason.explanation()));
+        }
+    }
+
+    pub(super) fn leave_queue(&mut self, fleet: &mut Dispatcher<'_>, is_served: bool) {
+        self.ticket.take().into_iter().for_each(|ticket| fleet.queue_mut().leave(ticket, self.number, is_served));
+    }
+
+    pub(super) fn on_waited(&mut self, fleet: &mut Dispatcher<'_>, next: NextAttempt) -> Step {
+        if self.ticket.is_some_and(|ticket| fleet.queue.was_shed(ticket)) {
+            return self.reject(RejectReason::QueueFull, QUEUE_FULL.to_owned());
+        }
+        self.proceed(fleet, next)
+    }
+
+    fn lane(&self, fleet: &Fleet, next: NextAttempt) -> LaneId {
+        self.lane_of(fleet, next, self.deferral == Deferral::Waiting)
+    }
+
+    pub(super) fn lane_of(&self, fleet: &Fleet, next: NextAttempt, is_deferred: bool) -> LaneId {
+        let failed = (self.failed_prefill.endpoints(), self.failed_decode.endpoints(), &self.failed_pairs);
+        // A large prompt, which has to wait for much room, must not block small ones.
+        let size = is_deferred.then(|| self.demand.tokens.max(1).ilog(4));
+        let kind = (
+            self.history.is_continuation(),
+            self.is_copy(),
+            self.failed_decode.is_retry,
+            self.demand.route.only_tokenizes(),
+        );
+        let needs = (next, kind, size, fleet.storing_engine(&self.demand), failed);
+        LaneId {
+            urgency: Reverse(self.class.urgency),
+            needs: fleet.engines.fingerprint(&self.demand, needs),
+            is_deferred,
+        }
+    }
+
+    /// Queues a request that has tried to start, and could not.
+    pub(super) fn wait(&mut self, fleet: &mut Dispatcher<'_>, next: NextAttempt, reason: WaitReason) -> Step {
+        match reason {
+            WaitReason::Capacity => {}
+            WaitReason::Cache => self.deferral = Deferral::Waiting,
+            WaitReason::Engine => fleet.request_polls(self.arrived),
+        }
+        let step = self.enqueue(fleet, next, reason);
+        self.ticket.into_iter().for_each(|ticket| fleet.queue_mut().block(ticket));
+        step
+    }
+
+    fn enqueue(&mut self, fleet: &mut Dispatcher<'_>, next: NextAttempt, reason: WaitReason) -> Step {
+        if fleet.queue.is_closed && !self.history.is_continuation() {
+            return self.reject(RejectReason::Stopping, STOPPING.to_owned());
+        }
+        let wake_at = if self.deferral == Deferral::Waiting { self.next_look(fleet.now) } else { Mono(u64::MAX) };
+        let step = self.wait_within_limits(fleet.now, next, wake_at);
+        if !matches!(step, Step::Wait(_)) {
+            return step;
+        }
+        if self.waited_for.is_none() {
+            self.queued_at = fleet.now;
+        }
+        if self.waited_for < Some(reason) {
+            self.waited_for = Some(reason);
+            fleet.queue_mut().count_wait(reason);
+        }
+        let lane = self.lane(fleet, next);
+        if self.ticket.is_none_or(|ticket| ticket.lane != lane) {
+            self.leave_queue(fleet, false);
+            let priority = match self.deferral {
+                _ if self.was_admitted => None,
+                Deferral::Over => Some(i64::MIN),
+                Deferral::None | Deferral::Waiting => Some(fleet.engines.ascending_priority(&self.demand)),
+            };
+            self.ticket = Some(fleet.queue_mut().enter(lane, self.number, &self.demand, priority));
+        }
+        step
+    }
+
+    /// Waits until a given time, outside the queue, because no capacity would help before that.
+    pub(super) fn pause(&mut self, fleet: &mut Dispatcher<'_>, next: NextAttempt, until: Mono) -> Step {
+        self.leave_queue(fleet, false);
+        self.wait_within_limits(fleet.now, next, until)
+    }
+
+    fn wait_within_limits(&mut self, now: Mono, next: NextAttempt, wake_at: Mono) -> Step {
+        if let Some(rejection) = self.reject_if_late(now) {
+            return rejection;
+        }
+        if self.history.is_optional {
+            return self.reject(RejectReason::WaitTimeout, "no other engine has capacity".to_owned());
+        }
+        let since = *self.waiting_since.get_or_insert(now);
+        let limit = since.plus_ms(self.rules.wait_ms);
+        if limit <= now {
+            let seconds = now.ms_since(since) / 1_000;
+            let reserved = match self.class.leaves > 0.0 {
+                true => ", not counting the capacity that gateway.reserve keeps for other classes",
+                false => "",
+            };
+            let message =
+                format!("all engines have been full, paused or failing for {seconds} s{reserved}; retry later");
+            return self.reject(RejectReason::WaitTimeout, message);
+        }
+        self.stage = Stage::Waiting(next);
+        Step::Wait(self.deadline.into_iter().fold(limit.min(wake_at), Mono::min))
+    }
+
+    pub(super) fn reject_if_late(&mut self, now: Mono) -> Option<Step> {
+        let message = "x-seam-deadline-ms: the deadline passed before an engine could start the response";
+        self.deadline
+            .is_some_and(|deadline| deadline <= now)
+            .then(|| self.reject(RejectReason::Deadline, message.to_owned()))
+    }
+}

@@ -1,0 +1,237 @@
+//! What the fleet knows about moving a stream: whether its endpoint is in trouble, and what the others offer.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::move_budget::Allowance;
+use crate::base::model::{NodeName, Role};
+use crate::cores::routing::engines::{Contact, Endpoint, EndpointId, Engine, Engines, Target};
+use crate::cores::routing::fleet::Fleet;
+use crate::cores::routing::health::Verdict;
+use crate::cores::routing::placement::{Admission, DecodeSearch, Exclusions, Pick, SPLIT_US, Scope};
+use crate::cores::routing::request::{Demand, Route};
+use crate::cores::routing::rules::Policy;
+
+use crate::base::core::Mono;
+use crate::engines::{Incarnation, State};
+
+/// An engine that is reported as down may only be late with its status, so its stream must also have been silent for
+/// this many milliseconds.
+const DOWN_SILENCE_MS: u64 = 1_000;
+/// A stream is stalled after this many milliseconds in which its whole endpoint has generated nothing.
+const STALL_MS: u64 = 5_000;
+/// The prefill time that each endpoint may have queued for moves, in milliseconds.
+const ALLOWANCE_MS: u64 = 500;
+/// The request to evacuate an engine may arrive this many milliseconds before the status that shows its drain.
+const EVACUATION_GRACE_MS: u64 = 5_000;
+/// The engines that are asked in turn for the text of some tokens.
+const MAX_TOKENIZERS: usize = 3;
+
+/// A reason to leave an endpoint whose connection is still open.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Trouble {
+    /// The engine or the rank is dead or stuck.
+    Down(State),
+    /// The stream is silent, and the engine's status is unknown because its agent is gone.
+    Unwatched,
+    /// The endpoint generates nothing, but passes its health checks.
+    Stalled,
+    /// An operator wants the engine empty at once.
+    Evacuated,
+    /// The engine is shutting down, or its pod is not ready.
+    Stopping,
+    /// The engine takes no new requests. Holds its milliseconds per token, if they are known.
+    Draining(Option<f64>),
+    /// The endpoint's milliseconds per token, and those of its peers.
+    Slow { own_ms: f64, usual_ms: f64 },
+}
+
+/// An endpoint that seemed to have failed, although a stream's connection to it was still open.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct SuspectedFailure {
+    endpoint: EndpointId,
+    /// The process whose polls were late. `None` if it answered them and made no progress, which the request may have
+    /// caused even if it recovers afterwards.
+    late_process: Option<Incarnation>,
+}
+
+/// The endpoint that a continuation would get now.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Offer {
+    /// The time until its first token, in milliseconds.
+    pub(crate) delay_ms: u64,
+    pub(crate) token_ms: Option<f64>,
+    /// It is neither slow, nor behind a slow path, nor full.
+    pub(crate) is_fast: bool,
+    /// The endpoint that computes the prompt has a prefix cache.
+    pub(crate) keeps_prompts: bool,
+    /// The request would have to wait for capacity.
+    pub(crate) is_held: bool,
+    pub(crate) makes_progress: bool,
+}
+
+/// How the engines of a model can continue a chat.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ChatSupport {
+    /// The flag for lack of which some of them ignore the token ids of a chat.
+    pub(crate) missing_flag: Option<&'static str>,
+    /// One of them takes those ids.
+    pub(crate) has_taker: bool,
+    /// Their shortest context in tokens, if they report one.
+    pub(crate) context: Option<u64>,
+}
+
+impl Engine {
+    /// The rank that a request is on. One that selected none of several ranks may be on any of them.
+    fn rank_of(&self, target: &Target) -> Option<&Endpoint> {
+        let rank = self.endpoints.get(usize::from(target.endpoint.rank));
+        rank.filter(|_| target.rank.is_some() || self.endpoints.len() == 1)
+    }
+}
+
+impl Fleet {
+    /// A few engines that can turn the token ids of a stream on `origin` into text. `turn` spreads the calls.
+    pub(crate) fn tokenizers(&self, demand: &Demand, origin: &Target, turn: u64) -> Vec<Arc<Contact>> {
+        let fits = |engine: &&Engine| {
+            (engine.is_up() || engine.is_available()) && engine.serves(demand) && self.engines.is_alike(origin, engine)
+        };
+        let mut engines: Vec<&Engine> = self.engines.iter().filter(fits).collect();
+        let first = turn.checked_rem(engines.len() as u64).unwrap_or(0);
+        engines.rotate_left(first as usize);
+        engines.sort_by_key(|it| (it.id == origin.endpoint.engine, self.health.of_engine(self.now, it)));
+        engines.into_iter().take(MAX_TOKENIZERS).map(|engine| engine.contact.clone()).collect()
+    }
+
+    /// The best place for a continuation or a copy. `None` if the request would get no healthy decode endpoint.
+    pub(crate) fn offer(&self, demand: &Demand, may_aggregate: bool, excluded: &Exclusions) -> Option<Offer> {
+        let (placer, policy) = (self.placer(), Policy::Seam);
+        let is_good = |pick: &Pick<'_>| !pick.verdict.is_failing();
+        let split = placer.choose_prefill(demand, policy, excluded).filter(is_good).and_then(|prefill| {
+            let search = DecodeSearch { demand, prefill: prefill.id, policy, excluded, scope: Scope::Any };
+            Some((SPLIT_US + prefill.cost.delay_us(), placer.best_decode(search)?))
+        });
+        let aggregated = || may_aggregate.then(|| placer.choose_aggregated(demand, policy, excluded))?;
+        let (prefill_us, pick) = split.or_else(|| Some((0, aggregated()?)))?;
+        let is_open = pick.endpoint.openings(Admission::Normal) > 0;
+        (pick.engine.has_role(Role::Decode) && is_good(&pick)).then(|| Offer {
+            delay_ms: (prefill_us + pick.cost.delay_us()) / 1_000,
+            token_ms: pick.endpoint.load.token_time_ms,
+            is_fast: is_open && pick.verdict == Verdict::Usable && !pick.cost.has_penalty(),
+            keeps_prompts: prefill_us > 0 || pick.engine.keeps_prompts(),
+            is_held: pick.is_held,
+            makes_progress: pick.endpoint.makes_progress(),
+        })
+    }
+}
+
+impl Engines {
+    /// The sign that `target` has failed a stream that has had no byte for `silent_ms`, if there is one.
+    pub(crate) fn failure(&self, now: Mono, target: &Target, silent_ms: u64) -> Option<Trouble> {
+        let Some(engine) = self.watched(target.endpoint) else {
+            return (silent_ms >= STALL_MS).then_some(Trouble::Unwatched);
+        };
+        let own = engine.rank_of(target);
+        let mut states = engine.down_since.map(|_| engine.status.state).into_iter().chain(own.map(|rank| rank.state));
+        // One long step is no stall, although a stream that gets several tokens at once may be silent for longer.
+        let has_stopped = |it: &Endpoint| it.quiet_since.is_some_and(|since| now.ms_since(since) >= STALL_MS / 2);
+        match states.find(|state| matches!(state, State::Dead | State::Stuck)) {
+            Some(state) if silent_ms >= DOWN_SILENCE_MS => Some(Trouble::Down(state)),
+            _ => (silent_ms >= STALL_MS && own.is_some_and(has_stopped)).then_some(Trouble::Stalled),
+        }
+    }
+
+    /// The reason to leave `target` for a stream that has had no byte for `silent_ms`, if there is one.
+    pub(crate) fn trouble(&self, now: Mono, target: &Target, silent_ms: u64) -> Option<Trouble> {
+        let failure = self.failure(now, target, silent_ms);
+        let Some(engine) = self.watched(target.endpoint) else { return failure };
+        let rank = engine.endpoints.get(usize::from(target.endpoint.rank))?;
+        let is_stopping = engine.status.is_finishing || engine.status.draining && self.is_unready_pod(&engine.address);
+        let slow = engine.rank_of(target).and_then(|rank| rank.speed.if_slow());
+        match failure {
+            Some(Trouble::Down(_)) => failure,
+            _ if engine.status.draining && engine.evacuated_at.is_some() => Some(Trouble::Evacuated),
+            _ if is_stopping => Some(Trouble::Stopping),
+            Some(_) => failure,
+            None => slow.map(|(own_ms, usual_ms)| Trouble::Slow { own_ms, usual_ms }).or_else(|| {
+                (engine.status.draining || engine.is_removed()).then_some(Trouble::Draining(rank.load.token_time_ms))
+            }),
+        }
+    }
+
+    pub(crate) fn suspected_failure(&self, &Target { endpoint, .. }: &Target) -> SuspectedFailure {
+        let status = self.by_id(endpoint.engine).map(|engine| &engine.status);
+        let late = status.filter(|status| matches!(status.state, State::Dead | State::Unknown));
+        SuspectedFailure { endpoint, late_process: late.map(|status| status.incarnation) }
+    }
+
+    /// Whether the same process is working again, so that it was only late.
+    pub(crate) fn is_false_alarm(&self, SuspectedFailure { endpoint, late_process }: SuspectedFailure) -> bool {
+        let Some(process) = late_process else { return false };
+        let is_same = |engine: &&Engine| engine.is_up() && process.is_continued_by(engine.status.incarnation);
+        let engine = self.by_id(endpoint.engine).filter(is_same);
+        let rank = engine.and_then(|engine| engine.endpoints.get(usize::from(endpoint.rank)));
+        rank.is_some_and(|rank| rank.state == State::Up && rank.makes_progress())
+    }
+
+    /// Marks the engine with this name, or those of the host with this name, for evacuation while they are drained.
+    pub(crate) fn evacuate(&mut self, now: Mono, name: &NodeName) {
+        let id = self.id_of(name);
+        let is_meant = |engine: &&mut Engine| Some(engine.id) == id || engine.live_agent() == Some(name);
+        self.all.iter_mut().filter(is_meant).for_each(|engine| engine.evacuated_at = Some(now));
+    }
+
+    pub(crate) fn expire_evacuations(&mut self, now: Mono) {
+        for engine in self.all.iter_mut().filter(|engine| !engine.status.draining) {
+            engine.evacuated_at.take_if(|at| now.ms_since(*at) >= EVACUATION_GRACE_MS);
+        }
+    }
+
+    /// Whether `engine` would read the token ids of a stream on `origin` as that does.
+    fn is_alike(&self, origin: &Target, engine: &Engine) -> bool {
+        let model = self.by_id(origin.endpoint.engine).and_then(Engine::base_model);
+        engine.contact.kind == origin.engine.kind && model.is_none_or(|model| engine.base_model() == Some(model))
+    }
+
+    /// Excludes the engines that could serve the request, but not continue its stream from `origin`.
+    pub(crate) fn exclude_unlike(&self, demand: &Demand, origin: &Target, from: &mut Exclusions) {
+        let unlike = self.iter().filter(|engine| engine.serves(demand) && !self.is_alike(origin, engine));
+        unlike.for_each(|engine| from.add_engine(engine.id));
+    }
+
+    /// Excludes the engines that cannot take the token ids of this continuation as its prompt.
+    pub(crate) fn exclude_ignoring_ids(&self, demand: &Demand, from: &mut Exclusions) {
+        let ignoring = self.iter().filter(|it| it.status.ignores_chat_ids && demand.route == Route::Chat);
+        ignoring.for_each(|engine| from.add_engine(engine.id));
+    }
+
+    /// What the engines that could continue a chat offer for that.
+    pub(crate) fn chat_support(&self, demand: &Demand) -> ChatSupport {
+        let engines = || self.iter().filter(|engine| engine.is_available() && engine.serves(demand));
+        let ignoring = engines().find(|engine| engine.status.ignores_chat_ids);
+        ChatSupport {
+            missing_flag: ignoring.and_then(|engine| engine.status.chat_ids_remedy()),
+            has_taker: engines().any(|engine| !engine.status.ignores_chat_ids),
+            context: engines().map(|engine| engine.max_model_len).min().filter(|tokens| *tokens < u64::MAX),
+        }
+    }
+
+    /// The prefill time of a continuation in milliseconds, and what the endpoints that are not `excluded` allow for all
+    /// moves together. `None` if there are no such endpoints.
+    pub(crate) fn move_allowance(&self, now: Mono, demand: &Demand, excluded: &Exclusions) -> Option<(u64, Allowance)> {
+        let ranks = |role: Role| -> Vec<&Endpoint> {
+            let is_usable = |it: &&Engine| it.has_role(role) && it.is_available() && it.serves(demand);
+            let engines = self.iter().filter(is_usable).filter(|it| !excluded.covers_engine(it.id));
+            let ranks = engines
+                .flat_map(Engine::ranks)
+                .filter(|(id, it)| it.state != State::Asleep && !excluded.covers_rank(*id));
+            ranks.map(|(_, rank)| rank).collect()
+        };
+        let (prefills, decodes) = (ranks(Role::Prefill), ranks(Role::Decode));
+        let computing = if prefills.is_empty() { &decodes } else { &prefills };
+        let ms = demand.tokens.saturating_mul(computing.first()?.pace.usual_us) / 1_000;
+        let free = decodes.iter().filter(|rank| rank.backoff_until <= now).map(|rank| rank.free_sessions());
+        let sessions = free.fold(0, u32::saturating_add);
+        Some((ms, Allowance { prefill_ms: ALLOWANCE_MS * computing.len() as u64, sessions }))
+    }
+}

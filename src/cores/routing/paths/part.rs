@@ -1,0 +1,119 @@
+//! The path of a KV transfer, and the parts of it that can break by themselves.
+
+use std::ops::RangeInclusive;
+
+use serde::{Deserialize, Serialize};
+
+use crate::cores::routing::engines::{EndpointId, EngineId};
+
+/// The prefill and the decode engine.
+pub(crate) type Pair = (EngineId, EngineId);
+
+pub(super) fn pairs_from(prefill: EngineId) -> RangeInclusive<Pair> {
+    (prefill, EngineId(0))..=(prefill, EngineId(u32::MAX))
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Side {
+    Prefill,
+    Decode,
+}
+
+/// One end of a path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct End {
+    pub(crate) engine: EngineId,
+    /// The rank's position; `None` stands for any of several.
+    pub(super) rank: Option<u16>,
+    pub(super) has_siblings: bool,
+    /// The hash of the engine's rack.
+    pub(super) rack: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Path {
+    /// The hash of the base model.
+    pub(super) model: u64,
+    pub(crate) from: End,
+    pub(crate) to: End,
+}
+
+/// Models and racks are named by their hashes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Part {
+    /// The NIC of a rank, which may be its engine's only one.
+    Nic(Side, EndpointId),
+    /// What the ranks of an engine share.
+    Engine(Side, EngineId),
+    /// What all transfers into and out of a rack cross.
+    Uplink {
+        rack: u64,
+    },
+    /// The link between two racks, of which the lower is first.
+    Racks(u64, u64),
+    Pair(Pair),
+    /// Something unknown that many of a model's pairs cross.
+    Fabric {
+        model: u64,
+    },
+}
+
+impl End {
+    pub(super) fn parts(self, side: Side) -> [Option<Part>; 2] {
+        let nic = self.rank.map(|rank| Part::Nic(side, EndpointId { engine: self.engine, rank }));
+        [nic, if self.has_siblings { Some(Part::Engine(side, self.engine)) } else { None }]
+    }
+}
+
+impl Path {
+    pub(crate) fn pair(self) -> Pair {
+        (self.from.engine, self.to.engine)
+    }
+
+    pub(super) fn end(self, side: Side) -> End {
+        if side == Side::Prefill { self.from } else { self.to }
+    }
+
+    /// The two racks, if they are known and differ.
+    pub(super) fn racks(self) -> Option<(u64, u64)> {
+        let (from, to) = self.from.rack.zip(self.to.rack)?;
+        if from == to { None } else { Some((from.min(to), from.max(to))) }
+    }
+
+    pub(super) fn parts(self) -> impl Iterator<Item = Part> {
+        let ([sending_nic, sender], [receiving_nic, receiver]) =
+            (self.from.parts(Side::Prefill), self.to.parts(Side::Decode));
+        let racks = self.racks();
+        let all = [
+            sending_nic,
+            sender,
+            receiving_nic,
+            receiver,
+            racks.map(|(rack, _)| Part::Uplink { rack }),
+            racks.map(|(_, rack)| Part::Uplink { rack }),
+            racks.map(|(lower, higher)| Part::Racks(lower, higher)),
+            Some(Part::Pair(self.pair())),
+            Some(Part::Fabric { model: self.model }),
+        ];
+        all.into_iter().flatten()
+    }
+
+    pub(super) fn crosses(self, part: Part) -> bool {
+        self.parts().any(|own| own == part)
+    }
+
+    pub(super) fn shares_nic_with(self, other: Self) -> bool {
+        self.from == other.from || self.to == other.to
+    }
+}
+
+impl Part {
+    /// The end that it belongs to; `None` if it lies between the engines.
+    pub(super) fn side(self) -> Option<Side> {
+        if let Self::Nic(side, _) | Self::Engine(side, _) = self { Some(side) } else { None }
+    }
+
+    pub(super) fn is_fabric(self) -> bool {
+        matches!(self, Self::Fabric { .. })
+    }
+}

@@ -1,0 +1,125 @@
+//! The figures of a request's transfer to one decode engine, for an agent's decision and for the gateway's own record.
+
+use super::Placer;
+use super::choice::DecodeSearch;
+use super::pick::Pick;
+use super::search::Search;
+use crate::cores::policy::forecast::{PathEstimate, Unavailable};
+use crate::cores::policy::limits::Limits;
+use crate::cores::routing::engines::{Endpoint, EndpointId, Engine};
+use crate::cores::routing::health::{Problem, Verdict};
+use crate::cores::routing::paths::PathCondition;
+
+use crate::base::model::{NodeName, Role};
+
+pub(crate) struct HostEstimate<'a> {
+    pub(crate) host: &'a NodeName,
+    pub(crate) estimate: PathEstimate,
+    /// The cost for an agent before 0.7, which is offered only the kind of path that the router would take.
+    pub(crate) offered_ms: Option<u32>,
+}
+
+fn millis(us: u64) -> u32 {
+    u32::try_from(us / 1_000).unwrap_or(u32::MAX)
+}
+
+impl<'a> Placer<'a> {
+    /// The figures of each decode engine that has an agent.
+    pub(crate) fn host_estimates(self, search: DecodeSearch<'_>, chosen: Option<&Pick<'_>>) -> Vec<HostEstimate<'a>> {
+        let (admission, is_copy) = (search.excluded.admission, search.excluded.is_copy);
+        let mut candidates = self.decode_candidates(search).into_iter().flatten().peekable();
+        let best = chosen.map_or(Verdict::Usable, |pick| pick.verdict);
+        let full = if chosen.is_none() { self.best_decode(search) } else { None };
+        let own_choice = chosen.or(full.as_ref());
+        // A ledger learns of a request without a lease only from its next poll, and would lease that session again.
+        let needs_session = own_choice.is_some_and(|pick| pick.has_slot(admission));
+        let is_open = |_, rank: &Endpoint| {
+            !rank.is_unavailable_to_agents(self.now)
+                && (!needs_session || rank.has_default_limit || rank.has_session(admission))
+                && (!is_copy || rank.makes_progress())
+        };
+        let state = |decode: &Engine| self.state_between(search.prefill, decode);
+        let (wanted, own_ms) =
+            own_choice.map_or((PathCondition::Clear, 0), |it| (state(it.engine), millis(it.cost.total_us())));
+        let mut all = Vec::new();
+        for engine in self.engines.iter().filter(|it| it.has_role(Role::Decode)) {
+            let is_candidate = candidates.next_if(|it| it.engine.id == engine.id).is_some();
+            let Some(agent) = &engine.agent else { continue };
+            let mut estimate = match engine.live_agent() {
+                Some(_) if is_candidate => self.estimate(search, engine, best, &is_open).1,
+                Some(_) if engine.verdict() == Verdict::Usable => {
+                    self.unavailable(search, engine, Unavailable::Incompatible)
+                }
+                Some(_) => self.unavailable(search, engine, cause(search, engine, engine.verdict())),
+                None => self.unavailable(search, engine, Unavailable::Unknown),
+            };
+            let mut offered_ms = estimate.cost_for(&search.excluded.limits);
+            // Only the router knows that a cheaper engine has enough requests waiting.
+            if offered_ms.take_if(|_| state(engine) != wanted).is_some_and(|ms| ms < own_ms) {
+                estimate.unavailable = Some(Unavailable::Full);
+            }
+            all.push(HostEstimate { host: &agent.host, estimate, offered_ms });
+        }
+        all
+    }
+
+    /// The engine's cheapest rank that `is_open` and has a verdict as good as `best`, with its figures.
+    pub(super) fn estimate(
+        self,
+        decode: DecodeSearch<'_>,
+        engine: &Engine,
+        best: Verdict,
+        is_open: &dyn Fn(EndpointId, &Endpoint) -> bool,
+    ) -> (EndpointId, PathEstimate) {
+        let search @ Search { demand, purpose, excluded, .. } = decode.into();
+        let (of_engine, terms) = (self.judge_engine(search, engine.into()), self.terms(search, engine.into()));
+        let (session, verdict) =
+            (self.session_endpoint(demand, purpose), |rank| of_engine.max(self.judge_rank(search, rank)));
+        let costs =
+            engine.ranks().filter(|&(id, rank)| verdict((id, rank)) <= best && is_open(id, rank)).map(|(id, rank)| {
+                let hits = rank.hits(demand);
+                let cost = self.quote(search, terms, (id, rank), session).cost(demand.tokens, hits);
+                (cost.total_us(), id, demand.tokens - hits.tokens)
+            });
+        let Some((cost_us, id, tokens)) = costs.min() else {
+            let verdict = engine.ranks().map(verdict).min().unwrap_or(of_engine);
+            let why = if verdict <= best { Unavailable::Full } else { cause(decode, engine, verdict) };
+            return (engine.id.first_rank(), self.unavailable(decode, engine, why));
+        };
+        let mut estimate =
+            PathEstimate { cost_ms: Some(millis(cost_us)), ..self.figures(decode.prefill, (engine, id), tokens) };
+        if let Some(path) = estimate.gray().and_then(|_| self.engines.path(decode.prefill, id)) {
+            let penalty_us = |limits| self.paths.penalty(path, limits).total_us(tokens);
+            let cost_with =
+                |limits| Some(millis(cost_us.saturating_sub(penalty_us(excluded.limits)) + penalty_us(limits)));
+            (estimate.cost_ms, estimate.refused_cost_ms) = if self.paths.admits(path, excluded.limits) {
+                (estimate.cost_ms, cost_with(Limits::TIGHTEST))
+            } else {
+                (cost_with(Limits::LOOSEST), estimate.cost_ms)
+            };
+        }
+        (id, estimate)
+    }
+
+    /// The health of a path, and the time of a transfer of this many tokens on it.
+    pub(super) fn figures(self, prefill: EndpointId, (engine, id): (&Engine, EndpointId), tokens: u64) -> PathEstimate {
+        let path = if self.paths.is_all_clear() { None } else { self.engines.path(prefill, id) };
+        let usual_us = tokens * (engine.usual_transfer_us() + self.paths.extra_us((prefill.engine, engine.id)));
+        let predicted_ms = millis(usual_us + path.map_or(0, |path| self.paths.mean_delay_us(path, tokens))).max(1);
+        PathEstimate { predicted_ms, health: path.and_then(|path| self.paths.health(path)), ..PathEstimate::default() }
+    }
+
+    fn unavailable(self, search: DecodeSearch<'_>, engine: &Engine, why: Unavailable) -> PathEstimate {
+        let health = self.path_between(search.prefill, engine).and_then(|path| self.paths.health(path));
+        PathEstimate { health, unavailable: Some(why), ..PathEstimate::default() }
+    }
+}
+
+fn cause(search: DecodeSearch<'_>, engine: &Engine, verdict: Verdict) -> Unavailable {
+    match verdict {
+        _ if engine.status.draining || engine.is_removed() => Unavailable::Draining,
+        _ if search.excluded.count(engine.id) > 0 => Unavailable::Tried,
+        Verdict::LastResort(Problem::Unchecked) | Verdict::Out(Problem::Withdrawn) => Unavailable::Unknown,
+        _ => Unavailable::Failing,
+    }
+}

@@ -1,0 +1,84 @@
+//! The endpoints that one request does not try again.
+
+use serde::{Deserialize, Serialize};
+
+use crate::cores::policy::limits::Limits;
+use crate::cores::routing::engines::{EndpointId, EngineId, Target};
+use crate::cores::routing::health::BreakerKey;
+
+/// How full an endpoint may be when a request is sent there.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Admission {
+    /// The request waits in the gateway while all endpoints have enough requests waiting.
+    #[default]
+    Normal,
+    /// Likewise, but there is a backlog, which must not all go to one endpoint that has yet to show that it is full.
+    Backlog,
+    /// Likewise, but its class leaves a reserve to more urgent ones.
+    BelowReserve,
+    /// It continues a stream, which has had its turn.
+    Granted,
+    /// It waits inside the engine, unless the operator's limit on sessions is reached.
+    InEngine,
+    /// It needs no GPU, so no limit on sessions applies.
+    Exempt,
+}
+
+/// The engines and individual ranks that a request must avoid. There are few: one for each failed attempt.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Exclusions {
+    pub(crate) failed: Vec<(EngineId, Option<u16>)>,
+    /// An attempt has failed, so the next one also avoids endpoints that have just failed other requests.
+    pub(crate) is_retry: bool,
+    /// The request is a copy, which is of use only on a healthy endpoint that makes progress.
+    pub(crate) is_copy: bool,
+    pub(crate) admission: Admission,
+    /// They decide which gray paths the request avoids.
+    pub(crate) limits: Limits,
+    /// An endpoint counts as full if the prompt would evict young tokens of a class that is this urgent.
+    pub(crate) needs_room_for: Option<u8>,
+}
+
+impl Exclusions {
+    pub(crate) fn add_engine(&mut self, engine: EngineId) {
+        if !self.covers_engine(engine) {
+            self.failed.push((engine, None));
+        }
+    }
+
+    pub(crate) fn remove_engine(&mut self, engine: EngineId) {
+        self.failed.retain(|excluded| *excluded != (engine, None));
+    }
+
+    /// Lifts the exclusion of the engine or rank that a failure was counted against.
+    pub(crate) fn remove(&mut self, key: BreakerKey) {
+        match key {
+            BreakerKey::Engine(engine) => self.remove_engine(engine),
+            BreakerKey::Rank(id) => self.failed.retain(|excluded| *excluded != (id.engine, Some(id.rank))),
+            BreakerKey::Pair { .. } => {}
+        }
+    }
+
+    /// Excludes the target's rank if `is_rank_fault` and the request selected it, and otherwise its whole engine.
+    pub(crate) fn add(&mut self, target: &Target, is_rank_fault: bool) {
+        let EndpointId { engine, rank } = target.endpoint;
+        self.failed.push((engine, (is_rank_fault && target.has_siblings()).then_some(rank)));
+    }
+
+    pub(crate) fn endpoints(&self) -> &[(EngineId, Option<u16>)] {
+        &self.failed
+    }
+
+    pub(crate) fn covers_engine(&self, engine: EngineId) -> bool {
+        self.failed.contains(&(engine, None))
+    }
+
+    pub(crate) fn covers_rank(&self, endpoint: EndpointId) -> bool {
+        self.failed.contains(&(endpoint.engine, Some(endpoint.rank)))
+    }
+
+    /// The number of times that the engine or one of its ranks was excluded.
+    pub(super) fn count(&self, engine: EngineId) -> usize {
+        self.failed.iter().filter(|(excluded, _)| *excluded == engine).count()
+    }
+}

@@ -1,0 +1,62 @@
+//! What the gateway needs to know in order to send the legs of a split request.
+
+use super::Placer;
+use super::choice::{DecodeSearch, Scope};
+use super::estimates::HostEstimate;
+use super::exclusions::Exclusions;
+use super::pick::Pick;
+use crate::cores::routing::engines::{EndpointId, EngineId, Engines, Target};
+use crate::cores::routing::lifecycle::PlacementQuery;
+use crate::cores::routing::request::Demand;
+use crate::cores::routing::rules::Policy;
+
+use crate::cores::policy::forecast::{PathEstimate, Unavailable};
+
+/// The maximum number of hosts that a placement query excludes, and of those that it has costs for.
+const MAX_QUERY_HOSTS: usize = 1_000;
+
+impl Engines {
+    /// Whether this engine has its prefill engine free a KV cache by rejecting the request's leg, which takes no transfer.
+    pub(crate) fn frees_by_rejection(&self, demand: &Demand, decode: EngineId) -> bool {
+        self.by_id(decode).is_some_and(|engine| {
+            !engine.status.pairing.connector.protocol().pushes_by_id
+                && engine.status.frees_rejected_kv(demand.route.path())
+        })
+    }
+}
+
+impl Placer<'_> {
+    /// The query for the agent of the prefill engine. A host is available if it has a suitable endpoint with a verdict as
+    /// good as that of `best`, the router's own choice.
+    pub(crate) fn placement_query(self, search: DecodeSearch<'_>, best: Option<&Pick<'_>>) -> PlacementQuery {
+        let mut hosts = self.host_estimates(search, best);
+        let unknown = PathEstimate { unavailable: Some(Unavailable::Unknown), ..PathEstimate::default() };
+        hosts.extend(self.engines.unreported_hosts.iter().map(|host| HostEstimate {
+            host,
+            estimate: unknown,
+            offered_ms: None,
+        }));
+        let order = |it: &HostEstimate<'_>| {
+            (it.offered_ms.is_none(), it.estimate.cost_for(&search.excluded.limits).unwrap_or(u32::MAX))
+        };
+        hosts.sort_unstable_by(|a, b| a.host.cmp(b.host).then_with(|| order(a).cmp(&order(b))));
+        hosts.dedup_by_key(|it| it.host);
+        let exclude = hosts.iter().filter(|it| it.offered_ms.is_none()).map(|it| it.host.clone());
+        let costs = hosts.iter().filter_map(|it| Some((it.host.clone(), it.offered_ms?)));
+        // An agent chooses no host that lacks an estimate, so the unavailable ones are the first to be left out.
+        let listed = hosts.iter().filter(|it| hosts.len() <= MAX_QUERY_HOSTS || it.estimate.unavailable.is_none());
+        PlacementQuery {
+            kv_bytes: self.engines.kv_bytes(search.demand),
+            estimates: listed.take(MAX_QUERY_HOSTS).map(|it| (it.host.clone(), it.estimate)).collect(),
+            exclude: exclude.take(MAX_QUERY_HOSTS).collect(),
+            costs: costs.take(MAX_QUERY_HOSTS).collect(),
+        }
+    }
+
+    /// A decode endpoint that can fetch, and so free, an abandoned KV cache.
+    pub(crate) fn discarder(self, demand: &Demand, prefill: EndpointId) -> Option<Target> {
+        let (policy, excluded) = (Policy::Seam, &Exclusions::default());
+        let pick = self.choose_decode(DecodeSearch { demand, prefill, policy, excluded, scope: Scope::Any })?;
+        Some(pick.choice(demand).target)
+    }
+}

@@ -1,0 +1,155 @@
+//! Selects the few paths that a decision record shows: the chosen one, the troubled ones, and some others.
+
+use super::Placer;
+use super::choice::DecodeSearch;
+use crate::cores::policy::forecast::{PathEstimate, Unavailable};
+use crate::cores::policy::limits::Limits;
+use crate::cores::routing::engines::{Endpoint, EndpointId, EndpointName, Engine};
+use crate::cores::routing::health::Verdict;
+use crate::cores::routing::paths::{Part, PathCondition, Side};
+use crate::cores::routing::report::PathOption;
+use crate::cores::routing::request::Demand;
+use crate::cores::routing::rules::Policy;
+
+use crate::base::model::{Blame, Role};
+
+/// The most candidates of a record. Its `topology` counts all.
+const MAX_OPTIONS: usize = 8;
+
+type Ends = (EndpointId, EndpointId);
+
+impl Placer<'_> {
+    /// The paths from the search's prefill endpoint, of which that to `chosen` is the first, and then `others`.
+    pub(crate) fn path_options(
+        self,
+        search: DecodeSearch<'_>,
+        chosen: EndpointId,
+        others: Vec<Ends>,
+    ) -> Vec<PathOption> {
+        let admission = search.excluded.admission;
+        let (Some(prefill), Some(engine), Some(rank)) = (
+            self.engines.by_id(search.prefill.engine),
+            self.engines.by_id(chosen.engine),
+            self.engines.endpoint(chosen),
+        ) else {
+            return Vec::new();
+        };
+        let best = self.judge_engine(search.into(), engine.into()).max(self.judge_rank(search.into(), (chosen, rank)));
+        let first = self.estimate(search, engine, best, &|id, _| id == chosen);
+        let cost = |estimate: &PathEstimate| estimate.cost_for(&search.excluded.limits).unwrap_or(u32::MAX);
+        let is_full = |rank: &Endpoint| !rank.has_slot(self.now, admission) || rank.openings(admission) == 0;
+
+        let all =
+            self.decode_candidates(search).into_iter().flatten().map(|it| it.engine).filter(|it| it.id != engine.id);
+        let mut shown = Vec::new();
+        if self.paths.has_gray() {
+            let gray = all.clone().filter(|it| self.state_between(search.prefill, it) == PathCondition::Gray);
+            shown.extend(gray.take(MAX_OPTIONS / 2));
+        }
+        for other in all.take(MAX_OPTIONS) {
+            if 1 + shown.len() + others.len() < MAX_OPTIONS && shown.iter().all(|it: &&Engine| it.id != other.id) {
+                shown.push(other);
+            }
+        }
+        let rest = shown.into_iter().map(|engine| {
+            let (id, mut estimate) = self.estimate(search, engine, best, &|_, _| true);
+            if self.engines.restrictions.takes_out(prefill, engine) {
+                estimate.unavailable = Some(Unavailable::TakenOut);
+            } else if cost(&estimate) < cost(&first.1) && self.engines.endpoint(id).is_some_and(is_full) {
+                estimate.unavailable = Some(Unavailable::Full);
+            }
+            (id, estimate)
+        });
+        let receivers = self.engines.count_engines(engine, Role::Decode);
+        let own = [first].into_iter().chain(rest).filter_map(|(id, mut estimate)| {
+            if search.policy != Policy::Seam {
+                (estimate.cost_ms, estimate.refused_cost_ms) = (None, None);
+            }
+            self.option((search.prefill, id), estimate, receivers)
+        });
+        own.chain(others.into_iter().filter_map(|ends| self.option_without_cost(search.demand, ends))).collect()
+    }
+
+    /// The paths that matter to a choice, although no other decode engine leads there: those over a gray rank or from a
+    /// gray prefill engine. If the chosen path's own sender is gray, it is one from a healthy sender.
+    pub(crate) fn other_paths(self, demand: &Demand, (from, to): Ends) -> Vec<Ends> {
+        let mut all = Vec::new();
+        for (part, (late_from, late_to)) in self.paths.gray_examples() {
+            let ends = match part {
+                Part::Nic(Side::Decode, _)
+                    if self.engines.by_id(late_to.engine).is_some_and(|it| it.endpoints.len() > 1) =>
+                {
+                    (from, late_to)
+                }
+                Part::Nic(Side::Decode, _) | Part::Engine(Side::Decode, _) => continue,
+                Part::Nic(..) | Part::Engine(..) => (late_from, to),
+                _ if late_from.engine == from.engine => continue,
+                _ => (late_from, late_to),
+            };
+            all.extend(Some(ends).filter(|ends| *ends != (from, to) && self.could_serve(demand, *ends)));
+            if all.len() >= MAX_OPTIONS / 4 {
+                break;
+            }
+        }
+        if self.blame((from, to)) == Some(Blame::Source) {
+            let mut paths = self.engines.iter().flat_map(Engine::ranks).map(|(id, _)| (id, to));
+            all.extend(paths.find(|ends| self.could_serve(demand, *ends) && self.blame(*ends).is_none()));
+        }
+        all.dedup();
+        all
+    }
+
+    /// The gray paths that could have served the request, but are not admissible.
+    pub(crate) fn refused_paths(self, demand: &Demand, limits: Limits) -> Vec<PathOption> {
+        let is_refused =
+            |(from, to): Ends| self.engines.path(from, to).is_some_and(|it| !self.paths.admits(it, limits));
+        let all = self
+            .paths
+            .gray_examples()
+            .map(|(_, ends)| ends)
+            .filter(|it| self.could_serve(demand, *it) && is_refused(*it));
+        all.take(MAX_OPTIONS).filter_map(|ends| self.option_without_cost(demand, ends)).collect()
+    }
+
+    fn could_serve(self, demand: &Demand, (from, to): Ends) -> bool {
+        let usable = |id| self.engines.by_id(id).filter(|it| self.health.of_engine(self.now, it) == Verdict::Usable);
+        usable(from.engine).zip(usable(to.engine)).is_some_and(|(prefill, decode)| {
+            prefill.can_prefill(demand, 0)
+                && decode.can_decode(demand)
+                && prefill.pairs_with(decode, demand, 0)
+                && !self.engines.restrictions.takes_out(prefill, decode)
+        })
+    }
+
+    fn blame(self, (from, to): Ends) -> Option<Blame> {
+        if self.paths.is_all_clear() { None } else { self.paths.blame(self.engines.path(from, to)?) }
+    }
+
+    fn option_without_cost(self, demand: &Demand, (from, to): Ends) -> Option<PathOption> {
+        let (engine, rank) = self.engines.by_id(to.engine).zip(self.engines.endpoint(to))?;
+        let estimate = self.figures(from, (engine, to), demand.tokens - rank.hits(demand).tokens);
+        self.option((from, to), estimate, self.engines.count_engines(engine, Role::Decode))
+    }
+
+    fn option(self, (from, to): Ends, estimate: PathEstimate, receivers: (u32, u32)) -> Option<PathOption> {
+        let (prefill, decode) = self.engines.by_id(from.engine).zip(self.engines.by_id(to.engine))?;
+        let name = |engine: &Engine, id: EndpointId| {
+            let rank = engine.endpoints.get(usize::from(id.rank)).filter(|_| engine.endpoints.len() > 1);
+            EndpointName { engine: engine.contact.name.clone(), rank: rank.and_then(|it| it.global_rank) }
+        };
+        let blame = self.blame((from, to));
+        let alternates = match blame {
+            Some(Blame::Source) => prefill.alternates(self.engines.count_engines(prefill, Role::Prefill)),
+            _ => decode.alternates(receivers),
+        };
+        Some(PathOption {
+            from: name(prefill, from),
+            to: name(decode, to),
+            estimate,
+            samples: self.paths.timely_samples(self.now, (from.engine, to.engine)),
+            blame,
+            capacity: decode.sessions(),
+            alternates: (alternates.total, alternates.available),
+        })
+    }
+}

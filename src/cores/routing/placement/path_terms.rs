@@ -1,0 +1,152 @@
+//! Chooses both legs together: a prefill engine is only as good as its best KV path for the request.
+
+use super::Placer;
+use super::exclusions::Exclusions;
+use crate::cores::routing::engines::{Endpoint, EndpointId, Engine, Purpose};
+use crate::cores::routing::health::Verdict;
+use crate::cores::routing::paths::{Part, Path, PathCondition, Penalty, Side};
+use crate::cores::routing::request::Demand;
+
+use crate::cores::policy::limits::Limits;
+
+/// A prefill engine is judged by its paths to this many decode engines in its rack, and to as many all over. So the work for
+/// a request grows with the engines, and not with their pairs.
+const EXAMPLES: usize = 4;
+
+/// The decode engines that could take a request now, ordered by the cost of their own end, and then by their rack.
+pub(super) struct Receivers<'a> {
+    engines: Vec<(u64, &'a Engine)>,
+    demand: &'a Demand,
+    limits: Limits,
+}
+
+impl<'a> Placer<'a> {
+    pub(super) fn receivers(self, demand: &'a Demand, excluded: &Exclusions) -> Receivers<'a> {
+        let limits = excluded.limits;
+        let has_opening =
+            |rank: &Endpoint| rank.has_slot(self.now, excluded.admission) && rank.openings(excluded.admission) > 0;
+        let is_open = |it: &Engine| {
+            self.health.of_engine(self.now, it) == Verdict::Usable && it.endpoints.iter().any(has_opening)
+        };
+        let own_us =
+            |it: &Engine| self.paths.penalty_of_end(Side::Decode, it.end(None), limits).total_us(demand.tokens);
+        let mut engines =
+            Vec::from_iter(self.engines.iter().filter(|it| it.can_decode(demand)).map(|it| (own_us(it), it)));
+        if engines.iter().any(|(_, it)| is_open(it)) {
+            engines.retain(|(_, it)| is_open(it));
+        }
+        engines.sort_by_key(|&(us, it)| (us, &it.status.rack));
+        Receivers { engines, demand, limits }
+    }
+
+    fn best_path(self, prefill: &Engine, receivers: &Receivers<'_>) -> (Penalty, PathCondition) {
+        let &Receivers { ref engines, demand, limits } = receivers;
+        let partners = |first, stride| {
+            engines
+                .iter()
+                .skip(first)
+                .step_by(stride)
+                .filter(|(_, it)| prefill.pairs_with(it, demand, 0))
+                .take(EXAMPLES)
+        };
+        let in_rack = engines.partition_point(|&(us, it)| (us, &it.status.rack) < (0, &prefill.status.rack));
+        let (from, mut best) = (prefill.end(None), None::<(Penalty, PathCondition)>);
+        for (_, decode) in partners(in_rack, 1).chain(partners(0, engines.len().div_ceil(EXAMPLES).max(1))) {
+            let new = self.paths.assess_as_example(decode.path_from(from, None), limits);
+            if new.0 == Penalty::default() {
+                return new;
+            }
+            best = best.into_iter().chain([new]).min_by_key(|(penalty, _)| penalty.total_us(demand.tokens));
+        }
+        best.unwrap_or((Penalty::default(), PathCondition::Clear))
+    }
+
+    /// What the best path from a prefill engine costs the request beyond the usual, in microseconds.
+    pub(super) fn best_path_us(self, prefill: &Engine, receivers: &Receivers<'_>) -> u64 {
+        let (penalty, _) = self.best_path(prefill, receivers);
+        prefill.endpoints.iter().map(|rank| rank.path_us(penalty, receivers.demand)).min().unwrap_or(0)
+    }
+
+    /// Whether one of the request's prefill engines has only gray paths that are open.
+    pub(crate) fn has_cut_off_prefill(self, demand: &'a Demand, excluded: &Exclusions) -> bool {
+        let receivers = Receivers { limits: Limits::TIGHTEST, ..self.receivers(demand, excluded) };
+        let mut senders = self.engines.iter().filter(|it| it.can_prefill(demand, 0));
+        senders.any(|it| matches!(self.best_path(it, &receivers), (_, PathCondition::Gray)))
+    }
+
+    /// The path from a prefill rank to any rank of a decode engine; `None` while all paths are clear.
+    #[inline]
+    pub(super) fn path_between(self, prefill: EndpointId, decode: &Engine) -> Option<Path> {
+        if self.paths.is_all_clear() {
+            return None;
+        }
+        Some(decode.path_from(self.engines.by_id(prefill.engine)?.end(Some(prefill.rank)), None))
+    }
+
+    pub(super) fn state_between(self, prefill: EndpointId, decode: &Engine) -> PathCondition {
+        self.path_between(prefill, decode).map_or(PathCondition::Clear, |path| self.paths.state(path))
+    }
+
+    #[inline]
+    pub(super) fn penalty_between(self, prefill: EndpointId, decode: &Engine, limits: Limits) -> Penalty {
+        match self.path_between(prefill, decode) {
+            Some(path) => self.paths.penalty(path, limits),
+            None => Penalty { token_us: self.paths.extra_us((prefill.engine, decode.id)), fixed_us: 0 },
+        }
+    }
+
+    /// What a rank's own NIC and its handshake add to the cost of its engine's path, in microseconds.
+    pub(super) fn rank_path_us(
+        self,
+        purpose: Purpose,
+        demand: &Demand,
+        limits: Limits,
+        (id, rank): (EndpointId, &Endpoint),
+    ) -> u64 {
+        let Some(engine) = self.engines.by_id(id.engine) else { return 0 };
+        let handshake_us = if limits.is_strict() { engine.handshake_us } else { 0 };
+        let (nic, wait_us) = match purpose {
+            Purpose::Aggregated => return 0,
+            Purpose::Prefill => {
+                let nic = Part::Nic(Side::Prefill, id);
+                let queued_us = rank.queued_tokens().saturating_mul(self.paths.queued_token_us(nic)).min(1 << 50);
+                (nic, queued_us + if rank.has_sent_kv { 0 } else { handshake_us })
+            }
+            Purpose::Decode { prefill } => {
+                let is_connected =
+                    || self.engines.path(prefill, id).is_some_and(|it| self.paths.is_connected(self.now, it));
+                (Part::Nic(Side::Decode, id), if handshake_us == 0 || is_connected() { 0 } else { handshake_us })
+            }
+        };
+        // The path of an engine with one rank already has that rank's NIC.
+        wait_us
+            + if engine.endpoints.len() > 1 { rank.path_us(self.paths.penalty_of_part(nic, limits), demand) } else { 0 }
+    }
+
+    /// What a class pays for transferring this many tokens over the path, in microseconds.
+    pub(crate) fn path_delay_us(self, path: Path, limits: Limits, tokens: u64) -> u64 {
+        let usual_us = self.engines.by_id(path.to.engine).map_or(0, Engine::usual_transfer_us);
+        tokens * usual_us + self.paths.penalty(path, limits).total_us(tokens)
+    }
+
+    /// Whether a tolerant request would take some of the last capacity behind a good path, and could take a gray one.
+    #[inline]
+    pub(super) fn takes_headroom(self, prefill: EndpointId, decode: &Engine, limits: Limits) -> bool {
+        !self.paths.is_all_clear()
+            && !limits.is_strict()
+            && decode.endpoints.iter().all(Endpoint::is_nearly_full)
+            && self.state_between(prefill, decode) != PathCondition::Gray
+            && self.paths.tolerates_any(limits)
+    }
+}
+
+impl Endpoint {
+    /// What a prefill rank has cached, a decode rank probably has too. So on either side, only the rest counts.
+    fn path_us(&self, penalty: Penalty, demand: &Demand) -> u64 {
+        if penalty.token_us == 0 {
+            penalty.fixed_us
+        } else {
+            penalty.total_us(demand.tokens - self.hits(demand).tokens)
+        }
+    }
+}

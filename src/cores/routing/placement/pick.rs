@@ -1,0 +1,227 @@
+//! The result of a search, and its explanation.
+
+use std::fmt::Write as _;
+
+use super::Placer;
+use super::affinity::PrefixUse;
+use super::cost::Cost;
+use super::exclusions::Admission;
+use crate::cores::routing::engines::{Endpoint, EndpointId, Engine, Purpose, Target};
+use crate::cores::routing::health::Verdict;
+use crate::cores::routing::paths::{Part, Side};
+use crate::cores::routing::request::{Demand, TOKEN_RATIOS};
+use crate::cores::routing::rules::Policy;
+
+use crate::base::model::Role;
+use crate::engines::connector::Rank;
+
+/// The maximum number of avoided endpoints that one explanation names.
+const MAX_NAMED: usize = 3;
+
+/// A pick, detached from the fleet so that the fleet can be changed.
+pub(crate) struct Choice {
+    pub(crate) target: Target,
+    pub(crate) purpose: Purpose,
+    pub(super) prefix_use: Option<PrefixUse>,
+    pub(crate) remembers_prompt: bool,
+}
+
+/// The best candidate, with the numbers that decided.
+pub(crate) struct Pick<'a> {
+    pub(super) placer: Placer<'a>,
+    pub(crate) engine: &'a Engine,
+    pub(crate) endpoint: &'a Endpoint,
+    pub(crate) id: EndpointId,
+    pub(super) purpose: Purpose,
+    pub(crate) policy: Policy,
+    pub(crate) verdict: Verdict,
+    /// All endpoints with this verdict are full, so the request should wait.
+    pub(crate) is_held: bool,
+    /// Its output is wrong, and it was picked because the right endpoints have no free session.
+    pub(crate) is_wrong_overflow: bool,
+    pub(crate) cost: Cost,
+    pub(super) cached_tokens: u64,
+    pub(super) last_cached_block: Option<u64>,
+    pub(super) prefix_use: Option<PrefixUse>,
+    pub(super) is_in_session: bool,
+    pub(super) candidates: u32,
+}
+
+impl Pick<'_> {
+    pub(crate) fn choice(&self, demand: &Demand) -> Choice {
+        let (index, count) = (self.id.rank.into(), self.engine.endpoints.len() as u32);
+        let rank = self.endpoint.global_rank.filter(|_| self.engine.obeys_rank(demand));
+        let prefix_use = self.last_cached_block.and_then(|block| self.endpoint.prefixes.last_use(block));
+        let target = Target {
+            endpoint: self.id,
+            rank: rank.map(|id| Rank { index, id, count }),
+            engine: self.engine.contact.clone(),
+            is_failing: self.verdict.is_failing(),
+            uncached_tokens: self.uncached_tokens(demand),
+            choice: self.placer.history.choices + 1,
+            prefix_use: prefix_use.filter(|number| !self.endpoint.prompts.is_pending(*number)),
+        };
+        // The size is an estimate, so a prompt that seems too long may still be computed.
+        let may_fit = demand.tokens as f64 * TOKEN_RATIOS.start() <= self.engine.max_model_len as f64;
+        let is_cached_there = self.engine.obeys_rank(demand) && self.engine.keeps_prompts() && may_fit;
+        let remembers_prompt = self.policy == Policy::Seam && is_cached_there && !demand.blocks.is_empty();
+        Choice { target, purpose: self.purpose, prefix_use: self.prefix_use, remembers_prompt }
+    }
+
+    pub(crate) fn uncached_tokens(&self, demand: &Demand) -> u64 {
+        demand.tokens - self.cached_tokens
+    }
+
+    /// What the path of this decode leg costs beyond the usual, in microseconds.
+    pub(crate) fn path_excess_us(&self, demand: &Demand) -> u64 {
+        self.cost.path_us().saturating_sub(self.uncached_tokens(demand) * self.engine.usual_transfer_us())
+    }
+
+    pub(crate) fn has_slot(&self, admission: Admission) -> bool {
+        self.endpoint.has_slot(self.placer.now, admission)
+    }
+
+    /// Whether the endpoint has a free session, but its agent has just refused a further lease.
+    pub(crate) fn is_only_out_of_leases(&self, admission: Admission) -> bool {
+        let (rank, now) = (self.endpoint, self.placer.now);
+        rank.lease_backoff_until > now && rank.backoff_until <= now && rank.has_session(admission)
+    }
+
+    pub(crate) fn is_prefill(&self) -> bool {
+        self.purpose == Purpose::Prefill
+    }
+
+    /// Whether the endpoint itself is failing, as opposed to its partners.
+    pub(crate) fn is_own_fault(&self) -> bool {
+        let Placer { now, health, .. } = self.placer;
+        health.of_engine(now, self.engine).max(health.of_rank(now, (self.id, self.endpoint))).is_failing()
+    }
+
+    /// Whether the endpoint belongs to an aggregated engine.
+    pub(crate) fn is_aggregated_only(&self) -> bool {
+        self.engine.status.aggregated_only
+    }
+
+    /// Whether the router had more than one endpoint to choose from.
+    pub(crate) fn has_alternatives(&self) -> bool {
+        self.candidates > 1 || self.engine.endpoints.len() > 1
+    }
+
+    /// The reason for choosing this endpoint, for `explain`.
+    pub(crate) fn explain(&self, demand: &Demand) -> String {
+        let (endpoint, count, mut text) = (self.endpoint, self.candidates, String::with_capacity(160));
+        // Writing to a string cannot fail.
+        let _ = match endpoint.global_rank.filter(|_| self.engine.endpoints.len() > 1) {
+            Some(rank) if self.engine.obeys_rank(demand) => write!(text, "rank {rank}, "),
+            Some(_) => write!(text, "the engine picks the rank on this route; "),
+            None => Ok(()),
+        };
+        let _ = match self.policy {
+            Policy::RoundRobin => write!(text, "round robin among {count}"),
+            Policy::Random => write!(text, "random among {count}"),
+            Policy::Seam => self.write_cost(demand, &mut text),
+        };
+        if let Some(ms) = endpoint.load.token_time_ms.filter(|_| self.purpose != Purpose::Prefill) {
+            let _ = write!(text, ", {ms} ms per token");
+        }
+        let is_stored_here = self.placer.history.affinity.storing_engine(demand) == Some(self.engine.id);
+        for (applies, remark) in [
+            (is_stored_here, "; it has the previous response"),
+            (self.is_in_session, "; it has the session"),
+            (
+                matches!(self.prefix_use, Some(PrefixUse::Spread { .. })),
+                "; chosen to spread a hot prefix, which is computed here too",
+            ),
+            (self.verdict != Verdict::Usable, "; it is a last resort, as no better one could take the request"),
+        ] {
+            text.push_str(if applies { remark } else { "" });
+        }
+        if self.policy == Policy::Seam {
+            if self.purpose != Purpose::Aggregated
+                && let Some(fault) = self.engine.status.nic_fault(self.id.rank)
+            {
+                let _ = write!(text, "; its NIC {}", fault.text);
+            }
+            if let Some(path) = self.rank_problem(self.id).or_else(|| self.path_problem(self.engine)) {
+                let _ = write!(text, "; {path}");
+            }
+            self.write_avoided(demand, &mut text);
+        }
+        text
+    }
+
+    /// What is wrong with the KV path that this leg would take on any rank of `engine`.
+    fn path_problem(&self, engine: &Engine) -> Option<String> {
+        match self.purpose {
+            _ if self.placer.paths.is_all_clear() => None,
+            Purpose::Prefill => self.placer.paths.describe_sender(engine.end(None)),
+            Purpose::Decode { prefill } => self.placer.paths.describe(self.placer.path_between(prefill, engine)?),
+            Purpose::Aggregated => None,
+        }
+    }
+
+    /// What is wrong with the transfers of one rank.
+    fn rank_problem(&self, id: EndpointId) -> Option<String> {
+        match self.purpose {
+            _ if self.placer.paths.is_all_clear() => None,
+            Purpose::Prefill => self.placer.paths.describe_part(Part::Nic(Side::Prefill, id)),
+            Purpose::Decode { .. } => self.placer.paths.describe_part(Part::Nic(Side::Decode, id)),
+            Purpose::Aggregated => None,
+        }
+    }
+
+    /// Lists the other endpoints for this leg that are unhealthy or slow.
+    fn write_avoided(&self, demand: &Demand, text: &mut String) {
+        let Placer { now, engines, health, .. } = self.placer;
+        let role = if self.purpose == Purpose::Prefill { Role::Prefill } else { Role::Decode };
+        let mut count = 0;
+        let mut add = |name, rank: Option<u32>, problem: &str| {
+            count += 1;
+            if count <= MAX_NAMED {
+                let rank = rank.map_or_else(String::new, |rank| format!(" rank {rank}"));
+                let _ = write!(text, "{}{name}{rank} ({problem})", if count == 1 { "; avoided " } else { ", " });
+            }
+        };
+        for engine in engines.iter().filter(|it| it.has_role(role) && it.serves(demand)) {
+            let of_pair =
+                self.purpose.source().map(|from| health.of_pair(now, from, engine.id)).filter(|it| it.is_out());
+            let of_engine = of_pair.unwrap_or_else(|| health.of_engine(now, engine));
+            let path = self.path_problem(engine);
+            if let Some(fault) = of_engine.fault().or(path.as_deref()).filter(|_| engine.id != self.id.engine) {
+                add(&engine.contact.name, None, fault);
+                continue;
+            }
+            for (id, rank) in engine.ranks().filter(|(id, _)| *id != self.id && !engine.is_removed()) {
+                let slow = rank.speed.if_slow().filter(|_| role == Role::Decode).map(|_| "slow");
+                let nic = rank.nic_is_down.filter(|_| self.purpose != Purpose::Aggregated);
+                let nic = nic.and_then(|_| Some(engine.status.nic_fault(id.rank)?.text.as_str()));
+                let path = self.rank_problem(id);
+                if let Some(problem) =
+                    health.of_leg(now, (id, rank), self.purpose).fault().or(slow).or(nic).or(path.as_deref())
+                {
+                    add(&engine.contact.name, rank.global_rank.filter(|_| engine.endpoints.len() > 1), problem);
+                }
+            }
+        }
+        if count > MAX_NAMED {
+            let _ = write!(text, " and {} more", count - MAX_NAMED);
+        }
+    }
+
+    fn write_cost(&self, demand: &Demand, text: &mut String) -> std::fmt::Result {
+        let endpoint = self.endpoint;
+        write!(text, "lowest cost of {}: {}, with ", self.candidates, self.cost)?;
+        if self.purpose != Purpose::Prefill {
+            write!(text, "{} requests, ", endpoint.batch_size())?;
+        }
+        if !matches!(self.purpose, Purpose::Decode { .. }) {
+            write!(
+                text,
+                "{} tokens queued at {} a second, ",
+                endpoint.queued_tokens(),
+                1_000_000 / endpoint.pace.own_us
+            )?;
+        }
+        write!(text, "{} of {} cached", self.cached_tokens, demand.tokens)
+    }
+}

@@ -1,0 +1,35 @@
+//! A bounded log of the prompts that this gateway has routed, from which it updates other gateways.
+
+use std::collections::VecDeque;
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::model::NodeName;
+use crate::cores::routing::cache::Blocks;
+
+/// The limit on prompt blocks kept for peers, and so on those in one update: at least 4 million tokens.
+const MAX_BLOCKS: usize = 65_536;
+const MAX_PROMPTS: usize = 4_096;
+
+/// This gateway's newest prompts.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct RecentPrompts {
+    /// Each with its engine and rank, oldest first.
+    pub(crate) prompts: VecDeque<(NodeName, u16, Blocks)>,
+    blocks: usize,
+    /// The number of prompts before the first one here.
+    pub(crate) dropped: usize,
+}
+
+impl RecentPrompts {
+    pub(crate) fn push(&mut self, engine: &NodeName, rank: u16, blocks: &Blocks) {
+        self.blocks += blocks.len();
+        self.prompts.push_back((engine.clone(), rank, blocks.clone()));
+        while (self.blocks > MAX_BLOCKS || self.prompts.len() > MAX_PROMPTS)
+            && let Some((.., oldest)) = self.prompts.pop_front()
+        {
+            self.blocks -= oldest.len();
+            self.dropped += 1;
+        }
+    }
+}

@@ -1,0 +1,42 @@
+//! The weights of the cost function that an operator may set, as `[gateway.cost]`.
+//!
+//! `testbed/incidents/run tune` varies the defaults on modelled engines. That of `offload` is a ratio of times instead:
+//! PCIe loads a token of Llama 3.1 8B in about a seventh of the time in which an H100 computes it, and a load waits a
+//! step.
+
+use serde::{Deserialize, Serialize};
+
+/// Factors are in percent, so that costs stay integers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Weights {
+    /// The extra cost of a computed token, relative to its time: it delays later prompts and is cached twice.
+    pub cache_percent: u32,
+    /// The cost of a token in a cache that is full of young ones, relative to the time to compute it.
+    pub evict_percent: u32,
+    /// The cost of loading an offloaded token, relative to the time to compute it. At most 100.
+    pub offload_percent: u32,
+    /// The cost of each token of KV memory in use, which every decode step reads, relative to the time to compute one.
+    pub context_percent: u32,
+    /// The cost of each response in the batch, in microseconds.
+    pub batch_us: u32,
+    /// The cost of moving a session to another endpoint, in microseconds. Bounds the extra load that affinity accepts.
+    pub session_us: u32,
+}
+
+impl Weights {
+    pub(crate) const DEFAULT: Self = Self {
+        cache_percent: 400,
+        evict_percent: 200,
+        offload_percent: 25,
+        context_percent: 5,
+        batch_us: 20_000,
+        session_us: 300_000,
+    };
+}
+
+impl Default for Weights {
+    fn default() -> Self {
+        Self::DEFAULT
+    }
+}

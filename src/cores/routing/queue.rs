@@ -1,0 +1,274 @@
+//! The requests that wait in the gateway, and the order in which freed capacity is offered to them.
+//!
+//! Requests of one urgency that need the same engines share a *lane*. After anything that may have freed capacity, the
+//! head of each lane tries to start, the most urgent first. A head that fails blocks its lane until the next such event,
+//! so the work for an event does not grow with the queue.
+//!
+//! Within a lane, clients take turns by tokens: this is self-clocked fair queueing (Golestani, 1994). A request is due
+//! when its client's earlier ones and itself would have been served at a rate equal for all clients. Each client's
+//! own requests go by their `priority`, and then in order of arrival.
+
+mod demand_meter;
+mod scaling;
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::request::Demand;
+use demand_meter::Backlog;
+pub(super) use demand_meter::{Backlogs, DemandMeter};
+
+/// The limit on the bodies of all waiting requests, in KiB: half of the gateway's memory for bodies.
+const MAX_WAITING_KIB: u64 = 2 << 20;
+/// Each request counts for at least this many KiB, so that at most 13,107 wait, which leaves connections for others.
+const MIN_REQUEST_KIB: u64 = 160;
+/// The limit on output tokens charged to a request. Clients set `max_tokens` far above the actual output.
+const MAX_CHARGED_OUTPUT: u64 = 1_024;
+
+/// Why a request waits in the gateway. One that has waited for several reasons is explained by the last in this list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum WaitReason {
+    /// Its endpoints are full, or reserved for other classes. `gateway.wait` limits this.
+    Capacity,
+    /// Its engines are paused, asleep, being polled or expected to start. `gateway.wait` limits this too.
+    Engine,
+    /// It would evict young tokens. `gateway.new_conversation_wait` limits this.
+    Cache,
+}
+
+impl WaitReason {
+    /// Each reason with its label in metrics.
+    pub(crate) const ALL: [(Self, &str); 3] =
+        [(Self::Capacity, "capacity"), (Self::Engine, "engine"), (Self::Cache, "cache")];
+
+    pub(crate) fn explanation(self) -> &'static str {
+        match self {
+            Self::Capacity => "because its engines were full",
+            Self::Engine => "until an engine was back",
+            Self::Cache => "so that prompts that are about to return stay cached",
+        }
+    }
+}
+
+/// Identifies a lane. More urgent ones sort first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct LaneId {
+    pub(crate) urgency: Reverse<u8>,
+    /// A hash of what the requests need.
+    pub(crate) needs: u64,
+    /// The requests wait for room in a cache.
+    pub(crate) is_deferred: bool,
+}
+
+/// A request's priority, lowest first, and its number in the order of arrival. One that has had its turn has no priority.
+type Position = (Option<i64>, u64);
+
+/// A request's place in the queue.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Ticket {
+    pub(crate) lane: LaneId,
+    client: u64,
+    position: Position,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Waiter {
+    request: u64,
+    /// The tokens that its client is charged when it starts.
+    charge: u64,
+    kib: u64,
+    model: Arc<str>,
+    tokens: u64,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+struct Client {
+    waiting: BTreeMap<Position, Waiter>,
+    kib: u64,
+    /// The time on the lane's clock at which its last request was due, or at which it began to wait.
+    clock: u64,
+}
+
+impl Client {
+    /// The time at which its first request is due, in tokens, and that request's number in the order of arrival.
+    fn due(&self) -> Option<(u64, u64)> {
+        self.waiting.first_key_value().map(|((_, number), waiter)| (self.clock + waiter.charge, *number))
+    }
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+struct Lane {
+    /// The clients in the order of their turns.
+    turns: BTreeMap<(u64, u64), u64>,
+    clients: BTreeMap<u64, Client>,
+    /// The time at which the last served request was due.
+    clock: u64,
+    /// The sequence number of the last service. Lanes of one urgency take turns.
+    served: u64,
+    /// Its head has failed to start since capacity was last freed.
+    is_blocked: bool,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Queue {
+    /// No lane is empty.
+    lanes: BTreeMap<LaneId, Lane>,
+    /// Each client's backlog in KiB. The last is shed first: the largest one of the least urgent class.
+    backlogs: BTreeSet<(Reverse<u8>, u64, LaneId, u64)>,
+    kib: u64,
+    /// The requests that have been shed, and do not know it yet.
+    shed: BTreeSet<u64>,
+    sequence: u64,
+    /// The totals for each model; the empty name stands for none.
+    pub(super) by_model: BTreeMap<Arc<str>, Backlog>,
+    /// The gateway is stopping, so a request that cannot start is rejected.
+    pub(crate) is_closed: bool,
+    /// The waits since startup.
+    pub(super) waits: BTreeMap<WaitReason, u64>,
+}
+
+impl Queue {
+    /// Queues a request. One without a `priority`, such as a retry, goes to the front of its client's, and is not charged.
+    pub(crate) fn enter(&mut self, lane: LaneId, request: u64, demand: &Demand, priority: Option<i64>) -> Ticket {
+        self.sequence += 1;
+        let ticket = Ticket { lane, client: demand.client, position: (priority, self.sequence) };
+        let output = demand.max_output_tokens.map_or(MAX_CHARGED_OUTPUT, |limit| limit.clamp(1, MAX_CHARGED_OUTPUT));
+        let waiter = Waiter {
+            request,
+            charge: if priority.is_some() { demand.tokens + output } else { 0 },
+            kib: (demand.body_bytes / 1_024).max(MIN_REQUEST_KIB),
+            model: demand.model.clone().unwrap_or_default(),
+            tokens: demand.tokens,
+        };
+        self.by_model.entry(waiter.model.clone()).or_default().add(Backlog {
+            requests: 1,
+            tokens: waiter.tokens,
+            deferred: lane.is_deferred.into(),
+        });
+        self.change_client(ticket, |own| {
+            own.kib += waiter.kib;
+            own.waiting.insert(ticket.position, waiter);
+        });
+        while self.kib > MAX_WAITING_KIB && self.shed_one().is_some() {}
+        ticket
+    }
+
+    /// Sheds the last request of the largest backlog in the least urgent class, and returns it.
+    pub(crate) fn shed_one(&mut self) -> Option<u64> {
+        let &(.., lane, client) = self.backlogs.last()?;
+        let position = *self.lanes.get(&lane)?.clients.get(&client)?.waiting.last_key_value()?.0;
+        let request = self.remove(Ticket { lane, client, position }, false)?;
+        self.shed.insert(request);
+        Some(request)
+    }
+
+    pub(crate) fn count_wait(&mut self, reason: WaitReason) {
+        *self.waits.entry(reason).or_default() += 1;
+    }
+
+    /// Removes a request that starts, ends or goes to another lane.
+    pub(crate) fn leave(&mut self, ticket: Ticket, request: u64, is_served: bool) {
+        if self.remove(ticket, is_served).is_none() {
+            self.shed.remove(&request);
+        }
+    }
+
+    fn remove(&mut self, ticket: Ticket, is_served: bool) -> Option<u64> {
+        let lane = self.lanes.get_mut(&ticket.lane)?;
+        let client = lane.clients.get(&ticket.client)?;
+        let Waiter { request, charge, kib, model, tokens } = client.waiting.get(&ticket.position)?.clone();
+        let clock = client.clock + if is_served { charge } else { 0 };
+        if is_served {
+            self.sequence += 1;
+            lane.clock = lane.clock.max(clock);
+            lane.served = self.sequence;
+        }
+        lane.is_blocked &= !lane.is_head(ticket);
+        if let Some(all) = self.by_model.remove(&model).filter(|all| all.requests > 1) {
+            let deferred = all.deferred - u64::from(ticket.lane.is_deferred);
+            self.by_model.insert(model, Backlog { requests: all.requests - 1, tokens: all.tokens - tokens, deferred });
+        }
+        self.change_client(ticket, |own| {
+            own.kib -= kib;
+            own.clock = clock;
+            own.waiting.remove(&ticket.position);
+        });
+        Some(request)
+    }
+
+    /// Changes the requests of a ticket's client in its lane, and keeps the totals and the turns right.
+    fn change_client(&mut self, Ticket { lane: id, client, .. }: Ticket, change: impl FnOnce(&mut Client)) {
+        let lane = self.lanes.entry(id).or_default();
+        let mut own = lane.clients.remove(&client).unwrap_or(Client { clock: lane.clock, ..Client::default() });
+        if let Some(due) = own.due() {
+            lane.turns.remove(&due);
+            self.backlogs.remove(&(id.urgency, own.kib, id, client));
+        }
+        self.kib -= own.kib;
+        change(&mut own);
+        self.kib += own.kib;
+        if let Some(due) = own.due() {
+            lane.turns.insert(due, client);
+            self.backlogs.insert((id.urgency, own.kib, id, client));
+            lane.clients.insert(client, own);
+        } else if lane.clients.is_empty() {
+            self.lanes.remove(&id);
+        }
+    }
+
+    /// Whether the request has lost its place to keep the queue within its limit.
+    pub(crate) fn was_shed(&self, ticket: Ticket) -> bool {
+        let client = self.lanes.get(&ticket.lane).and_then(|lane| lane.clients.get(&ticket.client));
+        client.is_none_or(|client| !client.waiting.contains_key(&ticket.position))
+    }
+
+    /// Records that a request has tried to start, and could not.
+    pub(crate) fn block(&mut self, ticket: Ticket) {
+        if let Some(lane) = self.lanes.get_mut(&ticket.lane) {
+            lane.is_blocked |= lane.is_head(ticket);
+        }
+    }
+
+    /// Records that capacity may have been freed.
+    pub(crate) fn unblock(&mut self) {
+        self.lanes.values_mut().for_each(|lane| lane.is_blocked = false);
+    }
+
+    /// The request that is to try next.
+    pub(crate) fn next(&self) -> Option<u64> {
+        let open = self.lanes.iter().filter(|(_, lane)| !lane.is_blocked);
+        let head = || open.min_by_key(|(id, lane)| (id.urgency, lane.served))?.1.head();
+        self.shed.first().copied().or_else(|| Some(head()?.1.request))
+    }
+
+    /// Whether a request that needs the same engines is ahead of this one, and has yet to try.
+    pub(crate) fn is_behind(&self, own: LaneId, ticket: Option<Ticket>) -> bool {
+        let ahead = self.lanes.range(..=own).filter(|(id, lane)| id.needs == own.needs && !lane.is_blocked);
+        ahead.into_iter().any(|(id, lane)| ticket.is_none_or(|it| it.lane == own && !(*id == own && lane.is_head(it))))
+    }
+
+    pub(crate) fn has_other_head(&self, lane: LaneId, ticket: Option<Ticket>) -> bool {
+        self.lanes.get(&lane).is_some_and(|lane| ticket.is_none_or(|it| !lane.is_head(it)))
+    }
+
+    pub(crate) fn has(&self, lane: LaneId) -> bool {
+        self.lanes.contains_key(&lane)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.lanes.is_empty()
+    }
+}
+
+impl Lane {
+    fn head(&self) -> Option<(&Position, &Waiter)> {
+        self.clients.get(self.turns.values().next()?)?.waiting.first_key_value()
+    }
+
+    fn is_head(&self, ticket: Ticket) -> bool {
+        self.head().is_some_and(|(position, _)| *position == ticket.position)
+    }
+}

@@ -1,0 +1,28 @@
+//! What operators and journals get to see: records of requests and decisions, views of the fleet, and findings.
+//!
+//! Nothing here affects routing.
+
+mod decision;
+mod diagnoses;
+mod diagnosis;
+mod explain;
+mod path_choice;
+mod record;
+mod span;
+mod split_watch;
+mod timing;
+mod view;
+
+pub use decision::Decision;
+pub use diagnosis::Diagnosis;
+pub(crate) use diagnosis::{Coverage, Topic};
+pub use explain::explain;
+pub(crate) use explain::summarize;
+pub(super) use path_choice::PathOption;
+pub use path_choice::{PathChoice, engine_path};
+pub use record::{Attempt, NotSplit, Phase, RequestRecord, ServingMode};
+pub use span::Span;
+pub(super) use split_watch::UnsplitRuns;
+pub use timing::{Stage, StageKind, TimedRequest};
+pub(crate) use view::CacheView;
+pub use view::{DownReason, EngineView, RankView};

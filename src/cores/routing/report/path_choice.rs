@@ -1,0 +1,82 @@
+//! The router's choice of a KV path, and its decision record in the schema that agents use.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::model::{
+    BackendKind, Blame, Capacity, DecisionId, Evidence, Mover, PathHealth, PathId, PoolName, Profile, RailName,
+    RequestId, Workload,
+};
+use crate::cores::health::Thresholds;
+use crate::cores::policy::alternates::Alternates;
+use crate::cores::policy::decide::{Candidate, Target, Terms};
+use crate::cores::policy::engine_transfer::{Judged, record_of_gateway};
+use crate::cores::policy::forecast::PathEstimate;
+use crate::cores::policy::limits::Limits;
+use crate::cores::policy::record::{Context, DecisionRecord};
+use crate::cores::routing::engines::EndpointName;
+
+/// The path between two endpoints. The released type needs a backend, so `nixl` stands for any connector.
+#[must_use]
+pub fn engine_path(from: &EndpointName, to: &EndpointName) -> PathId {
+    let rail = RailName::between_ranks(from.rank, to.rank);
+    PathId { source: from.engine.clone(), destination: to.engine.clone(), rail, backend: BackendKind::Nixl }
+}
+
+/// A path that a request could have taken.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct PathOption {
+    pub(crate) from: EndpointName,
+    pub(crate) to: EndpointName,
+    pub(crate) estimate: PathEstimate,
+    /// The pair's recent timely transfers.
+    pub(crate) samples: u32,
+    pub(crate) blame: Option<Blame>,
+    /// That of the whole decode engine.
+    pub(crate) capacity: Capacity,
+    /// The other engines at the blamed end or else the decode end, and how many of them are available.
+    pub(crate) alternates: (u32, u32),
+}
+
+/// The paths that one attempt has chosen among.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct PathChoice {
+    /// The attempt's name.
+    pub attempt: String,
+    pub(crate) number: u32,
+    pub(crate) wall_ms: u64,
+    pub(crate) policy: Cow<'static, str>,
+    pub(crate) limits: Limits,
+    pub(crate) options: Vec<PathOption>,
+    /// The first option was taken. Otherwise the request was not split.
+    pub(crate) has_chosen: bool,
+}
+
+impl PathChoice {
+    /// The record of the choice. `workload` is the request's class.
+    #[must_use]
+    pub fn record(&self, id: DecisionId, workload: &Workload, thresholds: &Thresholds) -> DecisionRecord {
+        let (terms, pool) = (Terms::new(Profile::Mesh, thresholds, workload), PoolName::unnamed());
+        let judge = |it: &PathOption| {
+            let path = Some(engine_path(&it.from, &it.to));
+            let target = Arc::new(Target { pool: pool.clone(), node: Some(it.to.engine.clone()), path });
+            let health = PathHealth { sample_count: it.samples, ..PathHealth::UNKNOWN };
+            let evidence = if it.samples > 0 || it.estimate.health.is_some() { Evidence::Own } else { Evidence::None };
+            let candidate = Candidate { blame: it.blame, evidence, ..Candidate::new(target, health, it.capacity) };
+            let (total, available) = it.alternates;
+            Judged::new(&terms, self.limits, candidate, (it.estimate, Alternates { total, available }))
+        };
+        let context = Context {
+            ts: Some(self.wall_ms),
+            node: Some(id.node.clone()),
+            request_id: RequestId::new(&self.attempt).ok(),
+            attempt: self.number,
+            policy: self.policy.clone(),
+            mover: Some(Mover::Engine),
+            ..Context::offline(id, Arc::new(workload.clone()), Profile::Mesh)
+        };
+        record_of_gateway(context, self.limits, &Vec::from_iter(self.options.iter().map(judge)), self.has_chosen)
+    }
+}

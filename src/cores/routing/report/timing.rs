@@ -1,0 +1,93 @@
+//! A request's record with the time of each stage, from which the console draws its waterfall.
+
+use std::ops::{Deref, DerefMut};
+
+use serde::{Deserialize, Serialize};
+
+use super::record::RequestRecord;
+
+use crate::base::model::coded;
+
+coded!(
+    /// What a request was waiting for, as the gateway sees it. A stage at an engine includes that engine's own queue.
+    StageKind {
+        /// Capacity, or an agent's choice of a decode host.
+        Queue = "queue",
+        /// The prompt's computation. On an aggregated engine it lasts until the first token.
+        Prefill = "prefill",
+        /// The KV transfer, until the decode engine's first token.
+        Transfer = "transfer",
+        /// The tokens after the first.
+        Decode = "decode",
+        /// Both, because a response that is not streamed does not show its first token.
+        TransferAndDecode = "transfer_and_decode",
+        /// The same on an aggregated engine.
+        PrefillAndDecode = "prefill_and_decode",
+    }
+);
+
+/// One stage of one attempt.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Stage {
+    /// What happened in it.
+    pub kind: StageKind,
+    /// The name of the newest attempt at that time; empty before the first.
+    pub attempt: String,
+    /// Its start, in milliseconds after the request's arrival.
+    pub start_ms: f64,
+    /// Its end, likewise.
+    pub end_ms: f64,
+}
+
+/// The released [`RequestRecord`], which cannot gain fields, and the figures that it lacks.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct TimedRequest {
+    /// The attempts and the outcome.
+    #[serde(flatten)]
+    pub record: RequestRecord,
+    /// The request got a 5xx status, or its stream broke.
+    pub is_failed: bool,
+    /// The prompt's tokens, and those of them that were cached: the engine's counts, or else the gateway's estimates.
+    pub prompt_and_cached_tokens: Option<(u64, u64)>,
+    /// The tokens of the response, over all its choices.
+    pub output_tokens: u64,
+    /// The mean time between the tokens of a stream with one choice, in milliseconds.
+    pub per_token_ms: Option<f64>,
+    /// The stages, in the order in which they ended.
+    pub stages: Vec<Stage>,
+}
+
+impl TimedRequest {
+    /// Whether the attempt with this name has streamed output to the client.
+    pub(crate) fn attempt_has_streamed(&self, name: &str) -> bool {
+        self.stages.iter().any(|stage| stage.kind == StageKind::Decode && stage.attempt == name)
+    }
+}
+
+impl From<RequestRecord> for TimedRequest {
+    fn from(record: RequestRecord) -> Self {
+        let is_failed = record.status >= 500;
+        Self {
+            record,
+            is_failed,
+            prompt_and_cached_tokens: None,
+            output_tokens: 0,
+            per_token_ms: None,
+            stages: Vec::new(),
+        }
+    }
+}
+
+impl Deref for TimedRequest {
+    type Target = RequestRecord;
+
+    fn deref(&self) -> &RequestRecord {
+        &self.record
+    }
+}
+
+impl DerefMut for TimedRequest {
+    fn deref_mut(&mut self) -> &mut RequestRecord {
+        &mut self.record
+    }
+}
