@@ -211,8 +211,8 @@ impl HealthCore {
                 self.canaries.remove(&(at, sample.path.clone()));
             }
         }
-        if tracked.track.as_mesh_mut().is_some_and(|track| track.take_test_request(now)) {
-            out.extend(self.start_test(now, &sample.path).map(Output::Canary));
+        if let Some(delay_ms) = tracked.track.as_mesh_mut().and_then(|track| track.take_test_request(now)) {
+            out.extend(self.start_test(now, &sample.path, delay_ms).map(Output::Canary));
         }
         self.reports = self.reports.saturating_add(1);
         out.push(Output::Report(PathReport { path: sample.path, version: self.reports, age_ms, health }));

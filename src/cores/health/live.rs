@@ -96,9 +96,9 @@ pub struct MeshTrack {
     /// The start times of the recent bulk probes that tested a suspect transfer.
     #[serde(default)]
     tests: VecDeque<Mono>,
-    /// The newest transfer or bulk probe was slow enough to call for such a test.
+    /// The delay of the newest transfer or bulk probe in milliseconds, if it was slow enough to call for such a test.
     #[serde(default)]
-    is_suspect: bool,
+    suspect_delay_ms: Option<f64>,
 }
 
 impl MeshTrack {

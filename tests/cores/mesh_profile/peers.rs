@@ -262,3 +262,19 @@ fn the_first_large_transfer_of_a_rail_may_take_its_time_on_the_wire() {
     bench.sample(Sample { inflight_bytes: 412_000_000, ..moved(0, SampleKind::Transfer, 9_000_000_000, 752.0) });
     assert_eq!(bench.transitions, []);
 }
+
+#[test]
+fn a_short_bulk_probe_that_has_collapsed_is_repeated_until_the_path_is_degraded() {
+    let mut bench = started(2, 10.0);
+    for number in [0, 1] {
+        bench.sample(moved(number, SampleKind::Transfer, 20_000, 0.5));
+    }
+    bench.sample(moved(1, SampleKind::Bulk, 1_000_000, 2.0));
+    for probes in 1..=3 {
+        assert!(!bench.state(0).is_degraded());
+        bench.until(bench.ms() + 200);
+        bench.sample(moved(0, SampleKind::Bulk, 1_000_000, 160.0));
+        assert_eq!(bench.canaries.len(), probes.min(2));
+    }
+    assert!(bench.health(&path(0)).bandwidth_ratio < Some(0.1) && bench.state(0).is_degraded());
+}

@@ -5,7 +5,7 @@ use std::ops::Bound;
 use super::{HealthCore, TrackedPath};
 use crate::base::core::Mono;
 use crate::base::model::PathId;
-use crate::cores::health::live::{MIN_BULK_WIRE_MS, Reference};
+use crate::cores::health::live::{LONG_WIRE_MS, MIN_BULK_WIRE_MS, Reference};
 use crate::cores::health::pace::MAX_DEADLINE_MS;
 use crate::cores::health::{Canary, MeshTrack, SampleKind};
 
@@ -40,15 +40,15 @@ impl HealthCore {
 
     /// Starts a bulk probe on a path whose last transfer was suspect, if the budget allows it. Transfers may be too
     /// rare to confirm a fault soon. The probe has the size of an earlier one, or it could not be judged.
-    pub(super) fn start_test(&mut self, now: Mono, path: &PathId) -> Option<Canary> {
+    pub(super) fn start_test(&mut self, now: Mono, path: &PathId, delay_ms: f64) -> Option<Canary> {
         let tracks = self.paths.values().filter_map(|tracked| tracked.track.as_mesh());
         if tracks.map(|track| track.recent_tests(now)).sum::<usize>() >= MAX_RECENT_TESTS {
             return None;
         }
         let peers = self.with_peers(path, SampleKind::Bulk);
         let bytes = peers.iter().find_map(|track| track.bulk_probe_bytes())?;
-        // A short probe cannot measure bandwidth, and other hosts' transfers would make it look like a collapse.
-        if Reference::for_bulk_probe(now, bytes, &peers).usual_ms() < MIN_BULK_WIRE_MS {
+        // A short probe shows only a collapse. Other hosts' transfers explain a lesser delay, and would repeat it.
+        if Reference::for_bulk_probe(now, bytes, &peers).usual_ms() < MIN_BULK_WIRE_MS && delay_ms < LONG_WIRE_MS {
             return None;
         }
         self.paths.get_mut(path)?.track.as_mesh_mut()?.record_test(now);

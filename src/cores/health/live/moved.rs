@@ -42,17 +42,25 @@ impl MeshTrack {
         // The whole time counts, because what is left of it after the round trip can be next to nothing.
         let achieved_share = measured.idle_wire_ms / sample.elapsed_ms.max(MIN_MOVING_MS);
         if !timing.is_large {
-            // A rail without an achieved bandwidth has carried no large transfer, so its bandwidth does not matter.
-            if sample.kind == SampleKind::Bulk && sample.inflight_bytes == 0 && rail.share(taken).is_some() {
-                rail.record(taken, achieved_share);
-                self.short_probes.add(taken, sample.bytes, moving_ms.max(best_wire_ms), self.bandwidth.state());
+            // The bandwidth of a rail that carries no KV caches does not matter.
+            let is_in_use = rail.share(taken).is_some() || reference.has_transfers;
+            if sample.kind == SampleKind::Bulk && sample.inflight_bytes == 0 && is_in_use {
+                if rail.share(taken).is_some() {
+                    rail.record(taken, achieved_share);
+                }
+                let of_peers_ms = reference.expected.map(|it| it.cautious_tail_ms().max(best_wire_ms));
+                let transfers = self.bandwidth.state();
+                self.short_probes.add(taken, (sample.bytes, moving_ms.max(best_wire_ms)), of_peers_ms, transfers);
             }
             let point = Point { latency_ms: timing.delay_ms, drop_rate: 0.0, bytes: sample.bytes };
             if !self.delays.add(taken, point, sample.kind) {
                 return false;
             }
             self.observe_window(settings, taken, false);
-            self.is_suspect = is_own && timing.is_outlier() && self.delays.count(thresholds, taken) > 1;
+            let is_repeated = self.delays.count(thresholds, taken) > 1;
+            if is_own && timing.is_outlier() && (is_repeated || timing.delay_ms >= LONG_WIRE_MS) {
+                self.suspect_delay_ms = Some(timing.delay_ms);
+            }
             return true;
         }
         rail.record(taken, achieved_share);
@@ -64,13 +72,19 @@ impl MeshTrack {
         if sample.kind == SampleKind::Transfer && timing.usual_ms >= LONG_WIRE_MS && timing.is_far_outlier() {
             self.bandwidth.collapse(thresholds, taken, timing.speed, timing.unexplained_ms);
         }
-        self.is_suspect = is_own && timing.is_far_outlier();
+        if is_own && timing.is_far_outlier() {
+            self.suspect_delay_ms = Some(timing.delay_ms);
+        }
         self.bandwidth.add(taken, timing.speed)
     }
 
-    /// Returns whether the newest sample calls for a bulk probe. It does so only once.
-    pub(in crate::cores::health) fn take_test_request(&mut self, now: Mono) -> bool {
-        std::mem::take(&mut self.is_suspect) && self.state() == PathState::Healthy && self.recent_tests(now) < MAX_TESTS
+    /// Returns the delay of the newest sample in milliseconds, if it calls for a bulk probe. It does so only once. A
+    /// collapse first shows as the delay of small transfers, so a path with only a latency fault is still tested.
+    pub(in crate::cores::health) fn take_test_request(&mut self, now: Mono) -> Option<f64> {
+        let delay_ms = self.suspect_delay_ms.take()?;
+        let mut states = self.speed_tracks().map(|track| track.state()).chain([self.transfers.state()]);
+        let is_open = states.all(|state| state == PathState::Healthy) && self.recent_tests(now) < MAX_TESTS;
+        if is_open { Some(delay_ms) } else { None }
     }
 
     pub(in crate::cores::health) fn record_test(&mut self, now: Mono) {

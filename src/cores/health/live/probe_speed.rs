@@ -37,14 +37,14 @@ pub(super) struct ProbeSpeed {
 
 impl ProbeSpeed {
     /// Adds a probe. It is evidence if it and the one before are far slower than usual, or if the path is already in
-    /// doubt, by probes or by `transfers`. Otherwise it joins the baseline.
-    pub(super) fn add(&mut self, taken: Mono, bytes: u64, ms: f64, transfers: PathState) {
+    /// doubt, by probes or by `transfers`. Otherwise it joins the baseline. Until there is one, `of_peers_ms` applies.
+    pub(super) fn add(&mut self, taken: Mono, (bytes, ms): (u64, f64), of_peers_ms: Option<f64>, transfers: PathState) {
         let is_in_doubt = transfers != PathState::Healthy
             || self.track.state() != PathState::Healthy
             || self.track.ratio().is_some_and(|ratio| ratio * FAR_SLOWER <= 1.0);
         if bytes != self.bytes {
             // A canary of another size must not cost a degraded path its baseline.
-            if is_in_doubt {
+            if is_in_doubt && !self.baseline.is_empty() {
                 return;
             }
             (self.bytes, self.baseline) = (bytes, VecDeque::new());
@@ -52,7 +52,7 @@ impl ProbeSpeed {
         self.baseline.retain(|(at, _)| taken.ms_since(*at) < PROVEN_FOR_MS);
         let mut times_ms = Vec::from_iter(self.baseline.iter().map(|(_, ms)| *ms));
         times_ms.sort_by(f64::total_cmp);
-        let usual_ms = times_ms.get(times_ms.len() / 2).copied();
+        let usual_ms = times_ms.get(times_ms.len() / 2).copied().or(of_peers_ms);
         let was_suspect =
             std::mem::replace(&mut self.is_suspect, usual_ms.is_some_and(|usual| is_far_slower(ms, usual)));
         match usual_ms {

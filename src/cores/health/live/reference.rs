@@ -14,6 +14,8 @@ pub(in crate::cores::health) struct Reference {
     pub(super) expected: Option<Expected>,
     /// For a small probe, the noise that all paths share.
     pub(super) shared_noise: Option<Noise>,
+    /// For a bulk probe, whether its path or a peer has carried a transfer of this host.
+    pub(super) has_transfers: bool,
 }
 
 impl Reference {
@@ -26,22 +28,23 @@ impl Reference {
     ) -> Self {
         if sample.kind == SampleKind::Probe {
             let shared_noise = Noise::shared_by(thresholds, tracks.iter().map(|track| track.noise));
-            return Self { expected: None, shared_noise };
+            return Self { shared_noise, ..Self::default() };
         }
         let baselines: Vec<&Baseline> = tracks.iter().map(|track| track.baseline(sample.kind)).collect();
-        Self { expected: Expected::of(&baselines, now, timing::size_of(sample)), shared_noise: None }
+        let has_transfers = tracks.iter().any(|track| track.has_measured(SampleKind::Transfer));
+        Self { expected: Expected::of(&baselines, now, timing::size_of(sample)), shared_noise: None, has_transfers }
     }
 
     /// `tracks` has the handover's own path and its peers.
     pub(in crate::cores::health) fn for_handover(now: Mono, handover: &Handover, tracks: &[&MeshTrack]) -> Self {
         let baselines: Vec<&Baseline> = tracks.iter().map(|track| &track.usual_handovers).collect();
-        Self { expected: Expected::of(&baselines, now, handovers::size_of(handover)), shared_noise: None }
+        Self { expected: Expected::of(&baselines, now, handovers::size_of(handover)), ..Self::default() }
     }
 
     /// `tracks` has the probe's own path and its peers.
     pub(in crate::cores::health) fn for_bulk_probe(now: Mono, bytes: u64, tracks: &[&MeshTrack]) -> Self {
         let baselines: Vec<&Baseline> = tracks.iter().map(|track| &track.usual_bulk_probes).collect();
-        Self { expected: Expected::of(&baselines, now, Size::new(bytes, 0)), shared_noise: None }
+        Self { expected: Expected::of(&baselines, now, Size::new(bytes, 0)), ..Self::default() }
     }
 
     /// The time that healthy paths usually take, in milliseconds; 0 if it is not known.
