@@ -45,16 +45,15 @@ pub use lifecycle::{
     Remedy, Step, StepResult, Trace, Verdict,
 };
 pub(crate) use lifecycle::{QUEUE_FULL, RequestState};
-pub(crate) use paths::{Avoidance, MatrixCell};
-pub use paths::{PairView, PathFinding, TestEvent, TestReason, TransferTest};
+pub use paths::{TestEvent, TestReason, TransferTest};
 pub(crate) use placement::OfferedEndpoint;
 pub use placement::{LeaseTerms, Weights};
 pub use queue::WaitReason;
 pub use report::{
-    Attempt, Decision, Diagnosis, DownReason, EngineView, NotSplit, PathChoice, Phase, RankView, RequestRecord,
-    ServingMode, Span, Stage, StageKind, TimedRequest, engine_path, explain,
+    Attempt, Decision, Diagnosis, DownReason, EngineView, NotSplit, PairView, PathChoice, PathFinding, Phase, RankView,
+    RequestRecord, ServingMode, Span, Stage, StageKind, TimedRequest, engine_path, explain,
 };
-pub(crate) use report::{CacheView, Coverage, Topic, summarize};
+pub(crate) use report::{Avoidance, CacheView, Coverage, MatrixCell, Topic, summarize};
 pub use request::{
     Additions, BadBody, Class, Demand, Extras, Leg, Lookup, Pieces, Request, ResumePlan, Route, Unsplittable,
 };

@@ -45,6 +45,27 @@ pub struct Fetches {
 impl Fetches {
     /// Bounds of vLLM's histogram, in milliseconds.
     pub const SLOW_MS: [u64; 5] = [200, 300, 500, 1_000, 5_000];
+
+    /// The increase since earlier totals. It is zero if the rank has restarted.
+    pub(crate) fn since(self, earlier: Self) -> Self {
+        self.combine(earlier, u64::saturating_sub)
+    }
+
+    pub(crate) fn plus(self, other: Self) -> Self {
+        self.combine(other, u64::saturating_add)
+    }
+
+    fn combine(self, other: Self, operation: fn(u64, u64) -> u64) -> Self {
+        let mut slow_reads = self.slow_reads;
+        slow_reads.iter_mut().zip(other.slow_reads).for_each(|(own, other)| *own = operation(*own, other));
+        Self {
+            reads: operation(self.reads, other.reads),
+            slow_reads,
+            tokens: operation(self.tokens, other.tokens),
+            failed: operation(self.failed, other.failed),
+            declined: operation(self.declined, other.declined),
+        }
+    }
 }
 
 /// One sample of the metrics of a data-parallel rank, or of a whole engine.

@@ -1,9 +1,10 @@
-//! Finds an engine's own fields in its response: the token counts, the id, and the finish reason of an abort.
+//! Finds an engine's own fields in its response: the token counts, the times, the id, and the finish reason of an abort.
 //!
 //! Engines repeat a client's metadata, tools and documents, which may have fields with the same names. So a field
 //! counts only at its place in the JSON. The scanner follows the nesting from frame to frame, and buffers nothing.
 
 mod cache_hits;
+mod transfer_time;
 
 use std::sync::LazyLock;
 
@@ -13,6 +14,7 @@ use memchr::{memchr, memchr3};
 use crate::base::sse;
 
 pub(crate) use cache_hits::CacheHitEditor;
+pub(crate) use transfer_time::prefill_transfer_ms;
 
 /// The depth of the deepest field that is read: `response.usage.input_tokens_details.cached_tokens`.
 const MAX_DEPTH: usize = 4;
@@ -27,6 +29,7 @@ enum Word {
     /// The key under which an event contains its response.
     Envelope,
     Usage,
+    Metrics,
     Count(Count),
     Id,
     Choices,
@@ -41,6 +44,8 @@ enum Count {
     CacheRead,
     CacheWritten,
     Output,
+    /// Whole milliseconds. The fraction is skipped.
+    QueueMs,
 }
 
 impl Word {
@@ -53,6 +58,8 @@ impl Word {
             b"cache_read_input_tokens" => Self::Count(Count::CacheRead),
             b"cache_creation_input_tokens" => Self::Count(Count::CacheWritten),
             b"completion_tokens" | b"output_tokens" => Self::Count(Count::Output),
+            b"metrics" => Self::Metrics,
+            b"queue_time_ms" => Self::Count(Count::QueueMs),
             b"id" => Self::Id,
             b"choices" => Self::Choices,
             b"finish_reason" => Self::FinishReason,
@@ -87,6 +94,9 @@ pub(crate) struct Signals {
     pub(crate) prompt: Option<PromptCounts>,
     /// The last count of output tokens.
     pub(crate) output_tokens: Option<u32>,
+    /// How long the request has waited in vLLM, which for a decode leg includes its KV transfer. It comes with the last
+    /// usage, if the engine runs with `--enable-per-request-metrics`.
+    pub(crate) queue_ms: Option<u32>,
     pub(super) is_aborted: bool,
 }
 
@@ -159,6 +169,7 @@ impl Scanner {
                         Count::CacheRead => self.counts.cache_read = value,
                         Count::CacheWritten => self.counts.cache_written = value.unwrap_or(0),
                         Count::Output => found.output_tokens = value.or(found.output_tokens),
+                        Count::QueueMs => found.queue_ms = value,
                     }
                     self.state = State::BetweenStrings;
                     0
@@ -229,6 +240,8 @@ impl Scanner {
             *slot = key;
         }
         self.state = match key {
+            Word::Count(Count::QueueMs) if self.path() == [Word::Metrics, key] => State::InCount(Count::QueueMs, None),
+            Word::Count(Count::QueueMs) => State::BetweenStrings,
             Word::Count(count) if self.path().starts_with(&[Word::Usage]) => State::InCount(count, None),
             _ => State::BetweenStrings,
         };
@@ -253,4 +266,25 @@ pub(crate) fn response_id(mut start: &[u8]) -> Option<&[u8]> {
     }
     let id = start.trim_ascii_start().strip_prefix(b"\"")?;
     id.get(..memchr(b'"', id)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_queue_time_is_found_only_at_its_place_however_the_frames_are_cut() {
+        for (response, expected) in [
+            (r#"{"usage":{"prompt_tokens":9},"metrics":{"queue_time_ms": 845.25,"mean_itl_ms":3}}"#, Some(845)),
+            (r#"{"usage":{"prompt_tokens":9},"metrics":{"queue_time_ms":null}}"#, None),
+            (r#"{"usage":{"prompt_tokens":9,"queue_time_ms":5},"metadata":{"metrics":{"queue_time_ms":7}}}"#, None),
+        ] {
+            let event = format!("data: {response}\n\n");
+            for size in 1..=event.len() {
+                let mut scanner = Scanner::default();
+                let found = event.as_bytes().chunks(size).find_map(|frame| scanner.read_counts(frame).queue_ms);
+                assert_eq!(found, expected, "{response} in frames of {size} bytes");
+            }
+        }
+    }
 }

@@ -11,10 +11,11 @@ const MAX_REQUESTS: u64 = 2_000;
 /// Larger incidents get no agents, which bounds the time of their play.
 const MAX_AGENTS: usize = 12;
 const MAX_ENDPOINTS_WITH_AGENTS: usize = 24;
-/// The streams of chance for KV paths, agents and full fleets. The pools' traffic has the low numbers.
+/// The streams of chance for KV paths, agents, full fleets and NICs. The pools' traffic has the low numbers.
 const PATH_STREAM: u64 = 1 << 32;
 const AGENT_STREAM: u64 = PATH_STREAM + 1;
 const LIMIT_STREAM: u64 = PATH_STREAM + 2;
+const NIC_STREAM: u64 = PATH_STREAM + 3;
 
 pub(crate) fn draw(seed: u64) -> Incident {
     let dice = &mut Dice::new(seed, LIMIT_STREAM);
@@ -43,6 +44,7 @@ pub(crate) fn draw(seed: u64) -> Incident {
     let settings = all.into_iter().filter(|_| dice.chance(10)).collect();
     let mut incident = Incident { seed, settings, gateways, agents: None, pools, faults };
     add_paths(&mut Dice::new(seed, PATH_STREAM), &mut incident);
+    add_broken_nics(&mut Dice::new(seed, NIC_STREAM), &mut incident);
     add_agents(&mut Dice::new(seed, AGENT_STREAM), &mut incident);
     incident
 }
@@ -81,6 +83,27 @@ fn add_paths(dice: &mut Dice, incident: &mut Incident) {
             let from_s = if dice.chance(25) { 0 } else { dice.within(10..60) };
             let to_s = dice.chance(50).then(|| from_s + dice.within(20..60));
             incident.faults.push(Fault { kind, pool: number, engine, rank: None, from_s, to_s });
+        }
+    }
+}
+
+/// Gives pools tensor parallelism, and some of those with healthy KV paths NICs that carry nothing.
+fn add_broken_nics(dice: &mut Dice, incident: &mut Incident) {
+    use FaultKind::*;
+    for (number, pool) in incident.pools.iter_mut().enumerate().filter(|(_, pool)| pool.prefills > 0) {
+        pool.workers = dice.pick(&[1, 1, 2, 8]);
+        if incident.faults.iter().any(|it| it.pool == number && it.kind.is_of_path()) || !dice.chance(40) {
+            continue;
+        }
+        let kind = dice.pick(&[FailingNic, FailingWorker, HangingNic]);
+        let engine = if dice.chance(50) { pool.engines } else { dice.index(pool.engines) };
+        let from_s = dice.within(10..60);
+        let to_s = dice.chance(50).then(|| from_s + dice.within(20..60));
+        // One rank, or all but one.
+        let bad_ranks = dice.pick(&[1, pool.ranks - 1]).max(1);
+        for rank in 0..bad_ranks {
+            let rank = if pool.ranks > 1 { Some(rank) } else { None };
+            incident.faults.push(Fault { kind, pool: number, engine, rank, from_s, to_s });
         }
     }
 }

@@ -49,7 +49,7 @@ impl Engine {
         self.faults.iter().any(|fault| fault.kind == kind)
     }
 
-    fn faults_of(&self, rank: usize) -> impl Iterator<Item = FaultKind> {
+    pub(crate) fn faults_of(&self, rank: usize) -> impl Iterator<Item = FaultKind> {
         self.faults.iter().filter(move |fault| fault.rank.is_none_or(|only| only == rank)).map(|fault| fault.kind)
     }
 
@@ -119,7 +119,8 @@ impl Engine {
                 metrics.running += 20;
             }
             if self.server == Server::Sglang {
-                metrics.queued = None;
+                // Only a decode engine says which of its requests wait for admission.
+                metrics.queued = metrics.queued.filter(|_| self.has_connector && !self.is_prefill);
                 metrics.computed_tokens = 0.0;
                 metrics.fetch_seconds = Histogram::default();
                 metrics.transfer_failures = None;

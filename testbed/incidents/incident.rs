@@ -78,6 +78,8 @@ pub(crate) struct Pool {
     pub(crate) engines: usize,
     pub(crate) prefills: usize,
     pub(crate) ranks: usize,
+    /// The tensor-parallel workers of a rank, each of which reads its share of a KV cache. The reads end apart.
+    pub(crate) workers: u64,
     /// A step takes at least as long as that of a sibling with a prompt. No seed draws this.
     pub(crate) lockstep: bool,
     /// The requests that a rank runs at once.
@@ -122,6 +124,7 @@ impl Default for Pool {
             engines: 2,
             prefills: 0,
             ranks: 1,
+            workers: 1,
             lockstep: false,
             slots: 8,
             kv_tokens: 1 << 20,
@@ -225,6 +228,12 @@ pub(crate) enum FaultKind {
     SlowNic(u32),
     /// This share of the transfers over its NICs first stalls for 2 s. No seed draws this.
     StallingNic(u32),
+    /// All transfers over its NICs fail at once. vLLM then computes the prompt itself.
+    FailingNic,
+    /// They fail in that way because one worker's read does. The other workers' reads succeed.
+    FailingWorker,
+    /// They hang, and fail after 7 s.
+    HangingNic,
     /// The metrics time out, and the health check does not.
     LateMetrics,
     /// All status routes time out, and requests are served.
@@ -258,7 +267,10 @@ impl FaultKind {
 
     /// Whether it concerns all KV transfers of an engine or a rank.
     pub(crate) fn is_of_nic(self) -> bool {
-        matches!(self, Self::SlowNic(_) | Self::StallingNic(_))
+        matches!(
+            self,
+            Self::SlowNic(_) | Self::StallingNic(_) | Self::FailingNic | Self::FailingWorker | Self::HangingNic
+        )
     }
 
     /// Whether it delays KV transfers.
@@ -291,6 +303,7 @@ impl Incident {
             let counts = [
                 ("engines", pool.engines as u64),
                 ("ranks", pool.ranks as u64),
+                ("workers", pool.workers),
                 ("slots", pool.slots as u64),
                 ("kv_tokens", pool.kv_tokens),
                 ("transfer_us", pool.transfer_us),

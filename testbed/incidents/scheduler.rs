@@ -126,10 +126,17 @@ impl Scheduler {
         metrics
     }
 
-    pub(crate) fn record_fetch(&mut self, tokens: u64, time: Time) {
+    /// vLLM counts the tokens when it allocates their blocks, whether or not the fetch succeeds.
+    pub(crate) fn record_fetch_start(&mut self, tokens: u64) {
         self.metrics.fetched_tokens += tokens as f64;
-        self.metrics.fetched_bytes += (tokens * BYTES_PER_TOKEN) as f64;
-        observe(&mut self.metrics.fetch_seconds, &FETCH_BUCKETS, time as f64 / 1e6);
+    }
+
+    /// Counts the reads of this many workers, each of which has moved `bytes`.
+    pub(crate) fn record_reads(&mut self, workers: u64, bytes: u64, time: Time) {
+        for _ in 0..workers {
+            self.metrics.fetched_bytes += bytes as f64;
+            observe(&mut self.metrics.fetch_seconds, &FETCH_BUCKETS, time as f64 / 1e6);
+        }
     }
 
     pub(crate) fn record_failed_fetch(&mut self) {

@@ -60,6 +60,8 @@ pub(super) struct Proxy {
     pub(super) route: Route,
     /// No engine has reported the prompt's token usage yet.
     pub(super) awaits_usage: bool,
+    /// The response is a decode leg's, and has not given the time of its KV transfer yet.
+    pub(super) awaits_transfer_time: bool,
     /// The prompt is long enough for a prefix index, which learns from its usage.
     is_indexed: bool,
     /// The prompt's tokens are an engine's count, and no longer an estimate.
@@ -167,6 +169,7 @@ impl Proxy {
             last_error: None,
             route: demand.route,
             awaits_usage: true,
+            awaits_transfer_time: false,
             is_indexed: !demand.blocks.is_empty(),
             has_prompt_count: false,
             has_cache_usage: false,

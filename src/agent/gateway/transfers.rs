@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use twox_hash::XxHash64;
@@ -52,8 +52,8 @@ pub(super) async fn test(gateway: Weak<Gateway>) {
 }
 
 async fn perform(gateway: Arc<Gateway>, TransferTest { legs, model, tokens, .. }: TransferTest) {
-    let body = json!({"model": model, "prompt": prompt(tokens), "max_tokens": 1, "stream": true});
-    let Ok(exchange) = Exchange::new(&gateway, Route::Completions, &body) else { return };
+    let (route, body) = request_of(&legs.target, &model, tokens);
+    let Ok(exchange) = Exchange::new(&gateway, route, &body) else { return };
     let began = Instant::now();
     let result = match timeout(KV_EXPIRY, exchange.transfer(&legs, Timed::new(&gateway, &legs, tokens))).await {
         Ok(Ok(())) => {
@@ -72,6 +72,17 @@ async fn perform(gateway: Arc<Gateway>, TransferTest { legs, model, tokens, .. }
     let (prefill, ms) = (legs.prefill.as_ref().map(tracing::field::display), began.elapsed().as_millis() as u64);
     tracing::debug!(prefill, decode = %legs.target, tokens, ms, result, "tested a KV path");
     gateway.cores.metrics.gateway_tested(result);
+}
+
+/// A test in the form in which its engines give the most about it: the cache hits, and the time of the transfer.
+fn request_of(decode: &Target, model: &str, tokens: u64) -> (Route, Value) {
+    let prompt = prompt(tokens);
+    if decode.engine.kind.is_some_and(|kind| kind.adapter().native_routes.contains(&Route::Generate.path())) {
+        return (Route::Generate, json!({"text": prompt, "sampling_params": {"max_new_tokens": 1}, "stream": true}));
+    }
+    let options = json!({"include_usage": true});
+    let body = json!({"model": model, "prompt": prompt, "max_tokens": 1, "stream": true, "stream_options": options});
+    (Route::Completions, body)
 }
 
 /// Reports an event that belongs to no timed transfer, and so needs no number.
@@ -94,14 +105,14 @@ pub(super) async fn report(gateway: Weak<Gateway>) {
         sleep(REPORT_INTERVAL).await;
         let Some(gateway) = gateway.upgrade() else { return };
         let views = gateway.cores.router.read(|fleet, _| {
-            if fleet.paths.has_gray() && fleet.engines.agent_hosts().next().is_some() {
-                fleet.pair_views()
+            if fleet.paths.estimates.has_gray() && fleet.engines.agent_hosts().next().is_some() {
+                fleet.gray_pair_views()
             } else {
                 Vec::new()
             }
         });
         let mut gray = BTreeMap::<NodeName, Vec<GrayPair>>::new();
-        for view in views.into_iter().filter(|view| view.health.state.is_degraded()) {
+        for view in views {
             if let Some((source, to)) = view.hosts {
                 gray.entry(source).or_default().push(GrayPair { to, health: view.health });
             }

@@ -109,12 +109,17 @@ impl Upstream {
         if self.signs.find(data) {
             proxy.gateway.cores.router.step(Input::Garbled(proxy.id));
         }
-        if !proxy.awaits_usage && !self.counts_output {
+        if !proxy.awaits_usage && !proxy.awaits_transfer_time && !self.counts_output {
             return;
         }
         let found = self.scanner.read_counts(data);
         if let Some(counts) = found.prompt {
             proxy.record_usage(Usage::of(proxy.route, counts));
+        }
+        if let Some(ms) = found.queue_ms
+            && std::mem::take(&mut proxy.awaits_transfer_time)
+        {
+            proxy.gateway.cores.router.step(Input::TransferTime(proxy.id, ms.into()));
         }
         if self.counts_output {
             proxy.output_tokens = output_tokens::count_after(proxy.output_tokens, data, found.output_tokens);

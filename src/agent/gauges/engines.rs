@@ -56,7 +56,7 @@ pub(super) fn update(parts: &Parts, drained: &Drained, interval: Duration, previ
         let (sessions, blocks) = (fleet.forgotten_sessions(), fleet.forgotten_blocks());
         let (crashes, models) = (fleet.forgotten_crashes(), fleet.forgotten_models());
         (
-            [sessions, blocks, crashes, models, fleet.checks.dropped, fleet.paths.dropped],
+            [sessions, blocks, crashes, models, fleet.checks.dropped, fleet.paths.dropped()],
             WaitReason::ALL.map(|(reason, _)| fleet.waits(reason)),
         )
     });

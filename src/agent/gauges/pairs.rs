@@ -14,7 +14,7 @@ pub(super) struct Previous {
 pub(super) fn update(parts: &Parts, previous: &mut Previous) {
     let (cores, history) = (&parts.cores, &parts.console.history);
     let (views, findings, hedges) =
-        cores.router.read(|fleet, _| (fleet.pair_views(), fleet.path_findings(), fleet.paths.hedges));
+        cores.router.read(|fleet, _| (fleet.pair_views(), fleet.path_findings(), fleet.paths.remedies.hedges.count));
     cores.metrics.gateway_hedged(hedges - std::mem::replace(&mut previous.hedges, hedges));
     // The prefill host's agent exports the others.
     let without_agents = views.into_iter().filter(|view| view.hosts.is_none());

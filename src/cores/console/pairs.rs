@@ -164,7 +164,10 @@ impl PathReporter {
                 health: fault.health,
                 since_ms: fault.since.map(|at| self.wall_ms(at)),
                 evidence: fault.evidence,
-                inadmissible_for: self.classes_where(|limits| !fleet.paths.admits(path, limits)).cloned().collect(),
+                inadmissible_for: self
+                    .classes_where(|limits| !fleet.paths.assess(path, limits.into()).is_admissible)
+                    .cloned()
+                    .collect(),
             }),
             samples,
             taken_out: None,
@@ -174,7 +177,9 @@ impl PathReporter {
     /// The finding with its start, and with the classes that avoid its paths.
     pub(crate) fn diagnose(&self, fleet: &Fleet, rules: &Rules, finding: &PathFinding) -> Diagnosis {
         let [refused, admitted] = [false, true].map(|is_admitted| {
-            let classes = self.classes_where(|limits| fleet.paths.admits(finding.example, limits) == is_admitted);
+            let classes = self.classes_where(|limits| {
+                fleet.paths.assess(finding.example, limits.into()).is_admissible == is_admitted
+            });
             Vec::from_iter(classes.map(WorkloadName::as_str)).join(", ")
         });
         let effect = match fleet.avoidance(finding, rules) {

@@ -52,7 +52,11 @@ impl Judged {
         }
         candidate.predicted_ms = if estimate.unavailable.is_none() { Some(estimate.predicted_ms.into()) } else { None };
         let (health, capacity, load) = (&candidate.health, candidate.capacity, Load::of(&candidate.capacity));
-        let prs = score::prs(limits.criticality, health.state.severity(), &load, &alternates);
+        // The gateway has routed by its own score of a gray path, so the record shows that one.
+        let prs = match estimate.risk {
+            Some(risk) => risk * limits.criticality,
+            None => score::prs(limits.criticality, health.state.severity(), &load, &alternates),
+        };
         // The request itself counts, or a gray path that all others avoid would seem harmless.
         let exposed = Load::of(&Capacity { active_sessions: capacity.active_sessions.saturating_add(1), ..capacity });
         let fae = score::fae(&rules, terms.thresholds, &demand, health.gfs, &exposed, &alternates);

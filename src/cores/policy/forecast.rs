@@ -73,6 +73,9 @@ pub struct PathEstimate {
     /// The figures of its transfers; `None` if no part of it is suspect or gray.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub health: Option<PathHealth>,
+    /// The path risk score by which the gateway has judged a gray path, for a class of criticality 1.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub risk: Option<f64>,
     /// Set if the request cannot go there.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unavailable: Option<Unavailable>,
@@ -87,9 +90,10 @@ impl PathEstimate {
         self.refused_cost_ms.filter(|_| !is_admissible).or(self.cost_ms).filter(|_| self.unavailable.is_none())
     }
 
-    /// The cost for a class, if the path's PRS is within its limit.
-    pub(crate) fn cost_for(&self, limits: &Limits) -> Option<u32> {
-        self.cost(self.gray().is_none_or(|health| limits.verdict(health, 0.0, 1.0).admits()))
+    /// The cost for a class.
+    pub(crate) fn cost_for(&self, limits: &Limits, prs_limit: f64) -> Option<u32> {
+        let prs = self.risk.unwrap_or(0.0) * limits.criticality;
+        self.cost(self.gray().is_none_or(|health| limits.verdict(health, prs, prs_limit).admits()))
     }
 }
 
@@ -114,11 +118,12 @@ impl Forecast {
         self.hosts.get(at).map(|(_, estimate)| estimate)
     }
 
-    /// The cost of each host that is available, in milliseconds.
+    /// The cost of each host that is available, in milliseconds, for agents before 0.7. They apply their own limit
+    /// on the PRS.
     #[must_use]
     pub fn costs(&self) -> Vec<(NodeName, u32)> {
         let limits = self.limits();
-        self.hosts.iter().filter_map(|(host, it)| Some((host.clone(), it.cost_for(&limits)?))).collect()
+        self.hosts.iter().filter_map(|(host, it)| Some((host.clone(), it.cost_for(&limits, 1.0)?))).collect()
     }
 
     #[cfg(feature = "agent")]
@@ -126,6 +131,7 @@ impl Forecast {
         self.workload.validate().is_ok()
             && self.transfer_sla_ms > 0.0
             && self.hosts.is_sorted_by_key(|(host, _)| host)
+            && self.hosts.iter().filter_map(|(_, it)| it.risk).all(|risk| (0.0..=1.0).contains(&risk))
             && self.hosts.iter().filter_map(|(_, it)| it.health.as_ref()).all(PathHealth::is_valid)
     }
 }

@@ -9,6 +9,7 @@
 
 mod output_checks;
 mod peers;
+mod transfers;
 mod watchers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,11 +25,11 @@ use super::placement::{History, LeaseTerms, Placer, Weights};
 use super::queue::{DemandMeter, Queue};
 use super::report::UnsplitRuns;
 use super::request::Demand;
-use crate::base::model::NodeName;
+use crate::base::core::Mono;
 use crate::engines::State;
 pub use peers::PeerUpdate;
 
-use crate::base::core::Mono;
+use crate::base::model::NodeName;
 
 /// The engines of one gateway, and all that it has learned about them.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -11,10 +11,10 @@ mod reservations;
 mod state;
 mod step;
 mod streams;
+mod transfers;
 
 pub(super) use abandoned_leg::AbandonedLeg;
 pub use abandoned_leg::LegEnd;
-pub(super) use dispatcher::Dispatcher;
 pub(super) use move_budget::MoveBudget;
 pub use state::{Move, MoveCause, Progress, Remedy, Verdict};
 pub(crate) use state::{QUEUE_FULL, RequestState};

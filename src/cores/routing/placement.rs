@@ -14,6 +14,7 @@ mod path_terms;
 mod pick;
 mod recent_prompts;
 mod search;
+mod stalls;
 mod weights;
 
 use serde::{Deserialize, Serialize};
@@ -22,18 +23,18 @@ use super::engines::{Engines, Target};
 use super::health::Health;
 use super::paths::Paths;
 use super::request::Demand;
+use crate::base::core::Mono;
 use affinity::Affinity;
 pub(super) use affinity::PrefixUse;
 pub use agents::LeaseTerms;
 pub(super) use choice::{DecodeSearch, Scope};
-pub(super) use cost::{DOUBT_US, EXPECTED_TOKENS, Hits, Quote, SPLIT_US, Terms, UNNOTICED_TOKENS};
+pub(super) use cost::{DOUBT_US, EXPECTED_TOKENS, Hits, Quote, SPLIT_US, Terms};
 pub(super) use exclusions::{Admission, Exclusions};
 pub(crate) use offers::OfferedEndpoint;
 pub(super) use pick::{Choice, Pick};
 pub(super) use recent_prompts::RecentPrompts;
+pub(super) use stalls::StallCost;
 pub use weights::Weights;
-
-use crate::base::core::Mono;
 
 /// What placement remembers of its earlier choices. Each endpoint also has its own prefix index.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -2,17 +2,22 @@
 //!
 //! Nothing here affects routing.
 
+mod avoidance;
 mod decision;
 mod diagnoses;
 mod diagnosis;
 mod explain;
 mod path_choice;
+mod path_findings;
+mod path_matrix;
+mod path_scores;
 mod record;
 mod span;
 mod split_watch;
 mod timing;
 mod view;
 
+pub(crate) use avoidance::Avoidance;
 pub use decision::Decision;
 pub use diagnosis::Diagnosis;
 pub(crate) use diagnosis::{Coverage, Topic};
@@ -20,6 +25,9 @@ pub use explain::explain;
 pub(crate) use explain::summarize;
 pub(super) use path_choice::PathOption;
 pub use path_choice::{PathChoice, engine_path};
+pub use path_findings::PathFinding;
+pub(crate) use path_matrix::MatrixCell;
+pub use path_scores::PairView;
 pub use record::{Attempt, NotSplit, Phase, RequestRecord, ServingMode};
 pub use span::Span;
 pub(super) use split_watch::UnsplitRuns;

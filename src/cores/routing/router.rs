@@ -14,17 +14,17 @@ use super::engines::{Contact, EndpointId, EngineId, Proof, Restrictions, StatusU
 use super::fleet::{Fleet, PeerUpdate};
 use super::health::{CheckResult, Subject};
 use super::lifecycle::{Cause, LegEnd, Progress, Remedy, RequestState, Step, StepResult, Trace, Verdict};
-use super::paths::{Owner, TestEvent};
+use super::paths::{Ending, Owner, TestEvent};
 use super::request::{Class, Demand};
 use super::response::Usage;
 use super::rules::{Rules, TestMode};
-use crate::base::model::{NodeName, WorkloadName};
+use crate::base::core::{Core, Mono, Now};
 use crate::cores::health::{Handover, Thresholds};
 use crate::cores::policy::limits::Limits;
 use crate::cores::policy::objections::Objection;
 use crate::engines::{EngineStatus, Incarnation};
 
-use crate::base::core::{Core, Mono, Now};
+use crate::base::model::{NodeName, WorkloadName};
 
 /// How often expired state is dropped, in milliseconds.
 const UPKEEP_MS: u64 = 250;
@@ -111,6 +111,8 @@ pub enum Input {
     Test(u64, TestEvent),
     /// A request's leg is still in flight at the time of `Fleet::handover_due`, or later.
     Overdue(u64),
+    /// An engine's response says that a request's KV transfer took this many milliseconds.
+    TransferTime(u64, u64),
     /// A request no longer waits for its decode leg, which stays open. This precedes the request's result or end.
     LegAbandoned {
         /// The request.
@@ -259,7 +261,7 @@ impl Router {
     pub(crate) fn configure(&mut self, rules: Rules, thresholds: Thresholds) {
         (self.rules, self.fleet.weights) = (rules, rules.weights);
         (self.fleet.checks.mode, self.fleet.checks.may_aggregate) = (rules.output_check, rules.local);
-        self.fleet.paths.are_tests_off = rules.transfer_tests == TestMode::Off;
+        self.fleet.paths.remedies.are_tests_off = rules.transfer_tests == TestMode::Off;
         self.fleet.health.thresholds = thresholds;
     }
 
@@ -331,7 +333,8 @@ impl Router {
 
     fn end(&mut self, request: u64, is_cancelled: bool) -> Option<Output> {
         let mut state = self.requests.remove(&request)?;
-        self.fleet.dispatcher(None).end_handover(request, false);
+        self.fleet.dispatcher(None).end_handover(request, Ending::Cancelled);
+        self.fleet.paths.transfers.end_response(request);
         if is_cancelled {
             state.cancel(&mut self.fleet.dispatcher(None));
         } else {
@@ -400,9 +403,14 @@ impl Core for Router {
             Input::Peer(gateway, update) => fleet.apply_peer_update(&gateway, &update),
             Input::PeerPrefixes(engine, rank, blocks) => fleet.engines.inherit_prefixes(&engine, rank, &blocks),
             Input::Transfer { .. } => {}
-            Input::Paused(pause) => fleet.record_pause(pause),
+            Input::Paused(pause) => fleet.update_paths(|paths, cx| paths.record_pause(cx, pause)),
             Input::Test(test, event) => fleet.record_test(test, event),
-            Input::Overdue(request) => fleet.review_transfer(Owner::Request(request)),
+            Input::Overdue(request) => {
+                fleet.update_paths(|paths, cx| paths.review_transfer(cx, Owner::Request(request)))
+            }
+            Input::TransferTime(request, ms) => {
+                fleet.update_paths(|paths, cx| paths.record_engine_time(cx, Owner::Request(request), ms))
+            }
             Input::LegAbandoned { request, leg } => {
                 if let Some(state) = self.requests.get_mut(&request) {
                     state.abandon_leg(&mut fleet.dispatcher(None), leg);
@@ -416,7 +424,10 @@ impl Core for Router {
             }
             Input::Result(request, result) => {
                 if let Some(state) = self.requests.get_mut(&request) {
-                    fleet.dispatcher(None).end_handover(request, false);
+                    let has_failed = matches!(result, StepResult::Failed(_) | StepResult::PrefillFailed(_));
+                    fleet
+                        .dispatcher(None)
+                        .end_handover(request, if has_failed { Ending::Failed } else { Ending::Cancelled });
                     let step = state.advance(&mut fleet.dispatcher(None), result);
                     state.time_step(&mut fleet.dispatcher(None), &step);
                     out.push(Output::Step { request, attempt: state.attempt_name().to_owned(), step });
@@ -430,7 +441,7 @@ impl Core for Router {
             }
             Input::Invalid(request) => {
                 if let Some(state) = self.requests.get_mut(&request) {
-                    fleet.dispatcher(None).end_handover(request, false);
+                    fleet.dispatcher(None).end_handover(request, Ending::Cancelled);
                     state.mark_invalid(&mut fleet.dispatcher(None));
                 }
             }
@@ -470,7 +481,7 @@ impl Core for Router {
             }
             Input::FirstByte(request) => {
                 if let Some(state) = self.requests.get_mut(&request) {
-                    fleet.dispatcher(None).end_handover(request, true);
+                    fleet.dispatcher(None).end_handover(request, Ending::Arrived);
                     state.start_response(&mut fleet.dispatcher(None));
                     out.extend(state.take_trace().map(|trace| Output::Routed(request, trace)));
                 }

@@ -18,6 +18,8 @@ pub(crate) enum WantedFlag {
     ForTokenTime(&'static str),
     /// No status route shows whether the flag is set.
     Always(&'static str),
+    /// The same, for a flag that helps only on the decode engine of a split request.
+    ForDecode(&'static str),
 }
 
 /// The routes, parsers and limits of one kind of engine.

@@ -23,7 +23,9 @@ pub(super) const ADAPTER: Adapter = Adapter {
     frees_rejected_kv: None,
     priority_header: None,
     request_id_field: Some(("rid", &["/v1/chat/completions", "/v1/completions", "/generate"])),
-    wanted_flags: &[WantedFlag::ForTokenTime("Add --enable-metrics, so that Seam notices when an engine is slow")],
+    wanted_flags: &[WantedFlag::ForTokenTime(
+        "Add --enable-metrics, so that Seam notices a slow engine, and can tell it from a slow network",
+    )],
     takes_ignore_eos: true,
     continues_chats: true,
     fixed_connector: Some(Connector::Sglang),
@@ -147,7 +149,12 @@ pub(crate) fn parse_loads(loads: &[u8], metrics: &str) -> Option<(RankMetrics, u
         let (capacity, used) = (number(load, "/max_total_num_tokens"), number(load, "/num_used_tokens"));
         // SGLang's other queues are already counted as waiting.
         let waiting = number(load, "/num_waiting_reqs") + number(load, "/disaggregation/prefill_inflight_queue_reqs");
+        // A decode rank reserves memory for its running requests without counting it as used, so only these queues show
+        // that it is full.
+        let unadmitted = load.pointer("/disaggregation/decode_prealloc_queue_reqs").and_then(Value::as_f64);
+        let retracted = number(load, "/disaggregation/decode_retracted_queue_reqs");
         EngineMetrics {
+            queued: unadmitted.map(|count| (count + retracted) as u32),
             running: number(load, "/num_running_reqs") as u32,
             waiting: waiting as u32,
             kv_tokens: capacity as u64,
@@ -223,6 +230,18 @@ mod tests {
         let found = ranks.iter().map(|(id, rank)| (*id, rank.running, rank.waiting, rank.kv_tokens_free));
         assert_eq!((Vec::from_iter(found), max_sessions), (vec![(0, 2, 4, 70), (1, 5, 4, 70)], 16));
         assert_eq!(parse_loads(br#"{"loads": []}"#, ""), None);
+    }
+
+    #[test]
+    fn a_decode_rank_says_which_requests_wait_for_admission() {
+        let queued = |queues: &str| {
+            let loads = format!(r#"{{"loads": [{{"num_waiting_reqs": 9, "disaggregation": {{{queues}}}}}]}}"#);
+            parse_loads(loads.as_bytes(), "").unwrap().0[0].1.queued
+        };
+        let queues =
+            r#""decode_prealloc_queue_reqs": 2, "decode_retracted_queue_reqs": 1, "decode_transfer_queue_reqs": 6"#;
+        assert_eq!(queued(queues), Some(3));
+        assert_eq!(queued(""), None);
     }
 
     #[test]

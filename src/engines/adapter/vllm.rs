@@ -36,6 +36,9 @@ pub(super) const ADAPTER: Adapter = Adapter {
     wanted_flags: &[
         WantedFlag::ForLoad("Remove --disable-log-stats, so that Seam sees the load"),
         WantedFlag::Always("Add --enable-prompt-tokens-details if it is not set, so that Seam sees cache hits"),
+        WantedFlag::ForDecode(
+            "Add --enable-per-request-metrics if it is not set, so that Seam gets the time of each KV transfer",
+        ),
     ],
     takes_ignore_eos: true,
     continues_chats: true,

@@ -51,7 +51,7 @@ impl CacheHitEditor {
             Count::CacheRead => Some(self.prefill.cache_read.unwrap_or(0)),
             Count::CacheWritten => Some(self.prefill.cache_written),
             Count::Prompt if self.excludes_hits => Some(self.prefill.tokens),
-            Count::Prompt | Count::Output => None,
+            Count::Prompt | Count::Output | Count::QueueMs => None,
         }
     }
 }

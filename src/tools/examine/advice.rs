@@ -175,6 +175,7 @@ fn wanted_flags(engine: &EngineResult, status: &EngineStatus) -> Vec<String> {
             (engine.token.is_some() && status.load.token_time_ms.is_none()).then_some(advice)
         }
         WantedFlag::Always(advice) => Some(advice),
+        WantedFlag::ForDecode(advice) => (engine.role == EngineRole::Decode).then_some(advice),
     });
     let cache = status.lacks_prefix_cache.then_some("Turn on the prefix cache, so that routing by prefix pays");
     let chat_ids = status.chat_ids_remedy().filter(|_| status.ignores_chat_ids);

@@ -147,7 +147,7 @@ impl Seam {
             return;
         }
         let mut gray = BTreeMap::<NodeName, Vec<_>>::from_iter(warned.iter().map(|host| (host.clone(), Vec::new())));
-        for view in fleet.pair_views().into_iter().filter(|view| view.health.state.is_degraded()) {
+        for view in fleet.gray_pair_views() {
             if let Some((source, to)) = view.hosts {
                 gray.entry(source).or_default().push((to, view.health));
             }

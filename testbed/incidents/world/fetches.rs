@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Call, CallId, EngineEvent, Event, Reply, SECOND, Time, World};
 use crate::incident::{FaultKind, Server};
-use crate::scheduler::Job;
+use crate::scheduler::{BYTES_PER_TOKEN, Job};
 
 /// A fetch that gets no byte fails after this long.
 const FETCH_TIMEOUT: Time = 7 * SECOND;
@@ -19,8 +19,9 @@ pub(super) struct Fetch {
     to: (usize, usize),
     began: Time,
     stalled_until: Time,
-    /// The part of the prompt that the decode engine has not cached.
-    tokens: u64,
+    /// The workers whose reads have not been counted yet, and the bytes of each.
+    reads: u64,
+    read_bytes: u64,
     /// The time that the rest would take alone on a healthy path, in microseconds.
     left_us: f64,
     /// The share of a healthy path's speed that it gets, since `updated_at`.
@@ -54,6 +55,13 @@ impl World<'_> {
             .chain(kinds(to).filter(move |kind| matches!(kind, FaultKind::SlowNic(_)) || is_first && kind.is_of_pair()))
     }
 
+    /// The same between two ranks, with the faults of their own NICs.
+    fn faults_between(&self, from: (usize, usize), to: (usize, usize)) -> impl Iterator<Item = FaultKind> {
+        let of_ranks = [from, to].into_iter().flat_map(|(engine, rank)| self.engines[engine].faults_of(rank));
+        let of_engines = self.path_faults(from.0, to.0).filter(|kind| !kind.is_of_nic());
+        of_engines.chain(of_ranks.filter(|kind| kind.is_of_nic()))
+    }
+
     /// Whether a call is a prefill leg that ends only with its transfer, as in SGLang.
     pub(super) fn awaits_transfer(&self, call: CallId) -> bool {
         self.calls[call].sink.is_some() && self.engines[self.calls[call].engine].server == Server::Sglang
@@ -75,14 +83,23 @@ impl World<'_> {
         let (from, to) = ((engine, rank), (call.engine, call.rank.unwrap()));
         let stalls =
             [from, to].iter().any(|(engine, rank)| self.engines[*engine].stalls_transfer(*rank, &mut self.dice));
+        let workers = self.incident.pools[call.body.pool].workers;
+        let read_bytes = tokens * BYTES_PER_TOKEN / workers;
+        let left_us = (healthy_fetch_time(self, call) * tokens / prompt) as f64;
+        // Half of the workers are done so early that a poll may see their reads without the others.
+        let early_reads = if stalls || self.faults_between(from, to).next().is_some() { 0 } else { workers / 2 };
+        let receiver = &mut self.engines[to.0].ranks[to.1];
+        receiver.record_fetch_start(tokens);
+        receiver.record_reads(early_reads, read_bytes, left_us as Time / 2);
         self.fetches.push(Fetch {
             call: sink,
             from,
             to,
             began: self.now,
             stalled_until: if stalls { self.now + STALL } else { 0 },
-            tokens,
-            left_us: (healthy_fetch_time(self, call) * tokens / prompt) as f64,
+            reads: workers - early_reads,
+            read_bytes,
+            left_us,
             speed: 0.0,
             updated_at: self.now,
             fails_at: None,
@@ -107,9 +124,9 @@ impl World<'_> {
         for fetch in &mut fetches {
             fetch.left_us -= fetch.speed * (self.now - fetch.updated_at) as f64;
             fetch.updated_at = self.now;
-            let stop = self.path_faults(fetch.from.0, fetch.to.0).find_map(|kind| match kind {
-                FaultKind::FailingPair => Some(Some(self.now)),
-                FaultKind::HangingPair | FaultKind::PowerLoss => {
+            let stop = self.faults_between(fetch.from, fetch.to).find_map(|kind| match kind {
+                FaultKind::FailingPair | FaultKind::FailingNic | FaultKind::FailingWorker => Some(Some(self.now)),
+                FaultKind::HangingPair | FaultKind::HangingNic | FaultKind::PowerLoss => {
                     Some(fetch.fails_at.or(Some(self.now + FETCH_TIMEOUT)))
                 }
                 FaultKind::SilentPair => Some(None),
@@ -146,8 +163,10 @@ impl World<'_> {
         }
     }
 
-    fn end_fetch(&mut self, Fetch { call: id, from, to: (number, rank), began, tokens, fails_at, .. }: Fetch) {
-        let has = |wanted| self.path_faults(from.0, number).any(|kind| kind == wanted);
+    fn end_fetch(&mut self, fetch: Fetch) {
+        let Fetch { call: id, from, to: (number, rank), began, reads, read_bytes, fails_at, .. } = fetch;
+        let has = |wanted| self.faults_between(from, fetch.to).any(|kind| kind == wanted);
+        let good_reads = if has(FaultKind::FailingWorker) { reads - 1 } else { 0 };
         let is_broken = self.engines[from.0].process.is_none() || has(FaultKind::BrokenPair);
         let source = self.calls[id].source.unwrap();
         let is_wrong = self.calls[source].is_wrong || has(FaultKind::CorruptPair);
@@ -162,11 +181,12 @@ impl World<'_> {
             self.reply(id, Reply::Error { status: 500, text: "the KV transfer failed" });
         } else if fails_at.is_some() {
             scheduler.record_failed_fetch();
+            scheduler.record_reads(good_reads, read_bytes, self.now - began);
             job.cached = 0;
             scheduler.waiting.push_back(job);
         } else {
             call.is_wrong = is_wrong;
-            scheduler.record_fetch(tokens, self.now - began);
+            scheduler.record_reads(reads, read_bytes, self.now - began);
             scheduler.waiting.push_back(job);
             if self.awaits_transfer(source) {
                 self.reply(source, Reply::Done);

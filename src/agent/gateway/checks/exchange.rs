@@ -20,7 +20,7 @@ use crate::cores::routing::{Cause, Class, Input, Leg, Request, Route, Subject, T
 use crate::engines::EngineKind;
 use crate::engines::connector::LegFields;
 use crate::engines::copy_prompt::{OUTPUT_TOKENS, REQUEST_ID_PREFIX, output_text};
-use crate::engines::signals::PromptCounts;
+use crate::engines::signals::{PromptCounts, Scanner, prefill_transfer_ms};
 
 /// The text of a response, and its times.
 pub(super) type Output = Result<(String, Timing), NoOutput>;
@@ -138,8 +138,13 @@ impl<'a> Exchange<'a> {
         timed: Timed<'_>,
     ) -> Result<(), NoOutput> {
         let salt = format!(r#""{:016x}""#, getrandom::u64().unwrap_or_default());
+        let id = timed.id;
         let (_, started) = self.start(legs, Some(timed), Some(salt)).await?;
-        self.call(&legs.target).finish(started).await.map(drop).map_err(failed)
+        let response = self.call(&legs.target).finish(started).await.map_err(failed)?;
+        if let Some(ms) = Scanner::default().read_counts(&response).queue_ms {
+            self.gateway.cores.router.step(Input::Test(id, TestEvent::Timed(ms.into())));
+        }
+        Ok(())
     }
 
     /// Also returns the time at which the last leg was sent. `salt` is the decode leg's `cache_salt` in JSON.
@@ -231,6 +236,9 @@ impl<'a> Exchange<'a> {
         }
         let on_prefilled = |response: &bytes::Bytes| match &mut timed {
             Some(timed) if prefill_awaits_transfer => {
+                if let Some(ms) = prefill_transfer_ms(response) {
+                    self.gateway.cores.router.step(Input::Test(timed.id, TestEvent::Timed(ms)));
+                }
                 let was_computed =
                     PromptCounts::find(response).is_some_and(|it| it.cached.is_some_and(|n| n < it.tokens / 2));
                 timed.end(if was_computed { TestEvent::ArrivedUncached } else { TestEvent::Arrived });

@@ -103,7 +103,7 @@ impl Leftover {
     async fn discard(self) {
         let Some((mut call, can_reject)) = self.discarder() else { return };
         let (from, to) = (self.prefill.target.endpoint, call.target.endpoint);
-        if can_reject && !call.gateway.cores.router.read(|fleet, _| fleet.is_path_clear(from, to)) {
+        if can_reject && call.gateway.cores.router.read(|fleet, _| fleet.troubled_path(from, to).is_some()) {
             return self.free_by_rejection(call).await;
         }
         // The engine would reject such a request with a limit of one output token. Instead, open a stream and close it
@@ -127,7 +127,13 @@ impl Leftover {
     async fn free_after_failure(self, decode: EndpointId, has_response: bool) {
         sleep(FAILURE_SHOWS_AFTER).await;
         let source = self.prefill.target.endpoint;
-        if (!has_response || self.prefill.gateway.cores.router.read(|fleet, _| fleet.is_path_failing(source, decode)))
+        if (!has_response
+            || self
+                .prefill
+                .gateway
+                .cores
+                .router
+                .read(|fleet, _| fleet.troubled_path(source, decode).is_some_and(|it| it.is_failing())))
             && let Some((call, true)) = self.discarder()
         {
             self.free_by_rejection(call).await;

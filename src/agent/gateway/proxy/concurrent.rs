@@ -6,7 +6,7 @@ use super::super::call::Outcome;
 use super::super::concurrent_legs::{Pair, Stopped, build_legs};
 use super::{Attempt, Next, Proxy};
 use crate::cores::routing::{Failure, Input, Phase, StepResult, Target, Usage};
-use crate::engines::signals::PromptCounts;
+use crate::engines::signals::{PromptCounts, prefill_transfer_ms};
 
 impl Proxy {
     pub(super) async fn concurrent(
@@ -26,6 +26,9 @@ impl Proxy {
                 if prefill.engine.pairing.connector.protocol().counts_fetched_as_cached {
                     self.prefill_counts = Some(counts);
                 }
+            }
+            if let Some(ms) = prefill_transfer_ms(response) {
+                self.gateway.cores.router.step(Input::TransferTime(self.id, ms));
             }
             self.gateway.cores.router.step(Input::PrefillDone(self.id));
             self.set_phase(Some(Phase::Answering));

@@ -28,6 +28,7 @@ impl Proxy {
         attempt.name.clone_into(&mut self.attempt);
         // A decode engine counts what it has fetched as cached.
         self.has_cache_usage = matches!(step, Step::Prefill { .. } | Step::Aggregated { .. });
+        self.awaits_transfer_time = matches!(step, Step::Decode { .. });
         if let Some(target) = computes_prompt {
             let tokens = attempt.request.demand.tokens;
             self.has_prompt_count = false;

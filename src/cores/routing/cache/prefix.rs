@@ -87,7 +87,7 @@ pub(crate) struct PrefixIndex {
 
 /// An index in a router's snapshot, of which indexes are the larger part. It has only each block's last use.
 #[derive(Serialize, Deserialize)]
-struct Stored {
+pub(crate) struct Stored {
     uses: VecDeque<Use>,
     use_count: u64,
     tokens: u64,

@@ -6,24 +6,23 @@ use serde::{Deserialize, Serialize};
 
 use super::adapters::Adapters;
 use super::engine_queue::EngineQueue;
-use super::fetch_counts::FetchCounts;
 use super::lockstep::SharedStep;
 use super::outside_traffic::OutsideTraffic;
 use super::pace::Pace;
 use super::prompts::Prompts;
 use super::target::EngineId;
-use crate::base::model::NodeName;
+use crate::base::core::Mono;
 use crate::cores::routing::cache::{Misses, Offload, PrefixIndex, YoungTokens};
 use crate::cores::routing::copy_on_write::CopyOnWrite;
 use crate::cores::routing::health::{ErrorRate, Silence, Speed};
 use crate::cores::routing::placement::{Admission, Quote, Terms, Weights, cost};
 use crate::cores::routing::request::Demand;
+use crate::engines::{Fetches, Load, RankStatus, State};
 
-use crate::base::core::Mono;
-use crate::engines::{Load, RankStatus, State};
+use crate::base::model::NodeName;
 
 /// The cap on an endpoint's queue time, which keeps sums of costs far from overflowing.
-const MAX_QUEUE_US: u64 = 1 << 50;
+pub(crate) const MAX_QUEUE_US: u64 = 1 << 50;
 
 /// The work that one gateway has in flight on an endpoint. The serialized names are those of the 0.2 mesh protocol.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,15 +79,10 @@ pub(crate) struct Endpoint {
     pub(crate) speed: Speed,
     /// Set if a NIC that carries the endpoint's KV caches has a fault.
     pub(crate) nic_is_down: Option<bool>,
-    pub(crate) fetches: FetchCounts,
+    /// The totals of its last report that had metrics.
+    pub(crate) fetches: Fetches,
     /// See [`RankStatus::fetching`].
     fetching: Option<u32>,
-    /// It has sent a KV cache since its start, so some decode rank is connected to it.
-    pub(crate) has_sent_kv: bool,
-    /// The end and the size of its last test transfer, whose prompt it has cached.
-    pub(crate) last_test: Option<(Mono, u64)>,
-    /// When the latest of its transfers that arrived in time began.
-    pub(crate) last_timely_transfer: Mono,
     /// The time since which the endpoint has reported no new tokens.
     pub(crate) quiet_since: Option<Mono>,
     /// The first and the last of the latest reports in a row in which it generated tokens, and no request waited.
@@ -160,7 +154,7 @@ impl Endpoint {
         self.offload.report(offload_tokens);
         (self.queued, self.fetching) = (queued, rank.fetching);
         if load.is_read {
-            self.fetches.report(rank.fetches.unwrap_or_default());
+            self.fetches = rank.fetches.unwrap_or_default();
         }
         if queued > Some(0) && load.running > 0 {
             self.full_at = Some(load.running);
@@ -217,6 +211,22 @@ impl Endpoint {
     /// The requests that may have been waiting for their KV caches at the last report.
     pub(crate) fn fetching(&self) -> u32 {
         self.fetching.unwrap_or(self.load.waiting.saturating_sub(self.queued.unwrap_or(0)))
+    }
+
+    pub(crate) fn lacks_memory(&self, tokens: u64) -> bool {
+        self.load.kv_tokens > 0 && self.load.kv_tokens_free < self.unreported_tokens.max(tokens)
+    }
+
+    /// Whether a decode leg of this size may have to wait for a place in the batch, or for KV memory.
+    pub(crate) fn may_queue(&self, tokens: u64) -> bool {
+        self.queued > Some(0)
+            || self.lacks_memory(tokens)
+            || self.batch_limit().is_some_and(|limit| self.batch_size() > limit)
+    }
+
+    /// Whether both of its last reports had more requests than the gateways have sent it.
+    pub(crate) fn has_outside_requests(&self) -> bool {
+        self.others_before > 0 && self.load.requests() > self.reported_responses
     }
 
     /// Whether less than a quarter of its batch or of its KV memory is free.
@@ -404,7 +414,7 @@ impl Endpoint {
     pub(super) fn reset(&mut self) {
         self.forget_prefixes();
         (self.pace, self.offload, self.hit_alignment, self.error_rate) = Default::default();
-        (self.fetches, self.has_sent_kv, self.last_test) = Default::default();
+        self.fetches = Fetches::default();
         self.silence.clear();
     }
 

@@ -8,11 +8,14 @@ use super::address::Address;
 use super::agent_pause::Pause;
 use super::endpoint::Endpoint;
 use super::target::{Contact, EndpointId, EngineId};
-use crate::base::model::{NodeName, Role, coded};
-use crate::cores::routing::request::{Demand, Lookup, Route, hash_of, key_of};
-
 use crate::base::core::Mono;
+use crate::cores::routing::request::{Demand, Lookup, Route, hash_of, key_of};
 use crate::engines::{EngineKind, EngineStatus, Features, State};
+
+use crate::base::model::{NodeName, Role, coded};
+
+/// The least time to transfer the KV cache of one token, in microseconds: 128 KiB at 250 Gbit/s.
+const MIN_TRANSFER_US: u64 = 4;
 
 coded!(
     /// The legs that an engine serves.
@@ -331,5 +334,11 @@ impl Engine {
     /// The engine's endpoints, with their ids.
     pub(crate) fn ranks(&self) -> impl Iterator<Item = (EndpointId, &Endpoint)> + Clone {
         (0..).zip(&self.endpoints).map(|(rank, endpoint)| (EndpointId { engine: self.id, rank }, endpoint))
+    }
+
+    /// The usual time to fetch the KV cache of one token, in microseconds.
+    #[inline]
+    pub(crate) fn usual_transfer_us(&self) -> u64 {
+        self.transfer_us.max(MIN_TRANSFER_US)
     }
 }

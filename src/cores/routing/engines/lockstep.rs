@@ -9,7 +9,6 @@
 use serde::{Deserialize, Serialize};
 
 use super::target::EndpointId;
-
 use crate::base::core::Mono;
 
 /// The responses of one step reach the gateway within this many milliseconds.

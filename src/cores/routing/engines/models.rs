@@ -5,9 +5,8 @@ use std::sync::Arc;
 
 use super::registry::Engines;
 use super::target::{Contact, EngineId, Target};
-use crate::cores::routing::request::{Demand, Lookup, key_of};
-
 use crate::base::core::Mono;
+use crate::cores::routing::request::{Demand, Lookup, key_of};
 use crate::engines::Model;
 
 impl Engines {

@@ -6,15 +6,15 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::Fleet;
-use crate::cores::health::Handover;
+use crate::base::model::{NodeName, Role};
 use crate::cores::routing::cache::{Blocks, PREFIX_HASH_VERSION, samples};
 use crate::cores::routing::engines::{Endpoint, EndpointId, Engines, Work};
 use crate::cores::routing::health::{CheckMode, SharedCheck, SharedVerdict};
-use crate::cores::routing::paths::{SharedPair, SharedSample};
+use crate::cores::routing::paths::{SharedMember, SharedPair, SharedSample};
 use crate::cores::routing::placement::RecentPrompts;
 use crate::cores::routing::queue::Backlogs;
 
-use crate::base::model::{NodeName, Role};
+use crate::cores::health::Handover;
 
 /// One gateway's update for another. Later versions may add fields.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -44,6 +44,9 @@ pub struct PeerUpdate {
     /// The samples of KV transfers since the last update.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) samples: Vec<SharedSample>,
+    /// The transfers since the last update whose decode ranks have counted a failed fetch.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) members: Vec<SharedMember>,
     /// Set if the gateway checks output. The one with the lowest ticket goes first.
     #[serde(skip_serializing_if = "Option::is_none")]
     check_ticket: Option<u64>,
@@ -118,7 +121,7 @@ impl Fleet {
         }
         self.demand.set_peer_backlogs(gateway, &update.backlogs);
         self.update_checks(|checker| checker.set_peer(gateway, update.check_ticket, &update.verdicts));
-        self.adopt_samples(&update.samples);
+        self.update_paths(|paths, cx| paths.adopt(cx, &update.samples, &update.members));
         for (at, (name, blocks)) in update.sent.iter().enumerate() {
             let Some(engine) = self.engines.id_of(name).and_then(|id| self.engines.by_id_mut(id)) else { continue };
             // A peer that names no rank has left the choice to the engine.

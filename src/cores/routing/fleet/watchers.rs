@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use super::Fleet;
-use crate::base::model::NodeName;
-use crate::cores::routing::engines::{Contact, Endpoint, EngineId, Proof, StatusUpdate};
-use crate::engines::{Credentials, EngineStatus, Incarnation};
-
 use crate::base::core::Mono;
+use crate::cores::routing::engines::{Contact, Endpoint, EngineId, Proof, StatusUpdate};
+
+use crate::base::model::NodeName;
+use crate::engines::{Credentials, EngineStatus, Incarnation};
 
 impl Fleet {
     pub(crate) fn update(&mut self, now: Mono, mut update: StatusUpdate) {
@@ -23,7 +23,7 @@ impl Fleet {
         engine.choices_at_status = self.placement.choices;
         let changes = engine.accept_status(now, status, age_ms, credentials);
         if changes.has_woken {
-            self.paths.forget_connections(id);
+            self.paths.transfers.forget_connections(id);
         }
         if changes.has_restarted {
             self.paths.record_restart(id);
@@ -35,7 +35,7 @@ impl Fleet {
             self.health.poison.record_engine_crash(id);
         }
         self.engines.free_cancelled_slots(now, id);
-        self.read_transfer_metrics(id);
+        self.update_paths(|paths, cx| paths.read_poll(cx, id));
         if changes.is_renewed {
             let started_at = self.engines.first_status_at.unwrap_or(now);
             self.update_checks(|checker| checker.renew(id, started_at));
@@ -79,17 +79,19 @@ impl Fleet {
         let is_busy = |rank: &Endpoint| rank.work().responses > 0 || rank.work().prefills > 0;
         self.engines.named(name).is_some_and(|it| {
             it.endpoints.iter().any(|rank| rank.last_chosen > it.choices_at_status || is_busy(rank))
-                || self.paths.awaits_poll(it.id)
+                || self.paths.transfers.awaits_poll(it.id)
         })
     }
 
     /// Whether routing depends on news of the engine with this name: it has got a burst of requests that it may have no
-    /// room for, or some engine has aborted requests, which an operator's pause of all engines may cause.
+    /// room for, one of its ranks is under an inquiry, or some engine has aborted requests, which an operator's pause of all engines may cause.
     pub fn needs_poll(&self, name: &NodeName) -> bool {
         let is_untried =
             |rank: &Endpoint| rank.load.is_read && rank.queue.has_unknown_capacity(rank.silence.unanswered());
         self.health.has_recent_aborts()
-            || self.engines.named(name).is_some_and(|it| it.endpoints.iter().any(is_untried))
+            || self.engines.named(name).is_some_and(|it| {
+                it.endpoints.iter().any(is_untried) || self.paths.transfers.inquiries.awaits_poll(it.id)
+            })
     }
 
     /// Whether no agent reports the engine that was configured with this name, and it is not ejected.

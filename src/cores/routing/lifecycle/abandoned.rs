@@ -4,7 +4,7 @@
 use super::abandoned_leg::{AbandonedLeg, LegEnd};
 use super::dispatcher::Dispatcher;
 use crate::cores::routing::fleet::Fleet;
-use crate::cores::routing::paths::Owner;
+use crate::cores::routing::paths::{Ending, Owner};
 
 /// An engine's metrics show a leg within this many milliseconds.
 const SHOWS_WITHIN_MS: u64 = 1_000;
@@ -17,7 +17,7 @@ impl Dispatcher<'_> {
         if let Some(rank) = self.fleet.engines.endpoint_mut(leg.decode.endpoint) {
             rank.responses += 1;
         }
-        self.fleet.paths.change_owner(Owner::Request(request), Owner::Abandoned(id));
+        self.fleet.paths.transfers.change_owner(Owner::Request(request), Owner::Abandoned(id));
         self.fleet.abandoned.insert(id, leg);
     }
 
@@ -25,7 +25,8 @@ impl Dispatcher<'_> {
         let Some(AbandonedLeg { prefill, decode, is_prefilling, .. }) = self.fleet.abandoned.remove(&id) else {
             return;
         };
-        self.fleet.end_transfer(Owner::Abandoned(id), end == LegEnd::Arrived);
+        let ending = if end == LegEnd::Arrived { Ending::Arrived } else { Ending::Cancelled };
+        self.fleet.update_paths(|paths, cx| paths.end_transfer(cx, Owner::Abandoned(id), ending));
         if let Some(rank) = self.fleet.engines.endpoint_mut(decode.endpoint) {
             rank.responses = rank.responses.saturating_sub(1);
             rank.record_ended(1);

@@ -17,7 +17,12 @@ impl Dispatcher<'_> {
         self.fleet.health.outliers.record_attempt(&mut self.fleet.engines, target.endpoint);
         self.fleet.placement.record(now, demand, choice);
         if source.is_none() {
-            self.fleet.delay_transfers(target.endpoint, target.uncached_tokens);
+            self.fleet.paths.transfers.delay_by_prompt(
+                now,
+                &self.fleet.engines,
+                target.endpoint,
+                target.uncached_tokens,
+            );
         }
         let Some(endpoint) = self.fleet.engines.endpoint_mut(target.endpoint) else { return };
         *if *purpose == Purpose::Prefill { &mut endpoint.prefills } else { &mut endpoint.responses } += 1;

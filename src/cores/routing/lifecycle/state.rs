@@ -30,13 +30,14 @@ use serde::{Deserialize, Serialize};
 
 use super::dispatcher::Dispatcher;
 use super::step::{Placement, RejectReason, Rejection, Step, StepResult, Trace};
-use crate::base::model::NodeName;
+use crate::base::core::Mono;
 use crate::cores::policy::limits::Limits;
 use crate::cores::policy::objections::Objection;
 use crate::cores::routing::cache::{Blocks, PinnedPrompt};
 use crate::cores::routing::engines::{EndpointId, EngineId, Target};
 use crate::cores::routing::fleet::Fleet;
 use crate::cores::routing::health::{BreakerKey, BrokenStreams};
+use crate::cores::routing::paths::Needs;
 use crate::cores::routing::placement::{Admission, Exclusions};
 use crate::cores::routing::queue::{Ticket, WaitReason};
 use crate::cores::routing::report::{Attempt, NotSplit, PathChoice, ServingMode};
@@ -49,7 +50,7 @@ use retry::FailedLeg;
 pub use stalls::Remedy;
 pub(crate) use waiting::QUEUE_FULL;
 
-use crate::base::core::Mono;
+use crate::base::model::NodeName;
 
 /// The most attempts kept in a request's record. One that waits for capacity may have many.
 const MAX_ATTEMPTS: usize = 8;
@@ -255,6 +256,10 @@ impl RequestState {
 
     pub(crate) fn set_limits(&mut self, limits: Limits) {
         (self.failed_prefill.limits, self.failed_decode.limits) = (limits, limits);
+    }
+
+    fn needs(&self) -> Needs {
+        self.failed_decode.needs()
     }
 
     fn limits(&self) -> Limits {

@@ -9,8 +9,12 @@ use crate::cores::routing::engines::{EndpointId, EngineId};
 /// The prefill and the decode engine.
 pub(crate) type Pair = (EngineId, EngineId);
 
-pub(super) fn pairs_from(prefill: EngineId) -> RangeInclusive<Pair> {
+pub(crate) fn pairs_from(prefill: EngineId) -> RangeInclusive<Pair> {
     (prefill, EngineId(0))..=(prefill, EngineId(u32::MAX))
+}
+
+pub(crate) fn is_end_of((prefill, decode): Pair, engine: EngineId) -> bool {
+    prefill == engine || decode == engine
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -24,16 +28,16 @@ pub(crate) enum Side {
 pub(crate) struct End {
     pub(crate) engine: EngineId,
     /// The rank's position; `None` stands for any of several.
-    pub(super) rank: Option<u16>,
-    pub(super) has_siblings: bool,
+    pub(crate) rank: Option<u16>,
+    pub(crate) has_siblings: bool,
     /// The hash of the engine's rack.
-    pub(super) rack: Option<u64>,
+    pub(crate) rack: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Path {
     /// The hash of the base model.
-    pub(super) model: u64,
+    pub(crate) model: u64,
     pub(crate) from: End,
     pub(crate) to: End,
 }
@@ -58,8 +62,19 @@ pub(crate) enum Part {
     },
 }
 
+impl Side {
+    pub(crate) fn other(self) -> Self {
+        if self == Self::Prefill { Self::Decode } else { Self::Prefill }
+    }
+}
+
 impl End {
-    pub(super) fn parts(self, side: Side) -> [Option<Part>; 2] {
+    /// Its rank, or the engine's first if it stands for any.
+    pub(crate) fn endpoint(self) -> EndpointId {
+        EndpointId { engine: self.engine, rank: self.rank.unwrap_or(0) }
+    }
+
+    pub(crate) fn parts(self, side: Side) -> [Option<Part>; 2] {
         let nic = self.rank.map(|rank| Part::Nic(side, EndpointId { engine: self.engine, rank }));
         [nic, if self.has_siblings { Some(Part::Engine(side, self.engine)) } else { None }]
     }
@@ -70,19 +85,23 @@ impl Path {
         (self.from.engine, self.to.engine)
     }
 
-    pub(super) fn end(self, side: Side) -> End {
+    pub(crate) fn end(self, side: Side) -> End {
         if side == Side::Prefill { self.from } else { self.to }
     }
 
+    pub(crate) fn with_end(self, side: Side, end: End) -> Self {
+        if side == Side::Prefill { Self { from: end, ..self } } else { Self { to: end, ..self } }
+    }
+
     /// The two racks, if they are known and differ.
-    pub(super) fn racks(self) -> Option<(u64, u64)> {
+    pub(crate) fn racks(self) -> Option<(u64, u64)> {
         let (from, to) = self.from.rack.zip(self.to.rack)?;
         if from == to { None } else { Some((from.min(to), from.max(to))) }
     }
 
-    pub(super) fn parts(self) -> impl Iterator<Item = Part> {
-        let ([sending_nic, sender], [receiving_nic, receiver]) =
-            (self.from.parts(Side::Prefill), self.to.parts(Side::Decode));
+    pub(crate) fn parts(self) -> impl Iterator<Item = Part> {
+        let [sending_nic, sender] = self.from.parts(Side::Prefill);
+        let [receiving_nic, receiver] = self.to.parts(Side::Decode);
         let racks = self.racks();
         let all = [
             sending_nic,
@@ -98,22 +117,31 @@ impl Path {
         all.into_iter().flatten()
     }
 
-    pub(super) fn crosses(self, part: Part) -> bool {
+    pub(crate) fn crosses(self, part: Part) -> bool {
         self.parts().any(|own| own == part)
     }
 
-    pub(super) fn shares_nic_with(self, other: Self) -> bool {
+    pub(crate) fn shares_nic_with(self, other: Self) -> bool {
         self.from == other.from || self.to == other.to
     }
 }
 
 impl Part {
     /// The end that it belongs to; `None` if it lies between the engines.
-    pub(super) fn side(self) -> Option<Side> {
+    pub(crate) fn side(self) -> Option<Side> {
         if let Self::Nic(side, _) | Self::Engine(side, _) = self { Some(side) } else { None }
     }
 
-    pub(super) fn is_fabric(self) -> bool {
+    /// The pair by which a path crosses the fabric, or the rank by which it crosses an engine.
+    pub(crate) fn section_on(self, path: Path) -> Option<Self> {
+        match self {
+            Self::Fabric { .. } => Some(Self::Pair(path.pair())),
+            Self::Engine(side, _) => path.end(side).rank.map(|_| Self::Nic(side, path.end(side).endpoint())),
+            Self::Nic(..) | Self::Uplink { .. } | Self::Racks(..) | Self::Pair(_) => None,
+        }
+    }
+
+    pub(crate) fn is_fabric(self) -> bool {
         matches!(self, Self::Fabric { .. })
     }
 }

@@ -2,11 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::baseline::Reference;
-use super::late::Symptom;
-use crate::base::model::NodeName;
-
+use super::observation::{Reference, Symptom};
 use crate::base::core::Mono;
+
+use crate::base::model::NodeName;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SharedPair {
@@ -33,7 +32,7 @@ struct Trouble {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Fault {
+pub(crate) struct Fault {
     symptom: Symptom,
     ranks: (u16, u16),
     tokens: u64,

@@ -1,108 +1,99 @@
-//! Gateways send each other their samples, and each judges for itself. A gateway sends only its own samples and numbers
-//! them, so none counts twice.
+//! Gateways send each other their observations, and each judges for itself. A gateway sends only its own and numbers
+//! them, so none counts twice. They also send the members of their groups.
 
-use super::baseline;
-use super::baseline::{MIN_SAMPLES, OWN_SAMPLES, Reference, Size};
-use super::evidence::MEMORY;
-use super::part::End;
-use super::sample::{Outcome, Sample, SharedEnd, SharedSample};
-use crate::cores::routing::fleet::{Fleet, PeerUpdate};
-
+use super::Paths;
+use super::exchange::{MAX_SHARED, News, SharedEnd, SharedMember, SharedSample};
+use super::observation::{Observation, Outcome, Symptom};
+use super::part::{End, Path};
+use super::scales::MEMORY;
+use super::transfers::{Context, Member};
 use crate::base::core::Mono;
+use crate::cores::routing::engines::Engines;
 
-/// The most samples that wait to be sent, and the most gateways whose samples are taken.
-const MAX_SHARED: usize = 1_024;
-
-impl Fleet {
-    /// Takes a sample of this gateway's own.
-    pub(super) fn publish(&mut self, sample: Sample) {
-        let paths = &mut self.paths;
-        // A timely transfer matters only after a late one.
-        if paths.evidence.len() > 0 || !matches!(sample.outcome, Outcome::Timely { .. }) {
-            let outbox = &mut paths.exchange.outbox;
-            outbox.push_back((outbox.back().map_or(1, |(last, _)| last + 1), sample));
-            if outbox.len() > MAX_SHARED {
-                outbox.pop_front();
-            }
-        }
-        if paths.add_sample(sample, sample.began) {
-            paths.judge_soon(self.now);
-        }
-    }
-
-    /// Adds the samples of KV transfers that follow `cursor` to an update, and returns the number that the peer has
-    /// missed. `cursor` starts as 0, so a gateway that joins gets the recent past.
-    pub fn share_samples(&self, cursor: &mut u64, update: &mut PeerUpdate) -> usize {
-        let outbox = &self.paths.exchange.outbox;
-        let Some(((first, _), (last, _))) = outbox.front().zip(outbox.back()) else { return 0 };
+impl Paths {
+    /// The news that follow `cursor`, and the number of those that the peer has missed. `cursor` starts as 0, so a
+    /// gateway that joins gets the recent past.
+    pub(crate) fn share(
+        &self,
+        now: Mono,
+        engines: &Engines,
+        cursor: &mut u64,
+    ) -> (Vec<SharedSample>, Vec<SharedMember>, usize) {
+        let mut samples = Vec::new();
+        let mut members = Vec::new();
+        let outbox = &self.exchange.outbox;
+        let Some(((first, _), (last, _))) = outbox.front().zip(outbox.back()) else { return (samples, members, 0) };
         let known = std::mem::replace(cursor, *last);
-        if known == 0 && self.paths.evidence.suspects.is_empty() {
-            // The samples that ended a fault may be those of a third gateway.
-            return 0;
+        if known == 0 && self.is_all_clear() && !self.transfers.has_open_groups() {
+            // The observations that ended a fault may be those of a third gateway.
+            return (samples, members, 0);
         }
-        let name = |end: End| {
-            let contact = &self.engines.by_id(end.engine)?.contact;
-            Some(SharedEnd { engine: contact.name.clone(), process: contact.process, rank: end.rank })
-        };
-        let new = outbox.iter().skip((known + 1).saturating_sub(*first) as usize);
-        for &(sequence, Sample { transfer, path, began, outcome }) in new {
-            if let Some((from, to)) = name(path.from).zip(name(path.to)).filter(|_| self.now.since(began) < MEMORY) {
-                update.samples.push(SharedSample {
-                    sequence,
-                    transfer,
-                    from,
-                    to,
-                    age_ms: self.now.ms_since(began),
-                    outcome,
-                });
-            }
-        }
-        if known == 0 { 0 } else { first.saturating_sub(known + 1) as usize }
-    }
-
-    pub(crate) fn adopt_samples(&mut self, shared: &[SharedSample]) {
-        let mut is_urgent = false;
-        for shared in shared.iter().take(MAX_SHARED) {
-            let (taken, gateway) = (&mut self.paths.exchange.taken, shared.transfer.gateway);
-            match taken.get(&gateway) {
-                Some((last, _)) if shared.sequence <= *last => {}
-                None if taken.len() >= MAX_SHARED => self.paths.dropped += 1,
-                Some(_) | None => {
-                    taken.insert(gateway, (shared.sequence, self.now));
-                    is_urgent |= self.adopt(shared).unwrap_or(false);
+        for &(sequence, news) in outbox.iter().skip((known + 1).saturating_sub(*first) as usize) {
+            match news {
+                News::Observation(Observation { transfer, path, began, outcome }) if now.since(began) < MEMORY => {
+                    let Some((from, to)) = name_ends(engines, path) else { continue };
+                    samples.push(SharedSample { sequence, transfer, from, to, age_ms: now.ms_since(began), outcome });
+                }
+                News::Observation(_) => {}
+                News::Member(Member { path, failures, gateway, tokens, is_new, explains_failure }) => {
+                    let Some((from, to)) = name_ends(engines, path) else { continue };
+                    members.push(SharedMember { from, to, failures, gateway, tokens, is_new, explains_failure });
                 }
             }
         }
+        (samples, members, if known == 0 { 0 } else { first.saturating_sub(known + 1) as usize })
+    }
+
+    /// Takes another gateway's news.
+    pub(crate) fn adopt(&mut self, cx: Context<'_>, samples: &[SharedSample], members: &[SharedMember]) {
+        for shared in members.iter().take(MAX_SHARED) {
+            let &SharedMember { ref from, ref to, failures, gateway, tokens, is_new, explains_failure } = shared;
+            if let Some(path) = find_path(cx.engines, from, to) {
+                self.transfers.add_member(cx.now, Member { path, failures, gateway, tokens, is_new, explains_failure });
+            }
+        }
+        let mut is_urgent = false;
+        for shared in samples.iter().take(MAX_SHARED) {
+            if self.exchange.take(cx.now, shared) {
+                is_urgent |= self.adopt_sample(cx, shared);
+            }
+        }
         if is_urgent {
-            self.paths.judge_soon(self.now);
+            self.judge_soon(cx.now);
         }
     }
 
-    /// Returns whether the sample may change a state at once; `None` if its engines are not known here.
-    fn adopt(&mut self, shared: &SharedSample) -> Option<bool> {
+    /// Returns whether the observation may change a part's condition at once.
+    fn adopt_sample(&mut self, cx: Context<'_>, shared: &SharedSample) -> bool {
         let &SharedSample { transfer, ref from, ref to, age_ms, mut outcome, .. } = shared;
         if let Outcome::Late(late) | Outcome::Revised(late) = &mut outcome {
+            if late.symptom == Symptom::PossiblyFailed {
+                return false;
+            }
             late.took = late.took.min(MEMORY);
         }
-        let find = |end: &SharedEnd| {
-            let engine = self.engines.named(&end.engine).filter(|engine| engine.contact.process == end.process)?;
-            engine.endpoints.get(usize::from(end.rank.unwrap_or(0))).map(|_| engine)
-        };
-        let path = find(to)?.path_from(find(from)?.end(from.rank), to.rank);
-        let has_baseline = self.paths.models.get(&path.model).is_some_and(|it| it.samples.len() >= MIN_SAMPLES);
-        let record = self.paths.record_mut(path)?;
-        match outcome {
-            Outcome::Timely { .. } => self.mark_connected(path),
-            // Without a baseline, this gateway would take any test for timely.
-            Outcome::Late(late) if !has_baseline && record.samples.len() == 0 && late.reference != Reference::None => {
-                let (size, ms) = (Size { tokens: late.tokens, beside_tokens: 0 }, late.usual.as_millis() as u64);
-                let usual = baseline::Sample { pair: path.pair(), size, ms };
-                (0..MIN_SAMPLES).for_each(|_| record.samples.add(usual, OWN_SAMPLES));
-            }
-            Outcome::Late(_) | Outcome::Revised(_) | Outcome::Withdrawn => {}
+        let Some(path) = find_path(cx.engines, from, to) else { return false };
+        if !self.transfers.admit_shared(cx.now, path, outcome) {
+            return false;
         }
-        let began = Mono(self.now.0.saturating_sub(age_ms.saturating_mul(1_000_000)));
         // The other gateway's next test is then due first, so that one gateway's tests serve all.
-        Some(self.paths.add_sample(Sample { transfer, path, began, outcome }, self.now))
+        self.observe(Observation { transfer, path, began: cx.now.minus_ms(age_ms), outcome }, cx.now)
     }
+}
+
+fn name_ends(engines: &Engines, path: Path) -> Option<(SharedEnd, SharedEnd)> {
+    let name = |end: End| {
+        let contact = &engines.by_id(end.engine)?.contact;
+        Some(SharedEnd { engine: contact.name.clone(), process: contact.process, rank: end.rank })
+    };
+    name(path.from).zip(name(path.to))
+}
+
+/// Returns `None` if an end is not known here, or is another process.
+fn find_path(engines: &Engines, from: &SharedEnd, to: &SharedEnd) -> Option<Path> {
+    let find = |end: &SharedEnd| {
+        let engine = engines.named(&end.engine).filter(|engine| engine.contact.process == end.process)?;
+        engine.endpoints.get(usize::from(end.rank.unwrap_or(0))).map(|_| engine)
+    };
+    Some(find(to)?.path_from(find(from)?.end(from.rank), to.rank))
 }

@@ -8,12 +8,11 @@ use super::cost::SPLIT_US;
 use super::exclusions::{Admission, Exclusions};
 use super::pick::Pick;
 use super::search::{Candidate, Search};
+use crate::base::model::{NodeName, Role};
 use crate::cores::routing::engines::{Endpoint, EndpointId, Engine, Purpose};
 use crate::cores::routing::health::{Problem, Verdict};
 use crate::cores::routing::request::Demand;
 use crate::cores::routing::rules::Policy;
-
-use crate::base::model::{NodeName, Role};
 
 /// A request with at least this many uncached tokens is served locally (aggregated on a decode engine) only if that is
 /// cheaper by [`LOCAL_MARGIN_US`]. Costs are estimates, so the margin favours the running streams.
@@ -73,7 +72,7 @@ impl<'a> Placer<'a> {
                 path_us = self.best_path_us(engine, receivers.get_or_init(|| self.receivers(demand, excluded)));
             }
             // The agents also blame a host for what its own records have told them, which must not count twice.
-            let has_slow_path = engine.is_blamed && path_us == 0 && !self.paths.has_gray_from(engine.id)
+            let has_slow_path = engine.is_blamed && path_us == 0 && !self.paths.estimates.has_gray_from(engine.id)
                 || all_partners(&|it| of_pair(it).is_failing());
             let verdict = match has_slow_path && has_bad_pairs {
                 true => {

@@ -4,13 +4,13 @@ use super::Placer;
 use super::choice::DecodeSearch;
 use super::pick::Pick;
 use super::search::Search;
-use crate::cores::policy::forecast::{PathEstimate, Unavailable};
+use crate::base::model::{NodeName, Role};
 use crate::cores::policy::limits::Limits;
 use crate::cores::routing::engines::{Endpoint, EndpointId, Engine};
 use crate::cores::routing::health::{Problem, Verdict};
-use crate::cores::routing::paths::PathCondition;
+use crate::cores::routing::paths::{Needs, PathCondition};
 
-use crate::base::model::{NodeName, Role};
+use crate::cores::policy::forecast::{PathEstimate, Unavailable};
 
 pub(crate) struct HostEstimate<'a> {
     pub(crate) host: &'a NodeName,
@@ -53,7 +53,7 @@ impl<'a> Placer<'a> {
                 Some(_) => self.unavailable(search, engine, cause(search, engine, engine.verdict())),
                 None => self.unavailable(search, engine, Unavailable::Unknown),
             };
-            let mut offered_ms = estimate.cost_for(&search.excluded.limits);
+            let mut offered_ms = self.cost_for(&estimate, &search.excluded.limits);
             // Only the router knows that a cheaper engine has enough requests waiting.
             if offered_ms.take_if(|_| state(engine) != wanted).is_some_and(|ms| ms < own_ms) {
                 estimate.unavailable = Some(Unavailable::Full);
@@ -89,28 +89,44 @@ impl<'a> Placer<'a> {
         let mut estimate =
             PathEstimate { cost_ms: Some(millis(cost_us)), ..self.figures(decode.prefill, (engine, id), tokens) };
         if let Some(path) = estimate.gray().and_then(|_| self.engines.path(decode.prefill, id)) {
-            let penalty_us = |limits| self.paths.penalty(path, limits).total_us(tokens);
-            let cost_with =
-                |limits| Some(millis(cost_us.saturating_sub(penalty_us(excluded.limits)) + penalty_us(limits)));
-            (estimate.cost_ms, estimate.refused_cost_ms) = if self.paths.admits(path, excluded.limits) {
-                (estimate.cost_ms, cost_with(Limits::TIGHTEST))
-            } else {
-                (cost_with(Limits::LOOSEST), estimate.cost_ms)
+            let own = self.paths.assess(path, excluded.needs());
+            let cost_with = |limits| {
+                let penalty = self.paths.assess(path, Needs { limits, ..excluded.needs() }).penalty;
+                Some(millis(cost_us.saturating_sub(own.penalty.total_us(tokens)) + penalty.total_us(tokens)))
             };
+            if own.is_admissible {
+                estimate.refused_cost_ms = cost_with(Limits::TIGHTEST);
+            } else {
+                estimate.refused_cost_ms = estimate.cost_ms;
+                estimate.cost_ms = cost_with(Limits::LOOSEST);
+            }
         }
         (id, estimate)
     }
 
     /// The health of a path, and the time of a transfer of this many tokens on it.
     pub(super) fn figures(self, prefill: EndpointId, (engine, id): (&Engine, EndpointId), tokens: u64) -> PathEstimate {
+        let usual_us =
+            tokens * (engine.usual_transfer_us() + self.paths.transfers.extra_us((prefill.engine, engine.id)));
         let path = if self.paths.is_all_clear() { None } else { self.engines.path(prefill, id) };
-        let usual_us = tokens * (engine.usual_transfer_us() + self.paths.extra_us((prefill.engine, engine.id)));
-        let predicted_ms = millis(usual_us + path.map_or(0, |path| self.paths.mean_delay_us(path, tokens))).max(1);
-        PathEstimate { predicted_ms, health: path.and_then(|path| self.paths.health(path)), ..PathEstimate::default() }
+        let Some(assessment) = path.map(|path| self.paths.inspect(path)) else {
+            return PathEstimate { predicted_ms: millis(usual_us).max(1), ..PathEstimate::default() };
+        };
+        PathEstimate {
+            predicted_ms: millis(usual_us + assessment.mean_delay_us(tokens)).max(1),
+            health: assessment.health(),
+            risk: assessment.risk,
+            ..PathEstimate::default()
+        }
+    }
+
+    /// The cost of an estimate for a class, by the same verdict as its assessment.
+    pub(crate) fn cost_for(self, estimate: &PathEstimate, limits: &Limits) -> Option<u32> {
+        estimate.cost_for(limits, self.health.thresholds.prs_reject_threshold)
     }
 
     fn unavailable(self, search: DecodeSearch<'_>, engine: &Engine, why: Unavailable) -> PathEstimate {
-        let health = self.path_between(search.prefill, engine).and_then(|path| self.paths.health(path));
+        let health = self.path_between(search.prefill, engine).and_then(|path| self.paths.inspect(path).health());
         PathEstimate { health, unavailable: Some(why), ..PathEstimate::default() }
     }
 }

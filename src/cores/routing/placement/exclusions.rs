@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::cores::policy::limits::Limits;
 use crate::cores::routing::engines::{EndpointId, EngineId, Target};
 use crate::cores::routing::health::BreakerKey;
+use crate::cores::routing::paths::{Needs, Part};
 
 /// How full an endpoint may be when a request is sent there.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,11 +36,17 @@ pub(crate) struct Exclusions {
     pub(crate) admission: Admission,
     /// They decide which gray paths the request avoids.
     pub(crate) limits: Limits,
+    /// The gray part whose half-open permit the request holds.
+    pub(crate) permit: Option<Part>,
     /// An endpoint counts as full if the prompt would evict young tokens of a class that is this urgent.
     pub(crate) needs_room_for: Option<u8>,
 }
 
 impl Exclusions {
+    pub(crate) fn needs(&self) -> Needs {
+        Needs { limits: self.limits, permit: self.permit }
+    }
+
     pub(crate) fn add_engine(&mut self, engine: EngineId) {
         if !self.covers_engine(engine) {
             self.failed.push((engine, None));

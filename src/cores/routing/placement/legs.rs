@@ -5,12 +5,11 @@ use super::choice::{DecodeSearch, Scope};
 use super::estimates::HostEstimate;
 use super::exclusions::Exclusions;
 use super::pick::Pick;
+use crate::cores::policy::forecast::{PathEstimate, Unavailable};
 use crate::cores::routing::engines::{EndpointId, EngineId, Engines, Target};
 use crate::cores::routing::lifecycle::PlacementQuery;
 use crate::cores::routing::request::Demand;
 use crate::cores::routing::rules::Policy;
-
-use crate::cores::policy::forecast::{PathEstimate, Unavailable};
 
 /// The maximum number of hosts that a placement query excludes, and of those that it has costs for.
 const MAX_QUERY_HOSTS: usize = 1_000;
@@ -37,7 +36,7 @@ impl Placer<'_> {
             offered_ms: None,
         }));
         let order = |it: &HostEstimate<'_>| {
-            (it.offered_ms.is_none(), it.estimate.cost_for(&search.excluded.limits).unwrap_or(u32::MAX))
+            (it.offered_ms.is_none(), self.cost_for(&it.estimate, &search.excluded.limits).unwrap_or(u32::MAX))
         };
         hosts.sort_unstable_by(|a, b| a.host.cmp(b.host).then_with(|| order(a).cmp(&order(b))));
         hosts.dedup_by_key(|it| it.host);

@@ -2,7 +2,7 @@
 
 use super::Placer;
 use super::choice::DecodeSearch;
-use crate::cores::policy::forecast::{PathEstimate, Unavailable};
+use crate::base::model::{Blame, Role};
 use crate::cores::policy::limits::Limits;
 use crate::cores::routing::engines::{Endpoint, EndpointId, EndpointName, Engine};
 use crate::cores::routing::health::Verdict;
@@ -11,7 +11,7 @@ use crate::cores::routing::report::PathOption;
 use crate::cores::routing::request::Demand;
 use crate::cores::routing::rules::Policy;
 
-use crate::base::model::{Blame, Role};
+use crate::cores::policy::forecast::{PathEstimate, Unavailable};
 
 /// The most candidates of a record. Its `topology` counts all.
 const MAX_OPTIONS: usize = 8;
@@ -36,13 +36,13 @@ impl Placer<'_> {
         };
         let best = self.judge_engine(search.into(), engine.into()).max(self.judge_rank(search.into(), (chosen, rank)));
         let first = self.estimate(search, engine, best, &|id, _| id == chosen);
-        let cost = |estimate: &PathEstimate| estimate.cost_for(&search.excluded.limits).unwrap_or(u32::MAX);
+        let cost = |estimate: &PathEstimate| self.cost_for(estimate, &search.excluded.limits).unwrap_or(u32::MAX);
         let is_full = |rank: &Endpoint| !rank.has_slot(self.now, admission) || rank.openings(admission) == 0;
 
         let all =
             self.decode_candidates(search).into_iter().flatten().map(|it| it.engine).filter(|it| it.id != engine.id);
         let mut shown = Vec::new();
-        if self.paths.has_gray() {
+        if self.paths.estimates.has_gray() {
             let gray = all.clone().filter(|it| self.state_between(search.prefill, it) == PathCondition::Gray);
             shown.extend(gray.take(MAX_OPTIONS / 2));
         }
@@ -74,7 +74,7 @@ impl Placer<'_> {
     /// gray prefill engine. If the chosen path's own sender is gray, it is one from a healthy sender.
     pub(crate) fn other_paths(self, demand: &Demand, (from, to): Ends) -> Vec<Ends> {
         let mut all = Vec::new();
-        for (part, (late_from, late_to)) in self.paths.gray_examples() {
+        for (part, (late_from, late_to)) in self.gray_examples() {
             let ends = match part {
                 Part::Nic(Side::Decode, _)
                     if self.engines.by_id(late_to.engine).is_some_and(|it| it.endpoints.len() > 1) =>
@@ -101,14 +101,18 @@ impl Placer<'_> {
 
     /// The gray paths that could have served the request, but are not admissible.
     pub(crate) fn refused_paths(self, demand: &Demand, limits: Limits) -> Vec<PathOption> {
-        let is_refused =
-            |(from, to): Ends| self.engines.path(from, to).is_some_and(|it| !self.paths.admits(it, limits));
-        let all = self
-            .paths
-            .gray_examples()
-            .map(|(_, ends)| ends)
-            .filter(|it| self.could_serve(demand, *it) && is_refused(*it));
+        let is_refused = |(from, to): Ends| {
+            self.engines.path(from, to).is_some_and(|it| !self.paths.assess(it, limits.into()).is_admissible)
+        };
+        let all =
+            self.gray_examples().map(|(_, ends)| ends).filter(|it| self.could_serve(demand, *it) && is_refused(*it));
         all.take(MAX_OPTIONS).filter_map(|ends| self.option_without_cost(demand, ends)).collect()
+    }
+
+    /// Each gray part, with the ends of its latest late transfer.
+    fn gray_examples(self) -> impl Iterator<Item = (Part, Ends)> {
+        let last_paths = self.paths.estimates.gray_parts().filter_map(|(part, it)| Some((part, it.paths.last()?)));
+        last_paths.map(|(part, path)| (part, (path.from.endpoint(), path.to.endpoint())))
     }
 
     fn could_serve(self, demand: &Demand, (from, to): Ends) -> bool {
@@ -122,7 +126,7 @@ impl Placer<'_> {
     }
 
     fn blame(self, (from, to): Ends) -> Option<Blame> {
-        if self.paths.is_all_clear() { None } else { self.paths.blame(self.engines.path(from, to)?) }
+        if self.paths.is_all_clear() { None } else { self.paths.inspect(self.engines.path(from, to)?).blame() }
     }
 
     fn option_without_cost(self, demand: &Demand, (from, to): Ends) -> Option<PathOption> {
@@ -146,7 +150,7 @@ impl Placer<'_> {
             from: name(prefill, from),
             to: name(decode, to),
             estimate,
-            samples: self.paths.timely_samples(self.now, (from.engine, to.engine)),
+            samples: self.paths.transfers.pair((from.engine, to.engine)).map_or(0, |it| it.timely_samples(self.now)),
             blame,
             capacity: decode.sessions(),
             alternates: (alternates.total, alternates.available),

@@ -2,12 +2,11 @@
 
 use super::Placer;
 use super::exclusions::Exclusions;
-use crate::cores::routing::engines::{Endpoint, EndpointId, Engine, Purpose};
-use crate::cores::routing::health::Verdict;
-use crate::cores::routing::paths::{Part, Path, PathCondition, Penalty, Side};
-use crate::cores::routing::request::Demand;
-
 use crate::cores::policy::limits::Limits;
+use crate::cores::routing::engines::{Endpoint, EndpointId, Engine, MAX_QUEUE_US, Purpose};
+use crate::cores::routing::health::Verdict;
+use crate::cores::routing::paths::{Needs, Path, PathCondition, Penalty, Side};
+use crate::cores::routing::request::Demand;
 
 /// A prefill engine is judged by its paths to this many decode engines in its rack, and to as many all over. So the work for
 /// a request grows with the engines, and not with their pairs.
@@ -17,30 +16,29 @@ const EXAMPLES: usize = 4;
 pub(super) struct Receivers<'a> {
     engines: Vec<(u64, &'a Engine)>,
     demand: &'a Demand,
-    limits: Limits,
+    needs: Needs,
 }
 
 impl<'a> Placer<'a> {
     pub(super) fn receivers(self, demand: &'a Demand, excluded: &Exclusions) -> Receivers<'a> {
-        let limits = excluded.limits;
+        let needs = excluded.needs();
         let has_opening =
             |rank: &Endpoint| rank.has_slot(self.now, excluded.admission) && rank.openings(excluded.admission) > 0;
         let is_open = |it: &Engine| {
             self.health.of_engine(self.now, it) == Verdict::Usable && it.endpoints.iter().any(has_opening)
         };
-        let own_us =
-            |it: &Engine| self.paths.penalty_of_end(Side::Decode, it.end(None), limits).total_us(demand.tokens);
+        let own_us = |it: &Engine| self.paths.penalty_of_end(Side::Decode, it.end(None), needs).total_us(demand.tokens);
         let mut engines =
             Vec::from_iter(self.engines.iter().filter(|it| it.can_decode(demand)).map(|it| (own_us(it), it)));
         if engines.iter().any(|(_, it)| is_open(it)) {
             engines.retain(|(_, it)| is_open(it));
         }
         engines.sort_by_key(|&(us, it)| (us, &it.status.rack));
-        Receivers { engines, demand, limits }
+        Receivers { engines, demand, needs }
     }
 
     fn best_path(self, prefill: &Engine, receivers: &Receivers<'_>) -> (Penalty, PathCondition) {
-        let &Receivers { ref engines, demand, limits } = receivers;
+        let &Receivers { ref engines, demand, needs } = receivers;
         let partners = |first, stride| {
             engines
                 .iter()
@@ -50,9 +48,11 @@ impl<'a> Placer<'a> {
                 .take(EXAMPLES)
         };
         let in_rack = engines.partition_point(|&(us, it)| (us, &it.status.rack) < (0, &prefill.status.rack));
-        let (from, mut best) = (prefill.end(None), None::<(Penalty, PathCondition)>);
+        let from = prefill.end(None);
+        let mut best = None::<(Penalty, PathCondition)>;
         for (_, decode) in partners(in_rack, 1).chain(partners(0, engines.len().div_ceil(EXAMPLES).max(1))) {
-            let new = self.paths.assess_as_example(decode.path_from(from, None), limits);
+            let assessment = self.paths.assess_as_example(decode.path_from(from, None), needs);
+            let new = (assessment.penalty, assessment.condition);
             if new.0 == Penalty::default() {
                 return new;
             }
@@ -69,7 +69,7 @@ impl<'a> Placer<'a> {
 
     /// Whether one of the request's prefill engines has only gray paths that are open.
     pub(crate) fn has_cut_off_prefill(self, demand: &'a Demand, excluded: &Exclusions) -> bool {
-        let receivers = Receivers { limits: Limits::TIGHTEST, ..self.receivers(demand, excluded) };
+        let receivers = Receivers { needs: Limits::TIGHTEST.into(), ..self.receivers(demand, excluded) };
         let mut senders = self.engines.iter().filter(|it| it.can_prefill(demand, 0));
         senders.any(|it| matches!(self.best_path(it, &receivers), (_, PathCondition::Gray)))
     }
@@ -84,14 +84,14 @@ impl<'a> Placer<'a> {
     }
 
     pub(super) fn state_between(self, prefill: EndpointId, decode: &Engine) -> PathCondition {
-        self.path_between(prefill, decode).map_or(PathCondition::Clear, |path| self.paths.state(path))
+        self.path_between(prefill, decode).map_or(PathCondition::Clear, |path| self.paths.estimates.condition(path))
     }
 
     #[inline]
-    pub(super) fn penalty_between(self, prefill: EndpointId, decode: &Engine, limits: Limits) -> Penalty {
+    pub(super) fn penalty_between(self, prefill: EndpointId, decode: &Engine, needs: Needs) -> Penalty {
         match self.path_between(prefill, decode) {
-            Some(path) => self.paths.penalty(path, limits),
-            None => Penalty { token_us: self.paths.extra_us((prefill.engine, decode.id)), fixed_us: 0 },
+            Some(path) => self.paths.assess(path, needs).penalty,
+            None => Penalty { token_us: self.paths.transfers.extra_us((prefill.engine, decode.id)), fixed_us: 0 },
         }
     }
 
@@ -100,33 +100,37 @@ impl<'a> Placer<'a> {
         self,
         purpose: Purpose,
         demand: &Demand,
-        limits: Limits,
+        needs: Needs,
         (id, rank): (EndpointId, &Endpoint),
     ) -> u64 {
         let Some(engine) = self.engines.by_id(id.engine) else { return 0 };
-        let handshake_us = if limits.is_strict() { engine.handshake_us } else { 0 };
-        let (nic, wait_us) = match purpose {
+        let handshake_us = if needs.limits.is_strict() { engine.handshake_us } else { 0 };
+        let transfers = &self.paths.transfers;
+        let end = engine.end(Some(id.rank));
+        let (path, wait_us) = match purpose {
             Purpose::Aggregated => return 0,
             Purpose::Prefill => {
-                let nic = Part::Nic(Side::Prefill, id);
-                let queued_us = rank.queued_tokens().saturating_mul(self.paths.queued_token_us(nic)).min(1 << 50);
-                (nic, queued_us + if rank.has_sent_kv { 0 } else { handshake_us })
+                let queued_us = rank.queued_tokens().saturating_mul(self.paths.queued_token_us(end)).min(MAX_QUEUE_US);
+                (None, queued_us + if handshake_us == 0 || transfers.has_sent_kv(id) { 0 } else { handshake_us })
             }
+            Purpose::Decode { .. } if handshake_us == 0 && !end.has_siblings => return 0,
             Purpose::Decode { prefill } => {
-                let is_connected =
-                    || self.engines.path(prefill, id).is_some_and(|it| self.paths.is_connected(self.now, it));
-                (Part::Nic(Side::Decode, id), if handshake_us == 0 || is_connected() { 0 } else { handshake_us })
+                let Some(path) = self.engines.path(prefill, id) else { return 0 };
+                (Some(path), if handshake_us == 0 || transfers.is_connected(self.now, path) { 0 } else { handshake_us })
             }
         };
         // The path of an engine with one rank already has that rank's NIC.
-        wait_us
-            + if engine.endpoints.len() > 1 { rank.path_us(self.paths.penalty_of_part(nic, limits), demand) } else { 0 }
+        if end.has_siblings {
+            wait_us + rank.path_us(self.paths.penalty_of_rank(end, path, needs), demand)
+        } else {
+            wait_us
+        }
     }
 
     /// What a class pays for transferring this many tokens over the path, in microseconds.
-    pub(crate) fn path_delay_us(self, path: Path, limits: Limits, tokens: u64) -> u64 {
+    pub(crate) fn path_delay_us(self, path: Path, needs: Needs, tokens: u64) -> u64 {
         let usual_us = self.engines.by_id(path.to.engine).map_or(0, Engine::usual_transfer_us);
-        tokens * usual_us + self.paths.penalty(path, limits).total_us(tokens)
+        tokens * usual_us + self.paths.assess(path, needs).penalty.total_us(tokens)
     }
 
     /// Whether a tolerant request would take some of the last capacity behind a good path, and could take a gray one.

@@ -6,13 +6,12 @@ use super::Placer;
 use super::affinity::PrefixUse;
 use super::cost::Cost;
 use super::exclusions::Admission;
+use crate::base::model::Role;
 use crate::cores::routing::engines::{Endpoint, EndpointId, Engine, Purpose, Target};
 use crate::cores::routing::health::Verdict;
-use crate::cores::routing::paths::{Part, Side};
+use crate::cores::routing::paths::Side;
 use crate::cores::routing::request::{Demand, TOKEN_RATIOS};
 use crate::cores::routing::rules::Policy;
-
-use crate::base::model::Role;
 use crate::engines::connector::Rank;
 
 /// The maximum number of avoided endpoints that one explanation names.
@@ -155,19 +154,23 @@ impl Pick<'_> {
         match self.purpose {
             _ if self.placer.paths.is_all_clear() => None,
             Purpose::Prefill => self.placer.paths.describe_sender(engine.end(None)),
-            Purpose::Decode { prefill } => self.placer.paths.describe(self.placer.path_between(prefill, engine)?),
+            Purpose::Decode { prefill } => {
+                self.placer.paths.inspect(self.placer.path_between(prefill, engine)?).describe()
+            }
             Purpose::Aggregated => None,
         }
     }
 
     /// What is wrong with the transfers of one rank.
     fn rank_problem(&self, id: EndpointId) -> Option<String> {
-        match self.purpose {
-            _ if self.placer.paths.is_all_clear() => None,
-            Purpose::Prefill => self.placer.paths.describe_part(Part::Nic(Side::Prefill, id)),
-            Purpose::Decode { .. } => self.placer.paths.describe_part(Part::Nic(Side::Decode, id)),
-            Purpose::Aggregated => None,
-        }
+        let side = match self.purpose {
+            _ if self.placer.paths.is_all_clear() => return None,
+            Purpose::Prefill => Side::Prefill,
+            Purpose::Decode { .. } => Side::Decode,
+            Purpose::Aggregated => return None,
+        };
+        let end = self.placer.engines.by_id(id.engine)?.end(Some(id.rank));
+        self.placer.paths.exposures_of_rank(side, end).next().map(|it| it.to_string())
     }
 
     /// Lists the other endpoints for this leg that are unhealthy or slow.

@@ -12,12 +12,11 @@ use super::cost::{Cost, Hits, Lockstep, Quote, Terms, Work};
 use super::exclusions::{Admission, Exclusions};
 use super::pick::Pick;
 use super::{History, Placer};
+use crate::base::model::Role;
 use crate::cores::routing::engines::{Endpoint, EndpointId, Engine, Purpose};
 use crate::cores::routing::health::{Problem, Verdict};
 use crate::cores::routing::request::Demand;
 use crate::cores::routing::rules::Policy;
-
-use crate::base::model::Role;
 
 /// The parameters of one search.
 #[derive(Clone, Copy)]
@@ -270,7 +269,7 @@ impl<'a> Placer<'a> {
     ) -> Quote<'a> {
         let mut quote = rank.quote((self.now, self.weights), terms, search.demand, session.is_some_and(|it| it != id));
         if terms.differs_by_rank {
-            quote.path_us += self.rank_path_us(search.purpose, search.demand, search.excluded.limits, (id, rank));
+            quote.path_us += self.rank_path_us(search.purpose, search.demand, search.excluded.needs(), (id, rank));
         }
         Quote { is_wrong: self.health.is_wrong_in_service(id, search.purpose), ..quote }
     }
@@ -286,7 +285,7 @@ impl<'a> Placer<'a> {
         let work = match search.purpose {
             Purpose::Prefill => Work::Prefill,
             Purpose::Decode { prefill } => {
-                let penalty = self.penalty_between(prefill, engine, search.excluded.limits);
+                let penalty = self.penalty_between(prefill, engine, search.excluded.needs());
                 path_us = penalty.fixed_us;
                 let takes_headroom = self.takes_headroom(prefill, engine, search.excluded.limits);
                 Work::Decode { transfer_us: engine.usual_transfer_us() + penalty.token_us, takes_headroom }

@@ -4,16 +4,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::diagnosis::{Coverage, Diagnosis, Topic};
+use super::path_findings::PathFinding;
 use super::view::{CacheView, EngineView};
-use crate::base::model::NodeName;
+use crate::base::core::Mono;
 use crate::cores::routing::engines::{Endpoint, EndpointId, Engine, EngineId};
 use crate::cores::routing::fleet::Fleet;
 use crate::cores::routing::health::{CheckMode, Finding, Grade, NotExcluded, Part};
-use crate::cores::routing::paths::PathFinding;
-use crate::engines::copy_prompt::PromptKind;
-
-use crate::base::core::Mono;
 use crate::engines::State;
+
+use crate::base::model::NodeName;
+use crate::engines::copy_prompt::PromptKind;
 
 /// The most diagnoses of one gateway. The least harmful are left out.
 const MAX_DIAGNOSES: usize = 50;
@@ -59,7 +59,7 @@ impl Fleet {
         let gray = Vec::from_iter(self.path_findings().iter().map(of_path).filter(is_unexplained));
         all.extend(self.failing_pairs(&faulty, &gray));
         all.extend(gray);
-        all.extend(self.paths.starvation(gateway));
+        all.extend(self.path_notices(gateway));
         if is_watching {
             all.extend(self.untimed_pairs());
         }

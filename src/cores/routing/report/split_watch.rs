@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::diagnosis::{Coverage, Diagnosis, Topic};
-use crate::base::core::Mono;
 use crate::cores::routing::engines::{Engine, EngineRole, Engines, Target};
+
+use crate::base::core::Mono;
 
 /// A run of this many prompts is a finding.
 const MIN_PROMPTS: u64 = 8;

@@ -67,6 +67,7 @@ impl Input {
             | Self::Copy { .. }
             | Self::Hedge { .. }
             | Self::Overdue(_)
+            | Self::TransferTime(..)
             | Self::LegAbandoned { .. }
             | Self::LegEnded(..)
             | Self::AbandonMove(_)
@@ -85,6 +86,7 @@ impl Input {
             | Self::Hedge { request, .. }
             | Self::LegAbandoned { request, .. }
             | Self::Overdue(request)
+            | Self::TransferTime(request, _)
             | Self::Result(request, _)
             | Self::Objections(request, _)
             | Self::PrefillDone(request)

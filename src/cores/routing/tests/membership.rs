@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::cores::routing::lifecycle::Trouble;
+
 use crate::engines::{Incarnation, Secret};
 
 fn model_ids(gateway: &Gateway) -> Vec<String> {

@@ -215,9 +215,10 @@ fn a_thousand_replacements_leave_nothing_behind() {
         if round % 500 == 0 {
             // The recent prompts are kept for peers, up to a limit of their own.
             let state = format!("{:?}", gateway.after(30_000).after(600_000).fleet());
-            let (before, after) = (state.split_once("recent_prompts").unwrap(), state.split_once("catalog").unwrap());
-            assert!(!before.0.contains("pod-") && !after.1.contains("pod-"), "{}{}", before.0, after.1);
-            sizes.push(before.0.matches("EngineId").count() + after.1.matches("EngineId").count());
+            let recent = format!("{:?}", gateway.fleet().placement.recent_prompts);
+            let state = state.replace(&recent, "");
+            assert!(!state.contains("pod-"), "{state}");
+            sizes.push(state.matches("EngineId").count());
         }
     }
     assert_eq!((gateway.engine_names(), sizes[0]), (vec!["p0".to_owned()], sizes[1]));

@@ -3,16 +3,19 @@
 mod abandoned;
 mod budgets;
 mod classes;
+mod cluster;
 mod copies;
 mod evidence;
+mod groups;
 mod limits;
+mod permits;
 mod probes;
 mod ranks;
 mod reports;
 mod tests_of_pairs;
 
 use super::*;
-use crate::engines::TransferFailures;
+use crate::engines::{Fetches, TransferFailures};
 
 const BATCH: Class = Class { urgency: 20, leaves: 0.0 };
 /// Each prompt has this many tokens, which take `PREFILL_MS` to compute and usually `USUAL_MS` to transfer.
@@ -249,9 +252,13 @@ impl Lab {
             let times = recent.map(|(.., ms)| *ms);
             let fetch_ms = times.clone().min().zip(times.max()).map(|(least, most)| (least as f64, most as f64));
             let failed = self.failures.get(&engine).copied().unwrap_or(0);
+            let reads = self.fetched.iter().filter(|(to, ..)| *to == engine).map(|(.., ms)| *ms);
+            let slow_reads = Fetches::SLOW_MS.map(|bound| reads.clone().filter(|ms| *ms > bound).count() as u64);
+            let fetches = Fetches { reads: reads.count() as u64, slow_reads, failed, ..Fetches::default() };
             self.gateway.change(&engine, |status| {
                 if let Some((totals, rank)) = status.transfer_failures.as_mut().zip(status.ranks.first_mut()) {
                     totals.failed = failed;
+                    rank.fetches = Some(fetches);
                     (rank.load.waiting, rank.load.fetch_ms) = (fetching as u32 + rank.queued.unwrap(), fetch_ms);
                 }
             });

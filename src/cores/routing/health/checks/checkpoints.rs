@@ -10,11 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use super::check::{CheckResult, Grade, Subject};
 use super::state::{ByKind, Checker, Checks};
+use crate::base::core::Mono;
 use crate::cores::routing::engines::{Engine, EngineId};
 use crate::cores::routing::health::poison::{MAX_CRASHES, NOTICED_WITHIN_MS};
 use crate::cores::routing::request::hash_of;
-
-use crate::base::core::Mono;
 use crate::engines::copy_prompt::PromptKind;
 
 /// The first pause in milliseconds. Each further one is four times as long, up to about two days.
@@ -25,7 +24,7 @@ const FAILURES_TO_SWITCH: u32 = 4;
 
 /// One kind of prompt, in the checkpoint's current form.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Trial {
+pub(crate) struct Trial {
     pub(super) has_passed: bool,
     /// An engine has survived it since the last pause.
     pub(super) is_harmless: bool,

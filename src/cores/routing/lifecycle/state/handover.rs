@@ -8,8 +8,8 @@ use crate::cores::routing::fleet::Fleet;
 use crate::cores::routing::health::Verdict;
 use crate::cores::routing::lifecycle::dispatcher::Dispatcher;
 use crate::cores::routing::lifecycle::step::{RejectReason, Step};
-use crate::cores::routing::paths::{Path, PathCondition, StallCost};
-use crate::cores::routing::placement::{DOUBT_US, DecodeSearch, Exclusions, Pick, SPLIT_US, Scope};
+use crate::cores::routing::paths::{Ending, Path, PathCondition};
+use crate::cores::routing::placement::{DOUBT_US, DecodeSearch, Exclusions, Pick, SPLIT_US, Scope, StallCost};
 use crate::cores::routing::report::NotSplit;
 use crate::cores::routing::rules::{HedgeMode, Policy, Rules};
 
@@ -36,9 +36,11 @@ impl RequestState {
     /// Begins to time the request's handover if `step` starts it.
     pub(crate) fn time_step(&self, fleet: &mut Dispatcher<'_>, step: &Step) {
         match step {
-            Step::Decode { prefill, decode, .. } => fleet.begin_handover(self.number, &self.demand, prefill, decode),
+            Step::Decode { prefill, decode, .. } => {
+                fleet.begin_handover(self.number, &self.demand, (prefill, decode), self.needs().permit)
+            }
             Step::Concurrent { prefill, decode, .. } if prefill_awaits_transfer(prefill) => {
-                fleet.begin_handover(self.number, &self.demand, prefill, decode);
+                fleet.begin_handover(self.number, &self.demand, (prefill, decode), self.needs().permit);
             }
             _ => {}
         }
@@ -48,9 +50,11 @@ impl RequestState {
     pub(crate) fn time_prefill_end(&self, fleet: &mut Dispatcher<'_>) {
         match &self.stage {
             Stage::Concurrent { prefill, .. } if prefill_awaits_transfer(prefill) => {
-                fleet.end_handover(self.number, true)
+                fleet.end_handover(self.number, Ending::Arrived)
             }
-            Stage::Concurrent { prefill, decode } => fleet.begin_handover(self.number, &self.demand, prefill, decode),
+            Stage::Concurrent { prefill, decode } => {
+                fleet.begin_handover(self.number, &self.demand, (prefill, decode), self.needs().permit)
+            }
             _ => {}
         }
     }
@@ -65,19 +69,23 @@ impl RequestState {
         {
             return None;
         }
-        if fleet.paths.awaits_trial(fleet.engines.path(ends.0, ends.1)?, self.limits()) {
+        if fleet.paths.assess(fleet.engines.path(ends.0, ends.1)?, self.needs()).has_permit {
             return None;
         }
         let pick =
             fleet.placer().choose_aggregated(&self.demand, Policy::Seam, &self.failed_decode).filter(is_ready)?;
-        let stall = fleet.stall_of(&self.demand, &pick);
-        if fleet.may_stall(stall, ends, pick.uncached_tokens(&self.demand)) { Some((pick, stall)) } else { None }
+        let stall = fleet.placer().stall_of(&self.demand, &pick);
+        if fleet.placer().may_stall(stall, ends, pick.uncached_tokens(&self.demand)) {
+            Some((pick, stall))
+        } else {
+            None
+        }
     }
 
     /// The costs without and with splitting, in milliseconds, if the first is lower while a prefill engine has only
     /// gray paths. `prefill` is the best prefill endpoint.
     pub(super) fn avoids_gray_unsplit(&self, fleet: &Fleet, prefill: &Pick<'_>) -> Option<((u64, u64), StallCost)> {
-        if !fleet.paths.has_gray() || !fleet.placer().has_cut_off_prefill(&self.demand, &self.failed_decode) {
+        if !fleet.paths.estimates.has_gray() || !fleet.placer().has_cut_off_prefill(&self.demand, &self.failed_decode) {
             return None;
         }
         // Other requests would rather take a usable slow path than stall the streams of strict ones.
@@ -103,7 +111,8 @@ impl RequestState {
     /// While others queue, the request takes no second prefill slot. Unsplit, it needs only the slot that it would take.
     fn detour(&self, fleet: &Fleet, ends: (EndpointId, EndpointId), excluded: &Exclusions) -> Option<Detour> {
         let path = fleet.engines.path(ends.0, ends.1)?;
-        if !self.is_routed_by_cost() || !fleet.paths.may_repeat(path) {
+        let condition = fleet.paths.estimates.condition(path);
+        if !self.is_routed_by_cost() || !fleet.paths.remedies.hedges.allows(condition) {
             return None;
         }
         let placer = fleet.placer();
@@ -111,7 +120,9 @@ impl RequestState {
         let split = prefill.filter(|_| fleet.queue.is_empty()).and_then(|prefill| {
             let excluded = self.unusable_decodes(fleet, prefill.id.engine);
             let decode = placer.best_decode(self.search_by_cost(&prefill, &excluded)).filter(is_ready)?;
-            if (prefill.id, decode.id) == ends || fleet.is_path_late(prefill.id, decode.id) {
+            if (prefill.id, decode.id) == ends
+                || fleet.troubled_path(prefill.id, decode.id).is_some_and(|it| it.is_late())
+            {
                 return None;
             }
             let harm_us = decode.path_excess_us(&self.demand);
@@ -119,7 +130,7 @@ impl RequestState {
             Some(Detour { delay_us, harm_us, stall: None })
         });
         let mut unsplit = None;
-        if fleet.paths.state(path) == PathCondition::Gray {
+        if condition == PathCondition::Gray {
             unsplit = self.unsplit_candidate(fleet, ends).map(|(pick, stall)| Detour {
                 delay_us: pick.cost.delay_us(),
                 harm_us: stall.total_us,
@@ -131,7 +142,7 @@ impl RequestState {
 
     /// Sends the decode leg, unless its path has turned bad while the prompt was computed and there is a better way.
     pub(super) fn hand_over(&mut self, fleet: &mut Dispatcher<'_>, prefill: Target, mut choice: DecodeChoice) -> Step {
-        if fleet.is_path_clear(prefill.endpoint, choice.choice.target.endpoint) {
+        if fleet.troubled_path(prefill.endpoint, choice.choice.target.endpoint).is_none() {
             return self.decode(fleet, prefill, choice);
         }
         if let Some(host) = choice.placement.as_ref().map(|placement| &placement.node)
@@ -142,17 +153,19 @@ impl RequestState {
         }
         let ends = (prefill.endpoint, choice.choice.target.endpoint);
         let Some(path) = fleet.engines.path(ends.0, ends.1) else { return self.decode(fleet, prefill, choice) };
-        if self.is_hedged && self.is_copy() && fleet.paths.is_late(path) {
+        let assessment = fleet.paths.assess(path, self.needs());
+        if self.is_hedged && self.is_copy() && assessment.is_late() {
             // It would only slow the transfers that are on that path already, among them perhaps its original's.
             return self.reject(RejectReason::NoPair, "the copy's own KV path has turned bad".to_owned());
         }
         let may_leave = self.limits().is_strict() && self.attempt_count == 1 && !self.is_copy();
-        let Some(why) = fleet.paths.describe(path).filter(|_| may_leave) else {
+        if !may_leave || assessment.condition == PathCondition::Clear {
             return self.decode(fleet, prefill, choice);
-        };
+        }
+        let why = assessment.describe().unwrap_or_default();
         let mut others = self.failed_prefill.clone();
         others.add(&prefill, true);
-        let stay_us = fleet.placer().path_delay_us(path, self.limits(), choice.choice.target.uncached_tokens);
+        let stay_us = fleet.placer().path_delay_us(path, self.needs(), choice.choice.target.uncached_tokens);
         let Some(detour) = self.detour(fleet, ends, &others).filter(|it| it.delay_us + it.harm_us < stay_us) else {
             return self.decode(fleet, prefill, choice);
         };
@@ -183,14 +196,15 @@ impl RequestState {
         if !is_wanted || !is_first || !self.can_be_copied() || !fleet.queue.is_empty() {
             return None;
         }
-        if overdue.is_first && fleet.paths.state(overdue.path) != PathCondition::Gray {
+        if overdue.handshake.is_some() && fleet.paths.estimates.condition(overdue.path) != PathCondition::Gray {
             return None;
         }
         let detour = self.detour(fleet, (prefill.endpoint, decode.endpoint), &self.failed_prefill)?;
-        if overdue.elapsed_ms < overdue.expected_ms + detour.delay_us / 1_000 {
+        let elapsed_ms = overdue.elapsed_ms(fleet.now);
+        let expected_ms = overdue.expected_ms();
+        if elapsed_ms < expected_ms + detour.delay_us / 1_000 {
             return None;
         }
-        let (elapsed_ms, expected_ms) = (overdue.elapsed_ms, overdue.expected_ms);
         let why =
             format!("the KV transfer from {prefill} to {decode} took over {elapsed_ms} ms, against {expected_ms} ms");
         Some((overdue.path, detour, why))
@@ -201,7 +215,7 @@ impl RequestState {
         let best = || fleet.placer().choose_prefill(&self.demand, Policy::Seam, &self.failed_prefill);
         fleet
             .overdue_handover(self.number)
-            .is_some_and(|overdue| fleet.paths.state(overdue.path) == PathCondition::Gray)
+            .is_some_and(|overdue| fleet.paths.estimates.condition(overdue.path) == PathCondition::Gray)
             && !self.rules.allows_aggregated(fleet, &self.demand)
             && best().is_none_or(|pick| pick.cost.fault_us() >= DOUBT_US)
     }

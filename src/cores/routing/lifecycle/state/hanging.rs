@@ -5,8 +5,7 @@ use crate::cores::routing::engines::Target;
 use crate::cores::routing::fleet::Fleet;
 use crate::cores::routing::lifecycle::dispatcher::Dispatcher;
 use crate::cores::routing::lifecycle::step::Step;
-use crate::cores::routing::paths::StallCost;
-use crate::cores::routing::placement::{Pick, Scope};
+use crate::cores::routing::placement::{Pick, Scope, StallCost};
 use crate::cores::routing::report::NotSplit;
 use crate::cores::routing::rules::{DEFAULT_WAIT_MS, Policy};
 
@@ -15,7 +14,7 @@ impl RequestState {
     pub(super) fn can_leave_hanging_path(&self, fleet: &Fleet) -> bool {
         // An unstreamed response may be half generated already.
         let is_surely_waiting = self.demand.is_streamed || matches!(self.stage, Stage::Concurrent { .. });
-        let hangs = fleet.overdue_handover(self.number).is_some_and(|it| it.hangs)
+        let hangs = fleet.overdue_handover(self.number).is_some_and(|it| it.hangs(fleet.now))
             || is_surely_waiting && fleet.waits_on_failing_path(self.number);
         let Some((Some(prefill), decode)) = self.legs() else { return false };
         if !hangs || self.failures >= self.rules.retries {
@@ -62,7 +61,7 @@ impl RequestState {
         let excluded = self.unusable_decodes(fleet, from.id.engine);
         let to = fleet.placer().best_decode(self.decode_search(from.id, &excluded, Scope::Any));
         let Some(to) = to.filter(|pick| self.can_retry_on(pick)) else { return false };
-        !fleet.is_path_late(from.id, to.id)
+        !fleet.troubled_path(from.id, to.id).is_some_and(|it| it.is_late())
     }
 
     /// The cost of having a decode engine compute the prompt, if that is allowed.
@@ -71,8 +70,13 @@ impl RequestState {
             return None;
         }
         let pick = fleet.placer().choose_aggregated(&self.demand, Policy::Seam, &self.failed_decode)?;
-        let (stall, ends) = (fleet.stall_of(&self.demand, &pick), (prefill.endpoint, decode.endpoint));
-        if self.can_retry_on(&pick) && fleet.may_stall(stall, ends, self.demand.tokens) { Some(stall) } else { None }
+        let stall = fleet.placer().stall_of(&self.demand, &pick);
+        let ends = (prefill.endpoint, decode.endpoint);
+        if self.can_retry_on(&pick) && fleet.placer().may_stall(stall, ends, self.demand.tokens) {
+            Some(stall)
+        } else {
+            None
+        }
     }
 
     /// The request cannot return to its leg, so its retry must not run into a short limit on waiting.

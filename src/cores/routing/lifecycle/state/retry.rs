@@ -2,6 +2,7 @@
 
 use super::blame::NEXT_POLL_MS;
 use super::{NextAttempt, RequestState};
+use crate::base::core::Mono;
 use crate::cores::routing::engines::{EngineId, Target};
 use crate::cores::routing::fleet::Fleet;
 use crate::cores::routing::health::{BreakerKey, MAX_OPEN_MS};
@@ -11,8 +12,6 @@ use crate::cores::routing::placement::{Exclusions, Scope};
 use crate::cores::routing::report::NotSplit;
 use crate::cores::routing::request::Lookup;
 use crate::cores::routing::rules::Policy;
-
-use crate::base::core::Mono;
 
 /// The leg that failed, with its endpoints.
 #[derive(Clone, Copy)]

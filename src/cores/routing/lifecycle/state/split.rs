@@ -61,6 +61,7 @@ impl RequestState {
         };
         self.pinned = fleet.pin(&self.demand, self.class.urgency, &choice);
         fleet.reserve(&self.demand, &choice, None);
+        self.failed_decode.permit = fleet.take_permit(&choice.target, self.limits());
         let prefill = choice.target;
         self.not_split = None;
         self.objections = None;

@@ -179,7 +179,7 @@ fn an_sglang_pair_that_hangs_turns_gray_although_no_test_has_left_its_prompt_cac
     lab.set("p0>d0", HANGS);
     lab.begin_over(("p0", "d0"), Class::FIRST, true);
     lab.run(8_000);
-    assert!(lab.gateway.fleet().paths.has_gray(), "{:?}", lab.tests);
+    assert!(lab.gateway.fleet().paths.estimates.has_gray(), "{:?}", lab.tests);
 }
 
 #[test]

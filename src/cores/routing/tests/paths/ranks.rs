@@ -1,176 +1,11 @@
-//! Fleets under a steady load, whose ranks have all the metrics of vLLM with NIXL.
+//! Fleets under a steady load, with several ranks, racks and handshakes.
 
 use std::time::Duration;
 
-use super::*;
+use super::cluster::{Cluster, HEALTHY, Network};
 use crate::base::model::PathState;
-use crate::engines::Fetches;
 
-/// A transfer, between ranks that are named as in `d0 rank 3`.
-struct Read {
-    from: String,
-    to: String,
-    owner: Result<u64, (u64, Subject)>,
-    /// The time that the engine measures; `None` if the read fails at once.
-    ms: Option<u64>,
-    ends_at: Mono,
-}
-
-/// The milliseconds for `TOKENS`, from the names of the two ranks and the count of the decode rank's transfers.
-type Network = fn(&str, &str, u64) -> Option<u64>;
-
-const HEALTHY: Network = |_, _, _| Some(USUAL_MS);
-
-struct Cluster {
-    lab: Lab,
-    network: Network,
-    handshake_ms: u64,
-    /// The interval between polls. Reports are repeated each second in between.
-    poll_ms: u64,
-    /// The tensor-parallel workers of a rank, of which only one is slow.
-    workers: u64,
-    counts_failures: bool,
-    /// The tokens of each client's prompt that the decode ranks have cached, unknown to the gateway.
-    cached_tokens: u64,
-    connected_at: BTreeMap<(String, String), Mono>,
-    in_flight: Vec<Read>,
-    ended: Vec<Read>,
-    totals: BTreeMap<String, Fetches>,
-    /// Whether each client's transfer of the last run was strict, with its decode rank and its whole time.
-    served: Vec<(bool, String, u64)>,
-}
-
-impl Cluster {
-    fn new(engines: &[&str], ranks: u32) -> Self {
-        let status = |engine: &str| {
-            let mut status = ranked(metered(if engine.starts_with('p') { prefill() } else { decode() }), 0..ranks);
-            status.ranks.iter_mut().for_each(|rank| (rank.queued, rank.is_generating) = (Some(0), true));
-            status
-        };
-        let (connected_at, in_flight, ended, totals, served) = Default::default();
-        let gateway = Gateway::direct(engines.iter().map(|it| (*it, status(it))));
-        let lab = Lab::new(gateway.with_rules(Rules { local: false, ..by_cost() }));
-        Self {
-            lab,
-            network: HEALTHY,
-            handshake_ms: 0,
-            poll_ms: 500,
-            workers: 1,
-            counts_failures: true,
-            cached_tokens: 0,
-            connected_at,
-            in_flight,
-            ended,
-            totals,
-            served,
-        }
-    }
-
-    fn warm(engines: &[&str], ranks: u32) -> Self {
-        let mut cluster = Self::new(engines, ranks);
-        assert_eq!(cluster.run(20, HEALTHY), [""]);
-        cluster
-    }
-
-    /// Sends four requests a second, of which two in five are batch. Returns each change of the findings.
-    fn run(&mut self, seconds: u64, network: Network) -> Vec<String> {
-        (self.network, self.served) = (network, Vec::new());
-        let mut findings = Vec::new();
-        for step in 0..seconds * 1_000 / STEP_MS {
-            self.lab.gateway.after(STEP_MS).send(Input::Tick);
-            self.advance();
-            match step * STEP_MS % self.poll_ms {
-                0 => self.poll(),
-                age_ms if age_ms % 1_000 == 0 => self.lab.gateway.repeat_reports(age_ms),
-                _ => {}
-            }
-            if step % 5 == 0 {
-                self.send(if self.lab.prompts % 5 < 2 { BATCH } else { Class::FIRST });
-            }
-            findings.push(self.lab.findings().join("; "));
-        }
-        findings.dedup();
-        findings
-    }
-
-    fn send(&mut self, class: Class) {
-        let demand = self.lab.new_prompt();
-        let (request, _) = self.lab.gateway.begin_as(&demand, class, None);
-        while matches!(self.lab.gateway.step(request), Step::Prefill { .. }) {
-            self.lab.gateway.next(request, prefilled());
-        }
-        match self.lab.gateway.step(request).clone() {
-            Step::Decode { prefill, decode, .. } => {
-                let ms = self.read(&prefill, &decode, Ok(request), TOKENS - self.cached_tokens);
-                self.served.push((class.default_limits().is_strict(), decode.to_string(), ms));
-            }
-            _ => _ = self.lab.gateway.send(Input::Cancel(request)),
-        }
-    }
-
-    fn read(&mut self, prefill: &Target, decode: &Target, owner: Result<u64, (u64, Subject)>, tokens: u64) -> u64 {
-        let (now, from, to) = (self.lab.gateway.now, prefill.to_string(), decode.to_string());
-        let free_at =
-            self.connected_at.iter().filter(|((_, own), _)| *own == to).map(|(_, at)| *at).fold(now, Mono::max);
-        let connected_at =
-            *self.connected_at.entry((from.clone(), to.clone())).or_insert(free_at.plus_ms(self.handshake_ms));
-        let count = self.in_flight.iter().chain(&self.ended).filter(|it| it.to == to).count();
-        let ms = (self.network)(&from, &to, count as u64).map(|ms| ms * tokens / TOKENS);
-        let ends_at = connected_at.max(now).plus_ms(ms.unwrap_or(USUAL_MS));
-        self.totals.entry(to.clone()).or_default().tokens += tokens;
-        self.in_flight.push(Read { from, to, owner, ms, ends_at });
-        ends_at.ms_since(now)
-    }
-
-    fn advance(&mut self) {
-        let now = self.lab.gateway.now;
-        for read in Vec::from_iter(self.in_flight.extract_if(.., |it| it.ends_at <= now)) {
-            let totals = self.totals.get_mut(&read.to).unwrap();
-            totals.reads += if read.ms.is_some() { self.workers } else { 0 };
-            totals.failed += u64::from(read.ms.is_none() && self.counts_failures);
-            totals
-                .slow_reads
-                .iter_mut()
-                .zip(Fetches::SLOW_MS)
-                .for_each(|(count, ms)| *count += u64::from(read.ms > Some(ms)));
-            self.lab.finish(Fetch { pair: (read.from.clone(), read.to.clone()), owner: read.owner, since: now, ms: 0 });
-            self.ended.push(read);
-        }
-        let running = Vec::from_iter(self.in_flight.iter().filter_map(|read| Some(read.owner.err()?.1)));
-        for (number, TransferTest { legs, tokens, .. }) in self.lab.begin_tests(&running) {
-            self.read(legs.prefill.as_ref().unwrap(), &legs.target, Err((number, legs.ids())), tokens);
-        }
-    }
-
-    fn poll(&mut self) {
-        let now = self.lab.gateway.now;
-        for engine in self.lab.gateway.engine_names() {
-            self.lab.gateway.change(&engine, |status| {
-                let is_only_rank = status.ranks.len() == 1;
-                for rank in &mut status.ranks {
-                    let name = if is_only_rank { engine.clone() } else { format!("{engine} rank {}", rank.id) };
-                    let recent = self.ended.iter().rev().take_while(|it| now.ms_since(it.ends_at) < 5_000);
-                    let times = recent.filter(|it| it.to == name).filter_map(|it| it.ms);
-                    let least = if self.workers > 1 { Some(USUAL_MS) } else { times.clone().min() };
-                    rank.load.fetch_ms = least.zip(times.max()).map(|(least, most)| (least as f64, most as f64));
-                    rank.load.waiting =
-                        self.in_flight.iter().filter(|it| it.to == name).count() as u32 + rank.queued.unwrap();
-                    rank.fetches = self.totals.get(&name).copied();
-                }
-                let failed = status.ranks.iter().filter_map(|rank| rank.fetches).map(|it| it.failed).sum();
-                status.transfer_failures = Some(TransferFailures { failed, expired: 0 });
-            });
-        }
-    }
-
-    fn count(&self, is_strict: bool, decode: &str) -> usize {
-        self.served.iter().filter(|(strict, to, _)| *strict == is_strict && to == decode).count()
-    }
-
-    fn finding(&self) -> String {
-        self.lab.gateway.fleet().path_findings().first().map(PathFinding::to_string).unwrap_or_default()
-    }
-}
+use super::*;
 
 fn slow_if(is_slow: bool) -> Option<u64> {
     Some(if is_slow { SLOW_MS } else { USUAL_MS })
@@ -287,13 +122,17 @@ fn the_tests_of_a_repaired_pair_do_not_wait_for_a_poll_each() {
 
 #[test]
 fn one_failure_counts_once_among_repeated_tests() {
-    // Without workers the ranks count no reads, which would show that none is missing.
-    let mut cluster = Cluster { poll_ms: 3_000, workers: 0, ..Cluster::new(&["p0", "p1", "d0", "d1"], 1) };
+    let mut cluster = Cluster { poll_ms: 3_000, ..Cluster::new(&["p0", "p1", "d0", "d1"], 1) };
     cluster.run(21, HEALTHY);
     cluster.run(18, |from, to, _| Some(USUAL_MS).filter(|_| (from, to) != ("p0", "d0")));
     assert_eq!(cluster.run(6, HEALTHY), ["KV transfers from p0 to d0 are failing"]);
+    let since = cluster.lab.gateway.now.minus_ms(3_000);
+    let failures = |cluster: &Cluster| cluster.lab.gateway.fleet().paths.estimates.late_after(since).count();
+    let before = failures(&cluster);
     cluster.totals.get_mut("d0").unwrap().failed += 1;
     cluster.run(3, HEALTHY);
+    assert!(failures(&cluster) <= before + 1);
+    cluster.run(24, HEALTHY);
     assert_eq!(cluster.finding(), "");
 }
 
@@ -309,8 +148,74 @@ fn a_gateway_that_is_short_of_cpu_time_says_so_and_blames_no_path() {
         cluster.lab.gateway.send(Input::Paused(Duration::from_millis(SLOW_MS)));
         assert_eq!((cluster.run(1, HEALTHY), cluster.lab.is_all_clear()), (vec![String::new()], true));
     }
-    let line = |cluster: &Cluster| cluster.lab.gateway.fleet().paths.starvation("g").map(|it| it.line);
+    let line = |cluster: &Cluster| cluster.lab.gateway.fleet().path_notices(&name("g")).pop().map(|it| it.line);
     assert_eq!(line(&cluster).unwrap(), "the gateway g is short of CPU time");
     cluster.run(10, HEALTHY);
     assert_eq!(line(&cluster), None);
+}
+
+/// Lets one short prompt cross a pair in time.
+fn send_short_prompt(lab: &mut Lab, pair: (&str, &str)) {
+    lab.only(pair, |lab| {
+        lab.prompts += 1;
+        let (request, _) = lab.gateway.begin_as(&prompt(&format!("{:08}", lab.prompts).repeat(300)), BATCH, None);
+        lab.gateway.next(request, prefilled());
+        [Input::FirstByte, Input::End].map(|it| lab.gateway.send(it(request)))
+    });
+}
+
+#[test]
+fn a_short_transfer_does_not_hide_a_gray_fabric() {
+    let mut lab = Lab::warm(Rules::default());
+    lab.runs_tests = false;
+    lab.set(">", SLOW_MS);
+    for (prefill, decode) in lab.pairs().iter().cycle().take(18) {
+        lab.transfer_over((prefill, decode));
+    }
+    send_short_prompt(&mut lab, ("p0", "d0"));
+    lab.run(1_000);
+    assert_eq!(lab.findings(), ["KV transfers between many engines are slow"]);
+    assert!(lab.gateway.fleet().pair_views().iter().all(|it| it.health.state.is_degraded()));
+}
+
+#[test]
+fn short_transfers_do_not_keep_a_wrong_baseline() {
+    let mut lab = Lab::new(Gateway::direct([("p0", metered(prefill())), ("d0", metered(decode()))]));
+    lab.warm_up();
+    lab.set(">", 450);
+    let mut findings = Vec::new();
+    for _ in 0..40 {
+        (0..10).for_each(|_| lab.transfer_over(("p0", "d0")));
+        send_short_prompt(&mut lab, ("p0", "d0"));
+        findings.push(lab.findings().len());
+    }
+    findings.dedup();
+    assert_eq!(findings, [1, 0]);
+}
+
+#[test]
+fn a_transfer_whose_delay_was_a_pause_of_the_gateway_leaves_no_trace() {
+    let mut lab = Lab::warm(Rules::default());
+    lab.set("p0>d0", SLOW_MS);
+    let request = lab.begin_over(("p0", "d0"), BATCH, true);
+    let Step::Decode { prefill, decode, .. } = lab.gateway.step(request).clone() else { panic!("it has begun") };
+    let has_had_trouble = |lab: &Lab| lab.gateway.fleet().has_had_trouble(prefill.endpoint, decode.endpoint);
+    lab.run(600);
+    assert!(has_had_trouble(&lab));
+    lab.gateway.send(Input::Paused(Duration::from_millis(500)));
+    assert!(!has_had_trouble(&lab));
+}
+
+#[test]
+fn several_hanging_ranks_are_one_steady_finding_and_are_all_avoided() {
+    let hangs: Network = |from, _, _| Some(if from == "p0 rank 0" { USUAL_MS } else { 300_000 });
+    let mut cluster = Cluster::warm(&["p0", "d0"], 8);
+    let first = cluster.run(20, hangs);
+    assert!(
+        first.iter().skip(1).all(|it| it.starts_with("KV transfers from p0 to d0 are") && !it.contains(';')),
+        "{first:?}"
+    );
+    assert_eq!(cluster.run(100, hangs), ["KV transfers from p0 to d0 are hanging"]);
+    assert!(cluster.finding().contains("ranks 1, 2, 3, 4, 5, 6, 7 of p0"), "{}", cluster.finding());
+    assert!(cluster.served.iter().all(|(.., ms)| *ms == USUAL_MS), "{:?}", cluster.served);
 }

@@ -1,0 +1,34 @@
+//! The capacity of an engine and its alternates, as the path risk score needs them.
+
+use super::endpoint::Endpoint;
+use super::engine::Engine;
+use super::registry::Engines;
+use crate::base::model::{Capacity, Role};
+
+use crate::cores::policy::alternates::Alternates;
+
+impl Engine {
+    pub(crate) fn sessions(&self) -> Capacity {
+        let sum = |of: fn(&Endpoint) -> u32| self.endpoints.iter().map(of).fold(0, u32::saturating_add);
+        let max_capacity = sum(|rank| rank.batch_limit().unwrap_or(rank.load.max_sessions)).max(1);
+        Capacity { active_sessions: sum(Endpoint::batch_size), max_capacity, soft_fraction: 0.75 }
+    }
+
+    /// The others among these numbers of all and of available engines. A sibling rank is an alternate too.
+    pub(crate) fn alternates(&self, (total, available): (u32, u32)) -> Alternates {
+        let own = u32::from(self.endpoints.len() <= 1);
+        Alternates {
+            total: total.saturating_sub(own),
+            available: available.saturating_sub(own * u32::from(self.is_available())),
+        }
+    }
+}
+
+impl Engines {
+    /// The number of engines with this role and the model of `engine`, and of those that are available.
+    pub(crate) fn count_engines(&self, engine: &Engine, role: Role) -> (u32, u32) {
+        let model = engine.base_model();
+        let peers = self.iter().filter(|it| it.has_role(role) && it.base_model() == model);
+        peers.fold((0, 0), |(total, available), it| (total + 1, available + u32::from(it.is_available())))
+    }
+}

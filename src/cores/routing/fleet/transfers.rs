@@ -1,0 +1,114 @@
+//! Connects the KV paths to the rest of the fleet.
+
+use super::Fleet;
+use super::peers::PeerUpdate;
+use crate::base::core::Mono;
+use crate::cores::routing::engines::EndpointId;
+use crate::cores::routing::health::Subject;
+use crate::cores::routing::paths::{
+    Assessment, Context, Owner, PathCondition, Paths, Planner, RECENT_MS, Reported, SignOfLife, TestEvent, Transfer,
+    TransferTest,
+};
+
+impl Fleet {
+    /// Gives the paths an event, and passes on what they have learned about the ranks themselves.
+    pub(crate) fn update_paths(&mut self, event: impl FnOnce(&mut Paths, Context<'_>)) {
+        let has_peers = !self.other_gateways.is_empty();
+        event(
+            &mut self.paths,
+            Context { now: self.now, engines: &self.engines, gateway: self.checks.ticket, has_peers },
+        );
+        for sign in self.paths.take_signs_of_life() {
+            let (SignOfLife::Waits(id, _) | SignOfLife::Answered(id)) = sign;
+            let Some(rank) = self.engines.endpoint_mut(id) else { continue };
+            match sign {
+                SignOfLife::Waits(_, choice) => rank.silence.excuse(choice),
+                SignOfLife::Answered(_) => rank.silence.record_check(self.now, true),
+            }
+        }
+    }
+
+    pub(crate) fn record_test(&mut self, test: u64, event: TestEvent) {
+        match event {
+            TestEvent::Answered(subject) => self.update_checks(|checker| checker.record_harmless_test(subject)),
+            TestEvent::Broken(legs) => self.update_checks(|checker| checker.suspect_test(&legs)),
+            _ => self.update_paths(|paths, cx| paths.record_test(cx, test, event)),
+        }
+    }
+
+    /// Runs the upkeep of the paths, and copies to each engine the costs that placement reads for every candidate.
+    pub(super) fn refresh_paths(&mut self) {
+        let prs_limit = self.health.thresholds.prs_reject_threshold;
+        self.update_paths(|paths, cx| paths.refresh(cx, prs_limit));
+        let untestable = self.planner(self.now).untestable_parts();
+        self.paths.remedies.offer_permits(self.now, &self.paths.estimates, &untestable);
+        for model in self.paths.transfers.models() {
+            let token_us = self.paths.transfers.usual_token_us(model).unwrap_or(0);
+            let handshake_us = self.planner(self.now).handshake_cost_us(model);
+            for engine in self.engines.iter_mut().filter(|it| !it.status.aggregated_only && it.model_key() == model) {
+                let includes_prefill = engine.status.pairing.connector.protocol().prefill_awaits_transfer;
+                engine.transfer_us = if includes_prefill { 0 } else { token_us };
+                engine.handshake_us = handshake_us;
+            }
+        }
+    }
+
+    fn planner(&self, now: Mono) -> Planner<'_> {
+        Planner { now, paths: &self.paths, engines: &self.engines, checker: self.checker() }
+    }
+
+    /// The tests to begin now, besides those that are `running`. Report each by [`TestEvent`]s.
+    #[must_use]
+    pub fn due_tests(&self, now: Mono, running: &[Subject]) -> Vec<TransferTest> {
+        self.planner(now).due_tests(running)
+    }
+
+    /// Whether some KV path is suspect, gray or under an inquiry.
+    #[must_use]
+    pub fn has_troubled_pairs(&self) -> bool {
+        !self.paths.is_all_clear()
+    }
+
+    /// The time at which a request's handover is overdue, if the gateway's own clock can tell.
+    #[must_use]
+    pub fn handover_due(&self, request: u64) -> Option<Mono> {
+        let transfer = self.paths.transfers.in_flight(Owner::Request(request))?;
+        if transfer.is_timed() || transfer.reported != Reported::Nothing { Some(transfer.due()) } else { None }
+    }
+
+    /// A request's handover, if it is late and still in flight.
+    pub(crate) fn overdue_handover(&self, request: u64) -> Option<&Transfer> {
+        self.paths.transfers.in_flight(Owner::Request(request)).filter(|it| it.late().is_some())
+    }
+
+    /// Whether a request has waited long on a path whose transfers hang. Its own handover is never overdue if it may be
+    /// waiting in a full engine.
+    pub(crate) fn waits_on_failing_path(&self, request: u64) -> bool {
+        self.paths.transfers.in_flight(Owner::Request(request)).is_some_and(|it| {
+            it.reported != Reported::Failed && it.hangs(self.now) && self.paths.estimates.is_losing(it.path)
+        })
+    }
+
+    /// The assessment of the path between two ranks by the tightest limits; `None` if the path is clear.
+    pub(crate) fn troubled_path(&self, from: EndpointId, to: EndpointId) -> Option<Assessment<'_>> {
+        if self.paths.estimates.is_all_clear() {
+            return None;
+        }
+        Some(self.paths.inspect(self.engines.path(from, to)?)).filter(|it| it.condition != PathCondition::Clear)
+    }
+
+    /// Whether the path is suspect or gray, or has just had a late transfer. A transfer of that time may still hang.
+    pub(crate) fn has_had_trouble(&self, from: EndpointId, to: EndpointId) -> bool {
+        let late_at = self.paths.estimates.last_late((from.engine, to.engine));
+        self.troubled_path(from, to).is_some() || late_at.is_some_and(|at| self.now.ms_since(at) < RECENT_MS)
+    }
+
+    /// Adds the news about KV transfers that follow `cursor` to an update, and returns the number that the peer has
+    /// missed. `cursor` starts as 0.
+    pub fn share_samples(&self, cursor: &mut u64, update: &mut PeerUpdate) -> usize {
+        let (samples, members, missed) = self.paths.share(self.now, &self.engines, cursor);
+        update.samples.extend(samples);
+        update.members.extend(members);
+        missed
+    }
+}

@@ -1,0 +1,59 @@
+//! Reports a request's KV transfer to the paths, and charges their budgets for its remedies.
+
+use super::dispatcher::Dispatcher;
+use crate::cores::policy::limits::Limits;
+use crate::cores::routing::engines::Target;
+use crate::cores::routing::fleet::Fleet;
+use crate::cores::routing::paths::{Ending, Owner, Part, Path};
+use crate::cores::routing::placement::StallCost;
+use crate::cores::routing::request::Demand;
+
+impl Dispatcher<'_> {
+    /// Gives a request whose prefill endpoint has been chosen the half-open permit that is due, if there is one.
+    pub(crate) fn take_permit(&mut self, prefill: &Target, limits: Limits) -> Option<Part> {
+        let Fleet { now, engines, paths, .. } = &mut *self.fleet;
+        if paths.estimates.is_all_clear() {
+            return None;
+        }
+        let engine = engines.by_id(prefill.endpoint.engine)?;
+        let sender = (engine.model_key(), engine.end(Some(prefill.endpoint.rank)));
+        paths.remedies.take_permit(*now, &paths.estimates, sender, limits)
+    }
+
+    /// Begins to time the handover of a request, whose decode leg is already counted on its endpoint.
+    pub(crate) fn begin_handover(
+        &mut self,
+        request: u64,
+        demand: &Demand,
+        legs: (&Target, &Target),
+        permit: Option<Part>,
+    ) {
+        self.fleet.update_paths(|paths, cx| paths.begin_handover(cx, request, demand, legs));
+        if let Some(part) = permit {
+            self.fleet.paths.remedies.return_permit(part);
+        }
+    }
+
+    /// Stops timing a request's handover, if it has one in flight.
+    pub(crate) fn end_handover(&mut self, request: u64, ending: Ending) {
+        self.fleet.update_paths(|paths, cx| paths.end_transfer(cx, Owner::Request(request), ending));
+    }
+
+    /// Charges the budget for a request on this path that is computed a second time.
+    pub(crate) fn charge_repeat(&mut self, path: Path) {
+        let paths = &mut self.fleet.paths;
+        paths.remedies.hedges.charge(paths.estimates.condition(path));
+    }
+
+    pub(crate) fn count_hedge(&mut self) {
+        self.fleet.paths.remedies.hedges.count += 1;
+    }
+
+    pub(crate) fn charge_stall(&mut self, stall: StallCost) {
+        let budget = self.fleet.paths.remedies.budget_mut(stall.model);
+        // What exceeds the budget is the fault's own cost, and must not outlast it as a debt.
+        if budget.allows_stall() {
+            budget.charge_stall(stall.mean_s);
+        }
+    }
+}

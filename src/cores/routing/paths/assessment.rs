@@ -1,0 +1,203 @@
+//! The way out of the component: one assessment of a path for a request. Placement, the agents, the decision record and
+//! the findings all show this same value.
+
+mod costs;
+mod words;
+
+use serde::{Deserialize, Serialize};
+
+use super::Paths;
+use super::estimates::{Exposure, PathCondition};
+use super::part::{Part, Path, Side};
+use super::scales::{HANGS_AFTER_MS, LARGE_TOKENS};
+use crate::base::model::{Blame, PathHealth};
+use crate::cores::routing::placement::DOUBT_US;
+use crate::engines::LinkFault;
+pub(crate) use costs::Penalty;
+use costs::{AMBIGUITY_US, penalty_of_link};
+
+use crate::cores::policy::limits::Limits;
+
+/// What a request asks of its path.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Needs {
+    /// The limits of its class.
+    pub(crate) limits: Limits,
+    /// The gray part that it may cross without a penalty, because it holds that part's half-open permit.
+    pub(crate) permit: Option<Part>,
+}
+
+impl From<Limits> for Needs {
+    fn from(limits: Limits) -> Self {
+        Self { limits, permit: None }
+    }
+}
+
+/// A path's condition, its verdict for one request, and its cost.
+#[derive(Clone, Copy)]
+pub(crate) struct Assessment<'a> {
+    paths: &'a Paths,
+    path: Path,
+    pub(crate) condition: PathCondition,
+    /// The path is within the limits of the request's class.
+    pub(crate) is_admissible: bool,
+    /// The path risk score by which that was decided, for a class of criticality 1. `None` if no part is gray.
+    pub(crate) risk: Option<f64>,
+    pub(crate) penalty: Penalty,
+    /// The request is to try a gray part of the path, because no test can.
+    pub(crate) has_permit: bool,
+}
+
+impl Paths {
+    pub(crate) fn assess(&self, path: Path, needs: Needs) -> Assessment<'_> {
+        self.assess_parts(path, needs, |_| true)
+    }
+
+    /// Assesses a path as an example of all that its prefill engine has. A fault of the fabric that spares some pairs
+    /// probably spares one of those, so it does not count.
+    pub(crate) fn assess_as_example(&self, path: Path, needs: Needs) -> Assessment<'_> {
+        self.assess_parts(path, needs, |it| !(it.part.is_fabric() && it.suspect.is_partial))
+    }
+
+    /// Assesses a path for no particular request, by the tightest limits.
+    pub(crate) fn inspect(&self, path: Path) -> Assessment<'_> {
+        self.assess(path, Limits::TIGHTEST.into())
+    }
+
+    fn assess_parts(&self, path: Path, needs: Needs, counts: impl Fn(&Exposure<'_>) -> bool) -> Assessment<'_> {
+        let mut assessment = self.assess_alone(path, needs, counts);
+        // The path whose turn it is must be the cheapest way to its receiver, however suspect it is.
+        if let Some(turn) = self.transfers.inquiries.other_turn(path) {
+            assessment.penalty = assessment.penalty.max(self.assess_alone(turn, needs, |_| true).penalty);
+            assessment.penalty.fixed_us += DOUBT_US;
+        }
+        assessment
+    }
+
+    fn assess_alone(&self, path: Path, needs: Needs, counts: impl Fn(&Exposure<'_>) -> bool) -> Assessment<'_> {
+        let link = self.estimates.link_faults().get(&path.pair());
+        let mut assessment = Assessment {
+            paths: self,
+            path,
+            condition: if link.is_some() { PathCondition::Gray } else { PathCondition::Clear },
+            is_admissible: link.is_none_or(|fault| fault.admits(needs.limits)),
+            risk: None,
+            penalty: Penalty::default(),
+            has_permit: false,
+        };
+        let mut of_sender = Penalty::default();
+        let mut of_rest = Penalty {
+            token_us: self.transfers.extra_us(path.pair()),
+            fixed_us: link.map_or(0, |fault| penalty_of_link(fault, needs.limits)),
+        };
+        let mut is_sender_late = false;
+        let mut is_receiver_late = false;
+        for exposure in self.estimates.exposures(path).filter(counts) {
+            let Exposure { part, suspect, condition, .. } = exposure;
+            assessment.condition = assessment.condition.max(condition);
+            if condition == PathCondition::Gray {
+                assessment.is_admissible &= self.remedies.tolerates(part, suspect, needs.limits);
+                assessment.risk = Some(assessment.risk.unwrap_or(0.0).max(self.remedies.risk(part)));
+            }
+            assessment.has_permit |= self.remedies.permits(part, suspect, needs);
+            let sum = if part.side() == Some(Side::Prefill) { &mut of_sender } else { &mut of_rest };
+            *sum = sum.max(self.penalty_of(exposure, needs));
+            is_sender_late |= part.side() == Some(Side::Prefill) && suspect.was_late_on(path);
+            is_receiver_late |= part.side() == Some(Side::Decode) && suspect.was_late_on(path);
+        }
+        // The sender's cost is the same for all decode engines, and must not hide their differences.
+        let mut fixed_us = of_sender.fixed_us + of_rest.fixed_us;
+        if assessment.condition == PathCondition::Suspect && is_sender_late && is_receiver_late {
+            fixed_us += AMBIGUITY_US;
+        }
+        assessment.penalty = Penalty { fixed_us, ..of_sender.max(of_rest) };
+        assessment
+    }
+
+    /// Whether some gray path is not admissible for the class.
+    pub(crate) fn refuses_any(&self, limits: Limits) -> bool {
+        self.verdicts_on_gray(limits).any(|is_tolerated| !is_tolerated)
+    }
+
+    /// Whether some gray path is admissible for the class.
+    pub(crate) fn tolerates_any(&self, limits: Limits) -> bool {
+        self.verdicts_on_gray(limits).any(|is_tolerated| is_tolerated)
+    }
+
+    fn verdicts_on_gray(&self, limits: Limits) -> impl Iterator<Item = bool> {
+        let of_links = self.estimates.link_faults().values().map(move |fault| fault.admits(limits));
+        of_links.chain(self.estimates.gray_parts().map(move |(part, it)| self.remedies.tolerates(part, it, limits)))
+    }
+}
+
+impl<'a> Assessment<'a> {
+    /// See [`Estimates::is_late`](super::Estimates::is_late).
+    pub(crate) fn is_late(&self) -> bool {
+        self.paths.estimates.is_late(self.path)
+    }
+
+    /// Whether the path's transfers hang or fail, by a finding or by its own last transfers.
+    pub(crate) fn is_failing(&self) -> bool {
+        self.exposures().any(|it| {
+            it.suspect.harm.is_losing && (it.condition == PathCondition::Gray || it.suspect.was_late_on(self.path))
+        })
+    }
+
+    /// The worst figures of the path's gray parts, or else of its suspects; `None` if it has neither.
+    pub(crate) fn health(&self) -> Option<PathHealth> {
+        let of_parts = self.exposures().filter(|it| it.condition == self.condition);
+        let all = of_parts.map(|it| it.suspect.health(self.condition)).chain(self.link_fault().map(LinkFault::health));
+        all.reduce(|one, other| one.shown_with(&other))
+    }
+
+    pub(crate) fn blame(&self) -> Option<Blame> {
+        Some(match self.worst_gray()?.part.side() {
+            Some(Side::Prefill) => Blame::Source,
+            Some(Side::Decode) => Blame::Destination,
+            None => Blame::Between,
+        })
+    }
+
+    /// The delay that a gray path is expected to add to a transfer, in microseconds.
+    pub(crate) fn mean_delay_us(&self, tokens: u64) -> u64 {
+        let Some(Exposure { suspect, .. }) = self.worst_gray() else { return 0 };
+        let delay_s = if suspect.is_steady() && !suspect.harm.is_losing {
+            suspect.harm.token_delay.as_secs_f64() * tokens.max(LARGE_TOKENS) as f64
+        } else {
+            suspect.harm.delay.as_secs_f64()
+        };
+        (suspect.harm.late_share * delay_s * 1e6) as u64
+    }
+
+    /// Whether a transfer of this many tokens would lose more than `limit_us`. The fault of one rank among several does
+    /// not count, because a transfer between others needs no remedy.
+    pub(crate) fn is_worse_than(&self, tokens: u64, limit_us: u64) -> bool {
+        let is_worse = |Exposure { part, suspect, condition, .. }: Exposure<'_>| {
+            let is_of_some_ranks = part.side().is_some_and(|side| {
+                suspect.is_partial || matches!(part, Part::Nic(..)) && self.path.end(side).has_siblings
+            });
+            let delay_us = tokens.saturating_mul(suspect.harm.token_delay.as_micros() as u64);
+            // After a failed transfer, the decode engine would compute the prompt anyway.
+            let is_costly = suspect.harm.is_losing || delay_us > limit_us.min(HANGS_AFTER_MS * 1_000);
+            condition == PathCondition::Gray && !is_of_some_ranks && suspect.is_steady() && is_costly
+        };
+        self.exposures().any(is_worse) || self.link_fault().is_some_and(|it| it.is_severe)
+    }
+
+    pub(crate) fn link_fault(&self) -> Option<&'a LinkFault> {
+        self.paths.estimates.link_faults().get(&self.path.pair())
+    }
+
+    /// The suspect that accounts for the path's condition, unless only probes do.
+    pub(crate) fn worst(&self) -> Option<Exposure<'a>> {
+        self.paths.estimates.worst(self.path)
+    }
+
+    fn worst_gray(&self) -> Option<Exposure<'a>> {
+        self.worst().filter(|it| it.condition == PathCondition::Gray)
+    }
+
+    fn exposures(&self) -> impl Iterator<Item = Exposure<'a>> {
+        self.paths.estimates.exposures(self.path)
+    }
+}

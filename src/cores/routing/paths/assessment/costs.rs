@@ -1,0 +1,116 @@
+//! What a suspect or gray part costs a request.
+
+use super::Needs;
+use crate::cores::policy::limits::Limits;
+use crate::cores::routing::engines::{EngineId, MAX_QUEUE_US};
+use crate::cores::routing::paths::Paths;
+use crate::cores::routing::paths::estimates::{Exposure, PathCondition};
+use crate::cores::routing::paths::part::{End, Part, Path, Side};
+use crate::cores::routing::paths::scales::HANGS_AFTER_MS;
+use crate::cores::routing::placement::DOUBT_US;
+use crate::engines::LinkFault;
+
+/// A delay counts this many times if it is beyond the class's limits. Within those of a tolerant class it is divided by
+/// this, because that leaves the healthy paths to others.
+const CLASS_WEIGHT: f64 = 3.0;
+/// The fixed cost of a part that exceeds the class's limits, in microseconds.
+const REFUSED_US: u64 = 2 * DOUBT_US;
+/// The cost of repeating a late transfer between two suspects, which cannot tell them apart, in microseconds.
+pub(super) const AMBIGUITY_US: u64 = DOUBT_US / 10;
+
+/// What a path costs beyond the usual, in microseconds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Penalty {
+    pub(crate) token_us: u64,
+    pub(crate) fixed_us: u64,
+}
+
+impl Penalty {
+    pub(crate) fn total_us(self, tokens: u64) -> u64 {
+        self.token_us.saturating_mul(tokens).saturating_add(self.fixed_us).min(MAX_QUEUE_US)
+    }
+
+    /// Suspects on one path usually explain the same transfers, so their costs do not add up.
+    pub(super) fn max(self, other: Self) -> Self {
+        Self { token_us: self.token_us.max(other.token_us), fixed_us: self.fixed_us.max(other.fixed_us) }
+    }
+}
+
+pub(super) fn penalty_of_link(fault: &LinkFault, limits: Limits) -> u64 {
+    if fault.is_severe {
+        REFUSED_US + HANGS_AFTER_MS * 1_000
+    } else if fault.admits(limits) {
+        0
+    } else {
+        REFUSED_US
+    }
+}
+
+impl Paths {
+    pub(super) fn penalty_of(&self, exposure: Exposure<'_>, needs: Needs) -> Penalty {
+        let Exposure { part, suspect, condition, weight, is_acute } = exposure;
+        // A permit waives only its own part. Any other fault of the path would spoil the try.
+        if self.remedies.permits(part, suspect, needs) {
+            return Penalty::default();
+        }
+        let delay_us = suspect.harm.delay.as_micros() as f64;
+        let token_delay_us = suspect.harm.token_delay.as_micros() as f64;
+        let is_gray = condition == PathCondition::Gray;
+        let is_slow = suspect.is_steady() && (is_gray || is_acute);
+        let is_refused = suspect.harm.is_losing || !self.remedies.tolerates(part, suspect, needs.limits);
+        let (token_us, mut fixed_us) = match is_refused {
+            true if is_slow => (CLASS_WEIGHT * token_delay_us, REFUSED_US as f64),
+            true if is_gray || is_acute => (0.0, CLASS_WEIGHT * delay_us + REFUSED_US as f64),
+            // At worst it stalls now and then, which is not worth a long queue elsewhere.
+            true => (0.0, delay_us.min(REFUSED_US as f64) / CLASS_WEIGHT),
+            false if needs.limits.is_strict() && is_slow => (token_delay_us, 0.0),
+            false if needs.limits.is_strict() => (0.0, suspect.harm.late_share * delay_us),
+            false if is_slow && is_gray => (token_delay_us / CLASS_WEIGHT, 0.0),
+            // Most transfers are timely, or may be. Tolerant requests find out.
+            false => (0.0, 0.0),
+        };
+        // Transfers do not queue on a part that is known to only stall, and the sections of a wide part have own queues.
+        if (is_slow || is_acute && !is_gray) && !part.is_fabric() && !suspect.is_partial {
+            // On average, half of each transfer in flight is left.
+            fixed_us += self.remedies.tokens_in_flight(part) as f64 * token_delay_us / 2.0;
+        }
+        Penalty { token_us: (weight * token_us) as u64, fixed_us: ((weight * fixed_us) as u64).min(MAX_QUEUE_US) }
+    }
+
+    /// The penalty of all paths of one end.
+    pub(crate) fn penalty_of_end(&self, side: Side, end: End, needs: Needs) -> Penalty {
+        let exposures = self.estimates.exposures_of_end(side, end);
+        exposures.map(|it| self.penalty_of(it, needs)).fold(Penalty::default(), Penalty::max)
+    }
+
+    /// The suspects that affect one rank among several, and not its engine as a whole.
+    pub(crate) fn exposures_of_rank(&self, side: Side, end: End) -> impl Iterator<Item = Exposure<'_>> {
+        let exposures = self.estimates.exposures_of_end(side, end);
+        exposures.filter(|it| matches!(it.part, Part::Nic(..)) || it.suspect.is_partial)
+    }
+
+    /// What one rank among several adds to the penalty of its engine. `from` is the sender of a decode rank.
+    pub(crate) fn penalty_of_rank(&self, end: End, from: Option<Path>, needs: Needs) -> Penalty {
+        let side = if from.is_some() { Side::Decode } else { Side::Prefill };
+        let penalties = self.exposures_of_rank(side, end).map(|it| self.penalty_of(it, needs));
+        let mut penalty = penalties.fold(Penalty::default(), Penalty::max);
+        if from.is_some_and(|path| self.transfers.inquiries.other_turn(path).is_some()) {
+            penalty.fixed_us += DOUBT_US;
+        }
+        penalty
+    }
+
+    /// Whether all pairs of this prefill engine may cost more than their peers.
+    #[inline]
+    pub(crate) fn may_cost_more(&self, prefill: EngineId) -> bool {
+        !self.is_all_clear() || self.transfers.may_be_distant(prefill)
+    }
+
+    /// The microseconds for which each token that is queued on a prefill rank will hold its NIC, if that is slow.
+    pub(crate) fn queued_token_us(&self, sender: End) -> u64 {
+        let mut exposures = self.estimates.exposures_of_end(Side::Prefill, sender);
+        let nic = exposures.find(|it| matches!(it.part, Part::Nic(..)));
+        let slow = nic.filter(|it| it.suspect.is_steady() && it.suspect.timely_since == 0);
+        slow.map_or(0, |it| (it.weight * it.suspect.harm.token_delay.as_micros() as f64) as u64)
+    }
+}

@@ -1,0 +1,36 @@
+//! The ends and paths of the engines that a gateway knows.
+
+use super::part::{End, Path};
+use crate::cores::routing::engines::{EndpointId, Engine, Engines};
+use crate::cores::routing::request::key_of;
+
+impl Engine {
+    /// The end at the rank with this position, or at any rank.
+    pub(crate) fn end(&self, rank: Option<u16>) -> End {
+        let has_siblings = self.endpoints.len() > 1;
+        let rack = self.status.rack.as_ref().map(|rack| key_of(rack.as_bytes()));
+        End { engine: self.id, rank: if has_siblings { rank } else { Some(0) }, has_siblings, rack }
+    }
+
+    /// The path to a rank of this decode engine, or to any.
+    pub(crate) fn path_from(&self, from: End, rank: Option<u16>) -> Path {
+        Path { model: self.model_key(), from, to: self.end(rank) }
+    }
+}
+
+impl Engines {
+    pub(crate) fn path(&self, from: EndpointId, to: EndpointId) -> Option<Path> {
+        Some(self.by_id(to.engine)?.path_from(self.by_id(from.engine)?.end(Some(from.rank)), Some(to.rank)))
+    }
+
+    /// Whether a path still exists. An engine with another model, other ranks or another rack has other parts.
+    pub(crate) fn has_path(&self, path: Path) -> bool {
+        let has_end = |engine: &Engine, end: End| {
+            usize::from(end.endpoint().rank) < engine.endpoints.len() && engine.end(end.rank) == end
+        };
+        let sender = self.by_id(path.from.engine);
+        let receiver = self.by_id(path.to.engine);
+        sender.is_some_and(|it| !it.is_up() || has_end(it, path.from))
+            && receiver.is_some_and(|it| !it.is_up() || has_end(it, path.to) && it.model_key() == path.model)
+    }
+}

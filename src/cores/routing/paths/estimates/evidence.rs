@@ -1,0 +1,384 @@
+//! Keeps the recent late transfers, and derives the state of each part from them.
+//!
+//! ```text
+//!          a fault has a probability of 5 %            its odds reach 1,000 to 1 or more, and engines confirm it
+//! CLEAR ─────────────────────────────────▶ SUSPECT ───────────────────────────────────────────────▶ GRAY
+//!   ▲ ◀── below 5 %, or none late for 60 s ───┘                                                       │
+//!   └──────────────────────── timely transfers bring the probability below 5 % ───────────────────────┘
+//! ```
+//!
+//! A timely transfer only raises a counter, and only for the parts that a late one has crossed. So state and work are
+//! bounded by the late transfers, however many pairs there are.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::blame::{Attribution, Candidate, apportion};
+use super::cusum::Event;
+use super::harm::Harm;
+use super::reach::Reach;
+use super::suspect::{PathCondition, Suspect};
+use crate::base::core::Mono;
+use crate::cores::routing::paths::observation::{Late, Severity, Symptom, TransferId};
+use crate::cores::routing::paths::part::{Pair, Part, Path};
+use crate::cores::routing::paths::scales::{MEMORY, MIN_SAMPLES, TEST_TOKENS};
+
+#[cfg(test)]
+mod tests;
+
+const SUSPECT_PROBABILITY: f64 = 0.05;
+/// The odds that make a steady fault a finding.
+const FINDING_ODDS: f64 = 1_000.0;
+/// Traffic avoids a suspect, so no evidence may ever clear it. It is cleared this long after its last late transfer.
+const SUSPECT_FOR: Duration = Duration::from_secs(60);
+/// The longest stall that counts as one event, however many transfers it delays.
+const ONE_STALL: Duration = Duration::from_secs(2);
+/// The fleet's noise is measured over this many transfers.
+const NOISE_WINDOW: u64 = 1_000;
+/// The most late transfers that are kept for one gray part, and for all parts.
+const MAX_OF_PART: usize = 32;
+const MAX_LATE: usize = 512;
+/// A fault of the fabric has spared no pair if this many transfers in a row were late.
+const LATE_EVERYWHERE: usize = 12;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum Cause {
+    Unknown,
+    Fault(Part),
+    /// The part has recovered. The transfer counts only if that part is late again.
+    Repaired(Part),
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Entry {
+    id: TransferId,
+    path: Path,
+    began: Mono,
+    late: Late,
+    cause: Cause,
+    /// The earlier transfers that the same stall may have delayed.
+    stalled_with: u32,
+    /// The start of its stall. It is later than `began` if the transfer has outlasted that of another.
+    stalled_at: Mono,
+    /// The counts at its time: of all transfers, and of the timely ones of each of its parts.
+    transfers: u64,
+    timely: Vec<u64>,
+}
+
+/// The timely transfers of a part that could have shown its fault.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Tally {
+    timely: u64,
+    /// See [`Late::revealing_tokens`].
+    revealing_tokens: u64,
+    last_late: Mono,
+    /// Empty unless the part has sections.
+    reach: Reach,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Evidence {
+    /// Oldest first.
+    entries: Vec<Entry>,
+    tallies: BTreeMap<Part, Tally>,
+    transfers: u64,
+    /// The result of the last `update`.
+    pub(super) suspects: BTreeMap<Part, Suspect>,
+    /// The late transfers that were dropped early, for lack of space.
+    pub(super) dropped: u64,
+}
+
+impl Entry {
+    fn seen_at(&self) -> Mono {
+        self.began.plus(self.late.took)
+    }
+}
+
+impl Evidence {
+    pub(super) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    pub(super) fn condition(&self, part: Part) -> PathCondition {
+        self.suspects.get(&part).map_or(PathCondition::Clear, |suspect| suspect.condition)
+    }
+
+    pub(super) fn add_timely(&mut self, path: Path, began: Mono, tokens: u64) {
+        self.transfers += 1;
+        if self.tallies.is_empty() {
+            return;
+        }
+        for part in path.parts() {
+            let Some(tally) = self.tallies.get_mut(&part) else { continue };
+            let is_large = tokens >= tally.revealing_tokens.min(TEST_TOKENS.1) * 3 / 4;
+            // If no large transfer comes for long, small ones are all the evidence that there is.
+            let counts_from = if is_large { tally.last_late } else { tally.last_late.plus(SUSPECT_FOR) };
+            let mut counts = began >= counts_from;
+            if let Some(section) = part.section_on(path) {
+                counts &= !self.suspects.get(&part).is_some_and(|suspect| tally.reach.spares(part, suspect, section));
+                if is_large {
+                    tally.reach.add_timely(section, began);
+                }
+            }
+            tally.timely += u64::from(counts);
+        }
+    }
+
+    /// Whether a section's latest transfer since the fault of its part began was late; `None` if it has had none.
+    pub(super) fn is_section_late(&self, part: Part, section: Part) -> Option<bool> {
+        self.tallies.get(&part)?.reach.is_late(section, self.suspects.get(&part)?.since)
+    }
+
+    pub(super) fn last_late(&self, pair: Pair) -> Option<Mono> {
+        self.entries.iter().filter(|it| it.path.pair() == pair).map(|it| it.began).max()
+    }
+
+    pub(super) fn add_late(&mut self, id: TransferId, path: Path, began: Mono, late: Late) {
+        // A transfer's own polls and its group may both show that it has failed.
+        if self.entries.iter().any(|it| it.id == id) {
+            return self.revise(id, late);
+        }
+        if self.entries.len() >= MAX_LATE {
+            let unexplained = self.entries.iter().position(|it| !matches!(it.cause, Cause::Fault(_)));
+            self.entries.remove(unexplained.filter(|at| *at < MAX_LATE / 2).unwrap_or(0));
+            self.dropped += 1;
+        }
+        let stall = self.entries.iter().skip_while(|it| !self.may_have_stalled(it, path, began));
+        let stalled_with = stall.filter(|it| it.path.shares_nic_with(path)).count() as u32;
+        let count = |part: Part| {
+            let new = Tally {
+                timely: 0,
+                revealing_tokens: late.revealing_tokens(),
+                last_late: began,
+                reach: Reach::default(),
+            };
+            let tally = self.tallies.entry(part).or_insert(new);
+            tally.last_late = tally.last_late.max(began);
+            if let Some(section) = part.section_on(path) {
+                tally.reach.add_late(section, began, id);
+            }
+            tally.timely
+        };
+        let timely = path.parts().map(count).collect();
+        self.transfers += 1;
+        let cause = Cause::Unknown;
+        let transfers = self.transfers;
+        self.entries.push(Entry { id, path, began, late, cause, stalled_with, stalled_at: began, transfers, timely });
+    }
+
+    /// Whether the stall of `first` may delay a transfer at this time. A NIC that has been timely has not stalled.
+    fn may_have_stalled(&self, first: &Entry, path: Path, at: Mono) -> bool {
+        let has_ended =
+            first.late.symptom != Symptom::Overdue && first.late.symptom != Symptom::Hanging && first.seen_at() <= at;
+        let has_stalled = |(part, then): (Part, &u64)| {
+            let is_shared = part.side().is_some_and(|side| path.end(side) == first.path.end(side));
+            is_shared && self.tallies.get(&part).is_some_and(|tally| tally.timely == *then)
+        };
+        first.stalled_with == 0
+            && !has_ended
+            && at < first.stalled_at.plus(ONE_STALL)
+            && (first.path == path || first.path.parts().zip(&first.timely).any(has_stalled))
+    }
+
+    /// Replaces the figures of a late transfer, if it is still kept.
+    pub(super) fn revise(&mut self, id: TransferId, late: Late) {
+        let Some(known) = self.entries.iter().rfind(|it| it.id == id) else { return };
+        // If its path had been free at this time, it would have ended by now.
+        let blocked_at = known.began.plus(late.took.saturating_sub(late.limit));
+        let has_outlasted =
+            known.stalled_with > 0 && !self.entries.iter().any(|it| self.may_have_stalled(it, known.path, blocked_at));
+        if let Some(entry) = self.entries.iter_mut().rfind(|it| it.id == id) {
+            entry.late = late;
+            if has_outlasted {
+                entry.stalled_with = 0;
+                entry.stalled_at = blocked_at;
+            }
+        }
+    }
+
+    pub(super) fn withdraw(&mut self, id: TransferId) {
+        let Some(at) = self.entries.iter().rposition(|it| it.id == id) else { return };
+        let path = self.entries.remove(at).path;
+        for part in path.parts() {
+            if let Some((tally, section)) = self.tallies.get_mut(&part).zip(part.section_on(path)) {
+                tally.reach.withdraw(section, id);
+            }
+        }
+    }
+
+    pub(super) fn retain_paths(&mut self, exists: impl Fn(Path) -> bool) {
+        self.entries.retain(|it| exists(it.path));
+    }
+
+    /// The late transfers that were in flight at some time after `at`.
+    pub(super) fn late_after(&self, at: Mono) -> impl Iterator<Item = (TransferId, Path, Late)> {
+        self.entries.iter().filter(move |it| it.seen_at() > at).map(|it| (it.id, it.path, it.late))
+    }
+
+    /// Judges all parts again.
+    pub(super) fn update(&mut self, now: Mono) {
+        self.entries.retain(|it| matches!(it.cause, Cause::Fault(_)) || now.since(it.seen_at()) < MEMORY);
+        let attributions = apportion(&self.candidates(), self.entries.len());
+        for entry in self.entries.iter_mut().filter(|it| matches!(it.cause, Cause::Fault(_))) {
+            entry.cause = Cause::Unknown;
+        }
+        let judged =
+            Vec::from_iter(attributions.into_iter().map(|(part, it)| (part, self.suspect(now, part, &it), it)));
+        // The timely transfers of a spared rank look like a repair of its pairs, but repair none of its siblings.
+        let of_other_ranks =
+            judged.iter().filter(|(part, it, _)| !part.is_fabric() && it.as_ref().is_some_and(|it| it.is_partial));
+        let unrepaired = BTreeSet::from_iter(of_other_ranks.flat_map(|(.., it)| &it.claim.events).map(|(at, _)| *at));
+        let mut suspects = BTreeMap::new();
+        let mut obsolete = BTreeSet::new();
+        for (part, suspect, attribution) in judged {
+            let outcome = match suspect.as_ref().map(|it| it.condition) {
+                Some(PathCondition::Gray) => Some((Cause::Fault(part), MAX_OF_PART)),
+                None if self.condition(part) == PathCondition::Gray && !attribution.is_runner_up => {
+                    Some((Cause::Repaired(part), 2))
+                }
+                Some(_) | None => None,
+            };
+            if let Some((cause, kept)) = outcome {
+                let newest_first = attribution.claim.events.iter().rev().map(|(at, _)| *at);
+                let newest_first = newest_first.filter(|at| cause == Cause::Fault(part) || !unrepaired.contains(at));
+                obsolete.extend(newest_first.clone().skip(kept));
+                for at in newest_first {
+                    self.entries.get_mut(at).into_iter().for_each(|entry| entry.cause = cause);
+                }
+            }
+            if let Some((suspect, tally)) = suspect.zip(self.tallies.get_mut(&part)) {
+                tally.revealing_tokens = suspect.revealing_tokens;
+                suspects.insert(part, suspect);
+            }
+        }
+        obsolete.into_iter().rev().for_each(|at| _ = self.entries.remove(at));
+        self.suspects = suspects;
+    }
+
+    /// The likeliest suspect, if enough traffic avoids it to measure the noise without it.
+    fn main_suspect(&self) -> Option<Part> {
+        let suspects = self.suspects.iter().filter(|(_, it)| it.condition == PathCondition::Suspect);
+        let (part, suspect) = suspects.max_by(|(_, a), (_, b)| a.probability.total_cmp(&b.probability))?;
+        let first = self.entries.iter().find(|it| it.began == suspect.since && it.path.crosses(*part))?;
+        let (_, then) = first.path.parts().zip(&first.timely).find(|(own, _)| own == part)?;
+        let carried = self.tallies.get(part)?.timely - then + suspect.paths.len() as u64;
+        if 3 * carried <= 2 * (self.transfers - first.transfers) { Some(*part) } else { None }
+    }
+
+    /// The recent stalls that no gray part explains.
+    fn recent_noise(&self) -> impl Iterator<Item = &Entry> + Clone {
+        let recent = self.entries.iter().rev().take_while(|it| self.transfers - it.transfers < NOISE_WINDOW);
+        recent.filter(|it| it.cause == Cause::Unknown && it.stalled_with == 0)
+    }
+
+    /// The probability that noise makes a transfer this late, relative to the chance that a fault does.
+    fn noise(&self, severity: Severity, main_suspect: Option<Part>) -> f64 {
+        let recent = self.recent_noise().filter(|it| it.late.severity() == severity);
+        // A new fault must not hide behind its own transfers. They may be any three, or those of the main suspect.
+        let elsewhere = recent.clone().filter(|it| main_suspect.is_none_or(|part| !it.path.crosses(part)));
+        let count = recent.count().saturating_sub(3).min(3 * elsewhere.count());
+        let prior = match severity {
+            Severity::Slight => 3.0,
+            Severity::Clear => 0.75,
+            Severity::Extreme => 0.2,
+        };
+        let rate = (count as f64 + prior) / (self.transfers.min(NOISE_WINDOW) + NOISE_WINDOW / 4) as f64;
+        // About half of a fault's late transfers have any one severity.
+        (2.0 * rate).min(0.5)
+    }
+
+    /// Also drops the tallies that no late transfer needs any more.
+    fn candidates(&mut self) -> Vec<Candidate> {
+        let main_suspect = self.main_suspect();
+        let [slight, clear, extreme] =
+            [Severity::Slight, Severity::Clear, Severity::Extreme].map(|it| self.noise(it, main_suspect));
+        let mut of_parts = BTreeMap::<Part, (Vec<(usize, Event)>, bool)>::new();
+        for (at, entry) in self.entries.iter().enumerate() {
+            let chance = match (entry.stalled_with, entry.late.severity()) {
+                (0, Severity::Slight) => slight,
+                (0, Severity::Clear) => clear,
+                (0, Severity::Extreme) => extreme,
+                // Each further transfer that one stall delays is less of a surprise.
+                (earlier, _) => f64::from(earlier) / f64::from(earlier + 3),
+            };
+            let is_repaired = matches!(entry.cause, Cause::Repaired(_));
+            for (part, &timely) in entry.path.parts().zip(&entry.timely) {
+                let (events, is_unresolved) = of_parts.entry(part).or_default();
+                if !is_repaired || entry.cause == Cause::Repaired(part) {
+                    events.push((at, Event { timely, chance }));
+                    *is_unresolved = !is_repaired;
+                }
+            }
+        }
+        self.tallies.retain(|part, _| of_parts.contains_key(part));
+        let open = of_parts.into_iter().filter(|(_, (_, is_unresolved))| *is_unresolved);
+        let candidate = |(part, (events, _))| {
+            let timely = self.tallies.get(&part)?.timely;
+            let is_gray = self.condition(part) == PathCondition::Gray;
+            Some(Candidate { part, events, timely, noise: (slight + clear + extreme) / 2.0, is_gray })
+        };
+        open.filter_map(candidate).collect()
+    }
+
+    fn suspect(&self, now: Mono, part: Part, attribution: &Attribution) -> Option<Suspect> {
+        let Attribution { probability, ref claim, is_runner_up } = *attribution;
+        let Tally { timely, reach, .. } = self.tallies.get(&part)?;
+        let timely_after = |(_, event): &(usize, Event)| timely - event.timely;
+        let timely_since = timely_after(claim.events.last()?);
+        // Tests of its two ends say nothing about a pair, so it gets one of its own on less evidence.
+        let is_untested_pair = matches!(part, Part::Pair(_)) && timely_since == 0 && !is_runner_up;
+        if probability < SUSPECT_PROBABILITY / if is_untested_pair { 4.0 } else { 1.0 } {
+            return None;
+        }
+        let entries = Vec::from_iter(claim.events.iter().filter_map(|(at, _)| self.entries.get(*at)));
+        let late_at = entries.iter().map(|it| it.seen_at()).max()?;
+        // A rare fault may be a cluster of noise, so it needs higher odds if other transfers are late too.
+        let others = self.recent_noise().filter(|it| entries.iter().all(|own| own.id != it.id)).take(6).count();
+        let needed_odds = FINDING_ODDS / claim.estimate.share.powf(others as f64 / 2.0);
+        let is_found = claim.estimate.log_odds >= needed_odds.ln() && probability > 0.5 && is_confirmed(&entries);
+        let condition = match self.condition(part) {
+            before if !is_runner_up && (is_found || before == PathCondition::Gray) => PathCondition::Gray,
+            _ if now.since(late_at) < SUSPECT_FOR => PathCondition::Suspect,
+            _ => return None,
+        };
+        let late = entries.iter().map(|it| &it.late);
+        let mut sizes = Vec::from_iter(late.clone().map(Late::revealing_tokens));
+        let first = entries.first()?.began;
+        let harm = Harm::of(late.clone(), timely_after(claim.events.first()?));
+        let mut suspect = Suspect {
+            condition,
+            probability,
+            harm,
+            if_gray: harm.health(harm.gray_gfs()),
+            since: self
+                .suspects
+                .get(&part)
+                .filter(|it| it.condition == PathCondition::Gray)
+                .map_or(first, |it| it.since),
+            late_at,
+            timely_since,
+            paths: entries.iter().map(|it| it.path).collect(),
+            example: *late
+                .max_by_key(|it| (it.is_lost() == harm.is_losing, it.is_confirmed, it.symptom != Symptom::Overdue))?,
+            revealing_tokens: *sizes.select_nth_unstable((entries.len() - 1) / 2).1,
+            is_partial: false,
+        };
+        suspect.is_partial = match part {
+            Part::Fabric { .. } => {
+                entries.iter().filter(|it| Some(it.began) > reach.timely_at).count() < LATE_EVERYWHERE
+            }
+            _ => reach.spares_some_rank(part, &suspect),
+        };
+        Some(suspect)
+    }
+}
+
+/// Whether at least three transfers were certainly late on their paths, and no single stall explains them.
+fn is_confirmed(entries: &[&Entry]) -> bool {
+    let open = entries.iter().filter(|it| !matches!(it.cause, Cause::Repaired(_)));
+    let starts = open.clone().filter(|it| it.late.is_confirmed).map(|it| it.began);
+    let span = starts.clone().max().zip(starts.clone().min()).map(|(last, first)| last.since(first));
+    starts.count() >= MIN_SAMPLES && span >= Some(ONE_STALL / 2) && open.filter(|it| it.stalled_with == 0).count() >= 2
+}

@@ -1,0 +1,73 @@
+//! Takes what the agents' probes have found on the network between each pair.
+//!
+//! Probes are estimates, so they only rank. A fault that all pairs with agents share, as when a firewall begins to drop
+//! the probes, ranks nothing and is left to the handovers.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Estimates;
+use crate::base::model::{NodeName, PathHealth, PathState, Role};
+use crate::cores::policy::limits::Limits;
+use crate::cores::routing::engines::{Engine, EngineId, Engines};
+use crate::cores::routing::paths::part::Pair;
+use crate::cores::routing::paths::scales::MAX_PAIRS;
+use crate::engines::LinkFault;
+
+use crate::cores::health::gfs_of_state;
+
+impl LinkFault {
+    /// Probes measure no delay of a transfer, so the fault has only a state.
+    pub(crate) fn health(&self) -> PathHealth {
+        let state = if self.is_severe { PathState::QuarantineCandidate } else { PathState::DegradedRestricted };
+        PathHealth { state, gfs: gfs_of_state(state), sample_count: 1, ..PathHealth::UNKNOWN }
+    }
+
+    pub(crate) fn admits(&self, limits: Limits) -> bool {
+        limits.verdict(&self.health(), 0.0, 1.0).admits()
+    }
+}
+
+impl Estimates {
+    /// The work grows with the engines and the faults, and not with the pairs.
+    pub(crate) fn read_link_faults(&mut self, engines: &Engines) {
+        self.link_faults.clear();
+        let reporting = engines.iter().filter(|it| !it.status.link_faults.is_empty());
+        for model in BTreeSet::from_iter(reporting.map(Engine::model_key)) {
+            let (faults, pairs) = faults_of_model(engines, model);
+            let is_everywhere = faults.len() >= pairs;
+            let least = faults.values().map(|it| it.is_severe).min();
+            for (pair, fault) in faults.into_iter().filter(|(_, it)| !is_everywhere || Some(it.is_severe) > least) {
+                if self.link_faults.len() < MAX_PAIRS {
+                    self.link_faults.insert(pair, fault.clone());
+                } else {
+                    self.dropped_link_faults += 1;
+                }
+            }
+        }
+    }
+}
+
+/// The faults between a model's engines, and the number of its pairs with agents. A fault ends with the agent that
+/// measures it, because nothing else could clear it.
+fn faults_of_model(engines: &Engines, model: u64) -> (BTreeMap<Pair, &LinkFault>, usize) {
+    let mut prefills = Vec::new();
+    let mut decodes = BTreeMap::<&NodeName, Vec<EngineId>>::new();
+    for engine in engines.iter().filter(|it| it.is_up() && !it.status.aggregated_only && it.model_key() == model) {
+        let Some(host) = engine.live_agent() else { continue };
+        if engine.has_role(Role::Prefill) {
+            prefills.push(engine);
+        }
+        if engine.has_role(Role::Decode) {
+            decodes.entry(host).or_default().push(engine.id);
+        }
+    }
+    let mut faults = BTreeMap::new();
+    for prefill in &prefills {
+        for fault in &prefill.status.link_faults {
+            for decode in decodes.get(&fault.to).into_iter().flatten() {
+                faults.entry((prefill.id, *decode)).or_insert(fault);
+            }
+        }
+    }
+    (faults, prefills.len() * decodes.values().map(Vec::len).sum::<usize>())
+}

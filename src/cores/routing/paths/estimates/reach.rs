@@ -1,0 +1,94 @@
+//! How far the fault of a wide part reaches. The fabric consists of pairs, and an engine of ranks; these are its *sections*.
+//!
+//! A switch may spare some pairs, and several bad NICs may spare one rank. Traffic then moves to those sections. Their
+//! timely transfers must not pass for a repair of the others, or requests would keep returning to them.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::suspect::{PathCondition, Suspect};
+use crate::base::core::Mono;
+use crate::cores::routing::paths::observation::TransferId;
+use crate::cores::routing::paths::part::{Part, Path};
+use crate::cores::routing::paths::scales::MAX_PAIRS;
+
+/// A section's latest late transfer, and the start of its latest timely one that was large enough to show the fault.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+struct Latest {
+    late: Option<(Mono, TransferId)>,
+    timely_at: Option<Mono>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Reach {
+    sections: BTreeMap<Part, Latest>,
+    /// The start of the latest such timely transfer of any section.
+    pub(super) timely_at: Option<Mono>,
+}
+
+impl Reach {
+    fn section_mut(&mut self, section: Part) -> Option<&mut Latest> {
+        if self.sections.len() >= MAX_PAIRS {
+            return self.sections.get_mut(&section);
+        }
+        Some(self.sections.entry(section).or_default())
+    }
+
+    pub(super) fn add_timely(&mut self, section: Part, began: Mono) {
+        self.timely_at = self.timely_at.max(Some(began));
+        if let Some(latest) = self.section_mut(section) {
+            latest.timely_at = latest.timely_at.max(Some(began));
+        }
+    }
+
+    pub(super) fn add_late(&mut self, section: Part, began: Mono, id: TransferId) {
+        if let Some(latest) = self.section_mut(section).filter(|it| it.late.is_none_or(|(at, _)| at <= began)) {
+            latest.late = Some((began, id));
+        }
+    }
+
+    pub(super) fn withdraw(&mut self, section: Part, id: TransferId) {
+        if let Some(latest) = self.sections.get_mut(&section) {
+            latest.late.take_if(|(_, own)| *own == id);
+        }
+    }
+
+    /// Whether the section's latest transfer since this time was late; `None` if it has had none.
+    pub(super) fn is_late(&self, section: Part, since: Mono) -> Option<bool> {
+        let Latest { late, timely_at } = self.sections.get(&section)?;
+        let late_at = late.map(|(at, _)| at);
+        if late_at.max(*timely_at)? >= since { Some(late_at >= *timely_at) } else { None }
+    }
+
+    /// Whether the fault spares this section, while most of its late transfers were on sections that are still late.
+    pub(super) fn spares(&self, part: Part, suspect: &Suspect, section: Part) -> bool {
+        let is_late = |section: Part| self.is_late(section, suspect.since) == Some(true);
+        let is_wide = match part {
+            Part::Fabric { .. } => suspect.condition == PathCondition::Gray,
+            _ => self.has_mostly_late_sections(suspect.since) && has_several_sections(part, &suspect.paths),
+        };
+        if !is_wide || is_late(section) {
+            return false;
+        }
+        let still_late = suspect.paths.iter().filter(|path| part.section_on(**path).is_some_and(is_late)).count();
+        2 * still_late > suspect.paths.len()
+    }
+
+    /// A few bad ranks are faults of their own NICs, and not of their engine.
+    fn has_mostly_late_sections(&self, since: Mono) -> bool {
+        let known = self.sections.keys().filter_map(|section| self.is_late(*section, since));
+        2 * known.clone().filter(|is_late| *is_late).count() > known.count()
+    }
+
+    /// Whether a steady fault of several ranks has spared some other rank of their engine.
+    pub(super) fn spares_some_rank(&self, part: Part, suspect: &Suspect) -> bool {
+        let is_spared = |section: &Part| self.is_late(*section, suspect.since) == Some(false);
+        suspect.is_steady() && has_several_sections(part, &suspect.paths) && self.sections.keys().any(is_spared)
+    }
+}
+
+fn has_several_sections(part: Part, paths: &[Path]) -> bool {
+    let mut sections = paths.iter().filter_map(|path| part.section_on(*path));
+    sections.next().is_some_and(|first| sections.any(|other| other != first))
+}

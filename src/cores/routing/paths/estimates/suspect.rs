@@ -1,0 +1,75 @@
+//! What the evidence says about one part that is not clear.
+
+use serde::{Deserialize, Serialize};
+
+use super::harm::Harm;
+use crate::base::core::Mono;
+use crate::cores::health::state::BAD_ABOVE;
+use crate::cores::routing::paths::observation::Late;
+use crate::cores::routing::paths::part::{Part, Path};
+
+use crate::base::model::PathHealth;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum PathCondition {
+    Clear,
+    Suspect,
+    Gray,
+}
+
+/// A part that is suspect or gray.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Suspect {
+    pub(crate) condition: PathCondition,
+    pub(crate) probability: f64,
+    pub(crate) harm: Harm,
+    /// The figures that it has if its fault is real.
+    pub(crate) if_gray: PathHealth,
+    /// The start of the first late transfer, and the last time that one was seen.
+    pub(crate) since: Mono,
+    pub(crate) late_at: Mono,
+    pub(crate) timely_since: u64,
+    /// The paths of its late transfers, oldest first.
+    pub(crate) paths: Vec<Path>,
+    /// A typical recent one of them. It is only shown, and decides nothing.
+    pub(crate) example: Late,
+    /// See [`Late::revealing_tokens`].
+    pub(crate) revealing_tokens: u64,
+    /// Its fault may spare some pairs of the fabric, or some ranks of the engine.
+    pub(crate) is_partial: bool,
+}
+
+impl Suspect {
+    pub(crate) fn was_late_on(&self, path: Path) -> bool {
+        self.paths.contains(&path)
+    }
+
+    pub(crate) fn has_several_pairs(&self) -> bool {
+        self.paths.windows(2).any(|two| matches!(two, [one, next] if one.pair() != next.pair()))
+    }
+
+    /// Whether most of its transfers were late, up to the last late one.
+    pub(crate) fn is_steady(&self) -> bool {
+        3 * self.paths.len() as u64 >= 2 * self.harm.transfers.saturating_sub(self.timely_since)
+    }
+
+    /// Whether a timely transfer of this size speaks against its fault. One pair cannot speak for the fabric.
+    pub(crate) fn is_revealed_by(&self, part: Part, tokens: u64) -> bool {
+        !part.is_fabric() && tokens >= self.revealing_tokens
+    }
+
+    /// Whether transfers to the receiver of `path` may cross the part, from that path's sender or another.
+    pub(super) fn reaches_receiver(&self, part: Part, path: Path) -> bool {
+        self.paths.iter().any(|late| late.model == path.model && Path { to: path.to, ..*late }.crosses(part))
+    }
+
+    /// A part is degraded exactly if it is gray. Weaker evidence still shows, as a score within the healthy range.
+    pub(crate) fn health(&self, condition: PathCondition) -> PathHealth {
+        let round = |value: f64| (value.min(1.0) * 100.0).round() / 100.0;
+        if condition != PathCondition::Gray {
+            return self.harm.health(round(BAD_ABOVE * self.probability * self.harm.gfs()));
+        }
+        let ratio = if self.harm.is_losing { 0.0 } else { self.example.usual.div_duration_f64(self.example.took) };
+        PathHealth { bandwidth_ratio: if self.is_steady() { Some(round(ratio)) } else { None }, ..self.if_gray }
+    }
+}

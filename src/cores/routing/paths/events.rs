@@ -1,0 +1,168 @@
+//! The way into the component. Each event goes to the transfers, and the observations that result go to the estimates.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::estimates::{Exposure, PathCondition};
+use super::exchange::News;
+use super::observation::{Observation, Outcome};
+use super::part::Path;
+use super::remedies::TestReason;
+use super::transfers::{Context, Ending, Owner, Reported, TransferOutput};
+use super::{Paths, SignOfLife};
+use crate::base::core::Mono;
+use crate::cores::routing::engines::{EndpointId, EngineId, Target};
+use crate::cores::routing::health::Subject;
+use crate::cores::routing::request::Demand;
+
+/// The progress of a transfer that the gateway makes without a client: a test, or a long output check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TestEvent {
+    /// A test of this many tokens has been sent. An output check has no such event, because it has its own budget.
+    Sent(Subject, u64, TestReason),
+    /// A test has been answered in full.
+    Answered(Subject),
+    /// A test has broken as it would if an engine had crashed. Each leg has its engine's `Contact::process`.
+    Broken(Subject<(EngineId, u64)>),
+    /// The transfer begins between these endpoints, with this many tokens.
+    Began(Subject, u64),
+    /// The KV cache has arrived.
+    Arrived,
+    /// It has arrived, but the time includes computing the prompt, which the prefill engine's cache lacked.
+    ArrivedUncached,
+    /// An engine's response says that the transfer took this many milliseconds.
+    Timed(u64),
+    /// A leg has failed, or was given up.
+    Failed,
+}
+
+impl Paths {
+    /// Begins to time the handover of a request, whose decode leg is already counted on its endpoint.
+    pub(crate) fn begin_handover(&mut self, cx: Context<'_>, request: u64, demand: &Demand, legs: (&Target, &Target)) {
+        if let Some(transfer) = self.transfers.begin_handover(cx, request, demand, legs) {
+            self.remedies.record_handover(cx.now, transfer.path, legs.1.uncached_tokens);
+            self.remedies.update_traffic(transfer.path, |it| it.tokens_in_flight += transfer.new_tokens);
+        }
+    }
+
+    /// Stops timing a transfer, if it is in flight.
+    pub(crate) fn end_transfer(&mut self, cx: Context<'_>, owner: Owner, ending: Ending) {
+        if self.transfers.in_flight(owner).is_some() {
+            self.transfers.end(cx, &self.estimates, owner, ending);
+            self.take_outputs(cx);
+        }
+    }
+
+    /// Looks at a transfer in flight, which may have become late or later.
+    pub(crate) fn review_transfer(&mut self, cx: Context<'_>, owner: Owner) {
+        self.transfers.review(cx.now, owner);
+        self.take_outputs(cx);
+    }
+
+    /// Takes the time that an engine's response gives for a transfer, in milliseconds.
+    pub(crate) fn record_engine_time(&mut self, cx: Context<'_>, owner: Owner, ms: u64) {
+        self.transfers.record_engine_time(cx, &self.estimates, owner, ms);
+        self.take_outputs(cx);
+    }
+
+    /// Takes the status that an engine has just reported.
+    pub(crate) fn read_poll(&mut self, cx: Context<'_>, engine: EngineId) {
+        self.transfers.read_poll(cx, &self.estimates, engine);
+        self.take_outputs(cx);
+    }
+
+    /// Takes a pause of the gateway's process that has just ended.
+    pub(crate) fn record_pause(&mut self, cx: Context<'_>, pause: Duration) {
+        self.transfers.record_pause(cx, &self.estimates, pause);
+        self.take_outputs(cx);
+    }
+
+    pub(crate) fn record_test(&mut self, cx: Context<'_>, test: u64, event: TestEvent) {
+        let owner = Owner::Test(test);
+        match event {
+            TestEvent::Sent(Subject { prefill: Some(prefill), .. }, tokens, reason) => {
+                if let Some(engine) = cx.engines.by_id(prefill.engine) {
+                    self.remedies.budget_mut(engine.model_key()).charge_test(reason, engine.cost_of_test(tokens));
+                }
+            }
+            TestEvent::Began(Subject { prefill: Some(prefill), target }, tokens) => {
+                if let Some(transfer) = self.transfers.begin_test(cx, owner, (prefill, target), tokens) {
+                    self.remedies.record_test_start(cx.now, transfer.path);
+                    self.remedies.update_traffic(transfer.path, |it| it.tokens_in_flight += tokens);
+                }
+            }
+            TestEvent::Arrived | TestEvent::ArrivedUncached => {
+                if let Some(path) = self.transfers.record_test_arrival(cx.now, owner, event == TestEvent::Arrived) {
+                    self.remedies.record_test_arrival(path);
+                    self.end_transfer(cx, owner, Ending::Arrived);
+                }
+            }
+            TestEvent::Timed(ms) => self.record_engine_time(cx, owner, ms),
+            TestEvent::Failed => {
+                if let Some(test) = self.transfers.in_flight(owner).filter(|it| it.reported == Reported::Nothing) {
+                    self.remedies.record_test_refusal(cx.now, test.path);
+                }
+                self.end_transfer(cx, owner, Ending::Failed);
+            }
+            TestEvent::Sent(..) | TestEvent::Began(..) | TestEvent::Answered(_) | TestEvent::Broken(_) => {}
+        }
+    }
+
+    pub(super) fn take_outputs(&mut self, cx: Context<'_>) {
+        let mut is_urgent = false;
+        for output in self.transfers.take_outputs() {
+            match output {
+                TransferOutput::Observed(observation) => {
+                    // A timely transfer matters to other gateways only after a late one, or in an inquiry.
+                    let is_timely = matches!(observation.outcome, Outcome::Timely { .. });
+                    if !is_timely || self.estimates.has_evidence() || !self.transfers.inquiries.is_empty() {
+                        self.exchange.push(News::Observation(observation));
+                    }
+                    is_urgent |= self.observe(observation, observation.began);
+                }
+                TransferOutput::Joined(member) => self.exchange.push(News::Member(member)),
+                TransferOutput::Ended { path, tokens } => self
+                    .remedies
+                    .update_traffic(path, |it| it.tokens_in_flight = it.tokens_in_flight.saturating_sub(tokens)),
+                TransferOutput::Waits(rank, choice) => self.signs_of_life.push(SignOfLife::Waits(rank, choice)),
+                TransferOutput::TestPassed { path, ends, tokens } => self.record_passed_test(cx, path, ends, tokens),
+            }
+        }
+        if is_urgent {
+            self.judge_soon(cx.now);
+        }
+    }
+
+    fn record_passed_test(&mut self, cx: Context<'_>, path: Path, ends: [EndpointId; 2], tokens: u64) {
+        self.signs_of_life.extend(ends.map(SignOfLife::Answered));
+        // The few tests that end a steady fault are free, or many gray pairs would return one by one.
+        let is_ending = |it: Exposure<'_>| it.condition == PathCondition::Gray && it.suspect.is_steady();
+        if self.estimates.exposures(path).any(is_ending)
+            && let Some(engine) = cx.engines.by_id(path.from.engine)
+        {
+            self.remedies.budget_mut(path.model).refund_test(engine.cost_of_test(tokens));
+        }
+    }
+
+    /// Takes an observation of this gateway or another. Returns whether it may change a part's condition at once. The
+    /// interval until the next tests of its parts counts from `at`.
+    pub(super) fn observe(&mut self, observation: Observation, at: Mono) -> bool {
+        self.transfers.record_observation(observation);
+        self.remedies.record_observation(&self.estimates, observation, at);
+        self.estimates.observe(observation)
+    }
+
+    /// Judges all parts now, or in the next upkeep if that would take a noticeable share of the router's time.
+    pub(super) fn judge_soon(&mut self, now: Mono) {
+        if self.estimates.can_afford_judging(now) {
+            self.judge(now);
+        }
+    }
+
+    pub(super) fn judge(&mut self, now: Mono) {
+        self.estimates.judge(now);
+        self.transfers.inquiries.close_explained(&self.estimates);
+        self.remedies.follow_suspects(now, &self.estimates, self.transfers.newest_in_flight());
+    }
+}

@@ -1,0 +1,129 @@
+//! An observation: what one transfer has shown about its path. It is a plain value, so it can come from this gateway,
+//! from another, or from a file.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::part::Path;
+use super::scales::{HANGS_AFTER_MS, LARGE_TOKENS};
+use crate::base::core::Mono;
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Observation {
+    pub(crate) transfer: TransferId,
+    pub(crate) path: Path,
+    pub(crate) began: Mono,
+    pub(crate) outcome: Outcome,
+}
+
+/// Names a transfer among those of all gateways, so that none counts twice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct TransferId {
+    pub(crate) gateway: u64,
+    pub(crate) number: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Outcome {
+    Timely {
+        tokens: u64,
+    },
+    Late(Late),
+    /// A late transfer has turned out to be of another [kind](Late::kind).
+    Revised(Late),
+    /// A late transfer has only taken longer. This is not sent to other gateways.
+    Prolonged(Late),
+    /// The delay of a late transfer was not its path's.
+    Withdrawn,
+}
+
+/// What a transfer is compared with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Reference {
+    Past,
+    Peers,
+    Compute,
+    /// Nothing is known yet, so only a transfer that hangs is late.
+    #[serde(other)]
+    None,
+}
+
+/// How a transfer was late.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Symptom {
+    /// It has ended late.
+    Slow,
+    /// It has been in flight for far longer than its limit.
+    Hanging,
+    /// The decode engine could not fetch the KV cache.
+    Failed,
+    /// A guess that only gateways of Seam 0.7 send. It has no effect.
+    PossiblyFailed,
+    /// It is late, and its whole time is not known.
+    #[serde(other)]
+    Overdue,
+}
+
+/// How far a transfer was beyond its limit. Noise is rarer in each further class.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Severity {
+    Slight,
+    Clear,
+    Extreme,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Late {
+    pub(crate) symptom: Symptom,
+    /// The tokens that it had to move.
+    pub(crate) tokens: u64,
+    pub(crate) took: Duration,
+    pub(crate) limit: Duration,
+    /// The time that `reference` gives for it.
+    pub(crate) usual: Duration,
+    pub(crate) reference: Reference,
+    /// The time was certainly spent on the path. Other observations move traffic, but are not enough for a finding.
+    pub(crate) is_confirmed: bool,
+}
+
+impl Late {
+    pub(crate) fn severity(&self) -> Severity {
+        if self.is_lost() || self.took / 8 >= self.limit {
+            Severity::Extreme
+        } else if self.took / 2 >= self.limit {
+            Severity::Clear
+        } else {
+            Severity::Slight
+        }
+    }
+
+    /// The figures that can change the condition of a part at once.
+    pub(crate) fn kind(&self) -> (Symptom, Severity, bool) {
+        (self.symptom, self.severity(), self.is_confirmed)
+    }
+
+    /// Whether the path has carried nothing, as opposed to being slow.
+    pub(crate) fn is_lost(&self) -> bool {
+        matches!(self.symptom, Symptom::Hanging | Symptom::Failed)
+    }
+
+    /// The time beyond the usual. A failure counts like a hang, however quick it was.
+    pub(crate) fn delay(&self) -> Duration {
+        let least = Duration::from_millis(if self.is_lost() { HANGS_AFTER_MS } else { 0 });
+        self.took.saturating_sub(self.usual).max(least)
+    }
+
+    /// The size from which a transfer at its speed is late. One that is overdue is taken to be half done.
+    pub(crate) fn revealing_tokens(&self) -> u64 {
+        if self.symptom == Symptom::Failed {
+            return self.tokens.min(LARGE_TOKENS);
+        }
+        let took = self.took.saturating_mul(if self.symptom == Symptom::Overdue { 2 } else { 1 });
+        let tokens = self.tokens as f64 * self.limit.div_duration_f64(took);
+        (tokens as u64).max(LARGE_TOKENS).min(self.tokens)
+    }
+}

@@ -1,0 +1,160 @@
+//! The budgets of the remedies for bad KV paths, for one model. A wrong verdict multiplies remedies, so each budget also
+//! holds while paths are gray.
+//!
+//! Each is a leaky bucket: a remedy adds its cost to a debt, clients' traffic repays that, and a remedy may begin only
+//! while the debt is below a limit.
+
+use serde::{Deserialize, Serialize};
+
+/// Tests may move these shares of the tokens that clients' handovers move.
+const DOUBT_SHARE: f64 = 0.01;
+const FAULT_SHARE: f64 = 0.09;
+/// They may always move this many tokens a second, or a verdict that has stopped all handovers could never end.
+const MIN_DOUBT_RATE: f64 = 32.0;
+const MIN_FAULT_RATE: f64 = 512.0;
+/// The limits on their debts, in tokens: 5, 16 and 2 of the smallest tests.
+const DOUBT_BURST: f64 = 10_240.0;
+const FAULT_BURST: f64 = 32_768.0;
+const ROUTINE_BURST: f64 = 4_096.0;
+/// The time constant of the EWMA of the clients' rate, in seconds.
+const RATE_WINDOW_S: f64 = 10.0;
+/// A test that has to be computed each time counts this many times, since GPU time is scarcer than bandwidth.
+pub(crate) const FULL_PREFILL_WEIGHT: u64 = 3;
+/// Unsplit prompts may stall the model's streams for this share of their time, after a burst of this many seconds.
+const STALL_SHARE: f64 = 0.11;
+const STALL_BURST_S: f64 = 0.75;
+
+/// Why a test transfer is sent. It decides which budget pays.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TestReason {
+    /// A transfer was late, as some are in any fleet.
+    Doubt,
+    /// A fault is evident, and the test shows how far it reaches or confirms its repair.
+    Fault,
+    /// A gray path is tested again. Such tests share the rate of `Fault`, but not its debt: the burst that found a
+    /// fault would keep its repair unnoticed for a minute.
+    Routine,
+}
+
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Budget {
+    /// The tokens that clients' handovers have moved, each faded by its age.
+    recent_tokens: f64,
+    /// In tokens.
+    doubt_debt: f64,
+    fault_debt: f64,
+    #[serde(default)]
+    routine_debt: f64,
+    /// In seconds for which all streams of the model stand still.
+    stall_debt_s: f64,
+}
+
+impl Budget {
+    pub(crate) fn record_handover(&mut self, tokens: u64) {
+        self.recent_tokens += tokens as f64;
+    }
+
+    pub(crate) fn repay(&mut self, seconds: f64) {
+        let faded_tokens = self.recent_tokens * (seconds / RATE_WINDOW_S).min(1.0);
+        self.recent_tokens -= faded_tokens;
+        self.doubt_debt = (self.doubt_debt - (DOUBT_SHARE * faded_tokens).max(MIN_DOUBT_RATE * seconds)).max(0.0);
+        self.repay_fault_and_routine((FAULT_SHARE * faded_tokens).max(MIN_FAULT_RATE * seconds));
+        self.stall_debt_s = (self.stall_debt_s - STALL_SHARE * seconds).max(0.0);
+    }
+
+    /// Splits the repayment evenly. What one debt does not need goes to the other.
+    fn repay_fault_and_routine(&mut self, tokens: f64) {
+        let for_routine = (tokens / 2.0).max(tokens - self.fault_debt).min(self.routine_debt);
+        self.routine_debt -= for_routine;
+        self.fault_debt = (self.fault_debt - (tokens - for_routine)).max(0.0);
+    }
+
+    pub(crate) fn allows_test(&self, reason: TestReason) -> bool {
+        match reason {
+            TestReason::Doubt => self.doubt_debt < DOUBT_BURST,
+            TestReason::Fault => self.fault_debt < FAULT_BURST,
+            TestReason::Routine => self.routine_debt < ROUTINE_BURST,
+        }
+    }
+
+    pub(crate) fn charge_test(&mut self, reason: TestReason, tokens: u64) {
+        match reason {
+            TestReason::Doubt => self.doubt_debt += tokens as f64,
+            TestReason::Fault => self.fault_debt += tokens as f64,
+            TestReason::Routine => self.routine_debt += tokens as f64,
+        }
+    }
+
+    pub(crate) fn refund_test(&mut self, tokens: u64) {
+        let of_fault = (tokens as f64).min(self.fault_debt);
+        self.fault_debt -= of_fault;
+        self.routine_debt = (self.routine_debt - (tokens as f64 - of_fault)).max(0.0);
+    }
+
+    pub(crate) fn allows_stall(&self) -> bool {
+        self.stall_debt_s < STALL_BURST_S
+    }
+
+    pub(crate) fn charge_stall(&mut self, seconds: f64) {
+        self.stall_debt_s += seconds;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cores::routing::paths::scales::TEST_TOKENS;
+
+    /// The tokens a second of tests that are always due, over an hour.
+    fn test_rate(reason: TestReason, client_rate: u64) -> u64 {
+        let mut budget = Budget::default();
+        let mut tokens = 0;
+        for _ in 0..4 * 3_600 {
+            budget.record_handover(client_rate / 4);
+            budget.repay(0.25);
+            while budget.allows_test(reason) {
+                budget.charge_test(reason, TEST_TOKENS.0);
+                tokens += TEST_TOKENS.0;
+            }
+        }
+        tokens / 3_600
+    }
+
+    #[test]
+    fn tests_take_their_share_of_the_traffic_and_never_stop() {
+        for (reason, client_rate, expected) in [
+            (TestReason::Doubt, 100_000, 1_000),
+            (TestReason::Fault, 100_000, 9_000),
+            (TestReason::Routine, 100_000, 9_000),
+            (TestReason::Routine, 0, 512),
+        ] {
+            let rate = test_rate(reason, client_rate);
+            assert!(rate.abs_diff(expected) <= expected / 100, "{reason:?} beside {client_rate}: {rate}");
+        }
+    }
+
+    #[test]
+    fn a_gray_path_is_tested_every_8_s_after_a_burst_however_few_clients_there_are() {
+        let mut budget = Budget::default();
+        for _ in 0..10 {
+            for reason in [TestReason::Fault, TestReason::Routine] {
+                assert!(budget.allows_test(reason), "{reason:?}: {budget:?}");
+                while budget.allows_test(reason) {
+                    budget.charge_test(reason, TEST_TOKENS.0);
+                }
+            }
+            budget.repay(8.0);
+        }
+    }
+
+    #[test]
+    fn noise_and_routine_leave_budget_for_a_new_fault() {
+        let mut budget = Budget::default();
+        for reason in [TestReason::Doubt, TestReason::Routine] {
+            while budget.allows_test(reason) {
+                budget.charge_test(reason, TEST_TOKENS.1);
+            }
+        }
+        assert!(budget.allows_test(TestReason::Fault));
+    }
+}

@@ -1,0 +1,50 @@
+//! The budget for requests that are computed a second time, by a hedged copy or by a restart between their legs.
+
+use serde::{Deserialize, Serialize};
+
+use crate::cores::routing::paths::estimates::PathCondition;
+
+/// One request in `handovers` may be repeated, after a burst of `burst` requests.
+struct Rate {
+    handovers: u32,
+    burst: u32,
+}
+
+/// Noise and overload make suspects too, so requests on paths that are not gray have a much smaller budget.
+const OF_SUSPECT: Rate = Rate { handovers: 125, burst: 5 };
+const OF_GRAY: Rate = Rate { handovers: 10, burst: 50 };
+
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct HedgeBudget {
+    /// The handovers that must begin before each budget is full again.
+    suspect_debt: u32,
+    gray_debt: u32,
+    /// The hedged copies since startup.
+    pub(crate) count: u64,
+}
+
+impl HedgeBudget {
+    pub(crate) fn allows(&self, condition: PathCondition) -> bool {
+        let (debt, rate) =
+            if condition == PathCondition::Gray { (self.gray_debt, OF_GRAY) } else { (self.suspect_debt, OF_SUSPECT) };
+        debt <= (rate.burst - 1) * rate.handovers
+    }
+
+    pub(crate) fn charge(&mut self, condition: PathCondition) {
+        if condition == PathCondition::Gray {
+            self.gray_debt += OF_GRAY.handovers;
+        } else {
+            self.suspect_debt += OF_SUSPECT.handovers;
+        }
+    }
+
+    pub(super) fn record_handover(&mut self) {
+        self.suspect_debt = self.suspect_debt.saturating_sub(1);
+        self.gray_debt = self.gray_debt.saturating_sub(1);
+    }
+
+    /// A gray path's fault may have stopped all handovers, so each upkeep counts as one.
+    pub(super) fn record_upkeep(&mut self) {
+        self.gray_debt = self.gray_debt.saturating_sub(1);
+    }
+}

@@ -1,0 +1,87 @@
+//! Lets one request at a time try a gray part that cannot be tested, as a half-open circuit breaker does.
+//!
+//! A request takes the permit when its prefill endpoint is chosen, and not only when its transfer begins. Otherwise all
+//! requests that arrive while its prompt is computed would find the part free too.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::{Permit, Remedies, Traffic};
+use crate::base::core::Mono;
+use crate::cores::routing::paths::assessment::Needs;
+use crate::cores::routing::paths::estimates::{Estimates, Suspect};
+use crate::cores::routing::paths::part::{End, Part, Path};
+use crate::cores::routing::paths::scales::RECENT_MS;
+
+use crate::cores::policy::limits::Limits;
+
+/// A tolerant request may try a gray part this long after its last transfer, and a strict one after the second time.
+const TOLERANT_AFTER: Duration = Duration::from_secs(10);
+const STRICT_AFTER: Duration = Duration::from_millis(RECENT_MS);
+
+impl Remedies {
+    /// Whether a request holds the part's permit, or could take it.
+    pub(crate) fn permits(&self, part: Part, suspect: &Suspect, Needs { limits, permit }: Needs) -> bool {
+        match self.traffic.get(&part).map_or(Permit::Closed, |it| it.permit) {
+            Permit::Closed => false,
+            // No class tolerates losses, so the tolerant ones still go first there.
+            Permit::ForTolerant => {
+                !limits.is_strict() && (suspect.harm.is_losing || self.tolerates(part, suspect, limits))
+            }
+            Permit::ForAny => true,
+            Permit::Taken(_) => permit == Some(part),
+        }
+    }
+
+    /// Gives a request that is sent to this prefill rank the permit of a part that its transfer can cross.
+    pub(crate) fn take_permit(
+        &mut self,
+        now: Mono,
+        estimates: &Estimates,
+        (model, sender): (u64, End),
+        limits: Limits,
+    ) -> Option<Part> {
+        let (part, _) = estimates.gray_parts().find(|(part, suspect)| {
+            let can_cross = |late: &Path| late.model == model && Path { from: sender, ..*late }.crosses(*part);
+            self.permits(*part, suspect, limits.into()) && suspect.paths.iter().any(can_cross)
+        })?;
+        self.traffic.get_mut(&part)?.permit = Permit::Taken(now);
+        Some(part)
+    }
+
+    /// Takes back a permit whose request has begun its transfer, over that part or another.
+    pub(crate) fn return_permit(&mut self, part: Part) {
+        if let Some(traffic) = self.traffic.get_mut(&part) {
+            traffic.permit = Permit::Closed;
+        }
+    }
+
+    /// Offers the permits that are due. `untestable` has the gray parts for which no test can run.
+    pub(crate) fn offer_permits(&mut self, now: Mono, estimates: &Estimates, untestable: &BTreeSet<Part>) {
+        for (part, traffic) in &mut self.traffic {
+            let suspect = estimates.suspects().get(part).filter(|_| untestable.contains(part));
+            let quiet = suspect.map_or(Duration::ZERO, |suspect| traffic.quiet_for(now, suspect));
+            traffic.permit = match traffic.permit {
+                // Its request may have ended without a transfer.
+                Permit::Taken(at) if now.since(at) < TOLERANT_AFTER => Permit::Taken(at),
+                _ if quiet < TOLERANT_AFTER => Permit::Closed,
+                _ if quiet < STRICT_AFTER => Permit::ForTolerant,
+                _ => Permit::ForAny,
+            };
+        }
+    }
+
+    /// Whether a gray part has had no transfer for so long that a request should try it, unless a test can.
+    pub(super) fn is_due_for_permit(&self, now: Mono, part: Part, suspect: &Suspect) -> bool {
+        self.traffic.get(&part).is_some_and(|traffic| traffic.quiet_for(now, suspect) >= TOLERANT_AFTER)
+    }
+}
+
+impl Traffic {
+    /// The time since its last transfer. Each timely one makes a repair likelier, and so makes that time count for more.
+    fn quiet_for(&self, now: Mono, suspect: &Suspect) -> Duration {
+        let timely = u32::try_from(suspect.timely_since).unwrap_or(u32::MAX);
+        let speedup = timely.saturating_mul(if suspect.is_steady() { 30 } else { 1 }).saturating_add(1);
+        now.since(self.used_at).saturating_mul(speedup)
+    }
+}

@@ -1,0 +1,367 @@
+//! Decides which test transfers are due: those over a suspect or gray part that clients' transfers do not sample, and
+//! those that an inquiry needs.
+//!
+//! The prefill engine usually has a test's prompt cached, and a new `cache_salt` makes the decode engine fetch all of
+//! it. A test evicts its size from the decode engine's cache, and takes the link from clients, so it has a budget.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::budget::{FULL_PREFILL_WEIGHT, TestReason};
+use crate::base::core::Mono;
+use crate::cores::routing::engines::{EndpointId, Engine, Engines, Target};
+use crate::cores::routing::health::{Checker, Checks, Subject};
+use crate::cores::routing::paths::Paths;
+use crate::cores::routing::paths::estimates::{Exposure, PathCondition, Suspect};
+use crate::cores::routing::paths::part::{End, Pair, Part, Path, Side};
+use crate::cores::routing::paths::scales::{HANGS_AFTER_MS, LARGE_TOKENS, MIN_SAMPLES, RECENT_MS, TEST_TOKENS};
+use crate::cores::routing::paths::transfers::Transfer;
+use crate::cores::routing::request::{Demand, Route};
+
+use crate::base::model::Role;
+
+/// A part is tested this long after its last sample: while its state is in question, and while it is steadily gray.
+const UNSURE_INTERVAL: Duration = Duration::from_millis(500);
+const GRAY_INTERVAL: Duration = Duration::from_secs(2);
+/// The limit on a gateway's tests in flight, and on the parts that are considered for one at a time.
+const MAX_TESTS: usize = 32;
+/// The size of a test that only connects two ranks. Any test leaves half as many tokens of the context to special tokens
+/// and to its output.
+const HANDSHAKE_TOKENS: u64 = 64;
+
+/// A test transfer that is due.
+#[derive(Clone, Debug)]
+pub struct TransferTest {
+    /// The prefill and the decode endpoint.
+    pub legs: Subject<Target>,
+    /// The model to ask for.
+    pub model: String,
+    /// The size of the prompt.
+    pub tokens: u64,
+    /// The budget that pays for it.
+    pub reason: TestReason,
+}
+
+/// What a test is for.
+#[derive(Clone, Copy)]
+enum Aim<'a> {
+    Part(Part, &'a Suspect),
+    Path(Path),
+    /// It is this path's turn in an inquiry.
+    Turn(Path),
+}
+
+#[derive(Clone, Copy)]
+struct Wanted<'a> {
+    aim: Aim<'a>,
+    model: u64,
+    tokens: u64,
+    reason: TestReason,
+}
+
+/// All that the schedule of tests reads.
+pub(crate) struct Planner<'a> {
+    pub(crate) now: Mono,
+    pub(crate) paths: &'a Paths,
+    pub(crate) engines: &'a Engines,
+    /// The output check knows which engines may get the gateway's own prompts.
+    pub(crate) checker: Checker<'a, &'a Checks>,
+}
+
+impl Engine {
+    /// What a test of this prefill engine takes from the budget, in tokens.
+    pub(crate) fn cost_of_test(&self, tokens: u64) -> u64 {
+        if self.status.lacks_prefix_cache { FULL_PREFILL_WEIGHT * tokens } else { tokens }
+    }
+}
+
+impl Suspect {
+    fn test_tokens(&self) -> u64 {
+        (self.revealing_tokens.min(TEST_TOKENS.1) * 3 / 2 / LARGE_TOKENS * LARGE_TOKENS)
+            .clamp(TEST_TOKENS.0, TEST_TOKENS.1)
+    }
+
+    /// The budget and the interval of its tests.
+    fn test_plan(&self) -> (TestReason, Duration) {
+        let is_last_late = self.timely_since == 0;
+        match self.condition {
+            PathCondition::Gray if !self.is_steady() => (TestReason::Routine, UNSURE_INTERVAL),
+            PathCondition::Gray if is_last_late => (TestReason::Routine, GRAY_INTERVAL),
+            PathCondition::Gray => (TestReason::Fault, UNSURE_INTERVAL),
+            _ if is_last_late && (self.probability > 0.9 || self.paths.len() >= MIN_SAMPLES && self.is_steady()) => {
+                (TestReason::Fault, UNSURE_INTERVAL)
+            }
+            _ if is_last_late => (TestReason::Doubt, UNSURE_INTERVAL),
+            _ if self.probability > 0.99 => (TestReason::Routine, UNSURE_INTERVAL),
+            _ => (TestReason::Doubt, GRAY_INTERVAL),
+        }
+    }
+}
+
+impl<'a> Planner<'a> {
+    /// The tests to begin now, besides those that are `running`.
+    pub(crate) fn due_tests(&self, running: &[Subject]) -> Vec<TransferTest> {
+        if self.paths.remedies.are_tests_off || !self.paths.transfers.is_timing() {
+            return Vec::new();
+        }
+        let mut busy = self.busy_paths(running);
+        let unjudged = Vec::from_iter(self.paths.transfers.unsettled_tests(self.now).map(|it| it.path));
+        let mut due = Vec::new();
+        let mut budgets = BTreeMap::new();
+        let urgent = self.wanted_for_inquiries().chain(self.wanted_for_suspects()).take(MAX_TESTS);
+        for Wanted { aim, model, tokens, reason } in
+            urgent.chain(self.wanted_for_pairs()).chain(self.wanted_handshakes())
+        {
+            let budget = budgets.entry(model).or_insert_with(|| self.paths.remedies.budget(model));
+            if running.len() + due.len() >= MAX_TESTS || !budget.allows_test(reason) || !self.is_serving(model) {
+                continue;
+            }
+            let repeated = unjudged.iter().copied().find(|path| self.may_repeat(aim, *path, &unjudged));
+            let others = || busy.iter().chain(unjudged.iter().filter(|path| Some(**path) != repeated));
+            let paths = match (aim, repeated) {
+                (Aim::Part(part, _), _) if others().any(|path| path.crosses(part)) => continue,
+                (Aim::Part(part, suspect), None) => self.paths_over(part, suspect),
+                (Aim::Part(..), Some(path)) | (Aim::Path(path) | Aim::Turn(path), _) => vec![path],
+            };
+            let is_free = |path: &Path| {
+                // The failures of a path that is known to fail must leave some polls to the rank's other senders.
+                let would_hide_others =
+                    reason == TestReason::Routine && self.paths.transfers.has_just_failed_test(path.to.endpoint());
+                self.tested_at(*path) <= Some(self.now)
+                    && !would_hide_others
+                    && self.paths.transfers.inquiries.other_turn(*path).is_none()
+                    && !others().any(|other| is_in_the_way(aim, *other, *path))
+            };
+            let test_of = |path| Some((path, self.test_of(path, tokens, reason, others().count())?));
+            if let Some((path, test)) = paths.into_iter().filter(is_free).find_map(test_of)
+                && let Some(engine) = self.engines.by_id(path.from.engine)
+            {
+                budget.charge_test(reason, engine.cost_of_test(test.tokens));
+                due.push(test);
+                busy.push(path);
+            }
+        }
+        due
+    }
+
+    fn tested_at(&self, path: Path) -> Option<Mono> {
+        self.paths.remedies.tested_at.get(&path.pair()).copied()
+    }
+
+    /// The paths of the tests that another would slow or confuse. One that is long overdue holds up no other.
+    fn busy_paths(&self, running: &[Subject]) -> Vec<Path> {
+        let mut busy = Vec::from_iter(running.iter().filter_map(|it| self.engines.path(it.prefill?, it.target)));
+        let is_overdue = |it: &&Transfer| {
+            let is_gray = self.paths.estimates.condition(it.path) == PathCondition::Gray;
+            self.now.since(it.due()) >= if is_gray { Duration::from_millis(HANGS_AFTER_MS) } else { UNSURE_INTERVAL }
+        };
+        for test in self.paths.transfers.all_in_flight().rev().take_while(|it| it.is_test()).filter(is_overdue) {
+            if let Some(at) = busy.iter().position(|path| *path == test.path) {
+                busy.swap_remove(at);
+            }
+        }
+        busy
+    }
+
+    /// Whether a path may be tested again before its last test is judged. A finding and a repair each need several
+    /// tests, and polls can be seconds apart.
+    fn may_repeat(&self, aim: Aim<'_>, path: Path, unjudged: &[Path]) -> bool {
+        match aim {
+            Aim::Turn(turn) => {
+                turn.pair() == path.pair()
+                    && turn.to == path.to
+                    && unjudged.iter().filter(|it| **it == path).count() < MIN_SAMPLES
+            }
+            Aim::Part(part, suspect) => {
+                let is_gray = |it: Exposure<'_>| it.part == part && it.condition == PathCondition::Gray;
+                suspect.is_steady() && suspect.timely_since > 0 && self.paths.estimates.exposures(path).any(is_gray)
+            }
+            Aim::Path(_) => false,
+        }
+    }
+
+    /// Whether the switch and the guard against crashes allow a test beside this many others.
+    fn may_test(&self, engine: &Engine, running: usize) -> bool {
+        !self.paths.remedies.are_tests_off
+            && !self.paths.transfers.is_starved()
+            && self.checker.may_test(engine, running)
+    }
+
+    /// What a strict request pays for two ranks of this model that are not connected, in microseconds.
+    pub(crate) fn handshake_cost_us(&self, model: u64) -> u64 {
+        let engine = self.engines.iter().find(|it| it.model_key() == model);
+        let can_test =
+            !self.paths.remedies.refusing_models.contains(&model) && engine.is_some_and(|it| self.may_test(it, 0));
+        self.paths.transfers.handshake_cost_us(self.now, model, can_test)
+    }
+
+    fn is_serving(&self, model: u64) -> bool {
+        let since = self.now.minus_ms(RECENT_MS);
+        self.engines
+            .iter()
+            .any(|it| it.endpoints.iter().any(|rank| rank.has_served_since(since)) && it.model_key() == model)
+    }
+
+    /// The gray parts that are due to be tried, and that no test can cross.
+    pub(crate) fn untestable_parts(&self) -> BTreeSet<Part> {
+        let remedies = &self.paths.remedies;
+        let can_test = |part: Part, suspect: &Suspect| {
+            let is_possible = |path| self.test_of(path, suspect.test_tokens(), TestReason::Routine, 0).is_some();
+            // An engine may also refuse the tests that it gets.
+            remedies.traffic.get(&part).is_some_and(|it| it.refused_tests < 2)
+                && self.paths_over(part, suspect).into_iter().any(is_possible)
+        };
+        let due =
+            self.paths.estimates.gray_parts().filter(|(part, it)| remedies.is_due_for_permit(self.now, *part, it));
+        due.filter(|(part, suspect)| !can_test(*part, suspect)).map(|(part, _)| part).collect()
+    }
+
+    fn wanted_for_inquiries(&self) -> impl Iterator<Item = Wanted<'a>> {
+        let is_due = |path: &Path| self.tested_at(*path).is_none_or(|at| self.now.since(at) >= UNSURE_INTERVAL);
+        self.paths.transfers.inquiries.turns().filter(is_due).map(|path| Wanted {
+            aim: Aim::Turn(path),
+            model: path.model,
+            tokens: TEST_TOKENS.0,
+            reason: TestReason::Fault,
+        })
+    }
+
+    /// Most urgent first.
+    fn wanted_for_suspects(&self) -> impl Iterator<Item = Wanted<'a>> {
+        let mut wanted = Vec::new();
+        for (part, suspect) in self.paths.estimates.suspects() {
+            let Some((traffic, last)) = self.paths.remedies.traffic.get(part).zip(suspect.paths.last()) else {
+                continue;
+            };
+            // A test of this pair would cross the gray part too, and so could not tell them apart.
+            let is_covered = suspect.condition != PathCondition::Gray
+                && matches!(part, Part::Pair(_))
+                && suspect.timely_since == 0
+                && self.paths.estimates.is_losing(*last);
+            let (reason, interval) = if self.has_untried_partner(*part, suspect) {
+                (TestReason::Fault, UNSURE_INTERVAL)
+            } else {
+                suspect.test_plan()
+            };
+            if !is_covered && self.now.since(traffic.sampled_at) >= interval {
+                let is_fading = suspect.condition != PathCondition::Gray && suspect.timely_since > 0;
+                let order = (reason != TestReason::Fault, is_fading, traffic.sampled_at);
+                let aim = Aim::Part(*part, suspect);
+                wanted.push((order, Wanted { aim, model: last.model, tokens: suspect.test_tokens(), reason }));
+            }
+        }
+        wanted.sort_by_key(|(order, _)| *order);
+        wanted.into_iter().map(|(_, test)| test)
+    }
+
+    /// Whether a gray end has been late with only one of several partners, so that the fault may be that pair's.
+    fn has_untried_partner(&self, part: Part, suspect: &Suspect) -> bool {
+        let Some((side, last)) = part.side().zip(suspect.paths.last()) else { return false };
+        if suspect.condition != PathCondition::Gray || suspect.timely_since > 0 || suspect.has_several_pairs() {
+            return false;
+        }
+        let engine = self.engines.by_id(last.end(side).engine);
+        engine.is_some_and(|it| self.checker.check_partners(it, side == Side::Prefill).count() > 1)
+    }
+
+    /// The paths on which a part can be tested. The best crosses no other suspect, needs no handshake, and has not been
+    /// tested for longest.
+    fn paths_over(&self, part: Part, suspect: &Suspect) -> Vec<Path> {
+        let estimates = &self.paths.estimates;
+        let mut paths = suspect.paths.clone();
+        if let Some((side, last)) = part.side().zip(suspect.paths.last())
+            && let Some(engine) = self.engines.by_id(last.end(side).engine)
+        {
+            for partner in self.checker.check_partners(engine, side == Side::Prefill) {
+                let ends = partner.ranks_up().map(|(id, _)| partner.end(Some(id.rank)));
+                paths.extend(ends.map(|end| last.with_end(side.other(), end)));
+            }
+            if matches!(part, Part::Engine(..)) {
+                paths.extend(engine.ranks_up().map(|(id, _)| last.with_end(side, engine.end(Some(id.rank)))));
+            }
+        }
+        paths.sort_by_cached_key(|path| {
+            let others = estimates.exposures(*path).filter(|it| it.part != part);
+            // Two suspects that have not met yet are tested together, since a link between racks may explain both.
+            let others = others.filter(|it| it.condition > suspect.condition || it.suspect.was_late_on(*path));
+            let suspicion: f64 = others.map(|it| it.suspect.probability).sum();
+            let is_spared = estimates.exposures(*path).all(|it| it.part != part);
+            // An engine's other ranks come first, because requests need one that works.
+            let is_known = matches!(part, Part::Engine(..)) && estimates.knows_reach(part, *path);
+            let is_connected = self.paths.transfers.is_connected(self.now, *path);
+            (is_spared, is_known, (20.0 * suspicion) as u32, !is_connected, self.tested_at(*path))
+        });
+        paths
+    }
+
+    /// If KV has expired on a prefill engine, a decode engine may have been unable to fetch it. And if probes keep
+    /// requests off a pair, only a test can show its agents that the KV now takes another port.
+    fn wanted_for_pairs(&self) -> impl Iterator<Item = Wanted<'a>> {
+        let Paths { transfers, estimates, remedies, .. } = self.paths;
+        let is_recent = |at: Mono, ms| self.now.ms_since(at) < ms;
+        let senders = transfers.senders_with_expired_kv(self.now.minus_ms(RECENT_MS / 3));
+        let unproven = senders.flat_map(|id| transfers.pairs_of_sender(id)).filter(move |(pair, record)| {
+            record.observed_at < Some(record.used_at)
+                && is_recent(record.used_at, 2 * RECENT_MS)
+                && remedies.tested_at.get(pair).is_none_or(|at| !is_recent(*at, 2 * RECENT_MS))
+        });
+        let is_unused = move |pair: &&Pair| transfers.pair(**pair).is_some_and(|it| !is_recent(it.used_at, RECENT_MS));
+        let avoided = estimates.link_faults().keys().filter(is_unused).map(|pair| (pair, TestReason::Routine));
+        let pairs = unproven.map(|(pair, _)| (pair, TestReason::Doubt)).chain(avoided).take(MAX_TESTS);
+        pairs.filter_map(|(&(from, to), reason)| {
+            let path = self.engines.by_id(to)?.path_from(self.engines.by_id(from)?.end(None), None);
+            Some(Wanted { aim: Aim::Path(path), model: path.model, tokens: TEST_TOKENS.0, reason })
+        })
+    }
+
+    /// Where handshakes are slow, one for each rank of a decode engine that has none pending. The engines take turns.
+    fn wanted_handshakes(&self) -> Vec<Wanted<'a>> {
+        let transfers = &self.paths.transfers;
+        let mut decodes = self.engines.iter().filter(|it| it.handshake_us > 0 && it.has_role(Role::Decode));
+        let turn = (self.now.ms_since(Mono(0)) / 250) as usize % decodes.clone().count().max(1);
+        let Some(decode) = decodes.nth(turn) else { return Vec::new() };
+        let prefills = self.checker.check_partners(decode, false);
+        let senders = Vec::from_iter(prefills.flat_map(|it| it.ranks_up().map(|(id, _)| it.end(Some(id.rank)))));
+        let pending = Vec::from_iter(transfers.all_in_flight().filter(|it| it.handshake.is_some()).map(|it| it.decode));
+        let wanted = |id: EndpointId| {
+            let rotated = senders.iter().cycle().skip(turn + usize::from(id.rank)).take(senders.len());
+            let mut paths = rotated.map(|from| decode.path_from(*from, Some(id.rank)));
+            let path = paths.find(|path| transfers.needs_handshake(self.now, *path))?;
+            Some(Wanted {
+                aim: Aim::Path(path),
+                model: path.model,
+                tokens: HANDSHAKE_TOKENS,
+                reason: TestReason::Doubt,
+            })
+        };
+        decode.ranks_up().map(|(id, _)| id).filter(|id| !pending.contains(id)).filter_map(wanted).collect()
+    }
+
+    /// The test of a path; `None` if it would harm clients, or would show nothing.
+    fn test_of(&self, path: Path, tokens: u64, reason: TestReason, running: usize) -> Option<TransferTest> {
+        let prefill = self.engines.by_id(path.from.engine)?;
+        let decode = self.engines.by_id(path.to.engine)?;
+        if !prefill.is_up() || !decode.is_up() || !self.may_test(prefill, running) {
+            return None;
+        }
+        let context = [prefill, decode].map(|it| it.max_model_len.min(it.max_prompt_tokens())).into_iter().min()?;
+        let tokens = tokens.min(context.saturating_sub(HANDSHAKE_TOKENS / 2));
+        let demand = Demand { tokens, ..Demand::empty(Route::Completions) };
+        let pick = |engine: &Engine, end: End| {
+            let (id, rank) = engine.ranks_up().find(|(id, _)| end.rank.is_none_or(|rank| rank == id.rank))?;
+            // A queue without any request of a gateway does not shrink by being avoided.
+            let delays_clients = rank.may_queue(0) && rank.work().responses > 0;
+            let is_full =
+                end == path.to && (delays_clients || rank.lacks_memory(2 * tokens) || rank.free_sessions() == 0);
+            if is_full || !rank.has_room(&demand, 0) { None } else { Some(id) }
+        };
+        let legs = self.checker.legs(Subject::split(pick(prefill, path.from)?, pick(decode, path.to)?))?;
+        Some(TransferTest { legs, model: decode.base_model()?.to_owned(), tokens, reason })
+    }
+}
+
+/// Whether a test on `other` would slow or confuse one on `path`. An inquiry reads only the counters of its receiver, so
+/// one sender can have its turn at several receivers at once.
+fn is_in_the_way(aim: Aim<'_>, other: Path, path: Path) -> bool {
+    if matches!(aim, Aim::Turn(_)) { other.to == path.to } else { other.shares_nic_with(path) }
+}

@@ -1,0 +1,204 @@
+//! Follows each KV transfer from its start until nothing more can be learned about it, and makes observations of it.
+//!
+//! ```text
+//! timing.rs ─▶ in flight ─▶ endings.rs ─▶ waits for a poll ─▶ polls.rs ─▶ observe.rs ─▶ Observation
+//!  sets a limit    │ overdue: a provisional observation            │ a counter that names no sender
+//!                  ▼                                               ▼
+//!             Observation                             groups.rs ─▶ inquiries.rs: one sender at a time
+//! ```
+
+mod baseline;
+mod endings;
+mod groups;
+mod handshakes;
+mod inquiries;
+mod observe;
+mod pauses;
+mod polls;
+mod queues;
+mod records;
+mod timing;
+mod transfer;
+mod usual;
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::observation::Observation;
+use super::part::{Pair, Path, pairs_from};
+use super::scales::{MAX_BESIDE, MEMORY, RECENT_MS};
+use crate::base::core::Mono;
+use crate::cores::routing::engines::{EndpointId, EngineId, Engines};
+use groups::Groups;
+pub(super) use groups::{FailureRange, Member};
+use inquiries::Inquiries;
+pub(crate) use records::{Connection, PairRecord};
+use records::{ModelRecord, RankRecord};
+pub(crate) use transfer::{Ending, Owner, Reported, Transfer};
+
+/// What the component reads of the gateway around it.
+#[derive(Clone, Copy)]
+pub(crate) struct Context<'a> {
+    pub(crate) now: Mono,
+    pub(crate) engines: &'a Engines,
+    /// A random number that names this gateway's process.
+    pub(crate) gateway: u64,
+    /// Other gateways send requests to the same engines.
+    pub(crate) has_peers: bool,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) enum TransferOutput {
+    Observed(Observation),
+    /// A transfer belongs to a group in which a fetch has failed. The other gateways have to know that.
+    Joined(Member),
+    Ended {
+        path: Path,
+        tokens: u64,
+    },
+    /// The leg of the choice with this sequence number waits for its KV cache.
+    Waits(EndpointId, u64),
+    TestPassed {
+        path: Path,
+        ends: [EndpointId; 2],
+        tokens: u64,
+    },
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Transfers {
+    /// The transfers since startup.
+    count: u64,
+    in_flight: BTreeMap<Owner, Transfer>,
+    /// The transfers that have ended, until a poll of their decode engine has shown what happened there.
+    unsettled: BTreeMap<EngineId, Vec<Transfer>>,
+    /// The transfers that were judged without the engine's own time, which may still come at the end of the response.
+    untimed: BTreeMap<Owner, Transfer>,
+    pairs: BTreeMap<Pair, PairRecord>,
+    ranks: BTreeMap<EndpointId, RankRecord>,
+    /// By the hash of the base model.
+    models: BTreeMap<u64, ModelRecord>,
+    /// How much longer than its peers a pair takes for a token, in microseconds, if that is clearly more.
+    distant: BTreeMap<Pair, u64>,
+    /// For each prefill engine, its count of KV caches that nobody has fetched, and the time at which that last rose.
+    expired: BTreeMap<EngineId, (u64, Option<Mono>)>,
+    /// The last time that any rank has counted a failed fetch.
+    failed_at: Option<Mono>,
+    groups: Groups,
+    pub(crate) inquiries: Inquiries,
+    /// The recent pauses of the gateway itself in seconds, each faded by its age.
+    paused_s: f64,
+    outputs: Vec<TransferOutput>,
+    pub(crate) dropped: u64,
+}
+
+impl Transfers {
+    pub(crate) fn take_outputs(&mut self) -> Vec<TransferOutput> {
+        std::mem::take(&mut self.outputs)
+    }
+
+    /// Whether the gateway has timed any transfer.
+    pub(crate) fn is_timing(&self) -> bool {
+        !self.pairs.is_empty()
+    }
+
+    pub(crate) fn in_flight(&self, owner: Owner) -> Option<&Transfer> {
+        self.in_flight.get(&owner)
+    }
+
+    /// The tests come last.
+    pub(crate) fn all_in_flight(&self) -> impl DoubleEndedIterator<Item = &Transfer> {
+        self.in_flight.values()
+    }
+
+    /// The paths and sizes of a bounded number of them.
+    pub(crate) fn newest_in_flight(&self) -> impl Iterator<Item = (Path, u64)> {
+        self.in_flight.values().rev().take(4 * MAX_BESIDE).map(|it| (it.path, it.new_tokens))
+    }
+
+    /// The tests that have ended, and that the next poll may still show to have failed.
+    pub(crate) fn unsettled_tests(&self, now: Mono) -> impl Iterator<Item = &Transfer> {
+        self.unsettled.values().flatten().filter(move |it| it.is_test() && self.may_have_failed(now, it.decode))
+    }
+
+    /// Whether a transfer to this engine waits for its next poll.
+    pub(crate) fn awaits_poll(&self, engine: EngineId) -> bool {
+        self.unsettled.contains_key(&engine)
+            || self.in_flight.values().any(|it| it.is_test() && it.decode.engine == engine)
+    }
+
+    pub(crate) fn has_open_groups(&self) -> bool {
+        !self.groups.is_empty()
+    }
+
+    pub(crate) fn change_owner(&mut self, from: Owner, owner: Owner) {
+        if let Some(transfer) = self.in_flight.remove(&from) {
+            self.in_flight.insert(owner, Transfer { owner, ..transfer });
+        }
+    }
+
+    /// Notes that a request's response has ended, so that no time of its transfer will come any more.
+    pub(crate) fn end_response(&mut self, request: u64) {
+        self.untimed.remove(&Owner::Request(request));
+    }
+
+    pub(crate) fn pair(&self, pair: Pair) -> Option<&PairRecord> {
+        self.pairs.get(&pair)
+    }
+
+    pub(crate) fn pairs(&self) -> impl Iterator<Item = (&Pair, &PairRecord)> {
+        self.pairs.iter()
+    }
+
+    pub(crate) fn pairs_of_sender(&self, prefill: EngineId) -> impl Iterator<Item = (&Pair, &PairRecord)> {
+        self.pairs.range(pairs_from(prefill))
+    }
+
+    /// The prefill engines on which a KV cache has expired since this time.
+    pub(crate) fn senders_with_expired_kv(&self, since: Mono) -> impl Iterator<Item = EngineId> {
+        self.expired.iter().filter(move |(_, (_, at))| *at > Some(since)).map(|(id, _)| *id)
+    }
+
+    /// Whether the rank has sent a KV cache since its start, so that some decode rank is connected to it.
+    pub(crate) fn has_sent_kv(&self, rank: EndpointId) -> bool {
+        self.ranks.get(&rank).is_some_and(|it| it.has_sent_kv)
+    }
+
+    /// Whether a transfer of this rank has begun after `other`, and has arrived in time.
+    pub(crate) fn has_overtaken(&self, rank: EndpointId, other: &Transfer) -> bool {
+        self.ranks.get(&rank).is_some_and(|it| it.timely_at > other.since)
+    }
+
+    /// Whether a transfer to this rank that seems good may have failed quickly, which only the next poll shows. A sender
+    /// that has failed at one rank may be failing at all.
+    fn may_have_failed(&self, now: Mono, rank: EndpointId) -> bool {
+        self.has_recent_failures(now, rank) || self.failed_at.is_some_and(|at| now.ms_since(at) < RECENT_MS)
+    }
+
+    fn has_recent_failures(&self, now: Mono, rank: EndpointId) -> bool {
+        self.ranks.get(&rank).and_then(|it| it.failed_at).is_some_and(|at| now.since(at) < MEMORY)
+    }
+
+    /// Whether the rank's last poll has shown a failure in a group that included a test.
+    pub(crate) fn has_just_failed_test(&self, rank: EndpointId) -> bool {
+        self.ranks.get(&rank).is_some_and(|it| it.has_failed_test)
+    }
+
+    fn counts_reads(&self, rank: EndpointId) -> bool {
+        self.ranks.get(&rank).and_then(|it| it.meter).is_some_and(|it| it.counts_reads)
+    }
+
+    /// How much longer than its peers a pair that is farther away takes for a token, in microseconds.
+    #[inline]
+    pub(crate) fn extra_us(&self, pair: Pair) -> u64 {
+        self.distant.get(&pair).copied().unwrap_or(0)
+    }
+
+    /// Whether all pairs of this prefill engine may be farther away than their peers. One that is not says no.
+    #[inline]
+    pub(crate) fn may_be_distant(&self, prefill: EngineId) -> bool {
+        !self.distant.is_empty()
+            && self.pairs_of_sender(prefill).next().is_some_and(|(pair, _)| self.extra_us(*pair) > 0)
+    }
+}

@@ -1,0 +1,191 @@
+//! The group test for failed fetches that no transfer has shown by itself, as when the engine computes the prompt instead.
+//!
+//! A *group* is all transfers that one rise of a rank's failure counter may be about. The gateways tell each other their
+//! members. If all members took one path, the failure is that path's, whichever transfer it hit, and however many
+//! tensor-parallel workers the rank has. Otherwise the group says nothing, and an inquiry follows.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::core::Mono;
+use crate::cores::routing::engines::{Endpoint, EndpointId, EngineId};
+use crate::cores::routing::paths::estimates::Estimates;
+use crate::cores::routing::paths::observation::Observation;
+use crate::cores::routing::paths::part::Path;
+use crate::cores::routing::paths::scales::{HANGS_AFTER_MS, MAX_BESIDE, MAX_PAIRS};
+use crate::engines::Fetches;
+
+/// A rise of a rank's failure counter. All gateways see the same counter, so this names a group among them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FailureRange {
+    pub(super) after: u64,
+    pub(super) last: u64,
+}
+
+impl FailureRange {
+    fn overlaps(self, other: Self) -> bool {
+        self.after < other.last && other.after < self.last
+    }
+}
+
+/// One transfer of a group. Its path has the rank whose counter has risen.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Member {
+    pub(crate) path: Path,
+    pub(crate) failures: FailureRange,
+    pub(crate) gateway: u64,
+    /// The size of its whole prompt; 0 if an earlier poll has certainly counted that.
+    pub(crate) tokens: u64,
+    /// It has begun after the previous poll.
+    pub(crate) is_new: bool,
+    /// It has ended with an error, has hung, or has waited until its KV cache expired.
+    pub(crate) explains_failure: bool,
+}
+
+/// What a poll shows of the transfers that no gateway has reported, such as those of clients that bypass Seam.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) enum Others {
+    /// The rank has fetched this many tokens for all its transfers together.
+    Tokens(u64),
+    /// The rank does not count tokens, and has more requests than the gateways have sent it.
+    Requests,
+    None,
+}
+
+impl Others {
+    pub(super) fn of(rank: &Endpoint, totals: Fetches, counted: Fetches) -> Self {
+        if totals.tokens > 0 {
+            Self::Tokens(counted.tokens)
+        } else if rank.has_outside_requests() {
+            Self::Requests
+        } else {
+            Self::None
+        }
+    }
+
+    /// Whether there were transfers besides those with this many tokens. Gateways only estimate a prompt's tokens.
+    pub(super) fn exceed(self, known_tokens: u64) -> bool {
+        match self {
+            Self::Tokens(tokens) => tokens > known_tokens.saturating_add(known_tokens / 4),
+            Self::Requests => true,
+            Self::None => false,
+        }
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Group {
+    pub(super) polled_at: Mono,
+    pub(super) failures: FailureRange,
+    /// The successful reads of the same interval; `None` if the rank does not count them.
+    reads: Option<u64>,
+    pub(super) others: Others,
+    /// For each of this gateway's members, the observation that it has failed. Those that have ended come first.
+    pub(super) own: Vec<Observation>,
+}
+
+impl Group {
+    pub(super) fn new(polled_at: Mono, failures: FailureRange, reads: Option<u64>, others: Others) -> Self {
+        Self { polled_at, failures, reads, others, own: Vec::new() }
+    }
+
+    /// Whether the failures need no inquiry, because a member has shown its own, or a finding covers them.
+    pub(super) fn is_explained(&self, members: &[Member], estimates: &Estimates) -> bool {
+        members.iter().any(|it| it.explains_failure || estimates.explains_failures_on(it.path))
+    }
+
+    /// Whether the rank has had transfers that no gateway has reported. A member that began just before the previous poll
+    /// may be counted only in this one, unless that poll had more tokens than expected too.
+    pub(super) fn has_strangers(&self, members: &[Member], had_strangers: bool) -> bool {
+        self.others.exceed(members.iter().filter(|it| it.is_new || !had_strangers).map(|it| it.tokens).sum())
+    }
+
+    /// The number of failed transfers that a group without strangers proves, if it is up to `gateway` to report them. `was_asked` says
+    /// whether a path was under an inquiry before this poll.
+    pub(super) fn failed_transfers(
+        &self,
+        gateway: u64,
+        members: &[Member],
+        estimates: &Estimates,
+        was_asked: impl Fn(Path) -> bool,
+    ) -> usize {
+        let Some(path) = members.first().map(|it| it.path) else { return 0 };
+        let is_one_path = members.iter().all(|it| it.path == path && !it.explains_failure);
+        // A short prompt of a stranger, such as an output check, hides among the tokens. It would hardly fail in two
+        // polls in a row, unless it takes a path that is known to fail.
+        let is_repeated = was_asked(path) || estimates.is_losing(path) || estimates.has_losing_path_from(path.from);
+        if !is_one_path || !is_repeated || estimates.has_other_losing_path_to(path) {
+            return 0;
+        }
+        if members.iter().any(|it| it.gateway < gateway) {
+            return 0;
+        }
+        // Each worker of a transfer counts a read or a failure, so at least this share of the transfers has failed.
+        let failures = self.failures.last - self.failures.after;
+        let failed = self
+            .reads
+            .map_or(1, |reads| failures.saturating_mul(members.len() as u64).div_ceil(failures.saturating_add(reads)));
+        failed as usize
+    }
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Groups {
+    /// The groups that wait for the members of other gateways, oldest first.
+    open: VecDeque<(EndpointId, Group)>,
+    /// The recent members of each rank's groups. Another gateway's may arrive before the poll does.
+    members: BTreeMap<EndpointId, Vec<(Mono, Member)>>,
+}
+
+impl Groups {
+    pub(super) fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+
+    /// Returns false if there is no space for the group.
+    pub(super) fn open(&mut self, rank: EndpointId, group: Group) -> bool {
+        let has_space = self.open.len() < MAX_PAIRS;
+        if has_space {
+            self.open.push_back((rank, group));
+        }
+        has_space
+    }
+
+    /// Returns false if an older member has had to make space.
+    pub(super) fn add_member(&mut self, now: Mono, member: Member) -> bool {
+        let members = self.members.entry(member.path.to.endpoint()).or_default();
+        members.push((now, member));
+        let has_space = members.len() <= MAX_BESIDE * MAX_BESIDE;
+        if !has_space {
+            members.remove(0);
+        }
+        has_space
+    }
+
+    /// Removes the groups that have been open for `wait_ms`, and returns each with its members.
+    pub(super) fn take_complete(&mut self, now: Mono, wait_ms: u64) -> Vec<(EndpointId, Group, Vec<Member>)> {
+        let mut complete = Vec::new();
+        while self.open.front().is_some_and(|(_, group)| now.ms_since(group.polled_at) >= wait_ms)
+            && let Some((rank, group)) = self.open.pop_front()
+        {
+            let recent = self.members.get(&rank).into_iter().flatten().map(|(_, member)| *member);
+            let members = recent.filter(|it| it.failures.overlaps(group.failures)).collect();
+            complete.push((rank, group, members));
+        }
+        complete
+    }
+
+    pub(super) fn expire(&mut self, now: Mono) {
+        self.members.retain(|_, members| {
+            members.retain(|(at, _)| now.ms_since(*at) < HANGS_AFTER_MS);
+            !members.is_empty()
+        });
+    }
+
+    pub(super) fn forget(&mut self, id: EngineId) {
+        self.open.retain(|(rank, _)| rank.engine != id);
+        self.members.retain(|rank, _| rank.engine != id);
+        self.members.values_mut().for_each(|members| members.retain(|(_, it)| it.path.from.engine != id));
+    }
+}

@@ -1,0 +1,149 @@
+//! A handshake is no fault, but it takes time. So it extends its transfer's limit, and strict requests prefer ranks that
+//! are connected. Tolerant requests and small tests connect the others.
+
+use std::collections::BTreeSet;
+
+use super::Transfers;
+use super::records::{Connection, ModelRecord};
+use super::transfer::{Ending, Handshake, Transfer};
+use crate::base::core::Mono;
+use crate::cores::routing::engines::EngineId;
+use crate::cores::routing::paths::part::{Path, is_end_of};
+use crate::cores::routing::paths::scales::{MAX_BESIDE, MAX_PAIRS};
+
+/// The longest time of one handshake, in milliseconds. llm-d puts NIXL's at about half of this.
+const MAX_HANDSHAKE_MS: u64 = 10_000;
+/// The usual time is the median of this many handshakes.
+const HANDSHAKES: usize = 5;
+
+impl ModelRecord {
+    fn handshake_ms(&self) -> Option<u64> {
+        let mut times = Vec::from_iter(self.handshakes_ms.iter().copied());
+        let middle = times.len().checked_sub(1)? / 2;
+        Some(*times.select_nth_unstable(middle).1)
+    }
+
+    fn allowed_handshake_ms(&self) -> u64 {
+        self.handshake_ms().map_or(MAX_HANDSHAKE_MS / 2, |ms| (2 * ms).min(MAX_HANDSHAKE_MS))
+    }
+
+    /// Quick first transfers may only show that the ranks were connected before the gateway started.
+    fn expect_handshakes(&mut self) {
+        self.handshakes_ms.retain(|ms| *ms > 0);
+    }
+}
+
+impl Transfers {
+    fn connection(&self, now: Mono, path: Path) -> Option<Connection> {
+        self.pairs.get(&path.pair())?.connection(now, path)
+    }
+
+    pub(crate) fn is_connected(&self, now: Mono, path: Path) -> bool {
+        matches!(self.connection(now, path), Some(Connection::Made { .. }))
+    }
+
+    /// Whether the ranks are neither connected, nor have lately tried to.
+    pub(crate) fn needs_handshake(&self, now: Mono, path: Path) -> bool {
+        match self.connection(now, path) {
+            Some(Connection::Made { .. }) => false,
+            Some(Connection::Pending { until }) => now.ms_since(until) >= MAX_HANDSHAKE_MS,
+            None => true,
+        }
+    }
+
+    fn set_connection(&mut self, path: Path, connection: Connection) {
+        let Some(record) = self.pairs.get_mut(&path.pair()) else { return };
+        record.connections.insert((path.from.rank, path.to.rank), connection);
+        if record.connections.len() > MAX_PAIRS {
+            record.connections.pop_last();
+            self.dropped += 1;
+        }
+    }
+
+    /// The handshake that a transfer which begins now may have to wait for.
+    pub(super) fn begin_handshake(&mut self, now: Mono, transfer: &Transfer) -> Option<Handshake> {
+        let path = transfer.path;
+        let until = match self.connection(now, path) {
+            Some(Connection::Pending { until }) if until > now => Some(until),
+            // If an engine picks the rank, any transfer may be the first of two ranks.
+            Some(Connection::Made { .. })
+                if path.from.rank.and(path.to.rank).is_none() && self.counts_reads(transfer.decode) =>
+            {
+                let each_ms = self.models.get(&path.model)?.allowed_handshake_ms();
+                return Some(Handshake {
+                    count: 1,
+                    each_ms,
+                    until: now.plus_ms(MAX_HANDSHAKE_MS),
+                    is_initiator: false,
+                });
+            }
+            Some(_) => return None,
+            None => None,
+        };
+        // A decode rank shakes hands with one peer at a time.
+        let ahead =
+            self.in_flight.values().filter(|it| it.handshake.is_some() && it.path.to == path.to && it.path != path);
+        let count = 1 + BTreeSet::from_iter(ahead.map(|it| it.prefill)).len() as u64;
+        let is_initiator = until.is_none();
+        let until = until.unwrap_or(now.plus_ms(count * MAX_HANDSHAKE_MS));
+        self.set_connection(path, Connection::Pending { until });
+        Some(Handshake {
+            count,
+            each_ms: self.models.entry(path.model).or_default().allowed_handshake_ms(),
+            until,
+            is_initiator,
+        })
+    }
+
+    /// Takes the time that a first transfer has spent on neither its path nor its engine's work.
+    pub(super) fn record_handshake(&mut self, now: Mono, transfer: &Transfer, waited_ms: u64) {
+        let Some(handshake) = transfer.handshake.filter(|it| it.is_initiator) else { return };
+        let Some(model) = self.models.get_mut(&transfer.path.model) else { return };
+        // The first handshake ahead of it may have been nearly done.
+        model.handshakes_ms.push_front((waited_ms / (handshake.count - 1).max(1)).min(MAX_HANDSHAKE_MS));
+        model.handshakes_ms.truncate(HANDSHAKES);
+        model.handshake_at = now;
+        let each_ms = model.allowed_handshake_ms();
+        let others = self.in_flight.values_mut().take(MAX_BESIDE).filter(|it| it.path.model == transfer.path.model);
+        others.filter_map(|it| it.handshake.as_mut()).for_each(|it| it.each_ms = each_ms);
+    }
+
+    /// What ranks that are not connected cost a strict request, in microseconds. Without tests, nothing else may ever
+    /// connect them, so the cost lapses.
+    pub(crate) fn handshake_cost_us(&self, now: Mono, model: u64, can_test: bool) -> u64 {
+        let Some(model) = self.models.get(&model) else { return 0 };
+        let is_known =
+            model.handshakes_ms.len() > 1 && (can_test || now.ms_since(model.handshake_at) < MAX_HANDSHAKE_MS);
+        if is_known { model.handshake_ms().unwrap_or(0) * 1_000 } else { 0 }
+    }
+
+    /// Notes what the end of a transfer shows about the connection between its ranks.
+    pub(super) fn update_connection(&mut self, now: Mono, transfer: &Transfer) {
+        let path = transfer.path;
+        if transfer.has_ended(Ending::Arrived) {
+            self.mark_connected(now, path);
+        } else if transfer.handshake.is_some()
+            && transfer.elapsed_ms(now) < transfer.limit_ms()
+            && let Some(record) = self.pairs.get_mut(&path.pair())
+        {
+            // The leg may have been refused before any handshake.
+            record.connections.remove(&(path.from.rank, path.to.rank));
+        }
+    }
+
+    pub(super) fn mark_connected(&mut self, now: Mono, path: Path) {
+        self.set_connection(path, Connection::Made { used_at: now });
+        if path.from.rank.is_some() {
+            self.ranks.entry(path.from.endpoint()).or_default().has_sent_kv = true;
+        }
+    }
+
+    /// A rank that wakes up shakes hands again.
+    pub(crate) fn forget_connections(&mut self, id: EngineId) {
+        self.pairs
+            .iter_mut()
+            .filter(|(pair, _)| is_end_of(**pair, id))
+            .for_each(|(_, record)| record.connections.clear());
+        self.models.values_mut().for_each(ModelRecord::expect_handshakes);
+    }
+}

@@ -1,0 +1,193 @@
+//! Finds out whose transfers a decode rank has counted as failed or slow, if their group had several senders.
+//!
+//! During an *inquiry*, one sender at a time has the rank to itself: it gets tests, and the other senders pay a cost. The
+//! next polls are then about that sender alone. An inquiry holds no health. It only arranges for conclusive
+//! observations, which go to the estimates like all others.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::Context;
+use crate::base::core::Mono;
+use crate::cores::routing::engines::{EndpointId, EngineId};
+use crate::cores::routing::paths::estimates::{Estimates, PathCondition};
+use crate::cores::routing::paths::observation::{Observation, Outcome};
+use crate::cores::routing::paths::part::Path;
+use crate::cores::routing::paths::scales::{LARGE_TOKENS, MAX_BESIDE, MEMORY, RECENT_MS};
+
+/// An inquiry that has not ended after this many polls is given up. The rank then gets no other for a while.
+const MAX_POLLS: u32 = 20;
+
+/// What a rank has counted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) enum Question {
+    Delay,
+    Failure,
+}
+
+/// A sender that has not been cleared.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Sender {
+    path: Path,
+    since: Mono,
+    /// The start of its latest transfer that was confirmed as late.
+    late_at: Option<Mono>,
+    /// A sender that fails elsewhere goes first. A hash breaks ties alike on all gateways, and differently for each rank.
+    order: (bool, u64),
+}
+
+impl Sender {
+    fn has_sent(&self, path: Path) -> bool {
+        let ranks = self.path.from.rank.zip(path.from.rank);
+        self.path.from.engine == path.from.engine && ranks.is_none_or(|(own, other)| own == other)
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Inquiry {
+    question: Question,
+    senders: Vec<Sender>,
+    polls: u32,
+}
+
+impl Inquiry {
+    /// The senders take turns, so that a fault of the rank itself shows with more than one of them.
+    fn turn(&self) -> Option<&Sender> {
+        self.senders.iter().min_by_key(|it| (it.late_at, it.order))
+    }
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Inquiries {
+    open: BTreeMap<EndpointId, Inquiry>,
+    /// The ranks whose last inquiry has found nothing, each with the time of that.
+    given_up: BTreeMap<EndpointId, Mono>,
+    /// The last time that each rank has counted failures which could not be attributed to any sender.
+    unattributed: BTreeMap<EndpointId, Mono>,
+}
+
+impl Inquiries {
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+
+    /// Whether a rank of this engine is under an inquiry, so that its next poll is awaited.
+    pub(crate) fn awaits_poll(&self, engine: EngineId) -> bool {
+        self.open.range(engine.first_rank()..).next().is_some_and(|(rank, _)| rank.engine == engine)
+    }
+
+    /// The paths whose turn it is.
+    pub(crate) fn turns(&self) -> impl Iterator<Item = Path> {
+        self.open.values().filter_map(|inquiry| Some(inquiry.turn()?.path))
+    }
+
+    /// The path whose turn it is at the receiver of `path`, unless that is `path` itself.
+    pub(crate) fn other_turn(&self, path: Path) -> Option<Path> {
+        path.to.rank?;
+        let turn = self.open.get(&path.to.endpoint())?.turn()?;
+        if turn.has_sent(path) { None } else { Some(turn.path) }
+    }
+
+    /// The ranks that have lately counted failures whose sender is not known.
+    pub(crate) fn unattributed(&self) -> impl Iterator<Item = EndpointId> {
+        self.unattributed.keys().copied()
+    }
+
+    /// Whether the path has been under an inquiry about failures since before this time.
+    pub(super) fn has_asked(&self, path: Path, before: Mono) -> bool {
+        let inquiry = self.open.get(&path.to.endpoint()).filter(|it| it.question == Question::Failure);
+        inquiry.is_some_and(|it| it.senders.iter().any(|sender| sender.has_sent(path) && sender.since < before))
+    }
+
+    /// Adds the sender of a path to the inquiry of its receiver, which begins if there is none.
+    pub(super) fn add_sender(&mut self, cx: Context<'_>, estimates: &Estimates, path: Path, question: Question) {
+        let rank = path.to.endpoint();
+        if self.given_up.contains_key(&rank) {
+            return self.give_up(cx.now, rank, question);
+        }
+        let Some((prefill, decode)) = cx.engines.by_id(path.from.engine).zip(cx.engines.by_id(rank.engine)) else {
+            return;
+        };
+        // A gray sender explains slow reads for as long as tolerant requests use it.
+        if path.to.rank.is_none() || question == Question::Delay && estimates.has_gray_path_to(path) {
+            return;
+        }
+        let inquiry = self.open.entry(rank).or_insert(Inquiry { question, senders: Vec::new(), polls: 0 });
+        inquiry.question = inquiry.question.max(question);
+        if inquiry.senders.len() < MAX_BESIDE && !inquiry.senders.iter().any(|it| it.has_sent(path)) {
+            let numbers = [
+                prefill.contact.process,
+                decode.contact.process,
+                path.from.rank.map_or(0, u64::from),
+                rank.rank.into(),
+            ];
+            let hash = twox_hash::XxHash64::oneshot(0, numbers.map(u64::to_le_bytes).as_flattened());
+            let order = (!estimates.has_losing_path_from(path.from), hash);
+            inquiry.senders.push(Sender { path, since: cx.now, late_at: None, order });
+        }
+    }
+
+    /// Notes that what a rank has counted cannot be attributed.
+    pub(super) fn give_up(&mut self, now: Mono, rank: EndpointId, question: Question) {
+        if question == Question::Failure {
+            self.unattributed.insert(rank, now);
+        }
+    }
+
+    pub(super) fn count_poll(&mut self, now: Mono, rank: EndpointId) {
+        let Some(inquiry) = self.open.get_mut(&rank) else { return };
+        inquiry.polls += 1;
+        if inquiry.polls >= MAX_POLLS {
+            let question = inquiry.question;
+            self.open.remove(&rank);
+            self.given_up.insert(rank, now);
+            self.give_up(now, rank, question);
+        }
+    }
+
+    /// Clears a sender whose transfer was timely, and ends the turn of one whose transfer was late.
+    pub(super) fn record(&mut self, Observation { path, began, outcome, .. }: Observation) {
+        let rank = path.to.endpoint();
+        let Some(inquiry) = self.open.get_mut(&rank).filter(|_| path.to.rank.is_some()) else { return };
+        match outcome {
+            Outcome::Timely { tokens } if inquiry.question == Question::Failure || tokens >= LARGE_TOKENS => {
+                inquiry.senders.retain(|it| !it.has_sent(path) || began < it.since);
+            }
+            Outcome::Late(late) | Outcome::Revised(late) if late.is_confirmed => {
+                for sender in inquiry.senders.iter_mut().filter(|it| it.has_sent(path)) {
+                    sender.late_at = sender.late_at.max(Some(began));
+                }
+            }
+            _ => {}
+        }
+        if inquiry.senders.is_empty() {
+            self.open.remove(&rank);
+        }
+    }
+
+    /// Ends the inquiries that a finding has answered.
+    pub(crate) fn close_explained(&mut self, estimates: &Estimates) {
+        self.open.retain(|_, inquiry| {
+            !inquiry.senders.iter().any(|it| match inquiry.question {
+                Question::Delay => estimates.condition(it.path) == PathCondition::Gray,
+                Question::Failure => estimates.explains_failures_on(it.path),
+            })
+        });
+    }
+
+    pub(super) fn expire(&mut self, now: Mono) {
+        self.given_up.retain(|_, at| now.ms_since(*at) < RECENT_MS);
+        self.unattributed.retain(|_, at| now.ms_since(*at) < RECENT_MS);
+        // A rank that is down has no polls.
+        self.open.retain(|_, inquiry| inquiry.senders.iter().any(|it| now.since(it.since) < MEMORY));
+    }
+
+    pub(super) fn forget(&mut self, id: EngineId) {
+        self.open.retain(|rank, inquiry| {
+            inquiry.senders.retain(|it| it.path.from.engine != id);
+            rank.engine != id && !inquiry.senders.is_empty()
+        });
+    }
+}

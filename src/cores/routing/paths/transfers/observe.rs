@@ -1,0 +1,175 @@
+//! The one function that decides what a transfer says about its path.
+//!
+//! No metric of an engine names the sender of a KV cache. So a counter is a group test: it clears all transfers of its
+//! interval, or it confirms them all, or it says nothing about any single one. It can also confirm what a transfer has
+//! shown by itself, such as an error or a late first token. It is never handed to the transfer that seems likeliest.
+
+use super::baseline::LATE_FACTOR;
+use super::transfer::{Ending, EngineReport, SLACK_MS, Signal, Transfer, TransferState};
+use crate::base::core::Mono;
+use crate::cores::routing::paths::observation::Late;
+use crate::engines::Fetches;
+
+#[cfg(test)]
+mod tests;
+
+/// What a transfer that has ended says about its path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Reading {
+    Timely {
+        ms: u64,
+    },
+    Late(Late),
+    Failed,
+    /// Whatever delay it had was not spent on the path.
+    Excused,
+    /// A read of its group was too slow for it, but that may have been another transfer's.
+    Unresolved,
+    Unknown,
+}
+
+/// Bounds on the time that a transfer has spent on its path, in milliseconds.
+#[derive(Clone, Copy)]
+struct Bounds {
+    least_ms: u64,
+    most_ms: u64,
+}
+
+pub(super) fn observe(transfer: &Transfer, report: &EngineReport) -> Reading {
+    let TransferState::Ended(ended_at, ending) = transfer.state else { return Reading::Unknown };
+    if has_failed(transfer, ending, report) && !transfer.may_have_expired(ended_at) {
+        return Reading::Failed;
+    }
+    if ending != Ending::Arrived {
+        return Reading::Unknown;
+    }
+    match judge_time(transfer, ended_at, report) {
+        // A decode engine that computes the prompt after a failed fetch may still respond in time.
+        Reading::Timely { .. } if report.counted.failed > 0 => Reading::Excused,
+        reading => reading,
+    }
+}
+
+/// The time of a first transfer that only its handshake explains, in milliseconds.
+pub(super) fn handshake_ms(transfer: &Transfer, now: Mono, report: &EngineReport) -> Option<u64> {
+    if transfer.handshake.is_none() || !transfer.is_timed() || lacks_read(report) {
+        return None;
+    }
+    let took_ms = transfer.elapsed_ms(now);
+    let explained_ms = match bounds_of_reads(took_ms, report) {
+        Some(reads) => transfer.with_slack(reads.most_ms).saturating_add(transfer.allowance_ms()),
+        None => transfer.limit_ms(),
+    };
+    Some(took_ms.saturating_sub(explained_ms))
+}
+
+fn lacks_read(report: &EngineReport) -> bool {
+    report.has_all_reads && report.counted.reads == 0
+}
+
+fn has_failed(transfer: &Transfer, ending: Ending, report: &EngineReport) -> bool {
+    let Fetches { failed, declined, .. } = report.counted;
+    match ending {
+        Ending::Cancelled => false,
+        Ending::Failed => failed > 0,
+        Ending::Arrived if !lacks_read(report) || declined > 0 => false,
+        // A prompt that the decode engine has cached in full needs no read.
+        Ending::Arrived if failed > 0 => transfer.new_tokens > 0,
+        // After repeated disconnects, vLLM fails reads without counting that. Only a test is certain to need a read.
+        Ending::Arrived => transfer.is_test() && report.has_recent_failures,
+    }
+}
+
+/// A handshake, a wait in a full engine, a stall by a prompt and a pause of the gateway are no delays of the path.
+fn judge_time(transfer: &Transfer, ended_at: Mono, report: &EngineReport) -> Reading {
+    if lacks_read(report) {
+        return Reading::Excused;
+    }
+    let bounds = bounds(transfer, transfer.elapsed_ms(ended_at), report);
+    if transfer.is_timed() {
+        return judge_by_clock(transfer, ended_at, bounds);
+    }
+    let Some(Bounds { least_ms, most_ms }) = bounds else { return Reading::Unknown };
+    let took_ms = transfer.elapsed_ms(ended_at);
+    // The engine stops its clock only in its next step, so the allowance for its work applies here too.
+    if least_ms.min(took_ms) > transfer.limit_ms() {
+        confirmed(transfer, least_ms.min(took_ms))
+    } else if most_ms <= transfer.with_slack(transfer.timely_ms) {
+        Reading::Timely { ms: most_ms.min(took_ms) }
+    } else if report.own_ms.is_none() && slowest_read_ms(took_ms, report) > transfer.limit_ms() {
+        Reading::Unresolved
+    } else {
+        Reading::Unknown
+    }
+}
+
+/// The gateway's clock decides whether the transfer was late, and the engine's times whether the path was the cause.
+fn judge_by_clock(transfer: &Transfer, ended_at: Mono, bounds: Option<Bounds>) -> Reading {
+    let took_ms = transfer.elapsed_ms(ended_at);
+    let limit_ms = transfer.limit_ms();
+    // The engine's work may have taken less time than expected, and a close result shows nothing.
+    let timely_ms = transfer.with_slack(transfer.timely_ms) - SLACK_MS / 2;
+    if took_ms <= timely_ms.saturating_add(transfer.engine_ms / LATE_FACTOR) {
+        return Reading::Timely { ms: took_ms };
+    }
+    if took_ms <= limit_ms {
+        return Reading::Excused;
+    }
+    let Some(Bounds { most_ms, .. }) = bounds else {
+        return if ended_at <= transfer.due() {
+            Reading::Excused
+        } else {
+            Reading::Late(transfer.late_at(ended_at, true))
+        };
+    };
+    let is_long = most_ms > limit_ms;
+    let is_main_cause = most_ms >= took_ms.saturating_sub(transfer.expected_ms()) / 2;
+    // All the legs that have waited for one handshake then read at once, and slow each other.
+    let is_of_path = if transfer.handshake.is_some() { is_long && is_main_cause } else { is_long || is_main_cause };
+    if is_of_path {
+        confirmed(transfer, took_ms.min(most_ms.saturating_mul(LATE_FACTOR).max(limit_ms)))
+    } else {
+        Reading::Excused
+    }
+}
+
+fn confirmed(transfer: &Transfer, ms: u64) -> Reading {
+    Reading::Late(Late { is_confirmed: true, ..transfer.late_at(transfer.since.plus_ms(ms), true) })
+}
+
+/// Combines the transfer's own time with the reads of its group. Returns `None` if the engine gives neither.
+fn bounds(transfer: &Transfer, took_ms: u64, report: &EngineReport) -> Option<Bounds> {
+    let of_reads = bounds_of_reads(took_ms, report);
+    // The engine's own time includes a handshake, and in vLLM also a wait for a place in the batch.
+    let Some(own_ms) = report.own_ms.filter(|_| transfer.handshake.is_none()) else { return of_reads };
+    let most_ms = of_reads.map_or(own_ms, |reads| reads.most_ms.min(own_ms));
+    if transfer.signal == Signal::EngineTimes {
+        return Some(Bounds { least_ms: of_reads.map_or(0, |reads| reads.least_ms.min(most_ms)), most_ms });
+    }
+    Some(Bounds { least_ms: most_ms, most_ms })
+}
+
+/// A transfer lasts as long as the read of its slowest tensor-parallel worker.
+fn bounds_of_reads(took_ms: u64, report: &EngineReport) -> Option<Bounds> {
+    if !report.has_all_reads {
+        return None;
+    }
+    let (mut least_ms, mut most_ms) = report.read_ms.unwrap_or((0, u64::MAX));
+    for (bound_ms, slow_reads) in Fetches::SLOW_MS.into_iter().zip(report.counted.slow_reads) {
+        if slow_reads == 0 {
+            most_ms = most_ms.min(bound_ms);
+        } else if slow_reads >= report.counted.reads {
+            least_ms = least_ms.max(bound_ms);
+        }
+    }
+    if !report.has_company {
+        least_ms = least_ms.max(slowest_read_ms(took_ms, report));
+    }
+    Some(Bounds { least_ms, most_ms })
+}
+
+/// The time that some read of the group has exceeded, if it can be that of a transfer that took this long.
+fn slowest_read_ms(took_ms: u64, report: &EngineReport) -> u64 {
+    let mut buckets = Fetches::SLOW_MS.into_iter().zip(report.counted.slow_reads);
+    buckets.rfind(|(bound_ms, slow_reads)| *slow_reads > 0 && *bound_ms < took_ms).map_or(0, |(bound_ms, _)| bound_ms)
+}

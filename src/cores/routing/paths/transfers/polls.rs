@@ -1,0 +1,232 @@
+//! Gives each transfer what its decode rank has counted meanwhile, and concludes those that a poll has shown in full.
+
+use super::baseline::Size;
+use super::groups::{FailureRange, Group, Member, Others};
+use super::inquiries::Question;
+use super::records::Meter;
+use super::transfer::{Ending, EngineReport, Reported, Signal, Transfer};
+use super::{Context, TransferOutput, Transfers};
+use crate::base::core::Mono;
+use crate::cores::routing::engines::{Endpoint, EndpointId, Engine, EngineId, Engines};
+use crate::cores::routing::paths::estimates::Estimates;
+use crate::cores::routing::paths::part::{End, Path};
+use crate::cores::routing::paths::scales::MAX_BESIDE;
+use crate::engines::Fetches;
+
+use crate::base::model::Role;
+
+/// A poll usually shows what happened this many milliseconds before it.
+pub(super) const POLL_LAG_MS: u64 = 150;
+/// What a poll or another gateway has not shown after this many milliseconds is missing.
+pub(super) const MAX_LAG_MS: u64 = 750;
+
+impl Transfers {
+    /// Takes the status that an engine has just reported.
+    pub(crate) fn read_poll(&mut self, cx: Context<'_>, estimates: &Estimates, id: EngineId) {
+        let Some(engine) = cx.engines.by_id(id).filter(|it| it.is_up() && !it.status.aggregated_only) else { return };
+        if let Some(totals) = engine.status.transfer_failures {
+            let (known, rose_at) = self.expired.entry(id).or_insert((totals.expired, None));
+            if std::mem::replace(known, totals.expired) < totals.expired {
+                *rose_at = Some(cx.now);
+            }
+        }
+        if !engine.has_role(Role::Decode) {
+            return;
+        }
+        let mut pending = self.unsettled.remove(&id).unwrap_or_default();
+        let owners = Vec::from_iter(self.in_flight.values().filter(|it| it.decode.engine == id).map(|it| it.owner));
+        pending.extend(owners.iter().filter_map(|owner| self.in_flight.remove(owner)));
+        let mut arrived = Vec::new();
+        for (rank, endpoint) in engine.ranks().filter(|(_, it)| it.load.is_read) {
+            if !owners.is_empty() {
+                arrived.extend(self.read_queue(cx, estimates, engine, rank, &mut pending));
+            }
+            self.read_counters(cx, engine, (rank, endpoint), &mut pending);
+        }
+        for transfer in pending {
+            self.settle(cx, estimates, engine, transfer);
+        }
+        for owner in arrived {
+            self.end(cx, estimates, owner, Ending::Arrived);
+        }
+        self.conclude_groups(cx, estimates);
+    }
+
+    /// Adds the increase of a rank's counters to all transfers that it may be about.
+    fn read_counters(
+        &mut self,
+        cx: Context<'_>,
+        engine: &Engine,
+        (id, rank): (EndpointId, &Endpoint),
+        pending: &mut [Transfer],
+    ) {
+        let meter = Meter::of(engine, rank);
+        let record = self.ranks.entry(id).or_default();
+        let Some((old, new)) = std::mem::replace(&mut record.meter, meter).zip(meter) else { return };
+        let counted = new.totals.since(old.totals);
+        // Between its polls, an agent repeats its last report.
+        if counted == Fetches::default() && new.read_at.ms_since(old.read_at) < POLL_LAG_MS {
+            return;
+        }
+        let mut group = Vec::from_iter(pending.iter_mut().filter(|it| it.decode == id || it.path.to.rank.is_none()));
+        record.has_failed_test = counted.failed > 0 && group.iter().any(|it| it.is_test());
+        if counted.failed > 0 {
+            record.failed_at = Some(cx.now);
+            self.failed_at = Some(cx.now);
+        }
+        self.inquiries.count_poll(cx.now, id);
+
+        let is_new = |since: Mono| old.read_at < since && since <= new.read_at;
+        let expected_tokens: u64 = group.iter().filter(|it| is_new(it.since)).map(|it| it.new_tokens).sum();
+        let own_tokens = group.iter().map(|it| it.uncounted_tokens(old.read_at)).sum();
+        let others = Others::of(rank, new.totals, counted);
+        let has_several_paths = group.windows(2).any(|two| matches!(two, [one, next] if one.path != next.path));
+        let has_company = has_several_paths || cx.has_peers || others.exceed(own_tokens);
+        for report in group.iter_mut().map(|it| &mut it.engine_report) {
+            report.counted = report.counted.plus(counted);
+            report.expected_tokens = report.expected_tokens.saturating_add(expected_tokens);
+            report.has_company |= has_company;
+        }
+        if counted.failed > 0 {
+            let failures = FailureRange { after: old.totals.failed, last: new.totals.failed };
+            let reads = if new.counts_reads { Some(counted.reads) } else { None };
+            self.open_group(cx, (id, old.read_at), Group::new(cx.now, failures, reads, others), &group);
+        }
+    }
+
+    fn open_group(
+        &mut self,
+        cx: Context<'_>,
+        (rank, last_poll): (EndpointId, Mono),
+        mut group: Group,
+        transfers: &[&mut Transfer],
+    ) {
+        for transfer in transfers.iter().take(MAX_BESIDE) {
+            let has_shown_fault = transfer.has_ended(Ending::Failed)
+                || transfer.reported == Reported::Failed
+                || transfer.late().is_some_and(|it| it.is_lost());
+            let member = Member {
+                path: Path { to: End { rank: Some(rank.rank), ..transfer.path.to }, ..transfer.path },
+                failures: group.failures,
+                gateway: cx.gateway,
+                tokens: transfer.uncounted_tokens(last_poll),
+                is_new: transfer.since > last_poll,
+                explains_failure: has_shown_fault || transfer.may_have_expired(cx.now),
+            };
+            group.own.push(transfer.failure(cx.now));
+            self.add_member(cx.now, member);
+            self.outputs.push(TransferOutput::Joined(member));
+        }
+        if transfers.len() > MAX_BESIDE {
+            group.others = Others::Requests;
+        }
+        self.dropped += u64::from(!self.groups.open(rank, group));
+    }
+
+    /// Takes a transfer, of this gateway or another, that may be the one whose failure a rank has counted.
+    pub(crate) fn add_member(&mut self, now: Mono, member: Member) {
+        self.failed_at = Some(now);
+        self.dropped += u64::from(!self.groups.add_member(now, member));
+    }
+
+    /// Concludes the groups that the other gateways have had time to complete.
+    pub(super) fn conclude_groups(&mut self, cx: Context<'_>, estimates: &Estimates) {
+        let wait_ms = if cx.has_peers { MAX_LAG_MS / 2 } else { 0 };
+        for (rank, group, members) in self.groups.take_complete(cx.now, wait_ms) {
+            let record = self.ranks.entry(rank).or_default();
+            let had_strangers = record.had_strangers;
+            let has_strangers = group.has_strangers(&members, had_strangers);
+            record.had_strangers = has_strangers;
+            let was_asked = |path: Path| self.inquiries.has_asked(path, group.polled_at);
+            let failed =
+                if has_strangers { 0 } else { group.failed_transfers(cx.gateway, &members, estimates, was_asked) };
+            for observation in group.own.iter().take(failed) {
+                self.outputs.push(TransferOutput::Observed(*observation));
+                let unsettled = self.unsettled.get_mut(&rank.engine).into_iter().flatten();
+                if let Some(it) = unsettled.chain(self.in_flight.values_mut()).find(|it| it.id == observation.transfer)
+                {
+                    it.reported = Reported::Failed;
+                }
+            }
+            if members.is_empty() {
+                self.inquiries.give_up(cx.now, rank, Question::Failure);
+            } else if !group.is_explained(&members, estimates) {
+                let cx = Context { now: group.polled_at, ..cx };
+                members.iter().for_each(|it| self.inquiries.add_sender(cx, estimates, it.path, Question::Failure));
+            }
+        }
+    }
+
+    /// Concludes a transfer if the engine's last poll includes all of it, and otherwise puts it back.
+    fn settle(&mut self, cx: Context<'_>, estimates: &Estimates, engine: &Engine, mut transfer: Transfer) {
+        let Some(ended_at) = transfer.ended_at() else {
+            self.in_flight.insert(transfer.owner, transfer);
+            return;
+        };
+        if transfer.reported == Reported::Failed {
+            return;
+        }
+        let counts_reads = self.counts_reads(transfer.decode);
+        let Fetches { reads, failed, .. } = transfer.engine_report.counted;
+        let lag_ms = if transfer.has_ended(Ending::Failed) && failed > 0 {
+            0
+        } else if counts_reads && reads == 0 && failed == 0 {
+            MAX_LAG_MS
+        } else {
+            POLL_LAG_MS
+        };
+        let rank = cx.engines.endpoint(transfer.decode).filter(|it| it.load.is_read);
+        let Some(rank) = rank.filter(|_| lag_ms == 0 || ended_at.plus_ms(lag_ms) <= engine.metrics_at) else {
+            return self.unsettled.entry(engine.id).or_default().push(transfer);
+        };
+        let load = if transfer.path.to.rank.is_some() { &rank.load } else { &engine.status.load };
+        let report = &mut transfer.engine_report;
+        report.has_all_reads = counts_reads;
+        report.read_ms = load.fetch_ms.map(|(least, most)| (least as u64, most as u64));
+        report.has_recent_failures = self.has_recent_failures(cx.now, transfer.decode);
+        if rank.fetches.tokens > 0 && !transfer.is_test() {
+            self.resize(cx.engines, &mut transfer);
+        }
+        self.conclude(cx, estimates, transfer);
+    }
+
+    /// Corrects a transfer's size by the tokens that its rank has really fetched. The gateway does not know all that an
+    /// engine has cached, least of all after its own restart.
+    fn resize(&self, engines: &Engines, transfer: &mut Transfer) {
+        let EngineReport { counted, expected_tokens, .. } = transfer.engine_report;
+        let most_tokens = counted.tokens.saturating_add(counted.tokens / 4);
+        if most_tokens < expected_tokens {
+            transfer.new_tokens = (transfer.new_tokens as f64 * counted.tokens as f64 / expected_tokens as f64) as u64;
+        } else if most_tokens < transfer.size.tokens / 2 {
+            transfer.limit = self.limit_of(engines, transfer, Size { tokens: most_tokens, ..transfer.size });
+        }
+    }
+}
+
+impl Transfer {
+    /// The most that it adds to its rank's count of fetched tokens after a poll. vLLM counts them when a fetch begins.
+    fn uncounted_tokens(&self, polled_at: Mono) -> u64 {
+        let is_counted = self.signal != Signal::EngineTimes && self.since.plus_ms(POLL_LAG_MS) < polled_at;
+        if is_counted { 0 } else { self.size.tokens }
+    }
+}
+
+impl Meter {
+    /// Returns `None` if the rank counts nothing about its transfers.
+    fn of(engine: &Engine, rank: &Endpoint) -> Option<Self> {
+        let connector = engine.status.pairing.connector;
+        let read_at = engine.metrics_at;
+        // If the sender pushes the KV cache, the receiver's reads and failures are not those of a transfer.
+        if engine.status.transfer_failures.is_some() && !connector.protocol().pushes_by_id {
+            Some(Self { totals: rank.fetches, read_at, counts_reads: !connector.is_concurrent() })
+        } else if rank.fetches.tokens > 0 {
+            Some(Self {
+                totals: Fetches { tokens: rank.fetches.tokens, ..Fetches::default() },
+                read_at,
+                counts_reads: false,
+            })
+        } else {
+            None
+        }
+    }
+}

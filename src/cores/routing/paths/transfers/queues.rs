@@ -1,0 +1,76 @@
+//! Compares the transfers in flight to a rank with the requests that wait there. That shows whether a leg waits for its
+//! KV cache or for the engine, and it is all that shows the transfer of an unstreamed response.
+
+use super::inquiries::Question;
+use super::polls::POLL_LAG_MS;
+use super::transfer::{Owner, Reported, Signal, Transfer};
+use super::{Context, TransferOutput, Transfers};
+use crate::cores::routing::engines::{EndpointId, Engine};
+use crate::cores::routing::paths::estimates::Estimates;
+
+impl Transfers {
+    /// Returns the owners of the unstreamed transfers that have arrived.
+    pub(super) fn read_queue(
+        &mut self,
+        cx: Context<'_>,
+        estimates: &Estimates,
+        engine: &Engine,
+        id: EndpointId,
+        pending: &mut [Transfer],
+    ) -> Vec<Owner> {
+        let Some(rank) = cx.engines.endpoint(id) else { return Vec::new() };
+        let polled_at = engine.polled_at;
+        let transfers = Vec::from_iter(pending.iter_mut().filter(|it| it.decode == id && it.ended_at().is_none()));
+        let tells_fetching = rank.queued.is_some();
+        let fetching = rank.fetching();
+        let of_peers = rank.work().responses - rank.responses;
+
+        // These would have arrived on a healthy path, but nothing shows whether they have.
+        let may_be_hidden = |it: &Transfer| it.signal == Signal::Polls && polled_at >= it.due();
+        let hidden = Vec::from_iter(transfers.iter().filter(|it| may_be_hidden(it)).map(|it| (it.since, it.path)));
+        // The requests that wait for KV although their responses might have begun.
+        let unexplained = fetching.saturating_sub((transfers.len() - hidden.len()) as u32).saturating_sub(of_peers);
+        let are_all_waiting = unexplained as usize >= hidden.len();
+        // If they all took one path, it does not matter to that path which of them still waits.
+        let newest = hidden.iter().max_by_key(|(since, _)| *since);
+        let stand_in = newest.filter(|(_, path)| unexplained > 0 && hidden.iter().all(|(_, other)| other == path));
+        if tells_fetching && unexplained > 0 && !are_all_waiting && stand_in.is_none() {
+            hidden.iter().for_each(|(_, path)| self.inquiries.add_sender(cx, estimates, *path, Question::Delay));
+        }
+        // An engine that has stalled repeats its last metrics, which lack the transfers that have begun since.
+        let late = transfers.iter().filter(|it| it.late().is_some() && polled_at >= it.due()).count();
+        let are_all_fetching = fetching as usize >= late.max(1);
+
+        let mut arrived = Vec::new();
+        for transfer in transfers.into_iter().filter(|it| it.reported != Reported::Failed) {
+            if rank.queued > Some(0) && transfer.late().is_none_or(|it| !it.is_confirmed) {
+                self.withdraw(transfer);
+                transfer.signal = Signal::EngineTimes;
+            }
+            let is_unstreamed = transfer.signal == Signal::Polls && tells_fetching;
+            let mut is_overdue = transfer.late().is_some() && polled_at >= transfer.due();
+            if is_unstreamed && fetching > 0 && may_be_hidden(transfer) {
+                is_overdue |= are_all_waiting
+                    || stand_in.is_some_and(|(since, _)| *since == transfer.since)
+                    || transfer.response_ms.is_some_and(|ms| polled_at >= transfer.due().plus_ms(ms));
+            }
+            // An engine may not say why its requests wait. A test is sent only if there is capacity for it.
+            let is_fetching = are_all_fetching && (tells_fetching || transfer.is_test());
+            if is_overdue && is_fetching {
+                let late = transfer.late_at(cx.now, true);
+                self.report_late(transfer, late);
+            }
+            if is_fetching && (is_overdue || transfer.handshake.is_some()) && self.counts_reads(id) {
+                self.outputs.push(TransferOutput::Waits(id, transfer.decode_choice));
+            }
+            let is_gone = fetching == 0 && polled_at.ms_since(transfer.since) >= transfer.expected_ms() + POLL_LAG_MS;
+            // Each fetch of others could hide this one, but hardly at every poll.
+            let is_unseen =
+                unexplained == 0 && of_peers == 0 && polled_at >= transfer.due().plus_ms(transfer.limit_ms());
+            if is_unstreamed && (is_gone || is_unseen) {
+                arrived.push(transfer.owner);
+            }
+        }
+        arrived
+    }
+}

@@ -1,0 +1,92 @@
+//! What is known of the transfers of one pair, one rank and one model.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::baseline::Samples;
+use crate::base::core::Mono;
+use crate::cores::routing::paths::part::Path;
+use crate::cores::routing::paths::scales::MEMORY;
+use crate::engines::Fetches;
+
+/// vLLM forgets a peer that it has not used for this long.
+const CONNECTED_FOR: Duration = Duration::from_secs(3_600);
+
+/// Two ranks shake hands before their first transfer, which takes up to several seconds.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) enum Connection {
+    /// No handshake explains a delay after this time.
+    Pending {
+        until: Mono,
+    },
+    Made {
+        used_at: Mono,
+    },
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct PairRecord {
+    /// The hash of the model that its transfers were of. Another model's KV cache has another size.
+    pub(super) model: u64,
+    pub(super) samples: Samples,
+    /// The last time that the gateway's own clock gave a sample.
+    pub(super) timed_at: Option<Mono>,
+    /// By the positions of the prefill and the decode rank.
+    pub(super) connections: BTreeMap<(Option<u16>, Option<u16>), Connection>,
+    /// The start of the latest transfer, of the latest one that gave an observation, and of the latest timely one.
+    pub(crate) used_at: Mono,
+    pub(crate) observed_at: Option<Mono>,
+    pub(crate) timely_at: Option<Mono>,
+}
+
+impl PairRecord {
+    pub(crate) fn connection(&self, now: Mono, path: Path) -> Option<Connection> {
+        let connection = *self.connections.get(&(path.from.rank, path.to.rank))?;
+        let (Connection::Pending { until: at } | Connection::Made { used_at: at }) = connection;
+        if now.since(at) < CONNECTED_FOR { Some(connection) } else { None }
+    }
+
+    /// The number of its timely transfers that are kept; 0 if none is recent.
+    pub(crate) fn timely_samples(&self, now: Mono) -> u32 {
+        if self.timely_at.is_some_and(|at| now.since(at) < MEMORY) { self.samples.len().max(1) as u32 } else { 0 }
+    }
+}
+
+/// A decode rank's counters at its last poll.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Meter {
+    pub(super) totals: Fetches,
+    pub(super) read_at: Mono,
+    /// The rank counts and times each read. Other connectors count only failures.
+    pub(super) counts_reads: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(super) struct RankRecord {
+    /// `None` if the rank counts nothing about its transfers.
+    pub(super) meter: Option<Meter>,
+    /// The last time that it has counted a failed fetch.
+    pub(super) failed_at: Option<Mono>,
+    /// Its last poll has shown a failure while a test was in flight.
+    pub(super) has_failed_test: bool,
+    /// Its last group with a failure had transfers that no gateway has reported.
+    pub(super) had_strangers: bool,
+    pub(super) has_sent_kv: bool,
+    /// The end and the size of its last test, whose prompt it has cached.
+    pub(super) last_test: Option<(Mono, u64)>,
+    /// The start of its latest transfer that arrived in time.
+    pub(super) timely_at: Mono,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct ModelRecord {
+    /// The latest timely transfers of all pairs.
+    pub(super) samples: Samples,
+    /// The last time that a large timely transfer has agreed with the samples, or that they were dropped.
+    pub(super) confirmed_at: Mono,
+    /// The times of the latest handshakes in milliseconds, and the end of the last.
+    pub(super) handshakes_ms: VecDeque<u64>,
+    pub(super) handshake_at: Mono,
+}

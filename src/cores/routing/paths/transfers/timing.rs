@@ -1,0 +1,207 @@
+//! Begins to time each KV transfer, and sets its limit.
+
+use super::baseline::{LATE_FACTOR, Limit, Size};
+use super::transfer::{EngineReport, Owner, Reported, Signal, Transfer, TransferState};
+use super::{Context, Transfers};
+use crate::base::core::Mono;
+use crate::cores::routing::engines::{Endpoint, EndpointId, Engines, Target};
+use crate::cores::routing::paths::observation::TransferId;
+use crate::cores::routing::paths::part::Path;
+use crate::cores::routing::paths::scales::{MAX_BESIDE, RECENT_MS};
+use crate::cores::routing::request::Demand;
+use crate::engines::connector::Calls;
+
+impl Transfers {
+    /// Begins to time the handover of a request between two legs. Returns `None` if it cannot be judged.
+    pub(crate) fn begin_handover(
+        &mut self,
+        cx: Context<'_>,
+        request: u64,
+        demand: &Demand,
+        (prefill, decode): (&Target, &Target),
+    ) -> Option<&Transfer> {
+        let ends = (prefill.endpoint, decode.endpoint);
+        let mut transfer = self.new_transfer(cx, Owner::Request(request), ends, demand.tokens)?;
+        // On some routes the engine picks the rank.
+        for (end, target) in [(&mut transfer.path.from, prefill), (&mut transfer.path.to, decode)] {
+            if end.has_siblings && target.rank.is_none() {
+                end.rank = None;
+            }
+        }
+        transfer.prefill_choice = prefill.choice;
+        transfer.decode_choice = decode.choice;
+        if transfer.signal == Signal::PrefillEnd {
+            transfer.new_tokens = prefill.uncached_tokens;
+            let pace_us = cx.engines.endpoint(prefill.endpoint).map_or(0, |rank| rank.pace.usual_us);
+            transfer.engine_ms = transfer.engine_ms.saturating_sub(prefill.uncached_tokens * pace_us / 1_000);
+        } else {
+            transfer.new_tokens = decode.uncached_tokens;
+        }
+        if transfer.signal == Signal::FirstToken && !demand.is_streamed {
+            let step_ms = cx.engines.endpoint(decode.endpoint).and_then(|rank| rank.load.token_time_ms);
+            transfer.signal = Signal::Polls;
+            transfer.response_ms =
+                demand.max_output_tokens.zip(step_ms).map(|(tokens, ms)| ((LATE_FACTOR * tokens) as f64 * ms) as u64);
+        }
+        // Media are downloaded and encoded first, and an adapter may wait for a slot.
+        if demand.fetches_media || demand.adapter.is_some() && transfer.signal != Signal::PrefillEnd {
+            transfer.signal = Signal::EngineTimes;
+        }
+        self.start(cx, transfer)
+    }
+
+    pub(crate) fn begin_test(
+        &mut self,
+        cx: Context<'_>,
+        owner: Owner,
+        ends: (EndpointId, EndpointId),
+        tokens: u64,
+    ) -> Option<&Transfer> {
+        let mut transfer = self.new_transfer(cx, owner, ends, tokens)?;
+        let has_cache = cx.engines.by_id(transfer.prefill.engine).is_some_and(|it| !it.status.lacks_prefix_cache);
+        let last_test = self.ranks.get(&transfer.prefill).and_then(|rank| rank.last_test);
+        transfer.is_prompt_cached =
+            has_cache && last_test.is_some_and(|(at, size)| cx.now.ms_since(at) < RECENT_MS && size >= tokens * 2 / 3);
+        self.start(cx, transfer)
+    }
+
+    /// Returns the path of the test, if it is in flight.
+    pub(crate) fn record_test_arrival(&mut self, now: Mono, owner: Owner, may_be_cached: bool) -> Option<Path> {
+        let test = self.in_flight.get_mut(&owner)?;
+        test.is_prompt_cached &= may_be_cached;
+        self.ranks.entry(test.prefill).or_default().last_test = Some((now, test.size.tokens));
+        Some(test.path)
+    }
+
+    fn new_transfer(
+        &mut self,
+        cx: Context<'_>,
+        owner: Owner,
+        (prefill, decode): (EndpointId, EndpointId),
+        tokens: u64,
+    ) -> Option<Transfer> {
+        let protocol = cx.engines.by_id(prefill.engine)?.status.pairing.connector.protocol();
+        if matches!(protocol.calls, Calls::SequentialThroughCache) {
+            return None;
+        }
+        let path = cx.engines.path(prefill, decode)?;
+        self.pair_mut(path)?.used_at = cx.now;
+        self.count += 1;
+        let (signal, engine_ms) = if protocol.prefill_awaits_transfer {
+            (Signal::PrefillEnd, self.prefill_work_ms(cx.engines, prefill)?)
+        } else {
+            (Signal::FirstToken, decode_work_ms(cx.engines, decode)?)
+        };
+        Some(Transfer {
+            id: TransferId { gateway: cx.gateway, number: self.count },
+            owner,
+            path,
+            prefill,
+            decode,
+            prefill_choice: 0,
+            decode_choice: 0,
+            signal: if cx.engines.endpoint(decode)?.may_queue(tokens) { Signal::EngineTimes } else { signal },
+            since: cx.now,
+            state: TransferState::InFlight,
+            reported: Reported::Nothing,
+            engine_report: EngineReport::default(),
+            size: Size { tokens, beside_tokens: 0 },
+            new_tokens: tokens,
+            is_prompt_cached: false,
+            limit: Limit::of(None, None, None),
+            timely_ms: 0,
+            handshake: None,
+            paused_ms: 0,
+            engine_ms,
+            response_ms: None,
+        })
+    }
+
+    /// The time for the prompts that a prefill rank has yet to compute, in milliseconds.
+    fn prefill_work_ms(&self, engines: &Engines, prefill: EndpointId) -> Option<u64> {
+        let sender = engines.endpoint(prefill)?;
+        let legs = self.in_flight.values().take(MAX_BESIDE).filter(|it| it.prefill == prefill && !it.is_test());
+        // A leg that is late, or that a later one has overtaken, only waits for its transfer.
+        let waiting = legs.filter(|it| it.reported != Reported::Nothing || self.has_overtaken(prefill, it));
+        let computed = waiting.map(|it| it.new_tokens).sum();
+        Some(sender.queued_tokens().saturating_sub(computed).saturating_mul(sender.pace.usual_us) / 1_000)
+    }
+
+    /// Adds a transfer to those in flight. It shares a link with the young ones of either rank.
+    fn start(&mut self, cx: Context<'_>, mut new: Transfer) -> Option<&Transfer> {
+        let newest = self.in_flight.values().rev().take(MAX_BESIDE);
+        let mut sent = 0;
+        let mut received = 0;
+        let mut stretched = Vec::new();
+        for other in newest.filter(|it| it.path.shares_nic_with(new.path) && it.is_young(cx.now)) {
+            sent += if other.path.from == new.path.from { other.new_tokens } else { 0 };
+            received += if other.path.to == new.path.to { other.new_tokens } else { 0 };
+            let size = Size { beside_tokens: other.size.beside_tokens + new.new_tokens, ..other.size };
+            stretched.push((other.owner, size));
+        }
+        // Only the newest few are judged again, because each costs a search among the samples.
+        for (owner, size) in stretched.into_iter().take(MAX_BESIDE / 8) {
+            self.stretch(cx.engines, owner, size);
+        }
+        new.size.beside_tokens = sent.max(received);
+        new.limit = self.limit_of(cx.engines, &new, new.size);
+        new.timely_ms = new.limit.ms;
+        if new.new_tokens < new.size.tokens * 3 / 4 && new.signal != Signal::PrefillEnd {
+            new.timely_ms = new.timely_ms.min(self.limit_of(cx.engines, &new, new.moved()).ms);
+        }
+        new.handshake = self.begin_handshake(cx.now, &new);
+        let owner = new.owner;
+        self.in_flight.insert(owner, new);
+        self.in_flight.get(&owner)
+    }
+
+    /// Gives a transfer in flight the limit for a greater load.
+    fn stretch(&mut self, engines: &Engines, owner: Owner, size: Size) {
+        let limit = self.in_flight.get(&owner).map(|transfer| self.limit_of(engines, transfer, size));
+        let Some((transfer, limit)) = self.in_flight.get_mut(&owner).zip(limit) else { return };
+        transfer.size = size;
+        if limit.ms > transfer.limit.ms {
+            transfer.timely_ms = transfer.timely_ms.saturating_add(limit.ms - transfer.limit.ms);
+            transfer.limit = limit;
+        }
+    }
+
+    /// Extends the limits of the transfers that a new prompt on this endpoint delays.
+    pub(crate) fn delay_by_prompt(&mut self, now: Mono, engines: &Engines, id: EndpointId, tokens: u64) {
+        if self.in_flight.is_empty() {
+            return;
+        }
+        let Some((engine, rank)) = engines.by_id(id.engine).zip(engines.endpoint(id)) else { return };
+        let ms = tokens.saturating_mul(rank.pace.usual_us) / 1_000;
+        for transfer in self.in_flight.values_mut().rev().take(MAX_BESIDE) {
+            let other = transfer.delayed_by();
+            let is_sibling = || engines.by_id(other.engine).is_some_and(|it| it.sibling_group == engine.sibling_group);
+            // Decode ranks compute so few prompts that nothing may have shown yet that they step together.
+            let may_share_step = engine.status.steps_together || transfer.signal != Signal::PrefillEnd;
+            let is_stalled = other == id || may_share_step && engine.sibling_group.is_some() && is_sibling();
+            // A prefill engine batches a later prompt only with those that still wait.
+            let is_exposed = match transfer.signal {
+                Signal::PrefillEnd => transfer.elapsed_ms(now) < transfer.engine_ms,
+                Signal::FirstToken | Signal::Polls | Signal::EngineTimes => now < transfer.due(),
+            };
+            if is_stalled && is_exposed {
+                transfer.engine_ms = transfer.engine_ms.saturating_add(ms);
+            }
+        }
+    }
+}
+
+/// The time of a decode rank's own steps, and of the prompts that it or its siblings compute, in milliseconds.
+fn decode_work_ms(engines: &Engines, decode: EndpointId) -> Option<u64> {
+    let engine = engines.by_id(decode.engine)?;
+    let rank = engines.endpoint(decode)?;
+    let prompts_ms = |rank: &Endpoint| rank.queued_tokens().saturating_mul(rank.pace.usual_us) / 1_000;
+    let mut longest_ms = prompts_ms(rank);
+    if engine.sibling_group.is_some() {
+        let siblings = engines.iter().filter(|it| it.sibling_group == engine.sibling_group);
+        longest_ms = siblings.flat_map(|it| &it.endpoints).map(prompts_ms).fold(longest_ms, u64::max);
+    }
+    // The engine notices the KV cache in one step, and generates the first token in the next.
+    let steps_ms = (2.0 * rank.load.token_time_ms.unwrap_or(0.0)) as u32;
+    Some(longest_ms.saturating_add(steps_ms.into()))
+}

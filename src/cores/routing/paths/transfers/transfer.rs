@@ -1,0 +1,254 @@
+//! One KV transfer as the gateway sees it, and the time by which it should have ended.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::baseline::{LATE_FACTOR, Limit, Size};
+use crate::base::core::Mono;
+use crate::cores::routing::engines::EndpointId;
+use crate::cores::routing::paths::observation::{Late, Observation, Outcome, Symptom, TransferId};
+use crate::cores::routing::paths::part::Path;
+use crate::cores::routing::paths::scales::{HANGS_AFTER_MS, LARGE_TOKENS, RECENT_MS};
+use crate::engines::Fetches;
+
+/// The allowance for an engine's server and for the network to it, in milliseconds.
+pub(super) const SLACK_MS: u64 = 100;
+/// A small transfer shows nothing but a hang, so it gets this many milliseconds instead.
+const SMALL_SLACK_MS: u64 = 1_000;
+
+/// What a transfer belongs to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Owner {
+    /// A leg that has outlived its attempt. These sort first, because they are the oldest.
+    Abandoned(u64),
+    Request(u64),
+    Test(u64),
+}
+
+/// How the gateway sees that a transfer has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Signal {
+    /// The decode leg's stream begins.
+    FirstToken,
+    /// The prefill leg ends, so the time includes computing the prompt.
+    PrefillEnd,
+    /// The response is not streamed, so only the decode engine's polls show it.
+    Polls,
+    /// The leg may wait in a full engine, so only that engine's own times say anything.
+    EngineTimes,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Ending {
+    /// The KV cache has arrived, or the decode engine has computed the prompt itself.
+    Arrived,
+    /// A leg has ended with an error.
+    Failed,
+    Cancelled,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum TransferState {
+    InFlight,
+    Ended(Mono, Ending),
+}
+
+/// What the estimates have been told about a transfer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Reported {
+    Nothing,
+    Timely,
+    Late(Late),
+    /// Its time will include computing the prompt, so it is judged no further.
+    Failed,
+}
+
+/// The wait of two ranks that may not be connected yet.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Handshake {
+    /// Their own handshake and those ahead of it, and the milliseconds that are allowed for each.
+    pub(super) count: u64,
+    pub(super) each_ms: u64,
+    /// No handshake explains a delay after this time.
+    pub(super) until: Mono,
+    /// The transfer has begun the handshake. A later one waits for only a part of it.
+    pub(super) is_initiator: bool,
+}
+
+/// What the engines have said about a transfer.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(super) struct EngineReport {
+    /// The time that a response gives for this very transfer, in milliseconds.
+    pub(super) own_ms: Option<u64>,
+    /// The increase of the decode rank's counters, from the last poll before the transfer to the first one after it.
+    /// It includes all that the rank has counted for this transfer, and for any others of that time.
+    pub(super) counted: Fetches,
+    /// The tokens that this gateway has expected the rank to fetch in that time.
+    pub(super) expected_tokens: u64,
+    /// Some of the other transfers may have taken another path.
+    pub(super) has_company: bool,
+    /// The last of those polls has come, and the rank counts each read.
+    pub(super) has_all_reads: bool,
+    /// Bounds on the times of the rank's recent reads, in milliseconds.
+    pub(super) read_ms: Option<(u64, u64)>,
+    /// The rank has counted failures in the last minutes.
+    pub(super) has_recent_failures: bool,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Transfer {
+    pub(super) id: TransferId,
+    pub(super) owner: Owner,
+    pub(crate) path: Path,
+    pub(crate) prefill: EndpointId,
+    pub(crate) decode: EndpointId,
+    /// The sequence numbers of the choices of its endpoints; 0 for a test.
+    pub(crate) prefill_choice: u64,
+    pub(crate) decode_choice: u64,
+    pub(super) signal: Signal,
+    pub(super) since: Mono,
+    pub(super) state: TransferState,
+    pub(crate) reported: Reported,
+    pub(super) engine_report: EngineReport,
+    /// The whole prompt. The decode engine may have evicted what it is thought to have.
+    pub(super) size: Size,
+    /// The part of the prompt that no cache is known to have.
+    pub(crate) new_tokens: u64,
+    /// The prompt of a test is cached on the prefill engine, so a time that includes it is only the transfer's.
+    pub(super) is_prompt_cached: bool,
+    pub(super) limit: Limit,
+    /// The limit for `new_tokens` alone, in milliseconds. A transfer between the two limits shows nothing.
+    pub(super) timely_ms: u64,
+    pub(crate) handshake: Option<Handshake>,
+    /// The pauses of the gateway itself, in milliseconds.
+    pub(super) paused_ms: u64,
+    /// The expected time of the engine's own steps and of other prompts there, in milliseconds.
+    pub(super) engine_ms: u64,
+    /// The longest time that the rest of an unstreamed response may take, in milliseconds.
+    pub(super) response_ms: Option<u64>,
+}
+
+impl Transfer {
+    pub(crate) fn is_test(&self) -> bool {
+        matches!(self.owner, Owner::Test(_))
+    }
+
+    /// Whether the gateway's own clock measures it.
+    pub(crate) fn is_timed(&self) -> bool {
+        matches!(self.signal, Signal::FirstToken | Signal::PrefillEnd)
+    }
+
+    pub(super) fn ended_at(&self) -> Option<Mono> {
+        if let TransferState::Ended(at, _) = self.state { Some(at) } else { None }
+    }
+
+    pub(super) fn has_ended(&self, ending: Ending) -> bool {
+        matches!(self.state, TransferState::Ended(_, own) if own == ending)
+    }
+
+    /// Its figures, if the estimates have it as late.
+    pub(crate) fn late(&self) -> Option<Late> {
+        if let Reported::Late(late) = self.reported { Some(late) } else { None }
+    }
+
+    /// The endpoint whose other prompts delay the signal.
+    pub(super) fn delayed_by(&self) -> EndpointId {
+        if self.signal == Signal::PrefillEnd { self.prefill } else { self.decode }
+    }
+
+    /// The size of what has certainly moved.
+    pub(super) fn moved(&self) -> Size {
+        Size { tokens: self.new_tokens, ..self.size }
+    }
+
+    pub(crate) fn elapsed_ms(&self, now: Mono) -> u64 {
+        self.ended_at().unwrap_or(now).ms_since(self.since)
+    }
+
+    pub(crate) fn expected_ms(&self) -> u64 {
+        self.limit.usual_ms.saturating_add(self.engine_ms)
+    }
+
+    /// A limit of the baseline with the slack, in milliseconds.
+    pub(super) fn with_slack(&self, limit_ms: u64) -> u64 {
+        let slack_ms = if self.size.tokens < LARGE_TOKENS { SMALL_SLACK_MS } else { SLACK_MS };
+        slack_ms.saturating_add(if self.lacks_prefill() { limit_ms / LATE_FACTOR } else { limit_ms })
+    }
+
+    /// Whether its time lacks the computing of the prompt, which the baseline includes.
+    pub(super) fn lacks_prefill(&self) -> bool {
+        self.signal == Signal::PrefillEnd && self.is_prompt_cached
+    }
+
+    /// The most that the engine's other work and the gateway's pauses explain, in milliseconds.
+    pub(super) fn allowance_ms(&self) -> u64 {
+        let catching_up_ms = self.paused_ms.min(HANGS_AFTER_MS);
+        self.engine_ms.saturating_mul(LATE_FACTOR).saturating_add(self.paused_ms).saturating_add(catching_up_ms)
+    }
+
+    /// The time after which it is late unless its ranks shake hands, in milliseconds.
+    pub(super) fn limit_ms(&self) -> u64 {
+        self.with_slack(self.limit.ms).saturating_add(self.allowance_ms())
+    }
+
+    pub(crate) fn due(&self) -> Mono {
+        self.since.plus_ms(self.limit_ms()).plus_ms(self.handshake_ms())
+    }
+
+    fn handshake_ms(&self) -> u64 {
+        self.handshake.map_or(0, |it| it.count * it.each_ms)
+    }
+
+    /// Whether it is far later than a slow path explains.
+    pub(crate) fn hangs(&self, now: Mono) -> bool {
+        now >= self.due().plus_ms(self.limit_ms()).plus_ms(HANGS_AFTER_MS)
+    }
+
+    /// Whether it would still be running if its path were healthy. Only then can other transfers delay it.
+    pub(super) fn is_young(&self, now: Mono) -> bool {
+        self.reported == Reported::Nothing
+            && self.elapsed_ms(now) <= self.expected_ms().saturating_add(self.handshake_ms())
+    }
+
+    /// Its figures as a late transfer at this time. `is_fetching` is set unless the engine may be the cause.
+    pub(super) fn late_at(&self, at: Mono, is_fetching: bool) -> Late {
+        let at = self.ended_at().map_or(at, |end| end.min(at));
+        let symptom = if self.has_ended(Ending::Arrived) {
+            Symptom::Slow
+        } else if at >= self.due().plus_ms(HANGS_AFTER_MS) {
+            Symptom::Hanging
+        } else {
+            Symptom::Overdue
+        };
+        // A slow GPU would explain a time that includes computing the prompt, unless that is a test which hangs.
+        let is_only_transfer =
+            self.signal != Signal::PrefillEnd || self.is_prompt_cached || self.is_test() && symptom == Symptom::Hanging;
+        Late {
+            symptom,
+            tokens: self.new_tokens.max(1),
+            took: at.since(self.since),
+            limit: Duration::from_millis(self.limit_ms()),
+            usual: Duration::from_millis(self.expected_ms()),
+            reference: self.limit.reference,
+            is_confirmed: is_fetching && is_only_transfer && self.handshake.is_none_or(|it| at >= it.until),
+        }
+    }
+
+    /// The observation that its fetch has failed.
+    pub(super) fn failure(&self, now: Mono) -> Observation {
+        let late = self.late_at(now, true);
+        let late = Late { symptom: Symptom::Failed, is_confirmed: true, took: late.took.max(late.limit), ..late };
+        self.observation(if self.late().is_some() { Outcome::Revised(late) } else { Outcome::Late(late) })
+    }
+
+    pub(super) fn observation(&self, outcome: Outcome) -> Observation {
+        Observation { transfer: self.id, path: self.path, began: self.since, outcome }
+    }
+
+    /// Whether its leg has waited in a full engine for so long that its KV cache may have expired. vLLM counts that as
+    /// a failed fetch, but it is no fault of the path.
+    pub(super) fn may_have_expired(&self, now: Mono) -> bool {
+        self.signal == Signal::EngineTimes && self.elapsed_ms(now) >= RECENT_MS / 2
+    }
+}

@@ -1,0 +1,165 @@
+//! Keeps the samples from which the usual times come, and forgets what no longer applies.
+
+use super::baseline::{LATE_FACTOR, Limit, OWN_SAMPLES, Samples, Size, UsualSample};
+use super::observe::handshake_ms;
+use super::records::PairRecord;
+use super::transfer::Transfer;
+use super::{Context, Transfers};
+use crate::base::core::Mono;
+use crate::cores::routing::engines::{EngineId, Engines};
+use crate::cores::routing::paths::estimates::Estimates;
+use crate::cores::routing::paths::observation::{Outcome, Reference};
+use crate::cores::routing::paths::part::{Path, is_end_of};
+use crate::cores::routing::paths::scales::{LARGE_TOKENS, MAX_PAIRS, MEMORY, MIN_SAMPLES, RECENT_MS};
+
+/// The cap on the time for one token, in microseconds. It keeps sums of costs far from overflowing.
+const MAX_TOKEN_US: u64 = 1_000_000;
+
+impl Transfers {
+    /// The record of a path's pair; `None` if there is no space for it.
+    pub(super) fn pair_mut(&mut self, path: Path) -> Option<&mut PairRecord> {
+        if self.pairs.len() >= MAX_PAIRS && !self.pairs.contains_key(&path.pair()) {
+            self.dropped += 1;
+            return None;
+        }
+        let record = self.pairs.entry(path.pair()).or_default();
+        if record.model != path.model {
+            *record = PairRecord { model: path.model, ..PairRecord::default() };
+            self.distant.remove(&path.pair());
+        }
+        Some(record)
+    }
+
+    pub(super) fn limit_of(&self, engines: &Engines, transfer: &Transfer, size: Size) -> Limit {
+        let (own_ms, peers_ms) = self.usual_times(transfer.path, size);
+        let token_us = engines.endpoint(transfer.prefill).and_then(|rank| rank.pace.mean_us());
+        let all_tokens = size.tokens.saturating_add(size.beside_tokens);
+        Limit::of(own_ms, peers_ms, token_us.map(|us| (us * all_tokens as f64 / 1e3) as u64))
+    }
+
+    /// The usual milliseconds of the pair, and of its peers.
+    fn usual_times(&self, path: Path, size: Size) -> (Option<u64>, Option<u64>) {
+        let own_ms = self.pairs.get(&path.pair()).and_then(|record| record.samples.own_ms(size));
+        let peers_ms = self.models.get(&path.model).and_then(|model| model.samples.peers_ms(path.pair(), size));
+        (own_ms, peers_ms)
+    }
+
+    /// The time in which a model's pairs usually transfer the KV cache of one token, in microseconds.
+    pub(crate) fn usual_token_us(&self, model: u64) -> Option<u64> {
+        Some(self.models.get(&model)?.samples.token_us()?.min(MAX_TOKEN_US))
+    }
+
+    /// The hashes of the base models that have had transfers.
+    pub(crate) fn models(&self) -> impl Iterator<Item = u64> {
+        self.models.keys().copied()
+    }
+
+    /// Takes a timely transfer, which took `ms`, unless something else accounts for much of that time.
+    pub(super) fn add_to_baselines(&mut self, cx: Context<'_>, transfer: &Transfer, ms: u64) {
+        let engine_ms = if transfer.is_timed() { transfer.engine_ms } else { 0 };
+        let has_waited = handshake_ms(transfer, cx.now, &transfer.engine_report).is_some_and(|ms| ms > 0);
+        // SGLang's own time of a transfer lacks the computing of the prompt too.
+        let lacks_prefill = transfer.lacks_prefill() || !transfer.is_timed() && !transfer.engine_report.has_all_reads;
+        if has_waited || transfer.paused_ms > 0 || lacks_prefill || engine_ms > ms {
+            return;
+        }
+        let pair = transfer.path.pair();
+        let Some(record) = self.pairs.get_mut(&pair) else { return };
+        // An engine's own times lack its server's, so they serve only where the gateway has none.
+        if transfer.is_timed() {
+            record.timed_at = Some(cx.now);
+        } else if record.timed_at.is_some_and(|at| cx.now.ms_since(at) < RECENT_MS) {
+            return;
+        }
+        let sample = UsualSample { pair, size: transfer.moved(), ms: (ms - engine_ms).max(ms / 2) };
+        record.samples.add(sample, OWN_SAMPLES);
+        self.models.entry(transfer.path.model).or_default().samples.add(sample, 3 * OWN_SAMPLES);
+        if sample.size.tokens >= LARGE_TOKENS
+            && let (Some(own_ms), Some(peers_ms)) = self.usual_times(transfer.path, sample.size)
+        {
+            // A smaller difference is noise, which would keep a healthy pair idle.
+            let extra_ms = if own_ms / LATE_FACTOR >= peers_ms { own_ms - peers_ms } else { 0 };
+            match (extra_ms.saturating_mul(1_000) / sample.size.tokens).min(MAX_TOKEN_US) {
+                0 => self.distant.remove(&pair),
+                extra_us => self.distant.insert(pair, extra_us),
+            };
+        }
+    }
+
+    /// Prepares for an observation of another gateway. Returns false if there is no space for its pair.
+    pub(crate) fn admit_shared(&mut self, now: Mono, path: Path, outcome: Outcome) -> bool {
+        let has_baseline = self.models.get(&path.model).is_some_and(|it| it.samples.len() >= MIN_SAMPLES);
+        let Some(record) = self.pair_mut(path) else { return false };
+        match outcome {
+            Outcome::Timely { .. } => self.mark_connected(now, path),
+            // Without a baseline, this gateway would take any test for timely.
+            Outcome::Late(late) if !has_baseline && record.samples.len() == 0 && late.reference != Reference::None => {
+                let size = Size { tokens: late.tokens, beside_tokens: 0 };
+                let usual = UsualSample { pair: path.pair(), size, ms: late.usual.as_millis() as u64 };
+                (0..MIN_SAMPLES).for_each(|_| record.samples.add(usual, OWN_SAMPLES));
+            }
+            Outcome::Late(_) | Outcome::Revised(_) | Outcome::Prolonged(_) | Outcome::Withdrawn => {}
+        }
+        self.models.entry(path.model).or_default();
+        true
+    }
+
+    /// The periodic upkeep. The last one was this many seconds ago.
+    pub(crate) fn refresh(&mut self, cx: Context<'_>, estimates: &Estimates, seconds: f64) {
+        let now = cx.now;
+        self.review_all(now);
+        self.conclude_groups(cx, estimates);
+        self.groups.expire(now);
+        self.inquiries.expire(now);
+        self.fade_pauses(seconds);
+        self.unsettled.retain(|_, transfers| {
+            transfers.retain(|it| it.ended_at().is_some_and(|at| now.ms_since(at) < RECENT_MS));
+            !transfers.is_empty()
+        });
+        self.untimed.retain(|_, it| it.ended_at().is_some_and(|at| now.ms_since(at) < RECENT_MS));
+        // Requests avoid a costly pair, so nothing else may measure it again.
+        self.distant.retain(|pair, _| self.pairs.get(pair).is_some_and(|it| now.ms_since(it.used_at) < RECENT_MS));
+        self.drop_contradicted_baselines(now, estimates);
+    }
+
+    /// A baseline that all large transfers of a model have contradicted for minutes is itself wrong. The time to compute
+    /// a prompt remains as a limit. Transfers that hang or fail say nothing about a baseline.
+    fn drop_contradicted_baselines(&mut self, now: Mono, estimates: &Estimates) {
+        for (_, suspect) in estimates.gray_parts() {
+            let Some(key) = suspect.paths.last().map(|path| path.model) else { continue };
+            let Some(model) = self.models.get_mut(&key) else { continue };
+            let is_still_slow = !suspect.harm.is_losing && now.ms_since(suspect.late_at) < RECENT_MS;
+            if is_still_slow && now.since(suspect.since.max(model.confirmed_at)) >= MEMORY {
+                model.samples = Samples::default();
+                model.confirmed_at = now;
+                self.pairs.values_mut().filter(|it| it.model == key).for_each(|it| it.samples = Samples::default());
+            }
+        }
+    }
+
+    /// The pairs that have not been late lose their past, because the engine's settings may have changed.
+    pub(crate) fn record_restart(&mut self, estimates: &Estimates, id: EngineId) {
+        for (pair, record) in self.pairs.iter_mut().filter(|(pair, _)| is_end_of(**pair, id)) {
+            if record.timely_at >= estimates.last_late(*pair) {
+                record.samples = Samples::default();
+            }
+        }
+        self.ranks.retain(|rank, _| rank.engine != id);
+        self.forget_connections(id);
+    }
+
+    pub(crate) fn forget(&mut self, id: EngineId, engines: &Engines) {
+        self.pairs.retain(|pair, _| !is_end_of(*pair, id));
+        self.distant.retain(|pair, _| !is_end_of(*pair, id));
+        self.in_flight.retain(|_, transfer| !is_end_of(transfer.path.pair(), id));
+        self.untimed.retain(|_, transfer| !is_end_of(transfer.path.pair(), id));
+        self.unsettled.remove(&id);
+        self.unsettled.values_mut().for_each(|transfers| transfers.retain(|it| it.prefill.engine != id));
+        self.ranks.retain(|rank, _| rank.engine != id);
+        self.expired.remove(&id);
+        self.groups.forget(id);
+        self.inquiries.forget(id);
+        self.models.retain(|model, _| engines.iter().any(|engine| engine.model_key() == *model));
+        self.models.values_mut().for_each(|model| model.samples.retain(|pair| !is_end_of(pair, id)));
+    }
+}

@@ -1,0 +1,234 @@
+//! Puts the gray parts into words. One fault is one finding, which names no more than its late transfers show.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use super::diagnosis::{Diagnosis, Topic};
+use crate::base::core::Mono;
+use crate::cores::routing::engines::{EndpointId, EngineId};
+use crate::cores::routing::fleet::Fleet;
+use crate::cores::routing::paths::{End, Part, Path, PathCondition, Reference, Side, Suspect, Symptom};
+
+use crate::base::model::NodeName;
+
+/// This many gray pairs of one model are one finding.
+const MANY_PAIRS: usize = 3;
+
+/// A gray part of the KV paths.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PathFinding {
+    /// The sending engine, unless the fault spans several.
+    pub prefill: Option<NodeName>,
+    /// The receiving engine, unless the fault spans several.
+    pub decode: Option<NodeName>,
+    /// The transfers that it is about: `to d0 rank 3`.
+    pub(crate) scope: String,
+    /// The start of its first late transfer.
+    pub(crate) since: Mono,
+    /// Its transfers hang or fail, which no class tolerates.
+    pub(crate) is_lost: bool,
+    /// The path of its last late transfer.
+    pub(crate) example: Path,
+    symptom: &'static str,
+    evidence: String,
+    advice: String,
+}
+
+impl PathFinding {
+    /// The part and its symptom, without figures.
+    #[must_use]
+    pub fn headline(&self) -> String {
+        format!("KV transfers {} are {}", self.scope, self.symptom)
+    }
+
+    pub(crate) fn diagnosis(&self) -> Diagnosis {
+        Diagnosis::new(Topic::Paths, self.headline())
+            .with_evidence(&self.evidence)
+            .with_advice(&self.advice)
+            .with_alert("SeamPathGray")
+            .blaming(self.prefill.iter().chain(&self.decode))
+    }
+}
+
+impl fmt::Display for PathFinding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.diagnosis().fmt(f)
+    }
+}
+
+impl Suspect {
+    /// The value that all its late transfers have in common, if they have one.
+    fn common<T: PartialEq>(&self, of: impl Fn(&Path) -> T) -> Option<T> {
+        self.paths.first().map(&of).filter(|first| self.paths.iter().all(|path| of(path) == *first))
+    }
+}
+
+impl Fleet {
+    /// The gray parts, from NICs to the whole fabric.
+    #[must_use]
+    pub fn path_findings(&self) -> Vec<PathFinding> {
+        let mut findings = Vec::<PathFinding>::new();
+        for (part, suspect) in self.paths.estimates.gray_parts() {
+            let new = self.finding_of_part(part, suspect);
+            findings.extend(new.filter(|new| findings.iter().all(|known| known.scope != new.scope)));
+        }
+        findings
+    }
+
+    /// Several gray pairs, and several bad ranks of one engine, get the finding of the wider part.
+    fn finding_of_part(&self, part: Part, suspect: &Suspect) -> Option<PathFinding> {
+        let estimates = &self.paths.estimates;
+        let last = *suspect.paths.last()?;
+        match part {
+            Part::Pair(_) => {
+                let is_wider = |it: Part| it != part && suspect.paths.iter().all(|path| path.crosses(it));
+                if estimates.gray_parts().any(|(it, _)| is_wider(it)) {
+                    return None;
+                }
+                let pairs = estimates.gray_parts().filter(|(part, _)| matches!(part, Part::Pair(_)));
+                let is_many =
+                    pairs.filter(|(_, it)| it.common(|path| path.model) == Some(last.model)).count() >= MANY_PAIRS;
+                self.finding(if is_many { Part::Fabric { model: last.model } } else { part }, suspect, last)
+            }
+            Part::Nic(side, EndpointId { engine, .. }) | Part::Engine(side, engine) => {
+                let is_of_engine = |it: &Part| match *it {
+                    Part::Nic(own, EndpointId { engine: id, .. }) | Part::Engine(own, id) => {
+                        (own, id) == (side, engine)
+                    }
+                    _ => false,
+                };
+                let siblings =
+                    Vec::from_iter(estimates.gray_parts().filter(|(it, _)| is_of_engine(it)).map(|(_, it)| it));
+                if siblings.len() == 1 && !suspect.is_partial {
+                    return self.finding(part, suspect, last);
+                }
+                let paths = siblings.iter().flat_map(|it| &it.paths).copied().collect();
+                let since = siblings.iter().map(|it| it.since).min()?;
+                let all = Suspect { paths, since, ..suspect.clone() };
+                let mut finding = self.finding(Part::Engine(side, engine), &all, last)?;
+                finding.evidence = format!("{}: {suspect}", self.gray_ranks(side, engine)?);
+                Some(finding)
+            }
+            Part::Uplink { .. } | Part::Racks(..) | Part::Fabric { .. } => self.finding(part, suspect, last),
+        }
+    }
+
+    /// Names the ranks of an engine whose transfers are gray.
+    fn gray_ranks(&self, side: Side, id: EngineId) -> Option<String> {
+        let engine = self.engines.by_id(id)?;
+        let gray = engine.ranks().filter(|(id, _)| {
+            let mut exposures = self.paths.estimates.exposures_of_end(side, engine.end(Some(id.rank)));
+            exposures.any(|it| it.condition == PathCondition::Gray)
+        });
+        let numbers = Vec::from_iter(gray.map(|(id, rank)| rank.global_rank.unwrap_or(id.rank.into()).to_string()));
+        let ranks = if numbers.len() == 1 { "rank" } else { "ranks" };
+        Some(format!("{ranks} {} of {}", numbers.join(", "), engine.contact.name))
+    }
+
+    /// What the paths have to say besides their gray parts.
+    pub(crate) fn path_notices(&self, gateway: &NodeName) -> Vec<Diagnosis> {
+        let mut all = Vec::new();
+        if let Some(share) = self.paths.transfers.starved_share() {
+            let percent = 100.0 * share;
+            let found = Diagnosis::new(Topic::Agent, format!("the gateway {gateway} is short of CPU time"))
+                .with_evidence(format!(
+                    "it was paused for {percent:.0} % of the time, so it blames no KV path for a delay"
+                ));
+            all.push(found.with_advice("raise its CPU limit, or move other work off its host"));
+        }
+        let ids = BTreeSet::from_iter(self.paths.transfers.inquiries.unattributed().map(|rank| rank.engine));
+        for engine in ids.into_iter().filter_map(|id| self.engines.by_id(id)) {
+            let name = &engine.contact.name;
+            if !self.paths.estimates.has_losing_path_to(engine.model_key(), engine.id) {
+                let found =
+                    Diagnosis::new(Topic::Paths, format!("{name} fails to fetch KV caches from an unknown sender"))
+                        .with_evidence(
+                            "its counter of failed fetches rises, and no test has shown whose transfers those are",
+                        )
+                        .with_advice(
+                            "read its log for the failed fetches, and look for clients that bypass the gateways",
+                        );
+                all.push(found.blaming([name]));
+            }
+        }
+        all
+    }
+
+    /// `None` if a rank that it would name is down or silent. That delays transfers too, and has a finding of its own.
+    fn finding(&self, part: Part, suspect: &Suspect, last: Path) -> Option<PathFinding> {
+        let named_end = |side| {
+            let whole = |path: &Path| End { rank: None, ..path.end(side) };
+            match part {
+                // If all its late transfers had one partner, either may be at fault.
+                Part::Nic(..) => suspect.common(|path| path.end(side)),
+                Part::Engine(..) | Part::Pair(_) => suspect.common(whole),
+                Part::Uplink { .. } | Part::Racks(..) | Part::Fabric { .. } => None,
+            }
+        };
+        let from = named_end(Side::Prefill);
+        let to = named_end(Side::Decode);
+        let rack = |hash| {
+            let end = [last.from, last.to].into_iter().find(|end| end.rack == Some(hash))?;
+            self.engines.by_id(end.engine)?.status.rack.as_deref()
+        };
+        let is_lost = suspect.harm.is_losing;
+        let between = format!("check the network between them{}", if is_lost { ", and its MTU" } else { "" });
+        let (scope, mut advice) = match (from, to, part, suspect.common(|path| path.racks()).flatten()) {
+            (Some(from), Some(to), ..) => (format!("from {} to {}", self.name_of(from)?, self.name_of(to)?), between),
+            (Some(from), None, ..) => (format!("from {}", self.name_of(from)?), self.advice_on(from)?),
+            (None, Some(to), ..) => (format!("to {}", self.name_of(to)?), self.advice_on(to)?),
+            (.., Part::Uplink { .. } | Part::Racks(..), Some((one, other))) => {
+                let (one, other) = (rack(one)?, rack(other)?);
+                (format!("between racks {} and {}", one.min(other), one.max(other)), between)
+            }
+            (.., Part::Uplink { rack: hash }, None) => {
+                (format!("into and out of rack {}", rack(hash)?), "check that rack's uplinks".to_owned())
+            }
+            _ => {
+                let hint = if last.from.rack.is_none() { "; set engines.rack to have the racks named" } else { "" };
+                ("between many engines".to_owned(), format!("check the switches and uplinks that they share{hint}"))
+            }
+        };
+        if suspect.example.reference == Reference::Compute && !is_lost && suspect.is_steady() {
+            "check that the engines' connector uses RDMA, and has not fallen back to TCP".clone_into(&mut advice);
+        }
+        let symptom = match suspect.example.symptom {
+            Symptom::Slow | Symptom::Overdue if suspect.is_steady() || part.is_fabric() => "slow",
+            Symptom::Slow | Symptom::Overdue => "stalling",
+            Symptom::Hanging => "hanging",
+            Symptom::Failed | Symptom::PossiblyFailed => "failing",
+        };
+        let name = |end: Option<End>| Some(self.engines.by_id(end?.engine)?.contact.name.clone());
+        Some(PathFinding {
+            prefill: name(from),
+            decode: name(to),
+            scope,
+            since: suspect.since,
+            is_lost,
+            example: last,
+            symptom,
+            evidence: suspect.to_string(),
+            advice,
+        })
+    }
+
+    fn name_of(&self, end: End) -> Option<String> {
+        let engine = self.engines.by_id(end.engine).filter(|engine| engine.is_up())?;
+        engine.endpoints.iter().find(|rank| !rank.silence.is_silent())?;
+        let name = &engine.contact.name;
+        Some(match end.rank {
+            Some(rank) if end.has_siblings => {
+                format!("{name} rank {}", engine.ranks_up().find(|(id, _)| id.rank == rank)?.1.global_rank?)
+            }
+            Some(_) | None => name.to_string(),
+        })
+    }
+
+    fn advice_on(&self, end: End) -> Option<String> {
+        let nics = &self.engines.by_id(end.engine)?.status.rank_nics;
+        let owner = if end.has_siblings && end.rank.is_some() { "rank" } else { "host" };
+        let nic = end.rank.and_then(|rank| nics.get(usize::from(rank))).filter(|nic| !nic.is_empty());
+        let nic = nic.map(|nic| format!(" ({nic})")).unwrap_or_default();
+        Some(format!("check that {owner}'s NIC{nic} and the transport that its connector uses"))
+    }
+}

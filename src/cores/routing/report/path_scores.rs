@@ -1,0 +1,131 @@
+//! The Gray Failure Scores of pairs and engines, for metrics and for agents.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::base::model::{NodeName, PathHealth};
+use crate::cores::routing::engines::{EndpointId, EngineId};
+use crate::cores::routing::fleet::Fleet;
+use crate::cores::routing::paths::{MEMORY, Pair, PairRecord, Part, PathCondition, Side};
+
+/// A pair that is gray, or has lately carried a timely transfer.
+#[derive(Clone, Debug, PartialEq)]
+pub struct PairView {
+    /// The name of the sending engine.
+    pub prefill: NodeName,
+    /// The name of the receiving engine.
+    pub decode: NodeName,
+    /// The hosts of the two engines, if both have agents. `None` if only single ranks are gray: an agent's path stands
+    /// for a whole host, so it would shun the healthy ones too.
+    pub hosts: Option<(NodeName, NodeName)>,
+    /// Both engines have agents.
+    pub has_agents: bool,
+    /// The figures of its worst part. Its latency is the delay that it adds to a transfer.
+    pub health: PathHealth,
+}
+
+fn worse(one: PathHealth, other: PathHealth) -> PathHealth {
+    if other.gfs > one.gfs { other } else { one }
+}
+
+impl Fleet {
+    fn is_measured(&self, record: &PairRecord) -> bool {
+        record.timely_at.is_some_and(|at| self.now.since(at) < MEMORY)
+    }
+
+    /// The health of the worst part at each end that has a suspect.
+    fn health_of_ends(&self) -> BTreeMap<(Side, EngineId), PathHealth> {
+        let mut ends = BTreeMap::new();
+        for (part, suspect) in self.paths.estimates.suspects() {
+            if let Some((side, path)) = part.side().zip(suspect.paths.last()) {
+                let known = ends.entry((side, path.end(side).engine)).or_insert(PathHealth::UNKNOWN);
+                *known = worse(*known, suspect.health(suspect.condition));
+            }
+        }
+        ends
+    }
+
+    /// The pairs about which something is known.
+    #[must_use]
+    pub fn pair_views(&self) -> Vec<PairView> {
+        self.views_of(self.paths.transfers.pairs())
+    }
+
+    /// The pairs that a gray part makes gray as a whole, for the agents. Only a fault between many engines costs work for
+    /// each pair.
+    #[must_use]
+    pub fn gray_pair_views(&self) -> Vec<PairView> {
+        let transfers = &self.paths.transfers;
+        let mut pairs = BTreeSet::new();
+        for (part, _) in self.paths.estimates.gray_parts() {
+            match part {
+                Part::Nic(Side::Prefill, EndpointId { engine, .. }) | Part::Engine(Side::Prefill, engine) => {
+                    pairs.extend(transfers.pairs_of_sender(engine).map(|(pair, _)| *pair));
+                }
+                Part::Nic(Side::Decode, EndpointId { engine, .. }) | Part::Engine(Side::Decode, engine) => {
+                    pairs.extend(self.engines.iter().map(|prefill| (prefill.id, engine)));
+                }
+                Part::Pair(pair) => _ = pairs.insert(pair),
+                Part::Uplink { .. } | Part::Racks(..) | Part::Fabric { .. } => {
+                    pairs.extend(transfers.pairs().map(|(pair, _)| *pair));
+                }
+            }
+        }
+        let mut views = self.views_of(pairs.iter().filter_map(|pair| Some((pair, transfers.pair(*pair)?))));
+        views.retain(|view| view.health.state.is_degraded());
+        views
+    }
+
+    fn views_of<'a>(&self, pairs: impl Iterator<Item = (&'a Pair, &'a PairRecord)>) -> Vec<PairView> {
+        let ends = self.health_of_ends();
+        let mut of_parts = BTreeMap::<(Part, PathCondition), PathHealth>::new();
+        let view = |(&(from, to), record): (&Pair, &PairRecord)| {
+            let prefill = self.engines.by_id(from)?;
+            let decode = self.engines.by_id(to)?;
+            let exposures = self.paths.estimates.exposures(decode.path_from(prefill.end(None), None));
+            let shared = exposures
+                .map(|it| *of_parts.entry((it.part, it.condition)).or_insert_with(|| it.suspect.health(it.condition)))
+                .fold(PathHealth { sample_count: 1, ..PathHealth::UNKNOWN }, worse);
+            let of_ranks = [(Side::Prefill, from), (Side::Decode, to)].map(|end| ends.get(&end).copied());
+            let health = of_ranks.into_iter().flatten().fold(shared, worse);
+            let is_known =
+                if health.state.is_degraded() { prefill.is_up() && decode.is_up() } else { self.is_measured(record) };
+            if !is_known {
+                return None;
+            }
+            let hosts = prefill.live_agent().cloned().zip(decode.live_agent().cloned());
+            Some(PairView {
+                prefill: prefill.contact.name.clone(),
+                decode: decode.contact.name.clone(),
+                has_agents: hosts.is_some(),
+                hosts: if shared.state.is_degraded() == health.state.is_degraded() { hosts } else { None },
+                health,
+            })
+        };
+        pairs.filter_map(view).collect()
+    }
+
+    /// The figures of the path between two ranks. It has no samples if it was not measured.
+    pub(crate) fn path_health(&self, from: EndpointId, to: EndpointId) -> PathHealth {
+        let record = self.paths.transfers.pair((from.engine, to.engine));
+        let measured =
+            PathHealth { sample_count: record.map_or(0, |it| it.timely_samples(self.now)), ..PathHealth::UNKNOWN };
+        self.troubled_path(from, to).and_then(|it| it.health()).unwrap_or(measured)
+    }
+
+    /// Each measured engine with its host and its own GFS, which the faults of its partners do not raise. An engine
+    /// without an agent stands for its host.
+    pub(crate) fn engine_scores(&self) -> Vec<(NodeName, NodeName, f64)> {
+        let ends = self.health_of_ends();
+        let measured = self.paths.transfers.pairs().filter(|(_, record)| self.is_measured(record));
+        let known =
+            BTreeSet::from_iter(measured.flat_map(|(&(from, to), _)| [from, to]).chain(ends.keys().map(|(_, id)| *id)));
+        let score = |id| {
+            let engine = self.engines.by_id(id).filter(|engine| engine.is_up())?;
+            let [sending, receiving] =
+                [Side::Prefill, Side::Decode].map(|side| ends.get(&(side, id)).map_or(0.0, |it| it.gfs));
+            let name = &engine.contact.name;
+            Some((name.clone(), engine.last_host.as_ref().unwrap_or(name).clone(), sending.max(receiving)))
+        };
+        known.into_iter().filter_map(score).collect()
+    }
+}
