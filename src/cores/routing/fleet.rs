@@ -25,11 +25,11 @@ use super::placement::{History, LeaseTerms, Placer, Weights};
 use super::queue::{DemandMeter, Queue};
 use super::report::UnsplitRuns;
 use super::request::Demand;
-use crate::base::core::Mono;
+use crate::base::model::NodeName;
 use crate::engines::State;
 pub use peers::PeerUpdate;
 
-use crate::base::model::NodeName;
+use crate::base::core::Mono;
 
 /// The engines of one gateway, and all that it has learned about them.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

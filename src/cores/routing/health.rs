@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use super::engines::{Endpoint, EndpointId, Engine, EngineId, Engines, Purpose, Target};
 use super::placement::Exclusions;
-use crate::base::core::Mono;
+use crate::base::model::NodeName;
 use crate::cores::health::Thresholds;
 use crate::engines::State;
 use breaker::Breakers;
@@ -42,7 +42,7 @@ pub(super) use silence::Silence;
 pub(super) use speed::Speed;
 pub(super) use verdict::{Problem, Verdict};
 
-use crate::base::model::NodeName;
+use crate::base::core::Mono;
 
 /// An operator's abort or pause shows on all engines within this many milliseconds: two polls, and some slack.
 pub(crate) const ABORT_SETTLES_MS: u64 = 1_500;

@@ -27,7 +27,6 @@ mod upkeep;
 use serde::{Deserialize, Serialize};
 
 use super::engines::EndpointId;
-use crate::base::core::Mono;
 pub(super) use assessment::{Assessment, Needs, Penalty};
 use estimates::Estimates;
 pub(super) use estimates::{PathCondition, Suspect};
@@ -43,6 +42,8 @@ pub use remedies::{TestReason, TransferTest};
 pub(super) use scales::{MEMORY, RECENT_MS};
 use transfers::Transfers;
 pub(super) use transfers::{Connection, Context, Ending, Owner, PairRecord, Reported, Transfer};
+
+use crate::base::core::Mono;
 
 /// Everything that a gateway knows about its KV paths.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -23,7 +23,6 @@ use super::engines::{Engines, Target};
 use super::health::Health;
 use super::paths::Paths;
 use super::request::Demand;
-use crate::base::core::Mono;
 use affinity::Affinity;
 pub(super) use affinity::PrefixUse;
 pub use agents::LeaseTerms;
@@ -35,6 +34,8 @@ pub(super) use pick::{Choice, Pick};
 pub(super) use recent_prompts::RecentPrompts;
 pub(super) use stalls::StallCost;
 pub use weights::Weights;
+
+use crate::base::core::Mono;
 
 /// What placement remembers of its earlier choices. Each endpoint also has its own prefix index.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

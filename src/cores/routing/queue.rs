@@ -18,7 +18,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::request::Demand;
-pub(super) use demand_meter::{Backlog, Backlogs, DemandMeter};
+use demand_meter::Backlog;
+pub(super) use demand_meter::{Backlogs, DemandMeter};
 
 /// The limit on the bodies of all waiting requests, in KiB: half of the gateway's memory for bodies.
 const MAX_WAITING_KIB: u64 = 2 << 20;

@@ -6,6 +6,7 @@ use foldhash::fast::FixedState;
 use serde::{Deserialize, Serialize};
 
 use super::copy_on_write::CopyOnWrite;
+
 use crate::base::core::Mono;
 
 /// The entries of one generation. At least this many are kept, and at most twice as many.

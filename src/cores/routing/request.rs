@@ -27,7 +27,6 @@ use serde_json::value::RawValue;
 
 use super::BYTES_PER_TOKEN;
 use super::cache::{blocks, tokens_of};
-use crate::engines::reserved::without_reserved_members;
 pub use class::Class;
 pub use extras::Extras;
 pub use legs::{Additions, Leg};
@@ -40,6 +39,8 @@ pub(super) use profile::{TOKEN_RATIOS, hash_of, key_of};
 use prompt::Prompt;
 pub use resume_plan::ResumePlan;
 pub use route::Route;
+
+use crate::engines::reserved::without_reserved_members;
 
 /// Engines share no cache between requests that differ in one of these, or in their model. Options of a chat template
 /// may change the very start of the prompt.

@@ -18,13 +18,13 @@ use super::paths::{Ending, Owner, TestEvent};
 use super::request::{Class, Demand};
 use super::response::Usage;
 use super::rules::{Rules, TestMode};
-use crate::base::core::{Core, Mono, Now};
+use crate::base::model::{NodeName, WorkloadName};
 use crate::cores::health::{Handover, Thresholds};
 use crate::cores::policy::limits::Limits;
 use crate::cores::policy::objections::Objection;
 use crate::engines::{EngineStatus, Incarnation};
 
-use crate::base::model::{NodeName, WorkloadName};
+use crate::base::core::{Core, Mono, Now};
 
 /// How often expired state is dropped, in milliseconds.
 const UPKEEP_MS: u64 = 250;

@@ -6,6 +6,7 @@ use super::fleet::Fleet;
 use super::health::CheckMode;
 use super::placement::Weights;
 use super::request::{Demand, Parts};
+
 use crate::engines::{Feature, Features};
 
 /// The default of `gateway.wait`, as in other routers: half an hour.

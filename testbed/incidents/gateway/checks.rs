@@ -1,6 +1,6 @@
 //! Performs the output checks that the routers find due.
 
-use seam::unstable::routing::{Check, CheckResult, Grade, Input, Subject, Target};
+use seam::unstable::routing::{Check, CheckResult, Grade, Input, Subject, Target, TestEvent};
 
 use super::{Owner, Seam, call_to, mono};
 use crate::traffic::Request;
@@ -52,6 +52,9 @@ impl Seam {
     fn probe(&mut self, world: &mut World<'_>, id: usize, legs: Subject<Target>) {
         let body = self.checks[&id].body;
         let first = legs.prefill.as_ref().map_or(call_to(&legs.target, body), |it| call_to(it, body).for_prefill());
+        if legs.prefill.is_some() {
+            self.step(world.now, self.checks[&id].gateway, Input::Test(0, TestEvent::Untimed(legs.ids())));
+        }
         let call = self.send(world, Owner::Check(id), first);
         self.checks.get_mut(&id).unwrap().probes.push(Probe {
             legs,

@@ -94,7 +94,8 @@ impl Comparison<'_> {
         // A finding about one engine is about its pairs with all others.
         let is_covered = |fault: &&Fault| {
             let end = if fault.engine < pool.engines { to } else { from };
-            end.is_none_or(|engine| engine == first + fault.engine)
+            let is_of_other_sender = fault.kind.is_of_pair() && from.is_some_and(|it| it != first + pool.engines);
+            end.is_none_or(|engine| engine == first + fault.engine) && !is_of_other_sender
         };
         (world.engines[named].pool == self.pool).then(|| self.faults().filter(is_covered).collect())
     }

@@ -114,8 +114,12 @@ impl<'a> Exchange<'a> {
             log.prompts += 1;
         }
         let mut timed = None;
-        if is_timed && legs.prefill.is_some() {
-            timed = Some(Timed::new(self.gateway, legs, self.request.demand.tokens));
+        if legs.prefill.is_some() {
+            if is_timed {
+                timed = Some(Timed::new(self.gateway, legs, self.request.demand.tokens));
+            } else {
+                self.gateway.cores.router.step(Input::Test(0, TestEvent::Untimed(legs.ids())));
+            }
         }
         let (sent_at, started) = self.start(legs, timed, None).await?;
         let first_token_ms = sent_at.elapsed().as_secs_f64() * 1e3;

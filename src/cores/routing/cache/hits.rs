@@ -2,10 +2,11 @@
 //! count of cached tokens.
 
 use super::prefix::{Blocks, PrefixIndex};
-use crate::base::core::Mono;
 use crate::cores::routing::engines::Endpoint;
 use crate::cores::routing::placement::Hits;
 use crate::cores::routing::request::Demand;
+
+use crate::base::core::Mono;
 
 /// The number of unexpected hits that make the index grow.
 const MIN_UNEXPECTED_HITS: u8 = 3;

@@ -7,10 +7,11 @@ use serde::{Deserialize, Serialize};
 
 use super::prefix::{Blocks, samples};
 use super::reuse::{LastUse, Protection};
-use crate::base::core::Mono;
 use crate::cores::routing::engines::{Endpoint, EndpointId, Engines};
 use crate::cores::routing::placement::{Choice, Pick, RecentPrompts};
 use crate::cores::routing::request::{Demand, hash_of};
+
+use crate::base::core::Mono;
 
 /// The least and the largest share of a cache that is kept free for answers and for one returning prompt.
 const HEADROOM: (f64, f64) = (0.05, 0.15);

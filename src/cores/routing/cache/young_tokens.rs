@@ -7,7 +7,6 @@ use foldhash::fast::FixedState;
 use serde::{Deserialize, Serialize};
 
 use super::prefix::{Blocks, MAX_INDEXED};
-
 use crate::base::core::Mono;
 
 /// The part of a prompt for which one sampled block stands.

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::core::Mono;
 use crate::cores::routing::placement::EXPECTED_TOKENS;
 use crate::cores::routing::request::{Demand, key_of};
+
 use crate::engines::EngineStatus;
 
 /// The cost of taking an endpoint's last slot, in microseconds. It keeps an adapter on few endpoints until they are busy,

@@ -7,9 +7,10 @@ use super::endpoint::Endpoint;
 use super::median::lower_median;
 use super::registry::Engines;
 use super::target::Target;
-use crate::base::core::Mono;
 use crate::cores::routing::request::{Demand, TOKEN_RATIOS};
 use crate::cores::routing::response::Usage;
+
+use crate::base::core::Mono;
 
 /// The shortest prompt that is used for calibration. In a shorter one, most tokens come from the chat template.
 const MIN_SIZE_TOKENS: u64 = 256;

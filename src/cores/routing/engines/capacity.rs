@@ -3,9 +3,9 @@
 use super::endpoint::Endpoint;
 use super::engine::Engine;
 use super::registry::Engines;
-use crate::base::model::{Capacity, Role};
-
 use crate::cores::policy::alternates::Alternates;
+
+use crate::base::model::{Capacity, Role};
 
 impl Engine {
     pub(crate) fn sessions(&self) -> Capacity {

@@ -11,15 +11,15 @@ use super::outside_traffic::OutsideTraffic;
 use super::pace::Pace;
 use super::prompts::Prompts;
 use super::target::EngineId;
-use crate::base::core::Mono;
+use crate::base::model::NodeName;
 use crate::cores::routing::cache::{Misses, Offload, PrefixIndex, YoungTokens};
 use crate::cores::routing::copy_on_write::CopyOnWrite;
 use crate::cores::routing::health::{ErrorRate, Silence, Speed};
 use crate::cores::routing::placement::{Admission, Quote, Terms, Weights, cost};
 use crate::cores::routing::request::Demand;
-use crate::engines::{Fetches, Load, RankStatus, State};
 
-use crate::base::model::NodeName;
+use crate::base::core::Mono;
+use crate::engines::{Fetches, Load, RankStatus, State};
 
 /// The cap on an endpoint's queue time, which keeps sums of costs far from overflowing.
 pub(crate) const MAX_QUEUE_US: u64 = 1 << 50;

@@ -8,11 +8,11 @@ use super::address::Address;
 use super::agent_pause::Pause;
 use super::endpoint::Endpoint;
 use super::target::{Contact, EndpointId, EngineId};
-use crate::base::core::Mono;
-use crate::cores::routing::request::{Demand, Lookup, Route, hash_of, key_of};
-use crate::engines::{EngineKind, EngineStatus, Features, State};
-
 use crate::base::model::{NodeName, Role, coded};
+use crate::cores::routing::request::{Demand, Lookup, Route, hash_of, key_of};
+
+use crate::base::core::Mono;
+use crate::engines::{EngineKind, EngineStatus, Features, State};
 
 /// The least time to transfer the KV cache of one token, in microseconds: 128 KiB at 250 Gbit/s.
 const MIN_TRANSFER_US: u64 = 4;

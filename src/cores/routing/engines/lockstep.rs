@@ -9,6 +9,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::target::EndpointId;
+
 use crate::base::core::Mono;
 
 /// The responses of one step reach the gateway within this many milliseconds.

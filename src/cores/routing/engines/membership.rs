@@ -14,10 +14,10 @@ use super::engine::{AgentWatch, Engine};
 use super::registry::Engines;
 use super::status::contact;
 use super::target::EngineId;
-use crate::base::core::Mono;
+use crate::base::model::{NodeName, Role};
 use crate::engines::{Credentials, EngineStatus, Features, State};
 
-use crate::base::model::{NodeName, Role};
+use crate::base::core::Mono;
 
 /// The longest time that an engine keeps the slot of a cancelled request, in milliseconds.
 const CANCELLED_SLOT_MS: u64 = 30_000;

@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use super::registry::Engines;
 use super::target::{Contact, EngineId, Target};
-use crate::base::core::Mono;
 use crate::cores::routing::request::{Demand, Lookup, key_of};
+
+use crate::base::core::Mono;
 use crate::engines::Model;
 
 impl Engines {

@@ -6,9 +6,10 @@ use super::engine::Engine;
 use super::registry::Engines;
 use super::restrictions::Restrictions;
 use super::target::EngineId;
-use crate::base::model::NodeName;
 use crate::cores::routing::placement::Exclusions;
 use crate::cores::routing::request::Demand;
+
+use crate::base::model::NodeName;
 
 impl Restrictions {
     /// Whether an order has taken out a path between these engines, or between their hosts.

@@ -21,10 +21,10 @@ use serde::{Deserialize, Serialize};
 use super::engine::{Engine, Orphan, OrphanState};
 use super::registry::Engines;
 use super::target::{Contact, EngineId};
-use crate::base::core::Mono;
+use crate::base::model::NodeName;
 use crate::engines::{EngineStatus, Incarnation, State};
 
-use crate::base::model::NodeName;
+use crate::base::core::Mono;
 
 /// Beyond this many orphans, the oldest abandoned ones are dropped early.
 const MAX_ORPHANS: usize = 1_024;

@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use super::median::lower_median;
 use super::prompts::Run;
-use crate::base::core::Mono;
-
 use crate::engines::Prefills;
+
+use crate::base::core::Mono;
 
 /// The time per prompt token before any measurement, in microseconds: 10,000 tokens a second.
 const DEFAULT_US: u64 = 100;

@@ -7,9 +7,10 @@ use foldhash::fast::FixedState;
 use super::engine::Engine;
 use super::registry::Engines;
 use super::target::{EngineId, Target};
-use crate::base::model::Role;
 use crate::cores::routing::placement::Exclusions;
 use crate::cores::routing::request::Demand;
+
+use crate::base::model::Role;
 use crate::engines::{Feature, Features, Load};
 
 /// The maximum number of engines reported as having no compatible partner.

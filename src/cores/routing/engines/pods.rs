@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 
 use super::address::Address;
 use super::registry::Engines;
-use crate::base::model::NodeName;
-
 use crate::engines::EngineStatus;
+
+use crate::base::model::NodeName;
 
 impl Engines {
     /// Drains the engines at these addresses. An engine that leaves the set gets requests again after its next status.

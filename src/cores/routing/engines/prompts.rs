@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use serde::{Deserialize, Serialize};
 
 use super::pace::Pace;
+
 use crate::base::core::Mono;
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

@@ -12,12 +12,12 @@ use super::engine::Engine;
 use super::lockstep::Siblings;
 use super::restrictions::Restrictions;
 use super::target::{Contact, EndpointId, EngineId, Target};
-use crate::base::core::Mono;
+use crate::base::model::NodeName;
 use crate::cores::routing::placement::Exclusions;
 use crate::cores::routing::request::Demand;
-use crate::engines::{Load, Priority, State};
 
-use crate::base::model::NodeName;
+use crate::base::core::Mono;
+use crate::engines::{Load, Priority, State};
 
 /// All engines are expected to have reported this long after the first, in milliseconds.
 const STARTUP_MS: u64 = 10_000;

@@ -7,6 +7,7 @@ use super::engine::{Engine, EngineRole};
 use super::lockstep::{Finished, SharedStep};
 use super::registry::Engines;
 use super::target::{EndpointId, EngineId};
+
 use crate::base::core::Mono;
 
 /// A rank is assumed to compute this many prompt tokens in one step, which is vLLM's default on large GPUs.

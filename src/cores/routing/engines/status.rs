@@ -5,10 +5,10 @@ use std::sync::Arc;
 use super::endpoint::Endpoint;
 use super::engine::Engine;
 use super::target::Contact;
-use crate::base::core::Mono;
+use crate::base::model::NodeName;
 use crate::engines::{Credentials, EngineKind, EngineStatus, MAX_RANKS, RankStatus, State};
 
-use crate::base::model::NodeName;
+use crate::base::core::Mono;
 
 /// What a status shows about an engine's process. The other components forget what no longer applies.
 #[derive(Clone, Copy, Debug, Default)]

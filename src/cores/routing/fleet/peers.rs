@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::Fleet;
-use crate::base::model::{NodeName, Role};
+use crate::cores::health::Handover;
 use crate::cores::routing::cache::{Blocks, PREFIX_HASH_VERSION, samples};
 use crate::cores::routing::engines::{Endpoint, EndpointId, Engines, Work};
 use crate::cores::routing::health::{CheckMode, SharedCheck, SharedVerdict};
@@ -14,7 +14,7 @@ use crate::cores::routing::paths::{SharedMember, SharedPair, SharedSample};
 use crate::cores::routing::placement::RecentPrompts;
 use crate::cores::routing::queue::Backlogs;
 
-use crate::cores::health::Handover;
+use crate::base::model::{NodeName, Role};
 
 /// One gateway's update for another. Later versions may add fields.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

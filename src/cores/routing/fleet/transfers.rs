@@ -2,13 +2,14 @@
 
 use super::Fleet;
 use super::peers::PeerUpdate;
-use crate::base::core::Mono;
 use crate::cores::routing::engines::EndpointId;
 use crate::cores::routing::health::Subject;
 use crate::cores::routing::paths::{
     Assessment, Context, Owner, PathCondition, Paths, Planner, RECENT_MS, Reported, SignOfLife, TestEvent, Transfer,
     TransferTest,
 };
+
+use crate::base::core::Mono;
 
 impl Fleet {
     /// Gives the paths an event, and passes on what they have learned about the ranks themselves.

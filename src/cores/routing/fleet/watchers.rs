@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use super::Fleet;
-use crate::base::core::Mono;
-use crate::cores::routing::engines::{Contact, Endpoint, EngineId, Proof, StatusUpdate};
-
 use crate::base::model::NodeName;
+use crate::cores::routing::engines::{Contact, Endpoint, EngineId, Proof, StatusUpdate};
 use crate::engines::{Credentials, EngineStatus, Incarnation};
+
+use crate::base::core::Mono;
 
 impl Fleet {
     pub(crate) fn update(&mut self, now: Mono, mut update: StatusUpdate) {

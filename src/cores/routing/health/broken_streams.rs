@@ -6,9 +6,10 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::breaker::MAX_OPEN_MS;
-use crate::base::core::Mono;
 use crate::cores::routing::engines::EngineId;
 use crate::cores::routing::request::Demand;
+
+use crate::base::core::Mono;
 
 /// More than the streams that several engines run at once.
 const MAX_PROMPTS: usize = 16_384;

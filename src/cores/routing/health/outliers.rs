@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::error_rate::ErrorRate;
-use crate::base::core::Mono;
+use crate::base::model::Role;
 use crate::cores::routing::engines::{EndpointId, EngineId, Engines};
 use crate::cores::routing::request::hash_of;
 
-use crate::base::model::Role;
+use crate::base::core::Mono;
 
 /// The time in which old attempts lose half their weight, in milliseconds.
 const HALF_LIFE_MS: f64 = 30_000.0;

@@ -2,13 +2,13 @@
 
 use super::Health;
 use super::breaker::MAX_OPEN_MS;
-use crate::base::core::Mono;
+use crate::base::model::Role;
 use crate::cores::routing::engines::{Engine, EngineId, Engines};
 use crate::cores::routing::placement::Exclusions;
 use crate::cores::routing::request::Demand;
-use crate::engines::State;
 
-use crate::base::model::Role;
+use crate::base::core::Mono;
+use crate::engines::State;
 
 /// An engine that has slept for this many milliseconds is taken for a spare, which will not wake soon.
 const SPARE_AFTER_MS: u64 = 300_000;

@@ -11,6 +11,7 @@ use crate::base::core::Mono;
 use crate::base::model::Role;
 use crate::cores::health::Thresholds;
 use crate::cores::routing::engines::{Engine, Engines, lower_median};
+
 use crate::engines::{Load, TOKEN_TIME_HOLDS_MS};
 
 /// A token time must differ from the median by at least this, in milliseconds. Less is timer noise.

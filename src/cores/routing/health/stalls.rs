@@ -6,6 +6,7 @@
 
 use crate::base::core::Mono;
 use crate::cores::routing::engines::{Endpoint, EndpointId, Engine, Engines, Target};
+
 use crate::engines::State;
 
 /// A request on a dead engine has stalled after `stuck_after` divided by this, if another engine could take it.

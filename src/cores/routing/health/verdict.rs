@@ -1,6 +1,7 @@
 //! Whether an endpoint or pair may be sent a request, and why not.
 
 use crate::cores::routing::engines::Engine;
+
 use crate::engines::State;
 
 /// Ordered from best to worst. A request goes only to the endpoints with the best verdict among those that could serve

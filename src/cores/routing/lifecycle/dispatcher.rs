@@ -3,7 +3,6 @@
 use std::ops::Deref;
 
 use super::move_budget::MoveBudget;
-use crate::base::core::Mono;
 use crate::cores::routing::cache::{Blocks, PinnedPrompt};
 use crate::cores::routing::engines::Target;
 use crate::cores::routing::fleet::Fleet;
@@ -11,6 +10,8 @@ use crate::cores::routing::placement::Choice;
 use crate::cores::routing::queue::Queue;
 use crate::cores::routing::request::Demand;
 use crate::cores::routing::response::Usage;
+
+use crate::base::core::Mono;
 
 /// Lets a request read the fleet, wait, reserve and release capacity (`reservations.rs`), and report its outcomes
 /// (`outcomes.rs`). It cannot change engines, verdicts or settings.

@@ -2,15 +2,15 @@
 
 use super::dispatcher::Dispatcher;
 use super::step::Cause;
-use crate::base::core::Mono;
+use crate::base::model::NodeName;
 use crate::cores::policy::objections::Objection;
 use crate::cores::routing::engines::{EndpointId, EngineId, Target};
 use crate::cores::routing::fleet::Fleet;
 use crate::cores::routing::health::BreakerKey;
 use crate::cores::routing::request::Demand;
-use crate::engines::{Features, State};
 
-use crate::base::model::NodeName;
+use crate::base::core::Mono;
+use crate::engines::{Features, State};
 
 /// The first backoff of an overloaded endpoint, in milliseconds.
 pub(crate) const BACKOFF_MS: u64 = 250;

@@ -30,7 +30,7 @@ use serde::{Deserialize, Serialize};
 
 use super::dispatcher::Dispatcher;
 use super::step::{Placement, RejectReason, Rejection, Step, StepResult, Trace};
-use crate::base::core::Mono;
+use crate::base::model::NodeName;
 use crate::cores::policy::limits::Limits;
 use crate::cores::policy::objections::Objection;
 use crate::cores::routing::cache::{Blocks, PinnedPrompt};
@@ -50,7 +50,7 @@ use retry::FailedLeg;
 pub use stalls::Remedy;
 pub(crate) use waiting::QUEUE_FULL;
 
-use crate::base::model::NodeName;
+use crate::base::core::Mono;
 
 /// The most attempts kept in a request's record. One that waits for capacity may have many.
 const MAX_ATTEMPTS: usize = 8;

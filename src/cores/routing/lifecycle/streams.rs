@@ -5,16 +5,16 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::move_budget::Allowance;
-use crate::base::core::Mono;
+use crate::base::model::{NodeName, Role};
 use crate::cores::routing::engines::{Contact, Endpoint, EndpointId, Engine, Engines, Target};
 use crate::cores::routing::fleet::Fleet;
 use crate::cores::routing::health::Verdict;
 use crate::cores::routing::placement::{Admission, DecodeSearch, Exclusions, Pick, SPLIT_US, Scope};
 use crate::cores::routing::request::{Demand, Route};
 use crate::cores::routing::rules::Policy;
-use crate::engines::{Incarnation, State};
 
-use crate::base::model::{NodeName, Role};
+use crate::base::core::Mono;
+use crate::engines::{Incarnation, State};
 
 /// An engine that is reported as down may only be late with its status, so its stream must also have been silent for
 /// this many milliseconds.

@@ -1,12 +1,13 @@
 //! Reports a request's KV transfer to the paths, and charges their budgets for its remedies.
 
 use super::dispatcher::Dispatcher;
-use crate::cores::policy::limits::Limits;
 use crate::cores::routing::engines::Target;
 use crate::cores::routing::fleet::Fleet;
 use crate::cores::routing::paths::{Ending, Owner, Part, Path};
 use crate::cores::routing::placement::StallCost;
 use crate::cores::routing::request::Demand;
+
+use crate::cores::policy::limits::Limits;
 
 impl Dispatcher<'_> {
     /// Gives a request whose prefill endpoint has been chosen the half-open permit that is due, if there is one.

@@ -10,13 +10,13 @@ use super::Paths;
 use super::estimates::{Exposure, PathCondition};
 use super::part::{Part, Path, Side};
 use super::scales::{HANGS_AFTER_MS, LARGE_TOKENS};
-use crate::base::model::{Blame, PathHealth};
+use crate::cores::policy::limits::Limits;
 use crate::cores::routing::placement::DOUBT_US;
-use crate::engines::LinkFault;
 pub(crate) use costs::Penalty;
 use costs::{AMBIGUITY_US, penalty_of_link};
 
-use crate::cores::policy::limits::Limits;
+use crate::base::model::{Blame, PathHealth};
+use crate::engines::LinkFault;
 
 /// What a request asks of its path.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -83,13 +83,14 @@ impl Paths {
             is_admissible: link.is_none_or(|fault| fault.admits(needs.limits)),
             risk: None,
             penalty: Penalty::default(),
-            has_permit: false,
+            has_permit: self.estimates.exposures(path).any(|it| self.remedies.permits(it.part, it.suspect, needs)),
         };
         let mut of_sender = Penalty::default();
         let mut of_rest = Penalty {
             token_us: self.transfers.extra_us(path.pair()),
             fixed_us: link.map_or(0, |fault| penalty_of_link(fault, needs.limits)),
         };
+        let mut of_gray_link = Penalty::default();
         let mut is_sender_late = false;
         let mut is_receiver_late = false;
         for exposure in self.estimates.exposures(path).filter(counts) {
@@ -99,18 +100,25 @@ impl Paths {
                 assessment.is_admissible &= self.remedies.tolerates(part, suspect, needs.limits);
                 assessment.risk = Some(assessment.risk.unwrap_or(0.0).max(self.remedies.risk(part)));
             }
-            assessment.has_permit |= self.remedies.permits(part, suspect, needs);
-            let sum = if part.side() == Some(Side::Prefill) { &mut of_sender } else { &mut of_rest };
+            // The suspects beside a gray part are usually only other explanations of its transfers.
+            if assessment.has_permit && condition != PathCondition::Gray {
+                continue;
+            }
+            let sum = match part.side() {
+                Some(Side::Prefill) => &mut of_sender,
+                None if condition == PathCondition::Gray => &mut of_gray_link,
+                Some(Side::Decode) | None => &mut of_rest,
+            };
             *sum = sum.max(self.penalty_of(exposure, needs));
             is_sender_late |= part.side() == Some(Side::Prefill) && suspect.was_late_on(path);
             is_receiver_late |= part.side() == Some(Side::Decode) && suspect.was_late_on(path);
         }
-        // The sender's cost is the same for all decode engines, and must not hide their differences.
-        let mut fixed_us = of_sender.fixed_us + of_rest.fixed_us;
+        // The cost of one end is the same for all its partners, and must not hide their differences.
+        let mut fixed_us = of_sender.fixed_us + of_gray_link.fixed_us + of_rest.fixed_us;
         if assessment.condition == PathCondition::Suspect && is_sender_late && is_receiver_late {
             fixed_us += AMBIGUITY_US;
         }
-        assessment.penalty = Penalty { fixed_us, ..of_sender.max(of_rest) };
+        assessment.penalty = Penalty { fixed_us, ..of_sender.max(of_gray_link).max(of_rest) };
         assessment
     }
 

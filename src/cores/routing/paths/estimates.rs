@@ -19,11 +19,12 @@ use serde::{Deserialize, Serialize};
 
 use super::observation::{Late, Observation, Outcome, TransferId};
 use super::part::{End, Pair, Part, Path, Side, is_end_of};
-use crate::base::core::Mono;
 use crate::cores::routing::engines::EngineId;
-use crate::engines::LinkFault;
 use evidence::Evidence;
 pub(crate) use suspect::{PathCondition, Suspect};
+
+use crate::base::core::Mono;
+use crate::engines::LinkFault;
 
 /// A suspect whose last transfer was late may have a steady fault, and is treated so for this long.
 const ACUTE_FOR: Duration = Duration::from_secs(10);
@@ -243,8 +244,9 @@ impl Estimates {
     pub(crate) fn explains_failures_on(&self, path: Path) -> bool {
         let mut losing =
             self.exposures(path).filter(|it| it.condition == PathCondition::Gray && it.suspect.harm.is_losing);
-        losing
-            .any(|it| it.suspect.has_several_pairs() || it.suspect.paths.iter().any(|late| late.pair() == path.pair()))
+        losing.any(|it| {
+            it.suspect.has_several_pairs() || it.suspect.confirmed_paths.iter().any(|late| late.pair() == path.pair())
+        })
     }
 
     pub(crate) fn is_likely_faulty(&self, path: Path) -> bool {

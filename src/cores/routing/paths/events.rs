@@ -11,10 +11,11 @@ use super::part::Path;
 use super::remedies::TestReason;
 use super::transfers::{Context, Ending, Owner, Reported, TransferOutput};
 use super::{Paths, SignOfLife};
-use crate::base::core::Mono;
 use crate::cores::routing::engines::{EndpointId, EngineId, Target};
 use crate::cores::routing::health::Subject;
 use crate::cores::routing::request::Demand;
+
+use crate::base::core::Mono;
 
 /// The progress of a transfer that the gateway makes without a client: a test, or a long output check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,6 +28,8 @@ pub enum TestEvent {
     Broken(Subject<(EngineId, u64)>),
     /// The transfer begins between these endpoints, with this many tokens.
     Began(Subject, u64),
+    /// A short output check has been sent. It is not timed, but its fetch may be one that the rank counts as failed.
+    Untimed(Subject),
     /// The KV cache has arrived.
     Arrived,
     /// It has arrived, but the time includes computing the prompt, which the prefill engine's cache lacked.
@@ -98,6 +101,11 @@ impl Paths {
                     self.end_transfer(cx, owner, Ending::Arrived);
                 }
             }
+            TestEvent::Untimed(Subject { prefill: Some(prefill), target }) => {
+                if let Some(path) = cx.engines.path(prefill, target) {
+                    self.transfers.record_check(cx.now, path);
+                }
+            }
             TestEvent::Timed(ms) => self.record_engine_time(cx, owner, ms),
             TestEvent::Failed => {
                 if let Some(test) = self.transfers.in_flight(owner).filter(|it| it.reported == Reported::Nothing) {
@@ -105,7 +113,11 @@ impl Paths {
                 }
                 self.end_transfer(cx, owner, Ending::Failed);
             }
-            TestEvent::Sent(..) | TestEvent::Began(..) | TestEvent::Answered(_) | TestEvent::Broken(_) => {}
+            TestEvent::Sent(..)
+            | TestEvent::Began(..)
+            | TestEvent::Untimed(_)
+            | TestEvent::Answered(_)
+            | TestEvent::Broken(_) => {}
         }
     }
 

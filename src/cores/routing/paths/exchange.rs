@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 use super::observation::{Observation, Outcome, TransferId};
 use super::scales::MEMORY;
 use super::transfers::{FailureRange, Member};
-use crate::base::core::Mono;
-
 use crate::base::model::NodeName;
+
+use crate::base::core::Mono;
 
 /// The most news that wait to be sent, and the most gateways whose observations are taken.
 pub(super) const MAX_SHARED: usize = 1_024;

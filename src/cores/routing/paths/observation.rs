@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::part::Path;
 use super::scales::{HANGS_AFTER_MS, LARGE_TOKENS};
+
 use crate::base::core::Mono;
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -120,7 +121,7 @@ impl Late {
     /// The size from which a transfer at its speed is late. One that is overdue is taken to be half done.
     pub(crate) fn revealing_tokens(&self) -> u64 {
         if self.symptom == Symptom::Failed {
-            return self.tokens.min(LARGE_TOKENS);
+            return self.tokens.min(LARGE_TOKENS / 4);
         }
         let took = self.took.saturating_mul(if self.symptom == Symptom::Overdue { 2 } else { 1 });
         let tokens = self.tokens as f64 * self.limit.div_duration_f64(took);

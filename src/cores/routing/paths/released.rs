@@ -3,9 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::observation::{Reference, Symptom};
-use crate::base::core::Mono;
-
 use crate::base::model::NodeName;
+
+use crate::base::core::Mono;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SharedPair {

@@ -14,7 +14,7 @@ use super::estimates::{Estimates, Suspect};
 use super::observation::{Observation, Outcome, Symptom};
 use super::part::{Pair, Part, Path, Side, is_end_of};
 use super::scales::HANGS_AFTER_MS;
-use crate::base::core::Mono;
+use crate::base::model::Role;
 use crate::cores::policy::decide::Load;
 use crate::cores::policy::limits::Limits;
 use crate::cores::policy::score::prs;
@@ -25,7 +25,7 @@ use hedges::HedgeBudget;
 pub(crate) use schedule::Planner;
 pub use schedule::TransferTest;
 
-use crate::base::model::Role;
+use crate::base::core::Mono;
 
 /// The traffic over a part that is suspect or gray.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]

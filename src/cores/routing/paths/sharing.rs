@@ -7,8 +7,9 @@ use super::observation::{Observation, Outcome, Symptom};
 use super::part::{End, Path};
 use super::scales::MEMORY;
 use super::transfers::{Context, Member};
-use crate::base::core::Mono;
 use crate::cores::routing::engines::Engines;
+
+use crate::base::core::Mono;
 
 impl Paths {
     /// The news that follow `cursor`, and the number of those that the peer has missed. `cursor` starts as 0, so a

@@ -28,7 +28,6 @@ use serde::{Deserialize, Serialize};
 use super::observation::Observation;
 use super::part::{Pair, Path, pairs_from};
 use super::scales::{MAX_BESIDE, MEMORY, RECENT_MS};
-use crate::base::core::Mono;
 use crate::cores::routing::engines::{EndpointId, EngineId, Engines};
 use groups::Groups;
 pub(super) use groups::{FailureRange, Member};
@@ -36,6 +35,8 @@ use inquiries::Inquiries;
 pub(crate) use records::{Connection, PairRecord};
 use records::{ModelRecord, RankRecord};
 pub(crate) use transfer::{Ending, Owner, Reported, Transfer};
+
+use crate::base::core::Mono;
 
 /// What the component reads of the gateway around it.
 #[derive(Clone, Copy)]

@@ -4,8 +4,9 @@ use super::estimates::PathCondition;
 use super::part::Side;
 use super::transfers::{Context, Reported};
 use super::{Paths, SignOfLife};
-use crate::base::core::Mono;
 use crate::cores::routing::engines::{EngineId, Engines};
+
+use crate::base::core::Mono;
 
 impl Paths {
     /// `prs_limit` is the configured limit on a path's risk score.

@@ -5,12 +5,12 @@
 
 use super::exclusions::Exclusions;
 use super::pick::Pick;
-use crate::base::core::Mono;
+use crate::base::model::{NodeName, Role};
 use crate::cores::policy::objections::Objection;
 use crate::cores::routing::engines::{AgentWatch, Engine, EngineId, Engines, Restrictions, Target};
 use crate::cores::routing::request::Demand;
 
-use crate::base::model::{NodeName, Role};
+use crate::base::core::Mono;
 
 /// The lease that an aggregated request asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]

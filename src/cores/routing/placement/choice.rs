@@ -8,11 +8,12 @@ use super::cost::SPLIT_US;
 use super::exclusions::{Admission, Exclusions};
 use super::pick::Pick;
 use super::search::{Candidate, Search};
-use crate::base::model::{NodeName, Role};
 use crate::cores::routing::engines::{Endpoint, EndpointId, Engine, Purpose};
 use crate::cores::routing::health::{Problem, Verdict};
 use crate::cores::routing::request::Demand;
 use crate::cores::routing::rules::Policy;
+
+use crate::base::model::{NodeName, Role};
 
 /// A request with at least this many uncached tokens is served locally (aggregated on a decode engine) only if that is
 /// cheaper by [`LOCAL_MARGIN_US`]. Costs are estimates, so the margin favours the running streams.

@@ -4,13 +4,13 @@ use super::Placer;
 use super::choice::DecodeSearch;
 use super::pick::Pick;
 use super::search::Search;
-use crate::base::model::{NodeName, Role};
+use crate::cores::policy::forecast::{PathEstimate, Unavailable};
 use crate::cores::policy::limits::Limits;
 use crate::cores::routing::engines::{Endpoint, EndpointId, Engine};
 use crate::cores::routing::health::{Problem, Verdict};
 use crate::cores::routing::paths::{Needs, PathCondition};
 
-use crate::cores::policy::forecast::{PathEstimate, Unavailable};
+use crate::base::model::{NodeName, Role};
 
 pub(crate) struct HostEstimate<'a> {
     pub(crate) host: &'a NodeName,

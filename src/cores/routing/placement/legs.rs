@@ -5,11 +5,12 @@ use super::choice::{DecodeSearch, Scope};
 use super::estimates::HostEstimate;
 use super::exclusions::Exclusions;
 use super::pick::Pick;
-use crate::cores::policy::forecast::{PathEstimate, Unavailable};
 use crate::cores::routing::engines::{EndpointId, EngineId, Engines, Target};
 use crate::cores::routing::lifecycle::PlacementQuery;
 use crate::cores::routing::request::Demand;
 use crate::cores::routing::rules::Policy;
+
+use crate::cores::policy::forecast::{PathEstimate, Unavailable};
 
 /// The maximum number of hosts that a placement query excludes, and of those that it has costs for.
 const MAX_QUERY_HOSTS: usize = 1_000;

@@ -1,9 +1,10 @@
 //! The endpoints that a policy without Seam's estimates could give a split request. Only a replay reads them.
 
 use super::exclusions::Exclusions;
-use crate::base::model::Capacity;
 use crate::cores::routing::engines::{EndpointId, EndpointName, Engine, Engines};
 use crate::cores::routing::request::Demand;
+
+use crate::base::model::Capacity;
 
 /// An endpoint that is up and can take a leg of a request.
 #[derive(Clone, Debug)]

@@ -2,7 +2,7 @@
 
 use super::Placer;
 use super::choice::DecodeSearch;
-use crate::base::model::{Blame, Role};
+use crate::cores::policy::forecast::{PathEstimate, Unavailable};
 use crate::cores::policy::limits::Limits;
 use crate::cores::routing::engines::{Endpoint, EndpointId, EndpointName, Engine};
 use crate::cores::routing::health::Verdict;
@@ -11,7 +11,7 @@ use crate::cores::routing::report::PathOption;
 use crate::cores::routing::request::Demand;
 use crate::cores::routing::rules::Policy;
 
-use crate::cores::policy::forecast::{PathEstimate, Unavailable};
+use crate::base::model::{Blame, Role};
 
 /// The most candidates of a record. Its `topology` counts all.
 const MAX_OPTIONS: usize = 8;

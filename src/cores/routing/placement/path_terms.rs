@@ -2,11 +2,12 @@
 
 use super::Placer;
 use super::exclusions::Exclusions;
-use crate::cores::policy::limits::Limits;
 use crate::cores::routing::engines::{Endpoint, EndpointId, Engine, MAX_QUEUE_US, Purpose};
 use crate::cores::routing::health::Verdict;
 use crate::cores::routing::paths::{Needs, Path, PathCondition, Penalty, Side};
 use crate::cores::routing::request::Demand;
+
+use crate::cores::policy::limits::Limits;
 
 /// A prefill engine is judged by its paths to this many decode engines in its rack, and to as many all over. So the work for
 /// a request grows with the engines, and not with their pairs.

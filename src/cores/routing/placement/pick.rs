@@ -6,12 +6,13 @@ use super::Placer;
 use super::affinity::PrefixUse;
 use super::cost::Cost;
 use super::exclusions::Admission;
-use crate::base::model::Role;
 use crate::cores::routing::engines::{Endpoint, EndpointId, Engine, Purpose, Target};
 use crate::cores::routing::health::Verdict;
 use crate::cores::routing::paths::Side;
 use crate::cores::routing::request::{Demand, TOKEN_RATIOS};
 use crate::cores::routing::rules::Policy;
+
+use crate::base::model::Role;
 use crate::engines::connector::Rank;
 
 /// The maximum number of avoided endpoints that one explanation names.

@@ -12,11 +12,12 @@ use super::cost::{Cost, Hits, Lockstep, Quote, Terms, Work};
 use super::exclusions::{Admission, Exclusions};
 use super::pick::Pick;
 use super::{History, Placer};
-use crate::base::model::Role;
 use crate::cores::routing::engines::{Endpoint, EndpointId, Engine, Purpose};
 use crate::cores::routing::health::{Problem, Verdict};
 use crate::cores::routing::request::Demand;
 use crate::cores::routing::rules::Policy;
+
+use crate::base::model::Role;
 
 /// The parameters of one search.
 #[derive(Clone, Copy)]

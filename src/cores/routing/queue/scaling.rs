@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 
 use super::Queue;
 use super::demand_meter::{Backlog, Backlogs, DemandMeter};
-use crate::base::core::Mono;
 use crate::cores::routing::engines::{Endpoint, EndpointId, Engine, EngineRole, Engines};
 use crate::cores::routing::placement::Admission;
-
 use crate::engines::State;
+
+use crate::base::core::Mono;
 
 /// A prefill backlog counts as the number of engines needed to clear it in this many microseconds.
 const BACKLOG_HORIZON_US: f64 = 5e6;

@@ -2,11 +2,12 @@
 
 use super::diagnosis::{Diagnosis, Topic};
 use super::path_findings::PathFinding;
-use crate::base::model::NodeName;
 use crate::cores::routing::engines::Engine;
 use crate::cores::routing::fleet::Fleet;
 use crate::cores::routing::paths::{End, Path, PathCondition};
 use crate::cores::routing::rules::{Policy, Rules};
+
+use crate::base::model::NodeName;
 
 /// What routing does about a gray part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,14 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::diagnosis::{Coverage, Diagnosis, Topic};
 use super::path_findings::PathFinding;
 use super::view::{CacheView, EngineView};
-use crate::base::core::Mono;
+use crate::base::model::NodeName;
 use crate::cores::routing::engines::{Endpoint, EndpointId, Engine, EngineId};
 use crate::cores::routing::fleet::Fleet;
 use crate::cores::routing::health::{CheckMode, Finding, Grade, NotExcluded, Part};
-use crate::engines::State;
-
-use crate::base::model::NodeName;
 use crate::engines::copy_prompt::PromptKind;
+
+use crate::base::core::Mono;
+use crate::engines::State;
 
 /// The most diagnoses of one gateway. The least harmful are left out.
 const MAX_DIAGNOSES: usize = 50;

@@ -1,9 +1,9 @@
 //! A request's record as text: each attempt, its endpoints, and why they were chosen.
 
 use super::record::{Attempt, RequestRecord};
-use crate::base::model::DecisionId;
-
 use crate::base::page::Page;
+
+use crate::base::model::DecisionId;
 
 /// Describes `request`, without the agents' decisions that its attempts refer to.
 #[must_use]

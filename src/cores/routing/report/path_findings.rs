@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use super::diagnosis::{Diagnosis, Topic};
-use crate::base::core::Mono;
+use crate::base::model::NodeName;
 use crate::cores::routing::engines::{EndpointId, EngineId};
 use crate::cores::routing::fleet::Fleet;
 use crate::cores::routing::paths::{End, Part, Path, PathCondition, Reference, Side, Suspect, Symptom};
 
-use crate::base::model::NodeName;
+use crate::base::core::Mono;
 
 /// This many gray pairs of one model are one finding.
 const MANY_PAIRS: usize = 3;
@@ -57,9 +57,9 @@ impl fmt::Display for PathFinding {
 }
 
 impl Suspect {
-    /// The value that all its late transfers have in common, if they have one.
+    /// The value that all its confirmed late transfers have in common, if they have one.
     fn common<T: PartialEq>(&self, of: impl Fn(&Path) -> T) -> Option<T> {
-        self.paths.first().map(&of).filter(|first| self.paths.iter().all(|path| of(path) == *first))
+        self.confirmed_paths.first().map(&of).filter(|first| self.confirmed_paths.iter().all(|path| of(path) == *first))
     }
 }
 
@@ -102,9 +102,9 @@ impl Fleet {
                 if siblings.len() == 1 && !suspect.is_partial {
                     return self.finding(part, suspect, last);
                 }
-                let paths = siblings.iter().flat_map(|it| &it.paths).copied().collect();
+                let confirmed_paths = siblings.iter().flat_map(|it| &it.confirmed_paths).copied().collect();
                 let since = siblings.iter().map(|it| it.since).min()?;
-                let all = Suspect { paths, since, ..suspect.clone() };
+                let all = Suspect { confirmed_paths, since, ..suspect.clone() };
                 let mut finding = self.finding(Part::Engine(side, engine), &all, last)?;
                 finding.evidence = format!("{}: {suspect}", self.gray_ranks(side, engine)?);
                 Some(finding)

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use super::record::RequestRecord;
+
 use crate::base::model::NodeName;
 
 /// OTLP's enum values for the span kind "server" and the status code "error".

@@ -6,9 +6,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::diagnosis::{Coverage, Diagnosis, Topic};
-use crate::cores::routing::engines::{Engine, EngineRole, Engines, Target};
-
 use crate::base::core::Mono;
+use crate::cores::routing::engines::{Engine, EngineRole, Engines, Target};
 
 /// A run of this many prompts is a finding.
 const MIN_PROMPTS: u64 = 8;

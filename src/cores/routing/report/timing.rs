@@ -5,6 +5,7 @@ use std::ops::{Deref, DerefMut};
 use serde::{Deserialize, Serialize};
 
 use super::record::RequestRecord;
+
 use crate::base::model::coded;
 
 coded!(

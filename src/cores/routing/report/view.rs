@@ -12,6 +12,7 @@ use crate::cores::routing::fleet::Fleet;
 use crate::cores::routing::health::{Problem, Verdict};
 use crate::cores::routing::queue::WaitReason;
 use crate::cores::routing::request::hash_of;
+
 use crate::engines::State;
 
 /// One engine that a gateway routes to.

@@ -9,9 +9,9 @@ use super::extras::Extras;
 use super::pieces::{ObjectBuilder, Pieces};
 use super::route::Route;
 use super::{Field, Request, SAMPLING_PARAMS, TopLevel};
-use crate::engines::connector::LegFields;
-
 use crate::engines::reserved::is_reserved_field;
+
+use crate::engines::connector::LegFields;
 
 /// Fields that a leg for one output token sets itself, or must not have.
 const OUTPUT_FIELDS: [&str; 7] = [

@@ -10,6 +10,7 @@ use serde_json::value::RawValue;
 use super::profile::Unsplittable;
 use super::route::Route;
 use super::{member, string};
+
 use crate::engines::{Feature, Features, MAX_TRANSFERRED_LOGPROBS};
 
 /// The type prefixes of tools that an engine runs itself. The client runs all others.

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::route::Route;
 use crate::cores::routing::cache::{Blocks, prefix};
+
 use crate::engines::{Feature, Features};
 
 /// The plausible range of tokens per four bytes of text. A count outside it includes input that the gateway does not

@@ -13,6 +13,7 @@ use super::route::Route;
 use super::{BadBody, Request, member, string};
 use crate::cores::routing::cache::{Blocks, tokens_of};
 use crate::cores::routing::response::{STRUCTURED, StreamOptions, Transcript};
+
 use crate::engines::{EngineKind, Feature, Features};
 
 /// The fields that give the output a grammar, beside `response_format` and `tool_choice`.

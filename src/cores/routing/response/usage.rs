@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::cores::routing::request::{Route, key_of};
+
 use crate::engines::signals::{PromptCounts, response_id};
 
 /// An engine's own count of a prompt.

@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::cores::routing::lifecycle::Trouble;
-
 use crate::engines::{Incarnation, Secret};
 
 fn model_ids(gateway: &Gateway) -> Vec<String> {

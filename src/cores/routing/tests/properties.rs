@@ -6,9 +6,9 @@ use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::orphans::PROCESS;
-use super::*;
-
 use crate::base::sweep::sweep;
+
+use super::*;
 
 const SEEDS: u64 = 18;
 const INPUTS: usize = 500;

@@ -8,6 +8,7 @@ use super::check::{CheckMode, Subject};
 use super::results::NotExcluded;
 use super::state::{Blame, Case, Checker, Checks, Conviction, Culprit, PassRate};
 use crate::cores::routing::engines::{EndpointId, Engine, Target};
+
 use crate::engines::copy_prompt::PromptKind;
 
 impl<C: Deref<Target = Checks>> Checker<'_, C> {

@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::model::{NodeName, coded};
 use crate::cores::routing::engines::{EndpointId, Target};
-
 use crate::engines::copy_prompt::PromptKind;
 
 /// The values of `gateway.output_check`.

@@ -10,10 +10,11 @@ use serde::{Deserialize, Serialize};
 
 use super::check::{CheckResult, Grade, Subject};
 use super::state::{ByKind, Checker, Checks};
-use crate::base::core::Mono;
 use crate::cores::routing::engines::{Engine, EngineId};
 use crate::cores::routing::health::poison::{MAX_CRASHES, NOTICED_WITHIN_MS};
 use crate::cores::routing::request::hash_of;
+
+use crate::base::core::Mono;
 use crate::engines::copy_prompt::PromptKind;
 
 /// The first pause in milliseconds. Each further one is four times as long, up to about two days.

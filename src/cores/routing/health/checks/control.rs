@@ -7,6 +7,7 @@ use foldhash::quality::FixedState;
 use super::check::{CheckMode, Grade, Subject};
 use super::state::{Checker, Checks, Culprit};
 use crate::cores::routing::engines::{EndpointId, Engine, Target};
+
 use crate::engines::copy_prompt::PromptKind;
 
 impl Checker<'_, &Checks> {

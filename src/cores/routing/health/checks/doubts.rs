@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 
 use super::check::{CheckMode, Grade, Subject};
 use super::state::{Checker, Checks, FAILURES_TO_CONVICT, FAILURES_TO_GIVE_UP, MAX_PROMPTS, PassRate, RecentGrades};
-use crate::base::core::Mono;
 use crate::cores::routing::engines::{EndpointId, Engine};
+
+use crate::base::core::Mono;
 use crate::engines::copy_prompt::PromptKind;
 
 /// This many checks in a row without output are reported.

@@ -2,12 +2,12 @@
 
 use super::check::{CheckMode, CheckResult, Grade, Subject};
 use super::state::{Case, Checker, Checks, Culprit, FAILURES_TO_CONVICT};
-use crate::base::core::Mono;
-use crate::cores::routing::engines::{EndpointId, Engine, EngineId};
-use crate::engines::State;
-
 use crate::base::model::NodeName;
+use crate::cores::routing::engines::{EndpointId, Engine, EngineId};
 use crate::engines::copy_prompt::PromptKind;
+
+use crate::base::core::Mono;
+use crate::engines::State;
 
 /// The passes in a row that end a conviction.
 const PASSES_TO_ACQUIT: u32 = 5;

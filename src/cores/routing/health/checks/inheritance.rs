@@ -2,9 +2,9 @@
 
 use super::check::CheckMode;
 use super::state::{Case, Checker, Checks, SharedVerdict};
-use crate::base::core::Mono;
-
 use crate::base::model::NodeName;
+
+use crate::base::core::Mono;
 
 impl Checker<'_, &Checks> {
     pub(crate) fn shared_verdicts(&self) -> Vec<SharedVerdict> {

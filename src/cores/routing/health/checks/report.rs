@@ -5,11 +5,11 @@ use std::ops::{Deref, DerefMut};
 use super::check::Grade;
 use super::results::{CheckReport, Finding, LastResult, ModelResults, NotExcluded, Part};
 use super::state::{Blame, Checker, Checks, Conviction, Culprit, FAILURES_TO_CONVICT, ModelRecord};
-use crate::base::core::Mono;
-use crate::cores::routing::engines::{EndpointId, Engine};
-use crate::engines::copy_prompt::PromptKind;
-
 use crate::base::model::NodeName;
+use crate::cores::routing::engines::{EndpointId, Engine};
+
+use crate::base::core::Mono;
+use crate::engines::copy_prompt::PromptKind;
 
 /// The limit on remembered findings that have ended.
 const MAX_PAST_FINDINGS: usize = 256;

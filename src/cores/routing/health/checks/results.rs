@@ -5,9 +5,9 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::check::{CheckMode, Grade, NamedSubject, Sample};
-use crate::base::model::{NodeName, coded};
-
 use crate::engines::copy_prompt::PromptKind;
+
+use crate::base::model::{NodeName, coded};
 
 /// `GET /v1/checks`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use super::check::{Check, CheckMode, Grade, Subject};
 use super::doubts::UNANSWERED_TO_REPORT;
 use super::state::{Case, Checker, Checks, Culprit, FAILURES_TO_CONVICT, PairRecord};
-use crate::base::core::Mono;
-use crate::cores::routing::engines::{Endpoint, EndpointId, Engine, EngineId};
-use crate::engines::State;
-
 use crate::base::model::Role;
+use crate::cores::routing::engines::{Endpoint, EndpointId, Engine, EngineId};
 use crate::engines::copy_prompt::PromptKind;
+
+use crate::base::core::Mono;
+use crate::engines::State;
 
 /// The interval between the short checks of an endpoint or pair that serves traffic, in milliseconds.
 const INTERVAL_MS: u64 = 30_000;

@@ -7,11 +7,11 @@ use serde::{Deserialize, Serialize};
 use super::check::{CheckMode, Grade, NamedSubject, Subject};
 use super::checkpoints::{Checkpoint, Suspect};
 use super::results::{Finding, NotExcluded};
-use crate::base::core::Mono;
-use crate::cores::routing::engines::{EndpointId, Engine, EngineId, Engines};
-use crate::engines::copy_prompt::PromptKind;
-
 use crate::base::model::NodeName;
+use crate::cores::routing::engines::{EndpointId, Engine, EngineId, Engines};
+
+use crate::base::core::Mono;
+use crate::engines::copy_prompt::PromptKind;
 
 /// The confirmed failures in a row that convict. If healthy endpoints fail one prompt in five, a check leads there with
 /// a probability of 6^-13, which is once in 12 years for 1,000 ranks that are checked every 30 s.

@@ -4,14 +4,14 @@ use std::ops::Deref;
 
 use super::check::{CheckResult, NamedSubject, Subject};
 use super::state::{CheckState, Checker, Checks};
-use crate::base::core::Mono;
+use crate::base::model::Role;
 use crate::cores::routing::engines::{Endpoint, EndpointId, Engine, Target};
 use crate::cores::routing::request::Route;
-use crate::engines::connector::Rank;
+use crate::engines::copy_prompt::PromptKind;
 use crate::engines::{EngineKind, State};
 
-use crate::base::model::Role;
-use crate::engines::copy_prompt::PromptKind;
+use crate::base::core::Mono;
+use crate::engines::connector::Rank;
 
 /// A drained engine is checked for this many milliseconds after an operator has asked for it.
 const ORDER_HOLDS_MS: u64 = 120_000;

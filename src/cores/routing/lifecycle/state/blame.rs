@@ -5,10 +5,11 @@
 
 use super::retry::FailedLeg;
 use super::{Outcome, RequestState};
-use crate::base::core::Mono;
 use crate::cores::routing::fleet::Fleet;
 use crate::cores::routing::lifecycle::dispatcher::Dispatcher;
 use crate::cores::routing::lifecycle::step::{Cause, Failure, RejectReason, Step};
+
+use crate::base::core::Mono;
 
 /// The wait until the next poll has shown whether the engines that failed a request have crashed, in milliseconds.
 pub(super) const NEXT_POLL_MS: u64 = 750;

@@ -1,10 +1,11 @@
 //! Lets a cold prompt wait for a bounded time while it would evict young tokens. `fleet/protection.rs` measures that.
 
 use super::{NextAttempt, RequestState};
-use crate::base::core::Mono;
 use crate::cores::routing::fleet::Fleet;
 use crate::cores::routing::placement::Pick;
 use crate::cores::routing::rules::Policy;
+
+use crate::base::core::Mono;
 
 impl RequestState {
     /// The time until which the request may be deferred. That must not make it miss a limit, so it leaves half of each.

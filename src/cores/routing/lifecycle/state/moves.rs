@@ -6,7 +6,6 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Outcome, RequestState};
-use crate::base::core::Mono;
 use crate::cores::routing::engines::Target;
 use crate::cores::routing::fleet::Fleet;
 use crate::cores::routing::health::MAX_CRASHES;
@@ -17,6 +16,8 @@ use crate::cores::routing::lifecycle::streams::{Offer, SuspectedFailure, Trouble
 use crate::cores::routing::placement::{Admission, EXPECTED_TOKENS, Exclusions};
 use crate::cores::routing::request::{Demand, hash_of};
 use crate::cores::routing::rules::ResumeMode;
+
+use crate::base::core::Mono;
 
 const MAX_MOVES: u8 = 8;
 /// A request that is slow on this many endpoints is slow by itself. It keeps its other moves for failures.

@@ -5,7 +5,7 @@
 
 use super::RequestState;
 use super::split::DecodeChoice;
-use crate::base::model::NodeName;
+use crate::cores::policy::objections::Objection;
 use crate::cores::routing::engines::{EndpointId, EngineId, Target};
 use crate::cores::routing::fleet::Fleet;
 use crate::cores::routing::health::Verdict;
@@ -13,7 +13,7 @@ use crate::cores::routing::lifecycle::dispatcher::Dispatcher;
 use crate::cores::routing::lifecycle::step::{NoPlacement, Placement};
 use crate::cores::routing::placement::{DecodeSearch, Exclusions, Pick, Scope};
 
-use crate::cores::policy::objections::Objection;
+use crate::base::model::NodeName;
 
 impl RequestState {
     fn objections(&self) -> &[(NodeName, Objection)] {

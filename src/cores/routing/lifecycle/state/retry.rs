@@ -2,8 +2,7 @@
 
 use super::blame::NEXT_POLL_MS;
 use super::{NextAttempt, RequestState};
-use crate::base::core::Mono;
-use crate::cores::routing::engines::{EngineId, Target};
+use crate::cores::routing::engines::{Engine, EngineId, Target};
 use crate::cores::routing::fleet::Fleet;
 use crate::cores::routing::health::{BreakerKey, MAX_OPEN_MS};
 use crate::cores::routing::lifecycle::dispatcher::Dispatcher;
@@ -12,6 +11,8 @@ use crate::cores::routing::placement::{Exclusions, Scope};
 use crate::cores::routing::report::NotSplit;
 use crate::cores::routing::request::Lookup;
 use crate::cores::routing::rules::Policy;
+
+use crate::base::core::Mono;
 
 /// The leg that failed, with its endpoints.
 #[derive(Clone, Copy)]
@@ -246,6 +247,17 @@ impl RequestState {
         if self.failures > 0 || !self.failed_pairs.is_empty() {
             let has_failed = |prefill, decode| self.unusable_decodes(fleet, prefill).covers_engine(decode);
             fleet.engines.exclude_cut_off(&self.demand, has_failed, &mut excluded);
+        }
+        // A copy has one attempt, so it rather waits for a full prefill engine than takes a path that is known to hang.
+        if self.is_copy() && fleet.paths.estimates.has_gray() {
+            let context = fleet.engines.needed_context(&self.demand);
+            for prefill in fleet.engines.iter().filter(|it| it.can_prefill(&self.demand, context)) {
+                let is_losing =
+                    |decode: &Engine| fleet.paths.estimates.is_losing(decode.path_from(prefill.end(None), None));
+                if fleet.engines.partners(prefill, &self.demand, context).all(is_losing) {
+                    excluded.add_engine(prefill.id);
+                }
+            }
         }
         excluded
     }

@@ -7,7 +7,6 @@
 use std::cmp::Reverse;
 
 use super::{Deferral, NextAttempt, RequestState, Stage};
-use crate::base::core::Mono;
 use crate::cores::routing::fleet::Fleet;
 use crate::cores::routing::lifecycle::dispatcher::Dispatcher;
 use crate::cores::routing::lifecycle::outcomes::BACKOFF_MS;
@@ -15,6 +14,8 @@ use crate::cores::routing::lifecycle::step::{RejectReason, Step};
 use crate::cores::routing::placement::{Admission, Pick};
 use crate::cores::routing::queue::{LaneId, WaitReason};
 use crate::cores::routing::report::NotSplit;
+
+use crate::base::core::Mono;
 
 pub(crate) const QUEUE_FULL: &str = "all engines are at capacity and the queue is full; retry later, or add engines";
 /// A request waits this many milliseconds for an engine with right output, before it goes to a wrong one.

@@ -1,13 +1,14 @@
 //! What a suspect or gray part costs a request.
 
 use super::Needs;
-use crate::cores::policy::limits::Limits;
 use crate::cores::routing::engines::{EngineId, MAX_QUEUE_US};
 use crate::cores::routing::paths::Paths;
 use crate::cores::routing::paths::estimates::{Exposure, PathCondition};
 use crate::cores::routing::paths::part::{End, Part, Path, Side};
 use crate::cores::routing::paths::scales::HANGS_AFTER_MS;
 use crate::cores::routing::placement::DOUBT_US;
+
+use crate::cores::policy::limits::Limits;
 use crate::engines::LinkFault;
 
 /// A delay counts this many times if it is beyond the class's limits. Within those of a tolerant class it is divided by

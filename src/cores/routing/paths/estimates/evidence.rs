@@ -20,10 +20,11 @@ use super::cusum::Event;
 use super::harm::Harm;
 use super::reach::Reach;
 use super::suspect::{PathCondition, Suspect};
-use crate::base::core::Mono;
 use crate::cores::routing::paths::observation::{Late, Severity, Symptom, TransferId};
 use crate::cores::routing::paths::part::{Pair, Part, Path};
 use crate::cores::routing::paths::scales::{MEMORY, MIN_SAMPLES, TEST_TOKENS};
+
+use crate::base::core::Mono;
 
 #[cfg(test)]
 mod tests;
@@ -338,8 +339,11 @@ impl Evidence {
         let others = self.recent_noise().filter(|it| entries.iter().all(|own| own.id != it.id)).take(6).count();
         let needed_odds = FINDING_ODDS / claim.estimate.share.powf(others as f64 / 2.0);
         let is_found = claim.estimate.log_odds >= needed_odds.ln() && probability > 0.5 && is_confirmed(&entries);
+        let confirmed_paths = Vec::from_iter(entries.iter().filter(|it| it.late.is_confirmed).map(|it| it.path));
         let condition = match self.condition(part) {
-            before if !is_runner_up && (is_found || before == PathCondition::Gray) => PathCondition::Gray,
+            before if !is_runner_up && !confirmed_paths.is_empty() && (is_found || before == PathCondition::Gray) => {
+                PathCondition::Gray
+            }
             _ if now.since(late_at) < SUSPECT_FOR => PathCondition::Suspect,
             _ => return None,
         };
@@ -360,6 +364,7 @@ impl Evidence {
             late_at,
             timely_since,
             paths: entries.iter().map(|it| it.path).collect(),
+            confirmed_paths,
             example: *late
                 .max_by_key(|it| (it.is_lost() == harm.is_losing, it.is_confirmed, it.symptom != Symptom::Overdue))?,
             revealing_tokens: *sizes.select_nth_unstable((entries.len() - 1) / 2).1,

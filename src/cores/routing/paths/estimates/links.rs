@@ -6,14 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Estimates;
-use crate::base::model::{NodeName, PathHealth, PathState, Role};
+use crate::cores::health::gfs_of_state;
 use crate::cores::policy::limits::Limits;
 use crate::cores::routing::engines::{Engine, EngineId, Engines};
 use crate::cores::routing::paths::part::Pair;
 use crate::cores::routing::paths::scales::MAX_PAIRS;
-use crate::engines::LinkFault;
 
-use crate::cores::health::gfs_of_state;
+use crate::base::model::{NodeName, PathHealth, PathState, Role};
+use crate::engines::LinkFault;
 
 impl LinkFault {
     /// Probes measure no delay of a transfer, so the fault has only a state.

@@ -8,10 +8,11 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::suspect::{PathCondition, Suspect};
-use crate::base::core::Mono;
 use crate::cores::routing::paths::observation::TransferId;
 use crate::cores::routing::paths::part::{Part, Path};
 use crate::cores::routing::paths::scales::MAX_PAIRS;
+
+use crate::base::core::Mono;
 
 /// A section's latest late transfer, and the start of its latest timely one that was large enough to show the fault.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]

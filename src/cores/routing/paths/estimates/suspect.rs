@@ -3,12 +3,12 @@
 use serde::{Deserialize, Serialize};
 
 use super::harm::Harm;
-use crate::base::core::Mono;
+use crate::base::model::PathHealth;
 use crate::cores::health::state::BAD_ABOVE;
 use crate::cores::routing::paths::observation::Late;
 use crate::cores::routing::paths::part::{Part, Path};
 
-use crate::base::model::PathHealth;
+use crate::base::core::Mono;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum PathCondition {
@@ -31,6 +31,8 @@ pub(crate) struct Suspect {
     pub(crate) timely_since: u64,
     /// The paths of its late transfers, oldest first.
     pub(crate) paths: Vec<Path>,
+    /// Those on which the time was certainly lost. A finding names only these.
+    pub(crate) confirmed_paths: Vec<Path>,
     /// A typical recent one of them. It is only shown, and decides nothing.
     pub(crate) example: Late,
     /// See [`Late::revealing_tokens`].
@@ -45,7 +47,7 @@ impl Suspect {
     }
 
     pub(crate) fn has_several_pairs(&self) -> bool {
-        self.paths.windows(2).any(|two| matches!(two, [one, next] if one.pair() != next.pair()))
+        self.confirmed_paths.windows(2).any(|two| matches!(two, [one, next] if one.pair() != next.pair()))
     }
 
     /// Whether most of its transfers were late, up to the last late one.

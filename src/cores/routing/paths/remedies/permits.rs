@@ -7,13 +7,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::{Permit, Remedies, Traffic};
-use crate::base::core::Mono;
+use crate::cores::policy::limits::Limits;
 use crate::cores::routing::paths::assessment::Needs;
 use crate::cores::routing::paths::estimates::{Estimates, Suspect};
 use crate::cores::routing::paths::part::{End, Part, Path};
 use crate::cores::routing::paths::scales::RECENT_MS;
 
-use crate::cores::policy::limits::Limits;
+use crate::base::core::Mono;
 
 /// A tolerant request may try a gray part this long after its last transfer, and a strict one after the second time.
 const TOLERANT_AFTER: Duration = Duration::from_secs(10);

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::budget::{FULL_PREFILL_WEIGHT, TestReason};
-use crate::base::core::Mono;
+use crate::base::model::Role;
 use crate::cores::routing::engines::{EndpointId, Engine, Engines, Target};
 use crate::cores::routing::health::{Checker, Checks, Subject};
 use crate::cores::routing::paths::Paths;
@@ -18,7 +18,7 @@ use crate::cores::routing::paths::scales::{HANGS_AFTER_MS, LARGE_TOKENS, MIN_SAM
 use crate::cores::routing::paths::transfers::Transfer;
 use crate::cores::routing::request::{Demand, Route};
 
-use crate::base::model::Role;
+use crate::base::core::Mono;
 
 /// A part is tested this long after its last sample: while its state is in question, and while it is steadily gray.
 const UNSURE_INTERVAL: Duration = Duration::from_millis(500);

@@ -4,10 +4,11 @@ use super::inquiries::Question;
 use super::observe::{Reading, handshake_ms, observe};
 use super::transfer::{Ending, EngineReport, Owner, Reported, Signal, Transfer, TransferState};
 use super::{Context, TransferOutput, Transfers};
-use crate::base::core::Mono;
 use crate::cores::routing::paths::estimates::{Estimates, PathCondition};
 use crate::cores::routing::paths::observation::{Late, Observation, Outcome, Symptom};
 use crate::cores::routing::paths::scales::{LARGE_TOKENS, MAX_PAIRS};
+
+use crate::base::core::Mono;
 
 impl Transfers {
     /// Looks at a transfer in flight, which may have become late or later.

@@ -14,6 +14,7 @@ use crate::cores::routing::paths::estimates::Estimates;
 use crate::cores::routing::paths::observation::Observation;
 use crate::cores::routing::paths::part::Path;
 use crate::cores::routing::paths::scales::{HANGS_AFTER_MS, MAX_BESIDE, MAX_PAIRS};
+
 use crate::engines::Fetches;
 
 /// A rise of a rank's failure counter. All gateways see the same counter, so this names a group among them.
@@ -112,7 +113,7 @@ impl Group {
     ) -> usize {
         let Some(path) = members.first().map(|it| it.path) else { return 0 };
         let is_one_path = members.iter().all(|it| it.path == path && !it.explains_failure);
-        // A short prompt of a stranger, such as an output check, hides among the tokens. It would hardly fail in two
+        // A short prompt of a stranger hides among the tokens. It would hardly fail in two
         // polls in a row, unless it takes a path that is known to fail.
         let is_repeated = was_asked(path) || estimates.is_losing(path) || estimates.has_losing_path_from(path.from);
         if !is_one_path || !is_repeated || estimates.has_other_losing_path_to(path) {

@@ -6,10 +6,11 @@ use std::collections::BTreeSet;
 use super::Transfers;
 use super::records::{Connection, ModelRecord};
 use super::transfer::{Ending, Handshake, Transfer};
-use crate::base::core::Mono;
 use crate::cores::routing::engines::EngineId;
 use crate::cores::routing::paths::part::{Path, is_end_of};
 use crate::cores::routing::paths::scales::{MAX_BESIDE, MAX_PAIRS};
+
+use crate::base::core::Mono;
 
 /// The longest time of one handshake, in milliseconds. llm-d puts NIXL's at about half of this.
 const MAX_HANDSHAKE_MS: u64 = 10_000;

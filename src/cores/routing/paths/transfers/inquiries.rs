@@ -9,12 +9,13 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::Context;
-use crate::base::core::Mono;
 use crate::cores::routing::engines::{EndpointId, EngineId};
 use crate::cores::routing::paths::estimates::{Estimates, PathCondition};
 use crate::cores::routing::paths::observation::{Observation, Outcome};
 use crate::cores::routing::paths::part::Path;
 use crate::cores::routing::paths::scales::{LARGE_TOKENS, MAX_BESIDE, MEMORY, RECENT_MS};
+
+use crate::base::core::Mono;
 
 /// An inquiry that has not ended after this many polls is given up. The rank then gets no other for a while.
 const MAX_POLLS: u32 = 20;

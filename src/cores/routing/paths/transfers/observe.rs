@@ -6,8 +6,9 @@
 
 use super::baseline::LATE_FACTOR;
 use super::transfer::{Ending, EngineReport, SLACK_MS, Signal, Transfer, TransferState};
+use crate::cores::routing::paths::observation::{Late, Severity};
+
 use crate::base::core::Mono;
-use crate::cores::routing::paths::observation::Late;
 use crate::engines::Fetches;
 
 #[cfg(test)]
@@ -44,8 +45,10 @@ pub(super) fn observe(transfer: &Transfer, report: &EngineReport) -> Reading {
         return Reading::Unknown;
     }
     match judge_time(transfer, ended_at, report) {
-        // A decode engine that computes the prompt after a failed fetch may still respond in time.
+        // After a failed fetch, the decode engine computes the prompt. It may still respond in time, and it delays the
+        // first tokens of other transfers.
         Reading::Timely { .. } if report.counted.failed > 0 => Reading::Excused,
+        Reading::Late(late) if report.counted.failed > 0 && late.severity() == Severity::Slight => Reading::Excused,
         reading => reading,
     }
 }
@@ -72,6 +75,7 @@ fn has_failed(transfer: &Transfer, ending: Ending, report: &EngineReport) -> boo
     match ending {
         Ending::Cancelled => false,
         Ending::Failed => failed > 0,
+        Ending::Arrived if failed > 0 && transfer.late().is_some_and(|it| it.is_confirmed && it.is_lost()) => true,
         Ending::Arrived if !lacks_read(report) || declined > 0 => false,
         // A prompt that the decode engine has cached in full needs no read.
         Ending::Arrived if failed > 0 => transfer.new_tokens > 0,

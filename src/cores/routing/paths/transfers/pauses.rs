@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use super::transfer::Reported;
 use super::{Context, TransferOutput, Transfers};
-use crate::base::core::Mono;
 use crate::cores::routing::paths::estimates::Estimates;
 use crate::cores::routing::paths::observation::{Observation, Outcome, Symptom};
+
+use crate::base::core::Mono;
 
 /// The gateway is starved if its pauses take this share of a window of this many seconds.
 const STARVED_SHARE: f64 = 0.25;

@@ -6,14 +6,14 @@ use super::inquiries::Question;
 use super::records::Meter;
 use super::transfer::{Ending, EngineReport, Reported, Signal, Transfer};
 use super::{Context, TransferOutput, Transfers};
-use crate::base::core::Mono;
+use crate::base::model::Role;
 use crate::cores::routing::engines::{Endpoint, EndpointId, Engine, EngineId, Engines};
 use crate::cores::routing::paths::estimates::Estimates;
 use crate::cores::routing::paths::part::{End, Path};
 use crate::cores::routing::paths::scales::MAX_BESIDE;
-use crate::engines::Fetches;
 
-use crate::base::model::Role;
+use crate::base::core::Mono;
+use crate::engines::Fetches;
 
 /// A poll usually shows what happened this many milliseconds before it.
 pub(super) const POLL_LAG_MS: u64 = 150;
@@ -117,10 +117,22 @@ impl Transfers {
             self.add_member(cx.now, member);
             self.outputs.push(TransferOutput::Joined(member));
         }
+        let last_check = self.ranks.get(&rank).and_then(|it| it.last_check);
+        if let Some((_, path)) = last_check.filter(|(at, _)| at.plus_ms(MAX_LAG_MS) > last_poll) {
+            let failures = group.failures;
+            let member =
+                Member { path, failures, gateway: cx.gateway, tokens: 0, is_new: false, explains_failure: false };
+            self.add_member(cx.now, member);
+            self.outputs.push(TransferOutput::Joined(member));
+        }
         if transfers.len() > MAX_BESIDE {
             group.others = Others::Requests;
         }
         self.dropped += u64::from(!self.groups.open(rank, group));
+    }
+
+    pub(crate) fn record_check(&mut self, now: Mono, path: Path) {
+        self.ranks.entry(path.to.endpoint()).or_default().last_check = Some((now, path));
     }
 
     /// Takes a transfer, of this gateway or another, that may be the one whose failure a rank has counted.

@@ -6,9 +6,10 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::baseline::Samples;
-use crate::base::core::Mono;
 use crate::cores::routing::paths::part::Path;
 use crate::cores::routing::paths::scales::MEMORY;
+
+use crate::base::core::Mono;
 use crate::engines::Fetches;
 
 /// vLLM forgets a peer that it has not used for this long.
@@ -73,6 +74,8 @@ pub(super) struct RankRecord {
     pub(super) has_failed_test: bool,
     /// Its last group with a failure had transfers that no gateway has reported.
     pub(super) had_strangers: bool,
+    /// The start and the path of the last untimed output check that it has had to fetch.
+    pub(super) last_check: Option<(Mono, Path)>,
     pub(super) has_sent_kv: bool,
     /// The end and the size of its last test, whose prompt it has cached.
     pub(super) last_test: Option<(Mono, u64)>,

@@ -3,12 +3,13 @@
 use super::baseline::{LATE_FACTOR, Limit, Size};
 use super::transfer::{EngineReport, Owner, Reported, Signal, Transfer, TransferState};
 use super::{Context, Transfers};
-use crate::base::core::Mono;
 use crate::cores::routing::engines::{Endpoint, EndpointId, Engines, Target};
 use crate::cores::routing::paths::observation::TransferId;
 use crate::cores::routing::paths::part::Path;
 use crate::cores::routing::paths::scales::{MAX_BESIDE, RECENT_MS};
 use crate::cores::routing::request::Demand;
+
+use crate::base::core::Mono;
 use crate::engines::connector::Calls;
 
 impl Transfers {

@@ -5,11 +5,12 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::baseline::{LATE_FACTOR, Limit, Size};
-use crate::base::core::Mono;
 use crate::cores::routing::engines::EndpointId;
 use crate::cores::routing::paths::observation::{Late, Observation, Outcome, Symptom, TransferId};
 use crate::cores::routing::paths::part::Path;
 use crate::cores::routing::paths::scales::{HANGS_AFTER_MS, LARGE_TOKENS, RECENT_MS};
+
+use crate::base::core::Mono;
 use crate::engines::Fetches;
 
 /// The allowance for an engine's server and for the network to it, in milliseconds.

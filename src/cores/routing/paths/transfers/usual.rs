@@ -5,12 +5,13 @@ use super::observe::handshake_ms;
 use super::records::PairRecord;
 use super::transfer::Transfer;
 use super::{Context, Transfers};
-use crate::base::core::Mono;
 use crate::cores::routing::engines::{EngineId, Engines};
 use crate::cores::routing::paths::estimates::Estimates;
 use crate::cores::routing::paths::observation::{Outcome, Reference};
 use crate::cores::routing::paths::part::{Path, is_end_of};
 use crate::cores::routing::paths::scales::{LARGE_TOKENS, MAX_PAIRS, MEMORY, MIN_SAMPLES, RECENT_MS};
+
+use crate::base::core::Mono;
 
 /// The cap on the time for one token, in microseconds. It keeps sums of costs far from overflowing.
 const MAX_TOKEN_US: u64 = 1_000_000;

@@ -15,8 +15,9 @@ use super::cut::{Cut, NO_CUT, Search};
 use super::splice::Mismatch;
 use super::transcript::{Interruption, Transcript};
 use crate::cores::routing::request::{Additions, Leg, Request, ResumePlan, Route};
-use crate::engines::EngineKind;
 use mock_engine::{Engine, PROMPT, Parser, detokenize, token, tokens};
+
+use crate::engines::EngineKind;
 
 const ROUTES: [Route; 2] = [Route::Chat, Route::Completions];
 const NO_IDS: &str = "the engine returned no token ids";

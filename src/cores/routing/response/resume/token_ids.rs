@@ -8,6 +8,7 @@ use std::borrow::Cow;
 use memchr::{memchr_iter, memchr2, memrchr};
 
 use super::event::{Event, ids_in, range_in};
+
 use crate::base::sse;
 
 /// The list of ids grows by this many at a time, so that little of its memory is unused.

@@ -13,8 +13,9 @@ use super::shape::Shape;
 use super::splice::{Mismatch, Prompt, Splice};
 use super::text::Text;
 use super::token_ids::TokenIds;
-use crate::base::sse;
 use crate::cores::routing::request::{Extras, Route};
+
+use crate::base::sse;
 
 /// The recorded end of the text is cut back when it has this many bytes.
 const MAX_TAIL_BYTES: usize = 256;

@@ -1,7 +1,6 @@
 //! Failed fetches that the decode engine hides by computing the prompt itself.
 
 use super::cluster::{Cluster, HEALTHY, Network};
-
 use super::*;
 
 const FOUR: [&str; 4] = ["p0", "p1", "d0", "d1"];

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::cluster::{Cluster, HEALTHY, Network};
-use crate::base::model::PathState;
-
 use super::*;
+
+use crate::base::model::PathState;
 
 fn slow_if(is_slow: bool) -> Option<u64> {
     Some(if is_slow { SLOW_MS } else { USUAL_MS })

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use super::{Reading, observe};
-use crate::base::core::Mono;
 use crate::cores::routing::engines::EngineId;
 use crate::cores::routing::paths::observation::TransferId;
 use crate::cores::routing::paths::part::{End, Path};
@@ -11,6 +10,8 @@ use crate::cores::routing::paths::transfers::baseline::{Limit, Size};
 use crate::cores::routing::paths::transfers::transfer::{
     Ending, EngineReport, Owner, Reported, Signal, Transfer, TransferState,
 };
+
+use crate::base::core::Mono;
 use crate::engines::Fetches;
 
 const USUAL_MS: u64 = 100;
