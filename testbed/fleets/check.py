@@ -17,9 +17,18 @@ from lib.arguments import within
 from scenarios import SCENARIOS
 from server import Json
 
-SHORT_FORM = ["dp1-none", "dp1-decode", "uplink-four", "limit-none", "restart-decode"]
+SHORT_FORM = [
+    "dp1-none",
+    "dp1-decode",
+    "uplink-four",
+    "limit-none",
+    "restart-decode",
+    "mesh-2-failing-prefill",
+    "tp-failing-worker",
+    "ranks-7-hang",
+]
 SUMMARY = (
-    "{scenario:20} {seed}  hit {hit:3}/{interactive:<4} p50 {p50_s:.2f} s  p99 {p99_s:5.2f} s  "
+    "{scenario:26} {seed}  hit {hit:3}/{interactive:<4} p50 {p50_s:.2f} s  p99 {p99_s:5.2f} s  "
     "token {token_ms:5.1f} ms  tests {test_bytes_pct:4.1f} %  shunned {shunned_pct[0]}/{shunned_pct[1]} %"
 )
 FAULT_SUMMARY = (
@@ -50,7 +59,7 @@ def judge(row: Row, lines: list[Json], is_strict: bool) -> bool:
         notes.append(f"missed, which fails with --strict: {', '.join(map(str, others))}")
     if (control := goals.control_of(row)) and not Row.of(control, lines).seam:
         notes.append(f"shunned is not judged without {control}")
-    print(f"{row.name:20} =  hit {goals.hit_pct(row.seam):.2f} %  {'; '.join(notes)}", flush=True)
+    print(f"{row.name:26} =  hit {goals.hit_pct(row.seam):.2f} %  {'; '.join(notes)}", flush=True)
     return not fatal
 
 
@@ -63,7 +72,7 @@ def check(names: list[str], seeds: list[int], is_strict: bool, pool: ThreadPoolE
             try:
                 played = futures[name, seed].result()
             except subprocess.CalledProcessError as error:
-                print(f"{name:20} {seed}  FAILED: play.py exited with status {error.returncode}", flush=True)
+                print(f"{name:26} {seed}  FAILED: play.py exited with status {error.returncode}", flush=True)
                 failed.add(name)
             else:
                 lines += played

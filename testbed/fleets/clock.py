@@ -24,7 +24,7 @@ class Clock(selectors.EpollSelector):
         subprocess.run(["cc", "-shared", "-fPIC", "-o", self.library, Path(__file__).with_suffix(".c")], check=True)
         self.memory, self.alarm = os.memfd_create("clock"), os.eventfd(0)
         os.ftruncate(self.memory, 16)
-        # The time, and the gateway's next timer, in nanoseconds.
+        # The time, and the next timer of any gateway, in nanoseconds.
         self.shared = memoryview(mmap.mmap(self.memory, 16)).cast("q")
         self.shared[0] = self.start_ns = time.time_ns()
         self.is_held = False
@@ -49,7 +49,7 @@ class Clock(selectors.EpollSelector):
         if not timeout or self.is_held:
             return super().select(timeout)
         pause_s = 0.0007
-        while any(map(_is_busy, self.pids)):
+        while not _are_idle(self.pids):
             time.sleep(pause_s)
             pause_s = min(3 * pause_s, 0.01)
         if events := super().select(0):
@@ -59,6 +59,26 @@ class Clock(selectors.EpollSelector):
             self.shared[1] = NEVER
             os.eventfd_write(self.alarm, 1)
         return []
+
+
+def _are_idle(pids: list[int]) -> bool:
+    """A gateway may wake one that was just found idle, and then sleep. So none of several may have run meanwhile."""
+    if len(pids) == 1:
+        return not _is_busy(pids[0])
+    before = [_cpu_ns(pid) for pid in pids]
+    if any(map(_is_busy, pids)):
+        return False
+    return before == [_cpu_ns(pid) for pid in pids]
+
+
+def _cpu_ns(pid: int) -> int:
+    """The CPU time of a process, or 0 once it is gone."""
+    # This is how clock_getcpuclockid(3), which Python lacks, numbers the clock of a process.
+    clock_id = (~pid << 3) | 2
+    try:
+        return time.clock_gettime_ns(clock_id)
+    except OSError:
+        return 0
 
 
 def _is_busy(pid: int) -> bool:

@@ -3,7 +3,7 @@
 import itertools
 import re
 import statistics
-from typing import Any
+from typing import Any, NamedTuple
 
 from fleet import Fleet, Rank, crosses
 from scenarios import UPLINK
@@ -16,33 +16,49 @@ HEADLINE = re.compile(
     r")are \w+"
 )
 KINDS = ("exact", "partial", "broad", "wrong", "other")
-# A time, and the texts of all findings at that time.
-Poll = tuple[float, list[str]]
 
 
-def about_paths(texts: list[str]) -> list[re.Match[str]]:
-    return [found for text in texts if (found := HEADLINE.search(text))]
+class Poll(NamedTuple):
+    at: float
+    texts: list[list[str]]
+    """The findings of each gateway at that time."""
+
+    def path_findings(self) -> int:
+        """How many findings about paths the gateway with the most of them has."""
+        return max(sum(bool(HEADLINE.search(text)) for text in texts) for texts in self.texts)
+
+
+class Verdict(NamedTuple):
+    kind: str
+    parts: tuple[str, ...] = ()
+    """The faulty parts that an exact finding names."""
 
 
 def figures(fleet: Fleet, polls: list[Poll]) -> dict[str, Any]:
     during = fleet.scenario.seconds[1]
     first_seen: dict[str, dict[str, tuple[float, str]]] = {kind: {} for kind in KINDS}
-    verdicts: dict[str, tuple[str, str | None]] = {}
-    named: list[tuple[float, set[str | None]]] = []
-    for at, texts in polls:
-        parts = set()
+    verdicts: dict[str, Verdict] = {}
+
+    def note(at: float, texts: list[str]) -> set[str]:
+        """Records one gateway's findings, and returns the faulty parts that they name exactly."""
+        parts = set[str]()
         for text in texts:
             found = HEADLINE.search(text)
             # A finding stays the same when only its symptom or its figures change.
             key = found["subject"] if found else re.sub(r"(?<![\w.])\d[\d.,]*", "N", text)[:90]
             if key not in verdicts:
-                verdicts[key] = _compare(fleet, found) if found else ("other", None)
-            kind, part = verdicts[key]
-            first_seen["wrong" if found and at < 0 else kind].setdefault(key, (at, found[0] if found else key))
-            parts.add(part)
-        if 0 <= at < during:
-            named.append((at, parts))
-    counts = [(at, len(about_paths(texts))) for at, texts in polls]
+                verdicts[key] = _compare(fleet, found) if found else Verdict("other")
+            kind = "wrong" if found and at < 0 else verdicts[key].kind
+            first_seen[kind].setdefault(key, (at, found[0] if found else key))
+            parts.update(verdicts[key].parts)
+        return parts
+
+    named: list[tuple[float, set[str]]] = []
+    for poll in polls:
+        parts_by_gateway = [note(poll.at, texts) for texts in poll.texts]
+        if 0 <= poll.at < during:
+            named.append((poll.at, set.intersection(*parts_by_gateway)))
+    counts = [(poll.at, poll.path_findings()) for poll in polls]
     line = {
         "findings": {
             kind: {"count": len(seen), "first_s": round(min(seen.values())[0], 1), "first": min(seen.values())[1]}
@@ -60,7 +76,7 @@ def figures(fleet: Fleet, polls: list[Poll]) -> dict[str, Any]:
 
 
 def _naming(polls: list[tuple[float, bool]]) -> dict[str, Any]:
-    """Each poll is one of the fault's, and says whether every faulty part had its exact finding."""
+    """Each poll is one of the fault's, and says whether every faulty part had its exact finding on every gateway."""
     since = list(itertools.dropwhile(lambda poll: not poll[1], polls))
     steps = list(itertools.pairwise(since))
     return {
@@ -76,25 +92,29 @@ def _cleared_s(counts: list[tuple[float, int]]) -> float | None:
     return round(quiet[-1][0], 1) if quiet else None
 
 
-def _compare(fleet: Fleet, found: re.Match[str]) -> tuple[str, str | None]:
-    """Returns the finding's kind, and the faulty part if it is exact."""
+def _compare(fleet: Fleet, found: re.Match[str]) -> Verdict:
     parts = fleet.scenario.faulty_parts
     if found["subject"] == "between many engines ":
         if UPLINK not in parts:
-            return "wrong", None
-        return ("broad", None) if fleet.scenario.has_rack_labels else ("exact", UPLINK)
+            return Verdict("wrong")
+        return Verdict("broad") if fleet.scenario.has_rack_labels else Verdict("exact", (UPLINK,))
     pairs = list(itertools.product(fleet.prefills, fleet.decodes))
     covered = {pair for pair in pairs if _covers(found, *pair)}
     for part in parts:
         if covered == {pair for pair in pairs if crosses(part, *pair)}:
-            return "exact", part
+            return Verdict("exact", (part,))
+    for engine in found["source"], found["target"]:
+        bad_ranks = tuple(it.name for it in fleet.prefills + fleet.decodes if it.engine == engine and it.name in parts)
+        engine_pairs = {(source, target) for source, target in pairs if engine in (source.engine, target.engine)}
+        if len(bad_ranks) > 1 and covered == engine_pairs:
+            return Verdict("exact", bad_ranks)
     faulty = {pair for pair in covered if fleet.network.crosses_fault(*pair)}
     if not faulty:
-        return "wrong", None
+        return Verdict("wrong")
     if faulty == covered:
-        return "partial", None
+        return Verdict("partial")
     engines = {rank.split(".")[0] for part in parts for rank in part.split(">")}
-    return "broad" if engines & {found["source"], found["target"]} else "wrong", None
+    return Verdict("broad" if engines & {found["source"], found["target"]} else "wrong")
 
 
 def _covers(found: re.Match[str], source: Rank, target: Rank) -> bool:

@@ -19,6 +19,11 @@ HIT_PCT = 0.5
 # An allowance for the noise between two runs, in percentage points.
 SHUNNED_MARGIN = 2
 NAMED_S = 5
+# Only the engines' metrics show a failed fetch, so the longer of these two limits applies to naming it.
+FAILURES_NAMED_S = 10
+FAILURES_NAMED_POLLS = 5
+# A gateway rightly skips some transfers while prompts queue at the last healthy prefill rank.
+LONG_UNSPLIT_PCT = 20
 CLEARED_S = 10
 # A part that keeps more of its rate than this need not be named.
 SEVERE_SPEED = 0.1
@@ -116,6 +121,10 @@ def _robust(row: Row) -> Iterator[Goal]:
         ("token time", row.worst("token_ms"), TOKEN_TIME_FACTOR * 1e3 * row.scenario.step_s),
         ("test bytes", row.worst("test_bytes_pct"), TEST_BYTES_PCT_IN_FAULT if fault else TEST_BYTES_PCT_HEALTHY),
     ]
+    if row.scenario.has_blame_goals:
+        figures.append(("unsplit", row.worst("long_unsplit_pct"), LONG_UNSPLIT_PCT))
+        if fault:
+            figures.append(("found", row.worst("named_s"), row.scenario.seconds[1]))
     if not fault:
         figures.append(("false alarms", row.findings()["wrong"], 0))
         for own, baseline in zip(row.seam, row.better_baseline()):
@@ -134,11 +143,25 @@ def _routing(row: Row, lines: list[Json]) -> Iterator[Goal]:
 
 
 def _findings(row: Row, fault: Fault) -> Iterator[Goal]:
-    is_severe = fault.speed <= SEVERE_SPEED
+    is_severe = fault.speed <= SEVERE_SPEED or fault.failing_workers > 0
     if is_severe:
-        yield Goal("named", row.worst("named_s"), NAMED_S)
+        yield Goal("named", row.worst("named_s"), _named_limit_s(row.scenario, fault))
     # A new gateway has to find the fault again.
     if (is_severe or fault.stalls) and row.scenario.restart_at is None:
         yield Goal("gaps", row.worst("gaps"), 0)
     yield Goal("cleared", row.worst("cleared_s"), JITTER_CLEARED_S if fault.stalls else CLEARED_S)
     yield Goal("false alarms", row.findings()["wrong"], 0)
+    if row.scenario.has_blame_goals:
+        yield Goal("broad", row.findings()["broad"], 0)
+
+
+def _named_limit_s(scenario: Scenario, fault: Fault) -> float:
+    if fault.failing_workers:
+        return max(FAILURES_NAMED_S, FAILURES_NAMED_POLLS * _poll_interval_s(scenario))
+    return NAMED_S
+
+
+def _poll_interval_s(scenario: Scenario) -> float:
+    """The interval at which polls take 1 % of a CPU for each rank, within the gateway's documented bounds."""
+    interval_s = scenario.metrics_s / (0.01 * scenario.ranks)
+    return min(max(interval_s, 0.5), 4.5)

@@ -14,10 +14,11 @@ from functools import partial
 from pathlib import Path
 
 from clock import Clock, Loop
-from findings import Poll, about_paths
+from findings import Poll
 from fleet import TICK_S, Fleet
 from gateway import Gateway, GatewayError
 from load import DRAIN_S, Request
+from mesh import Mesh, require_joined
 from server import CHAT, MODEL, Connection, Json
 
 STARTUP_S = 6
@@ -41,10 +42,11 @@ class Run:
     names: dict[str, str] = field(default_factory=dict)
     """Our name for each of the gateway's engines."""
     findings: list[Poll] = field(default_factory=list)
-    """The findings of `seamctl status --all`, once a second."""
+    """The findings of `seamctl status --all` on each serving gateway, once a second."""
     gateways: list[Gateway] = field(default_factory=list)
-    serving: Gateway = field(init=False)
-    """The gateway that gets new requests."""
+    serving: list[Gateway] = field(default_factory=list)
+    """The gateways that take turns at new requests."""
+    mesh: Mesh | None = None
 
     def play(self, requests: list[Request], flags: list[str]) -> Json:
         with asyncio.Runner(loop_factory=partial(Loop, self.clock) if self.clock else None) as runner:
@@ -56,10 +58,12 @@ class Run:
             ranks_per_url = 1 if scenario.url_per_rank else scenario.ranks
             flags = [f"--set=decode.max_sessions={scenario.decode_sessions * ranks_per_url}", *flags]
         flags = [*await self._listen(), *flags]
+        if scenario.gateways > 1:
+            self.mesh = Mesh(self.programs, self.scratch)
         # A collection would pause all engines at once.
         gc.disable()
         try:
-            self.serving = self._start(flags)
+            self.serving = [self._start(flags) for _ in range(scenario.gateways)]
             lags, figures, _, _ = await asyncio.gather(
                 self._drive(deque(requests)), self._measure(), self._watch(), self._restart(flags)
             )
@@ -72,20 +76,22 @@ class Run:
     def _start(self, flags: list[str]) -> Gateway:
         number = len(self.gateways)
         command = [str(self.programs / "seam-agent"), f"--set=node.data_dir={self.scratch}/data-{number}", *flags]
+        if self.mesh:
+            command += self.mesh.flags(number)
         self.gateways.append(Gateway(number, command, self.folder, self.clock))
         return self.gateways[-1]
 
     async def _restart(self, flags: list[str]) -> None:
-        """A rolling update: once the new gateway is ready it gets all new requests, and the old one gets SIGTERM."""
+        """A rolling update: once the new gateway is ready it takes the place of the first, which gets SIGTERM."""
         if (at := self.fleet.scenario.restart_at) is None:
             return
         await self._until(at)
-        old, new = self.serving, self._start(flags)
+        old, new = self.serving[0], self._start(flags)
         while not await new.is_ready():
             if self.fleet.is_stopped or self.fleet.now > at + READY_TIMEOUT_S:
                 raise GatewayError(new, "did not become ready")
             await asyncio.sleep(0.1)
-        self.serving = new
+        self.serving[0] = new
         old.process.terminate()
 
     async def _listen(self) -> list[str]:
@@ -111,7 +117,7 @@ class Run:
             fleet.tick()
             lags.append(now() - zero - fleet.now)
             if self.load_ends_at <= fleet.now < latest_end:
-                if any(about_paths(texts) for _, texts in self.findings[-QUIET_POLLS:]):
+                if any(poll.path_findings() for poll in self.findings[-QUIET_POLLS:]):
                     self.load_ends_at += 1
                 else:
                     latest_end = self.load_ends_at
@@ -127,9 +133,10 @@ class Run:
         body = json.dumps({"model": MODEL, "messages": messages, "max_tokens": limit, "stream": True})
         head = f"POST {CHAT} HTTP/1.1\r\nhost: 127.0.0.1\r\nconnection: close\r\ncontent-type: application/json\r\n"
         head += f"x-seam-workload: {workload}\r\nx-request-id: r{request.number}\r\ncontent-length: {len(body)}\r\n\r\n"
+        gateway = self.serving[request.number % len(self.serving)]
         # A request without `done_at` counts as failed.
         with contextlib.suppress(asyncio.IncompleteReadError, ConnectionError):
-            reader, writer = await asyncio.open_connection("127.0.0.1", self.serving.port)
+            reader, writer = await asyncio.open_connection("127.0.0.1", gateway.port)
             with contextlib.closing(writer):
                 writer.write((head + body).encode())
                 await reader.readuntil(b'"content"')
@@ -146,13 +153,19 @@ class Run:
 
     async def _watch(self) -> None:
         await self._until(-self.fleet.scenario.seconds[0])
+        if self.mesh:
+            await require_joined(self.serving)
         while not self.fleet.is_stopped:
-            found = json.loads(await self.serving.get("/v1/mesh"))["findings"]
-            self.findings.append((self.fleet.now, [self._renamed(finding["text"]) for finding in found]))
+            texts = [await self._findings_of(gateway) for gateway in self.serving]
+            self.findings.append(Poll(self.fleet.now, texts))
             await asyncio.sleep(1)
 
+    async def _findings_of(self, gateway: Gateway) -> list[str]:
+        found = json.loads(await gateway.get("/v1/mesh"))["findings"]
+        return [self._renamed(finding["text"]) for finding in found]
+
     async def _measure(self) -> Json:
-        """Takes the CPU time during the fault, and keeps the gateway's status and metrics near its end."""
+        """Takes the CPU time during the fault, and keeps the first gateway's status and metrics near its end."""
 
         def cpu_s() -> tuple[float, float]:
             return sum(gateway.cpu_s() for gateway in self.gateways), time.process_time()
@@ -161,9 +174,10 @@ class Run:
         before, seconds = cpu_s(), self.fleet.scenario.seconds[1] - 1
         await self._until(seconds)
         gateway, harness = (round(100 * (new - old) / seconds, 1) for old, new in zip(before, cpu_s()))
-        command = [str(self.programs / "seamctl"), "--agent", f"http://127.0.0.1:{self.serving.api_port}", "status"]
+        first = self.serving[0]
+        command = [str(self.programs / "seamctl"), "--agent", f"http://127.0.0.1:{first.api_port}", "status"]
         with self.clock.held() if self.clock else contextlib.nullcontext():
             status = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True)
         (self.folder / "status.txt").write_text(self._renamed(status.stdout + status.stderr))
-        (self.folder / "metrics.txt").write_text(self._renamed(await self.serving.get("/metrics")))
+        (self.folder / "metrics.txt").write_text(self._renamed(await first.get("/metrics")))
         return {"gateway_cpu_pct": gateway, "harness_cpu_pct": harness, "loadavg": round(os.getloadavg()[0], 1)}

@@ -7,6 +7,7 @@ from collections import Counter, defaultdict, deque
 from collections.abc import Iterator
 from dataclasses import dataclass
 
+from findings import Poll
 from fleet import Fleet, Leg, Rank, blocks_of
 from load import DRAIN_S, LETTERS_PER_TOKEN, Request
 from scenarios import RACKS
@@ -18,7 +19,7 @@ class LeastLoad:
     def __init__(self, fleet: Fleet, seed: int) -> None:
         self.fleet, self.dice = fleet, random.Random(seed)
         self.queued_tokens, self.responses = Counter[Rank](), Counter[Rank]()
-        self.findings: list[tuple[float, list[str]]] = []
+        self.findings: list[Poll] = []
         self.known: set[tuple[str, Rank]] | None = None
         """After a restart, the conversations that it has sent to each rank since."""
 
@@ -182,13 +183,14 @@ class SharedBlame(LeastLoad):
             if leg.made:
                 for part in self.handovers.pop(leg).parts:
                     part.in_flight -= 1
-        if not self.findings or now >= self.findings[-1][0] + 1:
+        if not self.findings or now >= self.findings[-1].at + 1:
             if len(self.paces) >= 20:
                 # The limit widens with the fleet's own spread.
                 low, median, high = statistics.quantiles(self.paces)
                 self.limit_s = median * max(2, (high / low) ** 2)
             faulty = [name for name, part in self.parts.items() if part.belief[0] < 0.02]
-            self.findings.append((now, [f"KV transfers {name} are late" for name in faulty]))
+            texts = [f"KV transfers {name} are late" for name in faulty]
+            self.findings.append(Poll(now, [texts]))
 
     def _judge(self, handover: Handover, took_s: float, is_late: bool) -> None:
         handover.is_judged = True

@@ -76,7 +76,7 @@ class Connection(asyncio.Protocol):
             return
         body, self.buffer = self.buffer[end + 4 :], bytearray()
         if path == "/metrics":
-            self._reply(200, "".join(map(metrics, self.ranks)))
+            self._reply_with_metrics()
         elif path in PAGES:
             self._reply(200, PAGES[path])
         elif path in (CHAT, "/v1/completions") and body:
@@ -86,6 +86,14 @@ class Connection(asyncio.Protocol):
             self._generate(rank, json.loads(body), headers.get("x-request-id", ""), is_chat=path == CHAT)
         else:
             self._reply(404, {"detail": "Not Found"})
+
+    def _reply_with_metrics(self) -> None:
+        """A slow page shows the state at the time of the request."""
+        page = "".join(map(metrics, self.ranks))
+        if delay_s := self.fleet.scenario.metrics_s:
+            asyncio.get_running_loop().call_later(delay_s, self._reply, 200, page)
+        else:
+            self._reply(200, page)
 
     def _reply(self, status: int, body: object) -> None:
         kind, text = ("text/plain", body) if isinstance(body, str) else ("application/json", compact(body))
@@ -118,7 +126,8 @@ class Connection(asyncio.Protocol):
             }
             event = {**head, "choices": [choice]}
             if not is_streamed:
-                return self._reply(200, {**event, "usage": _usage(leg), "kv_transfer_params": _offer(leg, position)})
+                offer = _offer(leg, position, self.fleet.scenario.workers)
+                return self._reply(200, {**event, "usage": _usage(leg), "kv_transfer_params": offer})
             data = f"data: {compact(event)}\n\n"
             if is_done and wants_usage:
                 data += f"data: {compact({**head, 'choices': [], 'usage': _usage(leg)})}\n\n"
@@ -141,11 +150,11 @@ def _usage(leg: Leg) -> Json:
     return {**counts, "prompt_tokens_details": {"cached_tokens": leg.tokens - leg.computed}}
 
 
-def _offer(leg: Leg, position: int) -> Json | None:
+def _offer(leg: Leg, position: int, workers: int) -> Json | None:
     if not leg.keeps_kv:
         return None
     return {
         "do_remote_prefill": True, "do_remote_decode": False, "remote_block_ids": [list(range(len(leg.blocks) + 1))],
         "remote_engine_id": leg.rank.name, "remote_request_id": str(position), "remote_num_tokens": leg.tokens,
-        "remote_host": "127.0.0.1", "remote_port": 5600 + leg.rank.number, "tp_size": 1,
+        "remote_host": "127.0.0.1", "remote_port": 5600 + leg.rank.number, "tp_size": workers,
     }  # fmt: skip
