@@ -48,10 +48,17 @@ class Events:
                 pulls[tuple(prompt["tag"])].append([pair, start, round(it["seconds"], 3), int(it["ok"])])
         return pulls
 
+    def failed_pulls(self) -> list[float]:
+        """When each failed pull ended, in order."""
+        return sorted(it["at"] + it["seconds"] for it in self._by_kind["pulled"] if not it["ok"])
+
+    def split(self) -> set[Tag]:
+        """The requests that a prefill engine computed for a decode engine."""
+        return {tuple(self._prompts[id]["tag"]) for id in self._ids("held")}
+
     def unsplit(self) -> set[Tag]:
         """The requests that no prefill engine computed for a decode engine."""
-        split = {tuple(self._prompts[id]["tag"]) for id in self._ids("held")}
-        return {tuple(it["tag"]) for it in self._by_kind["prompt"]} - split
+        return {tuple(it["tag"]) for it in self._by_kind["prompt"]} - self.split()
 
     def cached_share(self) -> float:
         """The share of the load's prompt tokens that were cached on the engine that computed them."""

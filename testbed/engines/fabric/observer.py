@@ -69,7 +69,7 @@ class Observer:
         now, still_open = time.monotonic(), {}
         self.polls += 1
         for finding in json.loads(body)["findings"]:
-            text = _with_host_names(finding["text"])
+            text = with_host_names(finding["text"])
             gist = re.sub(r"(?<![\w.])\d[\d.,:]*", "", text)
             if gist not in self._open:
                 self._open[gist] = [now, now, text]
@@ -87,7 +87,7 @@ class Observer:
 
         def read() -> None:
             for labels, value in GFS.findall(get(f"{api}/metrics") or ""):
-                found = dict(re.findall(r'(\w+)="([^"]*)"', _with_host_names(labels)))
+                found = dict(re.findall(r'(\w+)="([^"]*)"', with_host_names(labels)))
                 pair = f"{found.get('source') or (agent.name if agent else '')}>{found['peer']}"
                 points, gfs = self._gfs.setdefault((pair, api + labels), []), round(float(value), 2)
                 if abs(gfs - (points[-1][1] if points else 0)) >= GFS_STEP:
@@ -96,5 +96,5 @@ class Observer:
         self._repeat(GFS_EVERY_S, read)
 
 
-def _with_host_names(text: str) -> str:
+def with_host_names(text: str) -> str:
     return re.sub(r"\b(10\.1\.0\.\d+)-8000\b", lambda found: NAMES[found[1]], text)

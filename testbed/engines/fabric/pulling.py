@@ -20,6 +20,7 @@ from vllm import envs
 from vllm.distributed.kv_transfer.kv_connector.v1.nixl.stats import NixlKVConnectorStats
 from vllm.v1.outputs import KVConnectorOutput
 
+import failures
 import tags
 import thrift  # noqa: F401
 import timed_gpu
@@ -51,6 +52,7 @@ class PullingNixl(timed_links.TimedNixl):
         self.done: queue.SimpleQueue[wire.Pull] = queue.SimpleQueue()
         self.pullers: dict[str, wire.Puller] = {}
         self.stalls = Stalls(Path(os.environ["FABRIC_STALLS"]))
+        self.failures = Path(os.environ["FABRIC_FAILURES"])
         # The requests that are not the load's.
         self.untagged: set[str] = set()
         self.events = os.open(os.environ["FABRIC_EVENTS"], os.O_WRONLY | os.O_APPEND | os.O_CREAT)
@@ -98,6 +100,10 @@ class PullingNixl(timed_links.TimedNixl):
             return
         pull.stall_s = self.stalls.draw_s()
         self.log("posted", id=order.remote.request_id)
+        if failures.is_ordered(self.failures, order.remote.host, os.environ["FABRIC_HOST"]):
+            pull.ended = pull.posted
+            self.done.put(pull)
+            return
         if order.remote.host not in self.pullers:
             self.pullers[order.remote.host] = wire.Puller(order.remote.host, self.done)
         self.pullers[order.remote.host].posted.put(pull)

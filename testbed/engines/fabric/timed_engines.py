@@ -4,12 +4,13 @@ import json
 import os
 import socket
 import urllib.request
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 
+import failures
 import fleet
 import stalls
 from events import BLOCK_TOKENS, Events
@@ -33,7 +34,13 @@ CONNECTORS = {
 
 @contextmanager
 def running(
-    hosts: list[Host], installed: Path, launcher: Path, state: Path, logs: Path, decode_sessions: int | None
+    hosts: list[Host],
+    installed: Path,
+    launcher: Path,
+    state: Path,
+    logs: Path,
+    decode_sessions: int | None,
+    decode_flags: Sequence[str] = (),
 ) -> Iterator[None]:
     write_model(state / MODEL, installed)
     (state / "factor").write_text(str(DILATION))
@@ -44,21 +51,24 @@ def running(
             for host, connection in zip(group, connections):
                 # The engine is killed when this connection closes.
                 connection.connect(str(launcher))
-                connection.sendall(_launch(host, state, logs, decode_sessions))
+                connection.sendall(_launch(host, state, logs, decode_sessions, decode_flags))
             for host, connection in zip(group, connections):
                 wait_until(partial(_is_healthy, host, connection), fleet.START_TIMEOUT_S, f"{host.name} is healthy")
         yield
 
 
-def _launch(host: Host, state: Path, logs: Path, decode_sessions: int | None) -> bytes:
+def _launch(host: Host, state: Path, logs: Path, decode_sessions: int | None, decode_flags: Sequence[str]) -> bytes:
     flags = [*fleet.FLAGS, "--host", "0.0.0.0", "--block-size", str(BLOCK_TOKENS), "--model", str(state / MODEL)]
     flags += ["--kv-cache-memory-bytes", str(KV_TOKENS * KV_BYTES_PER_TOKEN)]
     flags += ["--distributed-executor-backend", "pulling.PullingNixl"]
     flags += ["--kv-transfer-config", json.dumps(CONNECTORS[host.role])]
     if host.role == "decode" and decode_sessions:
         flags += ["--max-num-seqs", str(decode_sessions)]
+    if host.role == "decode":
+        flags += decode_flags
     environment = {
         "FABRIC_EVENTS": str(state / "events"),
+        "FABRIC_FAILURES": str(failures.file_of(state)),
         "FABRIC_HOST": host.name,
         "FABRIC_STALLS": str(stalls.file_of(state, host.name)),
         "TIMED_GPU_FACTOR": str(state / "factor"),
@@ -84,21 +94,27 @@ def clean(state: Path) -> None:
     A KV cache that expired during the next heat would look like a fault there.
     """
     log = state / "events"
+    # A pause would wait until the KV caches of failed pulls have expired.
+    _free_held(Events(log))
     for host in HOSTS.values():
         _control(host, "/pause?mode=abort&clear_cache=false")
         _control(host, "/resume")
 
     def is_clean() -> bool:
         events = Events(log)
-        for name, id in events.held():
-            with ThreadPoolExecutor(1) as thread:
-                thread.submit(_notify, HOSTS[name], id).result()
+        _free_held(events)
         return not events.held() and not events.has_pulls_in_flight()
 
     wait_until(is_clean, 60, "the engines hold no KV caches")
     for host in HOSTS.values():
         _control(host, "/reset_prefix_cache")
     os.truncate(log, 0)
+
+
+def _free_held(events: Events) -> None:
+    for name, id in events.held():
+        with ThreadPoolExecutor(1) as thread:
+            thread.submit(_notify, HOSTS[name], id).result()
 
 
 def _control(host: Host, route: str) -> None:
