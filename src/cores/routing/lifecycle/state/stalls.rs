@@ -44,7 +44,8 @@ impl RequestState {
         if let Some(why) = self.hedge_reason(fleet) {
             return Some(Remedy::Hedge(why));
         }
-        let hangs = is_responder && fleet.overdue_handover(self.number).is_some_and(|it| it.hangs(fleet.now));
+        let is_overdue = fleet.overdue_handover(self.number).is_some_and(|it| it.hangs(fleet.now));
+        let hangs = is_responder && (is_overdue || fleet.waits_on_failing_path(self.number));
         let is_ignored = || match fleet.engines.is_ignored(fleet.now, target) {
             true => Some("the engine answers no requests"),
             false if hangs => Some(KV_HANGS),

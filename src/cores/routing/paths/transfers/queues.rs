@@ -57,8 +57,8 @@ impl Transfers {
             // An engine may not say why its requests wait. A test is sent only if there is capacity for it.
             let may_be_fetching = are_all_fetching && (tells_fetching || transfer.is_test());
             // The legs of a path that is known to hang stay in the count, even after their clients have left.
-            let is_fetching =
-                may_be_fetching && (transfer.is_test() || !estimates.has_other_losing_path_to(transfer.path));
+            let is_hidden = estimates.has_other_losing_path_to(transfer.path) && !estimates.is_losing(transfer.path);
+            let is_fetching = may_be_fetching && (transfer.is_test() || !is_hidden);
             if is_overdue && is_fetching {
                 let late = transfer.late_at(cx.now, true);
                 self.report_late(transfer, late);
