@@ -161,3 +161,19 @@ fn no_import_cycle_has_more_than_five_files() {
     let large: BTreeSet<_> = reach.iter().map(cycle_of).filter(|cycle| cycle.len() > MAX_CYCLE).collect();
     assert!(large.is_empty(), "move what these files share into a file that imports none of them: {large:#?}");
 }
+
+#[test]
+fn the_components_of_the_routing_core_know_nothing_of_what_wires_them() {
+    const COMPONENTS: [&str; 8] = ["request", "response", "engines", "health", "paths", "cache", "placement", "queue"];
+    const WIRING: [&str; 3] = ["fleet", "lifecycle", "router"];
+    let is_in = |module: &str, folders: &[&str]| {
+        let folder = module.strip_prefix("cores::routing::").and_then(|rest| rest.split("::").next());
+        folder.is_some_and(|folder| folders.contains(&folder))
+    };
+    let graph = imports();
+    let mut forbidden = Vec::new();
+    for (from, targets) in graph.iter().filter(|(from, _)| is_in(from, &COMPONENTS)) {
+        forbidden.extend(targets.iter().filter(|to| is_in(to, &WIRING)).map(|to| (from, to)));
+    }
+    assert_eq!(forbidden, []);
+}

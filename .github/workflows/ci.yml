@@ -57,10 +57,10 @@ jobs:
         with:
           tool: cargo-deny@0.19.0
       # These run their engines in a network namespace.
-      - if: contains(fromJSON('["sglang", "mooncake", "emulated", "streams", "llama", "wrong", "manual", "fabric-race", "kv-probes", "fleets", "lmcache", "nixl-push"]'), matrix.stage)
+      - if: contains(fromJSON('["sglang", "mooncake", "emulated", "streams", "llama", "wrong", "manual", "fabric-race", "kv-probes", "fleets", "lmcache", "nixl-push", "failing-fetches", "differential"]'), matrix.stage)
         run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
       - run: .ci/run ${{ matrix.stage }}
-      - if: ${{ !cancelled() && contains(fromJSON('["sglang", "emulated"]'), matrix.stage) }}
+      - if: ${{ !cancelled() && contains(fromJSON('["sglang", "emulated", "differential"]'), matrix.stage) }}
         run: SEAM_ENGINE_RELEASE=older .ci/run ${{ matrix.stage }}
 
   oldest-rust:

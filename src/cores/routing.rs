@@ -37,17 +37,16 @@ pub use engines::{
 };
 pub use fleet::{Fleet, PeerUpdate};
 pub use health::{
-    Check, CheckMode, CheckReport, CheckResult, Finding, Grade, LastResult, ModelResults, NamedSubject, NotExcluded,
-    Part, Sample, SharedCheck, Subject,
+    Check, CheckMode, CheckReport, CheckResult, CheckTarget, Finding, Grade, LastResult, ModelResults,
+    NamedCheckTarget, NotExcluded, Part, Sample, SharedCheck,
 };
 pub use lifecycle::{
-    Cause, Failure, LegEnd, Move, MoveCause, NoPlacement, Placement, PlacementQuery, Progress, RejectReason, Rejection,
-    Remedy, Step, StepResult, Trace, Verdict,
+    LegEnd, Move, MoveCause, NoPlacement, Placement, Progress, Remedy, Step, StepResult, Trace, Verdict,
 };
 pub(crate) use lifecycle::{QUEUE_FULL, RequestState};
 pub use paths::{TestEvent, TestReason, TransferTest};
 pub(crate) use placement::OfferedEndpoint;
-pub use placement::{LeaseTerms, Weights};
+pub use placement::{LeaseTerms, PlacementQuery, Weights};
 pub use queue::WaitReason;
 pub use report::{
     Attempt, Decision, Diagnosis, DownReason, EngineView, NotSplit, PairView, PathChoice, PathFinding, Phase, RankView,
@@ -55,11 +54,13 @@ pub use report::{
 };
 pub(crate) use report::{Avoidance, CacheView, Coverage, MatrixCell, Topic, summarize};
 pub use request::{
-    Additions, BadBody, Class, Demand, Extras, Leg, Lookup, Pieces, Request, ResumePlan, Route, Unsplittable,
+    Additions, BadBody, Class, Extras, Leg, Lookup, Pieces, RejectReason, Rejection, Request, RequestProfile,
+    ResumePlan, Route, Unsplittable,
 };
 pub(crate) use request::{Outline, Parts};
 pub use response::{
-    Cut, CutSearch, Interruption, MergeError, Mismatch, ResponseMerger, Search, TextSearch, Transcript, Usage, glance,
+    Cause, Cut, CutSearch, Failure, Interruption, MergeError, Mismatch, ResponseMerger, Search, TextSearch, Transcript,
+    Usage, glance,
 };
 pub(crate) use response::{Signs, response_key};
 pub use router::{Input, Output, Router};

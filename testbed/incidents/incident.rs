@@ -234,6 +234,8 @@ pub(crate) enum FaultKind {
     FailingWorker,
     /// They hang, and fail after 7 s.
     HangingNic,
+    /// They hang for as long as the fault lasts. No seed draws this.
+    SilentNic,
     /// The metrics time out, and the health check does not.
     LateMetrics,
     /// All status routes time out, and requests are served.
@@ -269,7 +271,12 @@ impl FaultKind {
     pub(crate) fn is_of_nic(self) -> bool {
         matches!(
             self,
-            Self::SlowNic(_) | Self::StallingNic(_) | Self::FailingNic | Self::FailingWorker | Self::HangingNic
+            Self::SlowNic(_)
+                | Self::StallingNic(_)
+                | Self::FailingNic
+                | Self::FailingWorker
+                | Self::HangingNic
+                | Self::SilentNic
         )
     }
 

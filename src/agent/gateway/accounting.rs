@@ -14,7 +14,8 @@ use super::state::Gateway;
 use super::{log, traces};
 use crate::cores::console::traffic::Counts;
 use crate::cores::routing::{
-    Attempt, Cause, Demand, RequestRecord, ServingMode, Span, Stage, StageKind, TimedRequest, Trace, Unsplittable,
+    Attempt, Cause, RequestProfile, RequestRecord, ServingMode, Span, Stage, StageKind, TimedRequest, Trace,
+    Unsplittable,
 };
 use crate::engines::aborts::ABORTED;
 
@@ -114,7 +115,7 @@ impl Accounting {
         gateway: &Arc<Gateway>,
         id: &str,
         caller: &Caller,
-        (demand, is_known_model): (&Demand, bool),
+        (demand, is_known_model): (&RequestProfile, bool),
         span: Option<Span>,
     ) -> Self {
         let entry = gateway.log.add(RequestRecord {

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::probes::Timing;
 use super::state::Gateway;
-use crate::cores::routing::{Check, CheckResult, Fleet, Grade, Route, Sample, Subject, Target};
+use crate::cores::routing::{Check, CheckResult, CheckTarget, Fleet, Grade, Route, Sample, Target};
 use crate::engines::copy_prompt::{CopyPrompt, PromptKind};
 use exchange::{Exchange, NoOutput, Output};
 
@@ -36,7 +36,7 @@ pub(super) async fn run(gateway: Weak<Gateway>) {
             running.remove(&finished.map_or_else(|error| error.id(), |(id, ())| id));
         }
         let Some(gateway) = gateway.upgrade().filter(|gateway| !gateway.handle.is_stopping()) else { return };
-        let subjects: Vec<Subject> = running.values().copied().collect();
+        let subjects: Vec<CheckTarget> = running.values().copied().collect();
         for check in gateway.cores.router.read(|fleet, now| fleet.checker().due_checks(now, &subjects)) {
             let subject = check.legs.ids();
             running.insert(tasks.spawn(perform(gateway.clone(), check)).id(), subject);
@@ -88,7 +88,12 @@ fn sample(prompt: &CopyPrompt, grade: Grade, output: &Output) -> Option<Sample> 
 }
 
 /// Sends a prompt, and grades the output.
-async fn ask(gateway: &Arc<Gateway>, check: &Check, legs: &Subject<Target>, prompt: &CopyPrompt) -> (Grade, Output) {
+async fn ask(
+    gateway: &Arc<Gateway>,
+    check: &Check,
+    legs: &CheckTarget<Target>,
+    prompt: &CopyPrompt,
+) -> (Grade, Output) {
     let (model, engine) = (&check.model, legs.target.engine.kind);
     let route = if check.is_chat { Route::Chat } else { Route::Completions };
     let output = async {

@@ -18,7 +18,7 @@ use super::shares::Claim;
 use super::state::Gateway;
 use super::{body, broadcast, choices, forms, headers, respond, traces};
 use crate::base::model::Workload;
-use crate::cores::routing::{Class, Demand, Request, Route};
+use crate::cores::routing::{Class, Request, RequestProfile, Route};
 use crate::io::config::GatewayOptions;
 
 const WORKLOAD: &str = "x-seam-workload";
@@ -178,7 +178,7 @@ fn class(
     gateway: &Gateway,
     named: Option<&HeaderValue>,
     client: Option<&str>,
-    demand: &Demand,
+    demand: &RequestProfile,
 ) -> Result<(Arc<Workload>, Class), GatewayError> {
     let all = gateway.classes();
     let find = |name: &[u8]| {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::cores::routing::{Check, Grade, NamedSubject, Sample};
+use crate::cores::routing::{Check, Grade, NamedCheckTarget, Sample};
 use crate::engines::copy_prompt::PromptKind;
 
 /// The limit on recorded endpoints and pairs. Further ones count as not checked.
@@ -34,7 +34,7 @@ pub(crate) struct Probes {
 pub(crate) struct ProbeLog {
     /// The prompts that were sent. A split one counts once.
     pub(crate) prompts: usize,
-    pub(crate) subjects: BTreeMap<NamedSubject, Probes>,
+    pub(crate) subjects: BTreeMap<NamedCheckTarget, Probes>,
 }
 
 impl Probes {

@@ -29,8 +29,8 @@ use crate::agent::rpc::RouteRpc;
 use crate::base::model::RequestId;
 use crate::cores::policy::forecast::Forecast;
 use crate::cores::routing::{
-    Cause, Demand, Failure, Input, Leg, NoPlacement, Output, Phase, Placement, PlacementQuery, RejectReason, Rejection,
-    Request, Route, StageKind, Step, StepResult, Target, Usage, response_key,
+    Cause, Failure, Input, Leg, NoPlacement, Output, Phase, Placement, PlacementQuery, RejectReason, Rejection,
+    Request, RequestProfile, Route, StageKind, Step, StepResult, Target, Usage, response_key,
 };
 use crate::engines::signals::PromptCounts;
 use crate::io::config::GatewayOptions;
@@ -126,7 +126,7 @@ impl Proxy {
         if let Some(rejection) = request.reject_if_longer_than(limit) {
             return Err(proxy.reject(rejection));
         }
-        let demand = Demand { body_bytes: request.len() as u64, ..request.demand.clone() };
+        let demand = RequestProfile { body_bytes: request.len() as u64, ..request.demand.clone() };
         let (workload, limits) =
             proxy.caller.definition.as_ref().map(|(it, limits)| (it.name.clone(), *limits)).unzip();
         let input = Input::Begin { request: proxy.id, name, demand, class, workload, limits, deadline };
@@ -144,7 +144,7 @@ impl Proxy {
     fn new(
         gateway: Arc<Gateway>,
         caller: Arc<Caller>,
-        demand: &Demand,
+        demand: &RequestProfile,
         accounting: Accounting,
         body_memory: Claim,
     ) -> (Box<Self>, String) {

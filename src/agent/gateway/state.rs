@@ -19,7 +19,7 @@ use crate::agent::actors::handles::Cores;
 use crate::agent::engine::admin::EngineAdmin;
 use crate::agent::http::EngineClient;
 use crate::base::model::{NodeName, Workload, WorkloadName};
-use crate::cores::routing::{Demand, EngineId, RequestRecord, ResumeMode, Span};
+use crate::cores::routing::{EngineId, RequestProfile, RequestRecord, ResumeMode, Span};
 use crate::io::config::{AgentConfig, GatewayConfig, GatewayOptions};
 
 /// A running gateway.
@@ -91,7 +91,7 @@ impl Gateway {
     }
 
     /// Whether the gateway tries to resume the response to this request.
-    pub(super) fn resumes(&self, demand: &Demand) -> bool {
+    pub(super) fn resumes(&self, demand: &RequestProfile) -> bool {
         demand.is_streamed && self.option(GatewayOptions::resume) != ResumeMode::Off
     }
 

@@ -16,7 +16,7 @@ use crate::agent::pair_reports::{GrayPair, REPEAT_INTERVAL};
 use crate::agent::rpc::client::call_one;
 use crate::agent::rpc::{Ack, Rpc};
 use crate::base::model::NodeName;
-use crate::cores::routing::{Input, Route, Subject, Target, TestEvent, TransferTest};
+use crate::cores::routing::{CheckTarget, Input, Route, Target, TestEvent, TransferTest};
 
 /// How often the router is asked for tests: while all pairs are clear, and while some are not.
 const CLEAR_INTERVAL: Duration = Duration::from_millis(250);
@@ -37,7 +37,7 @@ pub(super) async fn test(gateway: Weak<Gateway>) {
             running.remove(&finished.map_or_else(|error| error.id(), |(id, ())| id));
         }
         let Some(gateway) = gateway.upgrade().filter(|gateway| !gateway.handle.is_stopping()) else { return };
-        let subjects: Vec<Subject> = running.values().copied().collect();
+        let subjects: Vec<CheckTarget> = running.values().copied().collect();
         let (due, is_clear) =
             gateway.cores.router.read(|fleet, now| (fleet.due_tests(now, &subjects), fleet.paths.is_all_clear()));
         for test in due {
@@ -62,7 +62,7 @@ async fn perform(gateway: Arc<Gateway>, TransferTest { legs, model, tokens, .. }
         }
         Ok(Err(NoOutput::Broken)) => {
             let process = |leg: &Target| (leg.endpoint.engine, leg.engine.process);
-            let processes = Subject { prefill: legs.prefill.as_ref().map(process), target: process(&legs.target) };
+            let processes = CheckTarget { prefill: legs.prefill.as_ref().map(process), target: process(&legs.target) };
             report_test(&gateway, TestEvent::Broken(processes));
             "failed"
         }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{BadBody, Blocks, Pieces, Refusal};
-use crate::cores::routing::{self, Additions, Demand, Leg, Request, Unsplittable};
+use crate::cores::routing::{self, Additions, Leg, Request, RequestProfile, Unsplittable};
 use crate::engines::connector::LegFields;
 use crate::engines::connector::sglang::bootstrap_fields;
 use crate::engines::{Feature, Features};
@@ -101,16 +101,16 @@ impl Ask {
     }
 
     fn of(route: Route, request: Request) -> Self {
-        let Demand { model, tokens, unsplittable, features, blocks, .. } = request.demand.clone();
+        let RequestProfile { model, tokens, unsplittable, features, blocks, .. } = request.demand.clone();
         let unsplittable = unsplittable.or(features.intersection(NEVER_SPLIT).first().map(Unsplittable::Feature));
         let (model, whole) = (model.as_deref().map(str::to_owned), unsplittable.map(Unsplittable::as_str));
         Self { route, model, tokens, whole, blocks, fetches: request.demand.fetches_media, request }
     }
 
     /// Builds the demand from the public fields, because callers may have changed them.
-    pub(super) fn demand(&self) -> Demand {
+    pub(super) fn demand(&self) -> RequestProfile {
         let parsed = &self.request.demand;
-        Demand {
+        RequestProfile {
             route: self.route.real(),
             model: self.model.as_deref().map(Into::into),
             tokens: self.tokens.min(u32::MAX.into()),

@@ -5,6 +5,7 @@
 
 mod adapters;
 mod address;
+mod admission;
 mod agent_pause;
 mod calibration;
 mod capacity;
@@ -31,6 +32,7 @@ mod status;
 mod target;
 
 pub use address::Address;
+pub(super) use admission::Admission;
 pub(super) use endpoint::{Endpoint, MAX_QUEUE_US, Work};
 pub use endpoint_name::EndpointName;
 pub use engine::EngineRole;

@@ -24,7 +24,7 @@ use super::paths::Paths;
 use super::placement::{History, LeaseTerms, Placer, Weights};
 use super::queue::{DemandMeter, Queue};
 use super::report::UnsplitRuns;
-use super::request::Demand;
+use super::request::RequestProfile;
 use crate::base::model::NodeName;
 use crate::engines::State;
 pub use peers::PeerUpdate;
@@ -91,7 +91,7 @@ impl Fleet {
     }
 
     /// The engine that has the response which the request continues, if that is known.
-    pub(super) fn storing_engine(&self, demand: &Demand) -> Option<EngineId> {
+    pub(super) fn storing_engine(&self, demand: &RequestProfile) -> Option<EngineId> {
         self.placement.affinity.storing_engine(demand)
     }
 
@@ -114,12 +114,12 @@ impl Fleet {
     }
 
     /// Calibrates a new request and sets its model lookup. Returns whether the model is known.
-    pub fn prepare(&self, demand: &mut Demand) -> bool {
+    pub fn prepare(&self, demand: &mut RequestProfile) -> bool {
         self.engines.prepare(self.now, demand)
     }
 
     /// The lease for an aggregated request; `None` if the request is sent without one.
-    pub fn lease_terms(&self, demand: &Demand, target: &Target) -> Option<LeaseTerms> {
+    pub fn lease_terms(&self, demand: &RequestProfile, target: &Target) -> Option<LeaseTerms> {
         self.engines.lease_terms(self.now, demand, target)
     }
 
@@ -127,7 +127,7 @@ impl Fleet {
         self.health.can_serve(self.now, &self.engines, is_local_allowed)
     }
 
-    pub(crate) fn may_meet_session_limit(&self, demand: &Demand) -> bool {
+    pub(crate) fn may_meet_session_limit(&self, demand: &RequestProfile) -> bool {
         self.engines.may_meet_session_limit(demand, !self.other_gateways.is_empty())
     }
 }

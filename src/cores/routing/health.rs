@@ -1,4 +1,4 @@
-//! Health: takes the evidence about engines, and gives one [`Verdict`] for each endpoint and pair.
+//! Health: takes the evidence about engines, and gives one [`EndpointHealth`] for each endpoint and pair.
 //!
 //! The evidence is the watchers' reports, the outcomes of legs (breaker.rs and outliers.rs), the time that requests go
 //! unanswered (silence.rs), the times of tokens (speed.rs), and the output check (../checks.rs). Slowness is no
@@ -30,17 +30,17 @@ pub(super) use breaker::{BreakerKey, MAX_OPEN_MS};
 pub(super) use broken_streams::BrokenStreams;
 use checks::Verdicts;
 pub use checks::{
-    Check, CheckMode, CheckReport, CheckResult, Finding, Grade, LastResult, ModelResults, NamedSubject, NotExcluded,
-    Part, Sample, SharedCheck, Subject,
+    Check, CheckMode, CheckReport, CheckResult, CheckTarget, Finding, Grade, LastResult, ModelResults,
+    NamedCheckTarget, NotExcluded, Part, Sample, SharedCheck,
 };
 pub(super) use checks::{Checker, Checks, Culprit, SharedVerdict};
 pub(super) use error_rate::ErrorRate;
 use outliers::Outliers;
-pub(super) use poison::MAX_CRASHES;
-use poison::{Failure, Poison};
+use poison::Failure;
+pub(super) use poison::{MAX_CRASHES, Poison};
 pub(super) use silence::Silence;
 pub(super) use speed::Speed;
-pub(super) use verdict::{Problem, Verdict};
+pub(super) use verdict::{EndpointHealth, Problem};
 
 use crate::base::core::Mono;
 
@@ -68,7 +68,7 @@ pub(crate) struct Health {
 impl Health {
     /// The verdict on all ranks of an engine.
     #[inline]
-    pub(super) fn of_engine(&self, now: Mono, engine: &Engine) -> Verdict {
+    pub(super) fn of_engine(&self, now: Mono, engine: &Engine) -> EndpointHealth {
         let reach = Problem::Dead.last_resort_if(self.connect_error(engine).is_some());
         engine.verdict().max(self.of_breaker(now, BreakerKey::Engine(engine.id))).max(reach)
     }
@@ -84,27 +84,34 @@ impl Health {
 
     /// The verdict on one rank. That on its engine applies too.
     #[inline(always)]
-    pub(super) fn of_rank(&self, now: Mono, (id, rank): (EndpointId, &Endpoint)) -> Verdict {
+    pub(super) fn of_rank(&self, now: Mono, (id, rank): (EndpointId, &Endpoint)) -> EndpointHealth {
         match rank.state {
-            State::Asleep => Verdict::Out(Problem::Asleep),
-            _ if self.output.excludes(Culprit::Endpoint(id)) => Verdict::Out(Problem::Wrong),
-            State::Dead => Verdict::LastResort(Problem::Dead),
-            State::Stuck => Verdict::LastResort(Problem::Stuck),
-            _ if rank.silence.is_silent() => Verdict::LastResort(Problem::Silent),
+            State::Asleep => EndpointHealth::Out(Problem::Asleep),
+            _ if self.output.excludes(Culprit::Endpoint(id)) => EndpointHealth::Out(Problem::Wrong),
+            State::Dead => EndpointHealth::LastResort(Problem::Dead),
+            State::Stuck => EndpointHealth::LastResort(Problem::Stuck),
+            _ if rank.silence.is_silent() => EndpointHealth::LastResort(Problem::Silent),
             State::Up | State::Unknown if self.breakers.is_open(now, BreakerKey::Rank(id)) => {
-                Verdict::LastResort(Problem::Ejected)
+                EndpointHealth::LastResort(Problem::Ejected)
             }
-            State::Up | State::Unknown if self.outliers.sits_out(id) => Verdict::LastResort(Problem::Outlier),
+            State::Up | State::Unknown if self.outliers.sits_out(id) => EndpointHealth::LastResort(Problem::Outlier),
             State::Up | State::Unknown => Problem::Unchecked.last_resort_if(self.output.unchecked.contains_key(&id)),
         }
     }
 
     /// Like [`of_rank`](Self::of_rank), for one kind of leg.
     #[inline(always)]
-    pub(super) fn of_leg(&self, now: Mono, rank @ (id, _): (EndpointId, &Endpoint), purpose: Purpose) -> Verdict {
+    pub(super) fn of_leg(
+        &self,
+        now: Mono,
+        rank @ (id, _): (EndpointId, &Endpoint),
+        purpose: Purpose,
+    ) -> EndpointHealth {
         match purpose {
-            Purpose::Prefill if self.output.excludes(Culprit::Sender(id)) => Verdict::Out(Problem::Wrong),
-            Purpose::Decode { .. } if self.output.excludes(Culprit::Receiver(id)) => Verdict::Out(Problem::Wrong),
+            Purpose::Prefill if self.output.excludes(Culprit::Sender(id)) => EndpointHealth::Out(Problem::Wrong),
+            Purpose::Decode { .. } if self.output.excludes(Culprit::Receiver(id)) => {
+                EndpointHealth::Out(Problem::Wrong)
+            }
             _ => self.of_rank(now, rank),
         }
     }
@@ -126,15 +133,15 @@ impl Health {
 
     /// The verdict on KV transfers between two engines.
     #[inline]
-    pub(super) fn of_pair(&self, now: Mono, prefill: EngineId, decode: EngineId) -> Verdict {
+    pub(super) fn of_pair(&self, now: Mono, prefill: EngineId, decode: EngineId) -> EndpointHealth {
         match self.output.excludes(Culprit::Pair(prefill, decode)) {
-            true => Verdict::Out(Problem::Wrong),
+            true => EndpointHealth::Out(Problem::Wrong),
             false => self.of_breaker(now, BreakerKey::Pair { prefill, decode }),
         }
     }
 
     #[inline]
-    fn of_breaker(&self, now: Mono, key: BreakerKey) -> Verdict {
+    fn of_breaker(&self, now: Mono, key: BreakerKey) -> EndpointHealth {
         Problem::Ejected.last_resort_if(self.breakers.is_open(now, key))
     }
 

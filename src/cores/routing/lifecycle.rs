@@ -18,8 +18,6 @@ pub use abandoned_leg::LegEnd;
 pub(super) use move_budget::MoveBudget;
 pub use state::{Move, MoveCause, Progress, Remedy, Verdict};
 pub(crate) use state::{QUEUE_FULL, RequestState};
-pub use step::{
-    Cause, Failure, NoPlacement, Placement, PlacementQuery, RejectReason, Rejection, Step, StepResult, Trace,
-};
+pub use step::{NoPlacement, Placement, Step, StepResult, Trace};
 #[cfg(test)]
 pub(crate) use streams::Trouble;

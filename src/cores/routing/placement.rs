@@ -12,6 +12,7 @@ mod offers;
 mod options;
 mod path_terms;
 mod pick;
+mod query;
 mod recent_prompts;
 mod search;
 mod stalls;
@@ -22,15 +23,16 @@ use serde::{Deserialize, Serialize};
 use super::engines::{Engines, Target};
 use super::health::Health;
 use super::paths::Paths;
-use super::request::Demand;
+use super::request::RequestProfile;
 use affinity::Affinity;
 pub(super) use affinity::PrefixUse;
 pub use agents::LeaseTerms;
 pub(super) use choice::{DecodeSearch, Scope};
-pub(super) use cost::{DOUBT_US, EXPECTED_TOKENS, Hits, Quote, SPLIT_US, Terms};
-pub(super) use exclusions::{Admission, Exclusions};
+pub(super) use cost::{EXPECTED_TOKENS, Hits, Quote, SPLIT_US, SUSPICION_US, Terms};
+pub(super) use exclusions::Exclusions;
 pub(crate) use offers::OfferedEndpoint;
 pub(super) use pick::{Choice, Pick};
+pub use query::PlacementQuery;
 pub(super) use recent_prompts::RecentPrompts;
 pub(super) use stalls::StallCost;
 pub use weights::Weights;
@@ -49,7 +51,7 @@ pub(crate) struct History {
 }
 
 impl History {
-    pub(super) fn record(&mut self, now: Mono, demand: &Demand, choice: &Choice) {
+    pub(super) fn record(&mut self, now: Mono, demand: &RequestProfile, choice: &Choice) {
         self.affinity.move_session(now, demand, choice.purpose, choice.target.endpoint);
         self.record_prefix_use(now, choice.prefix_use);
         if choice.remembers_prompt {

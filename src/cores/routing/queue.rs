@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::request::Demand;
+use super::request::RequestProfile;
 use demand_meter::Backlog;
 pub(super) use demand_meter::{Backlogs, DemandMeter};
 
@@ -132,7 +132,13 @@ pub(crate) struct Queue {
 
 impl Queue {
     /// Queues a request. One without a `priority`, such as a retry, goes to the front of its client's, and is not charged.
-    pub(crate) fn enter(&mut self, lane: LaneId, request: u64, demand: &Demand, priority: Option<i64>) -> Ticket {
+    pub(crate) fn enter(
+        &mut self,
+        lane: LaneId,
+        request: u64,
+        demand: &RequestProfile,
+        priority: Option<i64>,
+    ) -> Ticket {
         self.sequence += 1;
         let ticket = Ticket { lane, client: demand.client, position: (priority, self.sequence) };
         let output = demand.max_output_tokens.map_or(MAX_CHARGED_OUTPUT, |limit| limit.clamp(1, MAX_CHARGED_OUTPUT));

@@ -11,6 +11,7 @@ mod parts;
 mod pieces;
 mod profile;
 mod prompt;
+mod rejection;
 mod resume_plan;
 mod route;
 mod unescape;
@@ -34,9 +35,10 @@ use options::Options;
 pub(crate) use outline::Outline;
 pub(crate) use parts::Parts;
 pub use pieces::Pieces;
-pub use profile::{Demand, Lookup, Unsplittable};
+pub use profile::{Lookup, RequestProfile, Unsplittable};
 pub(super) use profile::{TOKEN_RATIOS, hash_of, key_of};
 use prompt::Prompt;
+pub use rejection::{RejectReason, Rejection};
 pub use resume_plan::ResumePlan;
 pub use route::Route;
 
@@ -118,7 +120,7 @@ pub struct Request {
     /// `fields` differ from `body`.
     is_modified: bool,
     /// The summary that the router decides by.
-    pub demand: Demand,
+    pub demand: RequestProfile,
     /// The response includes prompt logprobs, in a form that can be copied from the prefill into the decode response.
     pub(crate) needs_prompt_logprobs: bool,
     /// The prompt can be replaced by its token ids, because it is only text. Engines that get token ids skip the
@@ -192,7 +194,14 @@ impl Request {
         };
         let (features, needs_prompt_logprobs) = (options.features(), options.needs_prompt_logprobs());
         let priority = non_null("priority").and_then(|text| string(text).parse().ok()).unwrap_or(0);
-        let mut demand = Demand { model, priority, unsplittable, features, previous_response, ..Demand::empty(route) };
+        let mut demand = RequestProfile {
+            model,
+            priority,
+            unsplittable,
+            features,
+            previous_response,
+            ..RequestProfile::empty(route)
+        };
         demand.lora_path = non_null("lora_path").and_then(first_name);
         let mut text = Prompt::with_capacity(if route.is_auxiliary() { 0 } else { text.len() });
         // A request that generates nothing needs no free KV cache, and has no prefix worth following.
@@ -254,7 +263,7 @@ impl Request {
             body,
             fields: Vec::new(),
             is_modified: false,
-            demand: Demand { unsplittable, fingerprint, ..Demand::empty(route) },
+            demand: RequestProfile { unsplittable, fingerprint, ..RequestProfile::empty(route) },
             needs_prompt_logprobs: false,
             is_only_tokens: false,
             chat_token_ids: None,

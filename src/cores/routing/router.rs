@@ -12,11 +12,11 @@ use serde::{Deserialize, Serialize};
 use super::copy_on_write::CopyOnWrite;
 use super::engines::{Contact, EndpointId, EngineId, Proof, Restrictions, StatusUpdate, Target};
 use super::fleet::{Fleet, PeerUpdate};
-use super::health::{CheckResult, Subject};
-use super::lifecycle::{Cause, LegEnd, Progress, Remedy, RequestState, Step, StepResult, Trace, Verdict};
+use super::health::{CheckResult, CheckTarget};
+use super::lifecycle::{LegEnd, Progress, Remedy, RequestState, Step, StepResult, Trace, Verdict};
 use super::paths::{Ending, Owner, TestEvent};
-use super::request::{Class, Demand};
-use super::response::Usage;
+use super::request::{Class, RequestProfile};
+use super::response::{Cause, Usage};
 use super::rules::{Rules, TestMode};
 use crate::base::model::{NodeName, WorkloadName};
 use crate::cores::health::{Handover, Thresholds};
@@ -131,7 +131,7 @@ pub enum Input {
         /// A name that is unique among the requests of all gateways. Attempt names are derived from it.
         name: String,
         /// The request's properties that routing depends on.
-        demand: Demand,
+        demand: RequestProfile,
         /// The request's priority.
         class: Class,
         /// The name of its class, for a replay. Logs before Seam 0.7 lack it, and the limits too.
@@ -169,7 +169,7 @@ pub enum Input {
         /// As for `Begin`.
         name: String,
         /// Its demand, with the output so far as part of the prompt.
-        demand: Demand,
+        demand: RequestProfile,
         /// The number of the request that it continues.
         origin: u64,
     },
@@ -393,7 +393,10 @@ impl Core for Router {
             Input::Garbled(request) => {
                 if let Some((prefill, target)) = self.requests.get(&request).and_then(|state| state.legs()) {
                     fleet.update_checks(|checker| {
-                        checker.record_sign(Subject { prefill: prefill.map(|it| it.endpoint), target: target.endpoint })
+                        checker.record_sign(CheckTarget {
+                            prefill: prefill.map(|it| it.endpoint),
+                            target: target.endpoint,
+                        })
                     });
                 }
             }

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::fleet::Fleet;
 use super::health::CheckMode;
 use super::placement::Weights;
-use super::request::{Demand, Parts};
+use super::request::{Parts, RequestProfile};
 
 use crate::engines::{Feature, Features};
 
@@ -144,7 +144,7 @@ impl Default for Rules {
 
 impl Rules {
     /// Whether a request for several choices is served as one request per choice, rather than by one engine.
-    pub(crate) fn serves_in_parts(&self, fleet: &Fleet, demand: &Demand, parts: &Parts) -> bool {
+    pub(crate) fn serves_in_parts(&self, fleet: &Fleet, demand: &RequestProfile, parts: &Parts) -> bool {
         // Keep these on one engine: an engine that implements `best_of` or beam search ranks the choices against each
         // other.
         if demand.features.intersects(Features::of(&[Feature::BestOf, Feature::BeamSearch]))
@@ -158,7 +158,7 @@ impl Rules {
     }
 
     /// Whether one engine may serve both prefill and decode.
-    pub(crate) fn allows_aggregated(&self, fleet: &Fleet, demand: &Demand) -> bool {
+    pub(crate) fn allows_aggregated(&self, fleet: &Fleet, demand: &RequestProfile) -> bool {
         (self.local || demand.route.is_auxiliary() || fleet.engines.is_pool(demand))
             && !fleet.engines.needs_pair(demand)
     }

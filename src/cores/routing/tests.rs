@@ -150,7 +150,7 @@ impl Gateway {
         }
     }
 
-    fn begin_input(&self, demand: &Demand, class: Class, deadline: Option<Mono>) -> (u64, Input) {
+    fn begin_input(&self, demand: &RequestProfile, class: Class, deadline: Option<Mono>) -> (u64, Input) {
         let request = self.steps.len() as u64;
         (
             request,
@@ -166,7 +166,7 @@ impl Gateway {
         )
     }
 
-    fn begin_as(&mut self, demand: &Demand, class: Class, deadline: Option<Mono>) -> (u64, String) {
+    fn begin_as(&mut self, demand: &RequestProfile, class: Class, deadline: Option<Mono>) -> (u64, String) {
         let (request, input) = self.begin_input(demand, class, deadline);
         self.send(input);
         (request, describe(self.step(request)))
@@ -174,19 +174,19 @@ impl Gateway {
 
     /// Begins a request, and checks its first step.
     #[track_caller]
-    fn begin(&mut self, demand: &Demand, expected: &str) -> u64 {
+    fn begin(&mut self, demand: &RequestProfile, expected: &str) -> u64 {
         let (request, step) = self.begin_as(demand, Class::FIRST, None);
         assert_eq!(step, expected);
         request
     }
 
     /// The first step of a request that then stays in flight.
-    fn start(&mut self, demand: &Demand) -> String {
+    fn start(&mut self, demand: &RequestProfile) -> String {
         self.begin_as(demand, Class::FIRST, None).1
     }
 
     /// The first step of a request that ends at once.
-    fn route(&mut self, demand: &Demand) -> String {
+    fn route(&mut self, demand: &RequestProfile) -> String {
         let (request, step) = self.begin_as(demand, Class::FIRST, None);
         self.end(request);
         step
@@ -213,14 +213,14 @@ impl Gateway {
     }
 
     /// Serves an aggregated request whose first token takes `ms`, and returns its step. Its response stays in flight.
-    fn stream(&mut self, demand: &Demand, ms: u64) -> (u64, String) {
+    fn stream(&mut self, demand: &RequestProfile, ms: u64) -> (u64, String) {
         let begun = self.begin_as(demand, Class::FIRST, None);
         self.after(ms).send(Input::FirstByte(begun.0));
         begun
     }
 
     /// Like `stream`, but also ends the response.
-    fn serve(&mut self, demand: &Demand, ms: u64) -> String {
+    fn serve(&mut self, demand: &RequestProfile, ms: u64) -> String {
         let (request, step) = self.stream(demand, ms);
         self.end(request);
         step
@@ -258,7 +258,7 @@ impl Gateway {
         copy.query(request).unwrap().exclude.clone()
     }
 
-    fn is_decode_full(&self, demand: &Demand) -> bool {
+    fn is_decode_full(&self, demand: &RequestProfile) -> bool {
         self.fleet().placer().is_decode_full(demand, placement::Admission::Normal)
     }
 
@@ -378,25 +378,25 @@ fn ranked(status: EngineStatus, ids: std::ops::Range<u32>) -> EngineStatus {
     EngineStatus { ranks, ..status }
 }
 
-fn demand(route: Route, body: &Value) -> Demand {
+fn demand(route: Route, body: &Value) -> RequestProfile {
     Request::parse(route, body.to_string().into()).unwrap().demand
 }
 
-fn prompt(text: &str) -> Demand {
+fn prompt(text: &str) -> RequestProfile {
     demand(Route::Completions, &json!({"model": "m", "prompt": text, "stream": true}))
 }
 
 /// A prompt of runs of one letter, each with its tokens.
-fn runs(runs: &[(char, usize)]) -> Demand {
+fn runs(runs: &[(char, usize)]) -> RequestProfile {
     prompt(&String::from_iter(runs.iter().map(|(letter, tokens)| letter.to_string().repeat(4 * tokens))))
 }
 
-fn short() -> Demand {
+fn short() -> RequestProfile {
     prompt("a")
 }
 
 /// A prompt of 1,000 tokens that shares no prefix with that of another letter.
-fn long(letter: char) -> Demand {
+fn long(letter: char) -> RequestProfile {
     prompt(&letter.to_string().repeat(4_000))
 }
 

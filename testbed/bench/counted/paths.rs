@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 use seam::core::{Core, Mono, Now};
 use seam::model::{NodeName, Role};
-use seam::unstable::routing::{Class, Demand, Input, Output, Route, Router, Rules, StatusUpdate, Step, StepResult};
+use seam::unstable::routing::{
+    Class, Input, Output, RequestProfile, Route, Router, Rules, StatusUpdate, Step, StepResult,
+};
 
 use super::{Work, gateway};
 
@@ -84,12 +86,12 @@ impl Fleet {
         if before_ms / TICK_MS < arrives_ms / TICK_MS {
             self.step(Input::Tick);
         }
-        let demand = Demand {
+        let demand = RequestProfile {
             model: Some("m".into()),
             tokens: TOKENS,
             is_streamed: true,
             fingerprint: request,
-            ..Demand::empty(Route::Chat)
+            ..RequestProfile::empty(Route::Chat)
         };
         self.step(Input::Begin {
             request,

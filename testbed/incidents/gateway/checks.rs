@@ -1,6 +1,6 @@
 //! Performs the output checks that the routers find due.
 
-use seam::unstable::routing::{Check, CheckResult, Grade, Input, Subject, Target, TestEvent};
+use seam::unstable::routing::{Check, CheckResult, CheckTarget, Grade, Input, Target, TestEvent};
 
 use super::{Owner, Seam, call_to, mono};
 use crate::traffic::Request;
@@ -11,7 +11,7 @@ const HEALTHY_FAILURES: u32 = 5;
 
 /// One prompt on its way through one endpoint or pair.
 struct Probe {
-    legs: Subject<Target>,
+    legs: CheckTarget<Target>,
     call: CallId,
     began: Time,
     grade: Option<Grade>,
@@ -29,7 +29,7 @@ pub(super) struct RunningCheck {
 impl Seam {
     pub(super) fn plan_checks(&mut self, world: &mut World<'_>, gateway: usize) {
         let own = self.checks.values().filter(|running| running.gateway == gateway);
-        let subjects: Vec<Subject> = own.map(|running| running.check.legs.ids()).collect();
+        let subjects: Vec<CheckTarget> = own.map(|running| running.check.legs.ids()).collect();
         for check in self.gateways[gateway].router.fleet().checker().due_checks(mono(world.now), &subjects) {
             self.last_id += 1;
             let id = self.last_id;
@@ -49,7 +49,7 @@ impl Seam {
         }
     }
 
-    fn probe(&mut self, world: &mut World<'_>, id: usize, legs: Subject<Target>) {
+    fn probe(&mut self, world: &mut World<'_>, id: usize, legs: CheckTarget<Target>) {
         let body = self.checks[&id].body;
         let first = legs.prefill.as_ref().map_or(call_to(&legs.target, body), |it| call_to(it, body).for_prefill());
         if legs.prefill.is_some() {

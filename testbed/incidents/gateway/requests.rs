@@ -6,7 +6,7 @@ use std::iter::successors;
 use seam::core::Mono;
 use seam::unstable::policy::Limits;
 use seam::unstable::routing::{
-    Cause, Class, Decision, Demand, Failure, Input, Output, Remedy, Route, Step, StepResult, Target,
+    Cause, Class, Decision, Failure, Input, Output, Remedy, RequestProfile, Route, Step, StepResult, Target,
 };
 
 use super::leases::Holdings;
@@ -37,7 +37,7 @@ pub(super) struct Flow {
     pub(super) gateway: usize,
     pub(super) request: usize,
     pub(super) body: Request,
-    pub(super) demand: Demand,
+    pub(super) demand: RequestProfile,
     /// The tokens that the client has got from earlier flows.
     pub(super) earlier_tokens: u64,
     pub(super) phase: Phase,
@@ -52,7 +52,7 @@ pub(super) struct Flow {
 }
 
 /// The router's summary of a request, with made-up hashes.
-fn demand_of(request: usize, body: Request, parents: &BTreeMap<u64, (u64, u64)>) -> Demand {
+fn demand_of(request: usize, body: Request, parents: &BTreeMap<u64, (u64, u64)>) -> RequestProfile {
     let ancestors = Vec::from_iter(successors(parents.get(&body.conversation), |(parent, _)| parents.get(parent)));
     let mut end = 0;
     let blocks = (0..).map_while(|at: u64| {
@@ -61,7 +61,7 @@ fn demand_of(request: usize, body: Request, parents: &BTreeMap<u64, (u64, u64)>)
         let owner = if end <= body.system { 0 } else { oldest.map_or(body.conversation, |(parent, _)| *parent) + 1 };
         (end <= body.prompt).then_some((owner << 16 | at).wrapping_mul(0x9e37_79b9_7f4a_7c15))
     });
-    Demand {
+    RequestProfile {
         model: Some(model_name(body.pool, body.is_for_adapter.then_some(body.adapter)).into()),
         tokens: body.prompt,
         block_tokens: body.prompt,
@@ -70,7 +70,7 @@ fn demand_of(request: usize, body: Request, parents: &BTreeMap<u64, (u64, u64)>)
         fingerprint: request as u64,
         blocks: blocks.collect(),
         client: body.client,
-        ..Demand::empty(Route::Chat)
+        ..RequestProfile::empty(Route::Chat)
     }
 }
 

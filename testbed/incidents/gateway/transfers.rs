@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use seam::model::NodeName;
-use seam::unstable::routing::{Input, Subject, Target, TestEvent, TransferTest};
+use seam::unstable::routing::{CheckTarget, Input, Target, TestEvent, TransferTest};
 
 use super::requests::{FlowId, Phase};
 use super::{Owner, Seam, Timer, call_to, engine_number, mono, time_of};
@@ -22,7 +22,7 @@ const TEST_CONVERSATION: u64 = u64::MAX / 2;
 
 pub(super) struct RunningTest {
     gateway: usize,
-    legs: Subject<Target>,
+    legs: CheckTarget<Target>,
     body: Request,
     calls: Vec<CallId>,
     has_begun: bool,

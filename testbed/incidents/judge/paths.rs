@@ -50,7 +50,8 @@ impl Comparison<'_> {
     }
 
     pub(super) fn judge_hanging_transfers(&self, losses: &mut BTreeMap<Loss, Detail>) {
-        let is_only_fault = self.faults().map(|fault| fault.kind).eq([FaultKind::SilentPair]);
+        let is_only_fault =
+            self.faults().all(|fault| matches!(fault.kind, FaultKind::SilentPair | FaultKind::SilentNic));
         if !is_only_fault || self.incident.has(Setting::NoRetries) || !self.has_healthy_route() {
             return;
         }

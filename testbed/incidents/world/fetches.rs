@@ -129,7 +129,7 @@ impl World<'_> {
                 FaultKind::HangingPair | FaultKind::HangingNic | FaultKind::PowerLoss => {
                     Some(fetch.fails_at.or(Some(self.now + FETCH_TIMEOUT)))
                 }
-                FaultKind::SilentPair => Some(None),
+                FaultKind::SilentPair | FaultKind::SilentNic => Some(None),
                 _ => None,
             });
             fetch.fails_at = stop.flatten();

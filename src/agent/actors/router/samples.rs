@@ -4,17 +4,17 @@
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use crate::cores::routing::{Finding, NamedSubject, Sample};
+use crate::cores::routing::{Finding, NamedCheckTarget, Sample};
 
 /// Beyond this many subjects, the one that failed longest ago is dropped. A wrong one fails again within a minute.
 const MAX_SAMPLES: usize = 1_024;
 
 /// The last sample of each subject, oldest first.
 #[derive(Default)]
-pub(super) struct Samples(Mutex<VecDeque<(NamedSubject, Sample)>>);
+pub(super) struct Samples(Mutex<VecDeque<(NamedCheckTarget, Sample)>>);
 
 impl Samples {
-    pub(super) fn add(&self, subject: &NamedSubject, sample: &Sample) {
+    pub(super) fn add(&self, subject: &NamedCheckTarget, sample: &Sample) {
         let mut samples = self.lock();
         samples.retain(|(known, _)| known != subject);
         samples.push_back((subject.clone(), sample.clone()));
@@ -30,7 +30,7 @@ impl Samples {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, VecDeque<(NamedSubject, Sample)>> {
+    fn lock(&self) -> MutexGuard<'_, VecDeque<(NamedCheckTarget, Sample)>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

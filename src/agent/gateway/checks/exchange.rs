@@ -16,7 +16,7 @@ use super::super::kv_leg::load_from_cache;
 use super::super::probes::Timing;
 use super::super::state::Gateway;
 use crate::base::sse;
-use crate::cores::routing::{Cause, Class, Input, Leg, Request, Route, Subject, Target, TestEvent};
+use crate::cores::routing::{Cause, CheckTarget, Class, Input, Leg, Request, Route, Target, TestEvent};
 use crate::engines::EngineKind;
 use crate::engines::connector::LegFields;
 use crate::engines::copy_prompt::{OUTPUT_TOKENS, REQUEST_ID_PREFIX, output_text};
@@ -46,7 +46,7 @@ pub(in crate::agent::gateway) struct Timed<'a> {
 }
 
 impl<'a> Timed<'a> {
-    pub(in crate::agent::gateway) fn new(gateway: &'a Gateway, legs: &Subject<Target>, tokens: u64) -> Self {
+    pub(in crate::agent::gateway) fn new(gateway: &'a Gateway, legs: &CheckTarget<Target>, tokens: u64) -> Self {
         let (id, start) = (getrandom::u64().unwrap_or_default(), Some(TestEvent::Began(legs.ids(), tokens)));
         Self { gateway, id, start, has_ended: false }
     }
@@ -108,7 +108,7 @@ impl<'a> Exchange<'a> {
     }
 
     /// Returns the output. `is_timed` says whether a KV transfer counts as a sample of its pair's path.
-    pub(super) async fn send(self, legs: &Subject<Target>, is_timed: bool) -> Output {
+    pub(super) async fn send(self, legs: &CheckTarget<Target>, is_timed: bool) -> Output {
         let target = &legs.target;
         if let Some(mut log) = self.gateway.probe_log() {
             log.prompts += 1;
@@ -138,7 +138,7 @@ impl<'a> Exchange<'a> {
     /// Makes the decode engine fetch the whole prompt, even if it has that cached.
     pub(in crate::agent::gateway) async fn transfer(
         self,
-        legs: &Subject<Target>,
+        legs: &CheckTarget<Target>,
         timed: Timed<'_>,
     ) -> Result<(), NoOutput> {
         let salt = format!(r#""{:016x}""#, getrandom::u64().unwrap_or_default());
@@ -154,7 +154,7 @@ impl<'a> Exchange<'a> {
     /// Also returns the time at which the last leg was sent. `salt` is the decode leg's `cache_salt` in JSON.
     async fn start(
         &self,
-        Subject { prefill, target }: &Subject<Target>,
+        CheckTarget { prefill, target }: &CheckTarget<Target>,
         timed: Option<Timed<'_>>,
         salt: Option<String>,
     ) -> Result<(Instant, Started), NoOutput> {

@@ -12,7 +12,7 @@ use super::super::upstream::Upstream;
 use super::super::{aborts, body, error, headers};
 use super::{Proxy, Unserved};
 use crate::base::sse;
-use crate::cores::routing::{Attempt, Cause, Demand, Input, MoveCause, Output, Request};
+use crate::cores::routing::{Attempt, Cause, Input, MoveCause, Output, Request, RequestProfile};
 use crate::engines::EngineKind;
 use crate::engines::aborts::LastToken;
 
@@ -27,7 +27,7 @@ impl Proxy {
     ) -> Result<impl Future<Output = Result<Upstream, String>> + Send + use<>, String> {
         let permit = body::reserve(&self.gateway, self.caller.client, request.len()).map_err(|error| error.message)?;
         let caller = Arc::new(Caller { deadline: None, calls: None, prefilled: None, ..Caller::clone(&self.caller) });
-        let demand = Demand { body_bytes: request.len() as u64, ..request.demand.clone() };
+        let demand = RequestProfile { body_bytes: request.len() as u64, ..request.demand.clone() };
         let (origin, accounting) = (self.id, self.accounting.for_continuation());
         let (mut proxy, name) = Self::new(self.gateway.clone(), caller, &demand, accounting, permit);
         (request.needs_token_ids, request.needs_usage, proxy.awaits_usage) = (true, true, false);

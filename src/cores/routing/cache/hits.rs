@@ -4,7 +4,7 @@
 use super::prefix::{Blocks, PrefixIndex};
 use crate::cores::routing::engines::Endpoint;
 use crate::cores::routing::placement::Hits;
-use crate::cores::routing::request::Demand;
+use crate::cores::routing::request::RequestProfile;
 
 use crate::base::core::Mono;
 
@@ -61,13 +61,13 @@ impl Endpoint {
 
     /// The part of a prompt that is cached here.
     #[inline]
-    pub(crate) fn hits(&self, demand: &Demand) -> Hits {
+    pub(crate) fn hits(&self, demand: &RequestProfile) -> Hits {
         self.hits_of_blocks(demand, self.prefixes.matching(&demand.blocks))
     }
 
     /// Like [`hits`](Self::hits), given the number of blocks that match the index.
     #[inline]
-    pub(crate) fn hits_of_blocks(&self, demand: &Demand, blocks: usize) -> Hits {
+    pub(crate) fn hits_of_blocks(&self, demand: &RequestProfile, blocks: usize) -> Hits {
         let tokens = demand.tokens_of_blocks(blocks);
         let in_gpu = |index: &PrefixIndex| demand.tokens_of_blocks(index.matching(&demand.blocks));
         Hits { tokens, offloaded: self.offload.in_gpu.as_deref().map_or(0, |it| tokens.saturating_sub(in_gpu(it))) }

@@ -9,7 +9,7 @@ use super::prefix::{Blocks, samples};
 use super::reuse::{LastUse, Protection};
 use crate::cores::routing::engines::{Endpoint, EndpointId, Engines};
 use crate::cores::routing::placement::{Choice, Pick, RecentPrompts};
-use crate::cores::routing::request::{Demand, hash_of};
+use crate::cores::routing::request::{RequestProfile, hash_of};
 
 use crate::base::core::Mono;
 
@@ -41,7 +41,7 @@ impl Endpoint {
     }
 
     /// Whether a prompt would evict no young token of a class that is at least this urgent. An idle endpoint takes any.
-    pub(crate) fn has_room(&self, demand: &Demand, urgency: u8) -> bool {
+    pub(crate) fn has_room(&self, demand: &RequestProfile, urgency: u8) -> bool {
         let is_busy = self.work().responses > 0 || self.queued_tokens() > 0;
         self.young.limit.filter(|_| is_busy).is_none_or(|limit| {
             let own: u64 = self.young.by_urgency.range(urgency..).map(|(_, tokens)| tokens).sum();
@@ -54,7 +54,7 @@ impl Endpoint {
 impl Protection {
     /// Whether a prompt is long, and computes more than it finds cached. A prefix that running requests share, such as a
     /// system prompt, does not count as found, because it stays cached while the prompt waits.
-    pub(crate) fn is_cold(&self, demand: &Demand, pick: &Pick<'_>) -> bool {
+    pub(crate) fn is_cold(&self, demand: &RequestProfile, pick: &Pick<'_>) -> bool {
         let uncached = pick.uncached_tokens(demand);
         let shared = samples(&demand.blocks).take_while(|(block, _)| pick.endpoint.young.is_in_use(*block));
         let reuse = self.models.get(&hash_of(pick.engine.base_model()));
@@ -103,7 +103,7 @@ impl Protection {
     pub(crate) fn pin(
         &mut self,
         engines: &mut Engines,
-        demand: &Demand,
+        demand: &RequestProfile,
         urgency: u8,
         choice: &Choice,
     ) -> Option<PinnedPrompt> {

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::core::Mono;
 use crate::cores::routing::placement::EXPECTED_TOKENS;
-use crate::cores::routing::request::{Demand, key_of};
+use crate::cores::routing::request::{RequestProfile, key_of};
 
 use crate::engines::EngineStatus;
 
@@ -70,7 +70,7 @@ impl Adapters {
     }
 
     /// Counts the request with this sequence number. Returns whether it has to wait for a slot.
-    pub(crate) fn add(&mut self, now: Mono, demand: &Demand, choice: u64) -> bool {
+    pub(crate) fn add(&mut self, now: Mono, demand: &RequestProfile, choice: u64) -> bool {
         let Some(at) = self.key_for(demand).map(|key| self.enter(now, key)) else { return false };
         self.in_use.get_mut(at).into_iter().for_each(|adapter| _ = adapter.requests.insert(choice));
         matches!(self.slots, Slots::Scarce { count, .. } if at >= count)
@@ -109,7 +109,7 @@ impl Adapters {
 
     /// The cost of a slot for the request, in microseconds.
     #[inline]
-    pub(super) fn cost_us(&self, now: Mono, demand: &Demand, token_ms: Option<f64>) -> u64 {
+    pub(super) fn cost_us(&self, now: Mono, demand: &RequestProfile, token_ms: Option<f64>) -> u64 {
         let (Slots::Scarce { count, .. }, Some(key)) = (self.slots, self.key_for(demand)) else { return 0 };
         let response_us = (EXPECTED_TOKENS as f64 * token_ms.unwrap_or(DEFAULT_TOKEN_MS) * 1e3).min(1e9) as u64;
         let taken = self.in_use.len();
@@ -124,7 +124,7 @@ impl Adapters {
 
     /// The key under which the request needs a slot, if it competes for one.
     #[inline]
-    fn key_for(&self, demand: &Demand) -> Option<u64> {
+    fn key_for(&self, demand: &RequestProfile) -> Option<u64> {
         let key = match self.slots {
             Slots::Enough => None,
             Slots::Scarce { includes_base: true, .. } => demand.adapter.or(Some(BASE)),

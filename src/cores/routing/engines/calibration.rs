@@ -7,7 +7,7 @@ use super::endpoint::Endpoint;
 use super::median::lower_median;
 use super::registry::Engines;
 use super::target::Target;
-use crate::cores::routing::request::{Demand, TOKEN_RATIOS};
+use crate::cores::routing::request::{RequestProfile, TOKEN_RATIOS};
 use crate::cores::routing::response::Usage;
 
 use crate::base::core::Mono;
@@ -21,7 +21,7 @@ const MIN_MISS_TOKENS: u64 = 512;
 
 impl Engines {
     /// Corrects a text prompt's token estimate by the ratio measured for its model. Calling it again has no effect.
-    pub(crate) fn calibrate(&self, demand: &mut Demand) {
+    pub(crate) fn calibrate(&self, demand: &mut RequestProfile) {
         if let Some(ratio) = self.token_ratios.get(demand.model.as_deref().unwrap_or("")).filter(|_| demand.is_text) {
             demand.tokens = (demand.block_tokens as f64 * ratio).ceil() as u64;
         }
@@ -59,7 +59,7 @@ impl Engines {
 
     /// Learns from reported usage. `computed_on` is the reporting endpoint, unless it fetched the KV cache from
     /// another.
-    pub(crate) fn record_usage(&mut self, demand: &Demand, usage: Usage, computed_on: Option<&Target>) {
+    pub(crate) fn record_usage(&mut self, demand: &RequestProfile, usage: Usage, computed_on: Option<&Target>) {
         let sample = usage.prompt_tokens as f64 / demand.block_tokens.max(1) as f64;
         if demand.is_text && demand.block_tokens >= MIN_SIZE_TOKENS && TOKEN_RATIOS.contains(&sample) {
             let model = demand.model.as_deref().unwrap_or("");

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::base::core::Mono;
-use crate::cores::routing::request::{Demand, Lookup};
+use crate::cores::routing::request::{Lookup, RequestProfile};
 
 /// The time for which a model is expected back after its last engine was removed, in milliseconds. Covers a weekend.
 const DEPARTED_MS: u64 = 72 * 3_600_000;
@@ -55,7 +55,7 @@ impl Catalog {
     }
 
     /// Forgets the request's adapter, after no engine could load it.
-    pub(crate) fn forget(&mut self, demand: &Demand) {
+    pub(crate) fn forget(&mut self, demand: &RequestProfile) {
         demand.model.as_deref().and_then(|model| self.served.remove(model));
     }
 

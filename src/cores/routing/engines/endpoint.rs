@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::adapters::Adapters;
+use super::admission::Admission;
 use super::engine_queue::EngineQueue;
 use super::lockstep::SharedStep;
 use super::outside_traffic::OutsideTraffic;
@@ -15,8 +16,8 @@ use crate::base::model::NodeName;
 use crate::cores::routing::cache::{Misses, Offload, PrefixIndex, YoungTokens};
 use crate::cores::routing::copy_on_write::CopyOnWrite;
 use crate::cores::routing::health::{ErrorRate, Silence, Speed};
-use crate::cores::routing::placement::{Admission, Quote, Terms, Weights, cost};
-use crate::cores::routing::request::Demand;
+use crate::cores::routing::placement::{Quote, Terms, Weights, cost};
+use crate::cores::routing::request::RequestProfile;
 
 use crate::base::core::Mono;
 use crate::engines::{Fetches, Load, RankStatus, State};
@@ -346,8 +347,8 @@ impl Endpoint {
     pub(crate) fn quote<'a>(
         &self,
         (now, weights): (Mono, &'a Weights),
-        Terms { work, doubts, path_us, lockstep, .. }: Terms,
-        demand: &Demand,
+        Terms { work, suspicions, path_us, lockstep, .. }: Terms,
+        demand: &RequestProfile,
         leaves_session: bool,
     ) -> Quote<'a> {
         let pace_us = self.pace.own_us;
@@ -367,7 +368,7 @@ impl Endpoint {
             adapter_us: self.adapters.cost_us(now, demand, self.load.token_time_ms),
             leaves_session,
             has_faulty_nic: self.nic_is_down.is_some(),
-            doubts,
+            suspicions,
             path_us,
             lockstep,
             is_wrong: false,
@@ -401,7 +402,7 @@ impl Endpoint {
     }
 
     /// Whether the endpoint's agent may refuse a lease for lack of KV memory, until a running request has freed some.
-    pub(crate) fn is_short_of_leases(&self, demand: &Demand) -> bool {
+    pub(crate) fn is_short_of_leases(&self, demand: &RequestProfile) -> bool {
         self.has_agent && self.load.kv_tokens_free < demand.tokens.min(self.load.kv_tokens) && self.batch_size() > 0
     }
 

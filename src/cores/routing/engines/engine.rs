@@ -9,7 +9,7 @@ use super::agent_pause::Pause;
 use super::endpoint::Endpoint;
 use super::target::{Contact, EndpointId, EngineId};
 use crate::base::model::{NodeName, Role, coded};
-use crate::cores::routing::request::{Demand, Lookup, Route, hash_of, key_of};
+use crate::cores::routing::request::{Lookup, RequestProfile, Route, hash_of, key_of};
 
 use crate::base::core::Mono;
 use crate::engines::{EngineKind, EngineStatus, Features, State};
@@ -203,13 +203,13 @@ impl Engine {
     }
 
     /// Whether the engine has the request's model and route.
-    pub(crate) fn serves(&self, demand: &Demand) -> bool {
+    pub(crate) fn serves(&self, demand: &RequestProfile) -> bool {
         (self.has_model(demand.model.as_deref()) || self.may_load(demand)) && self.has_route(demand.route)
     }
 
     /// Whether the engine may be able to serve the request's model without listing it.
     #[inline]
-    fn may_load(&self, demand: &Demand) -> bool {
+    fn may_load(&self, demand: &RequestProfile) -> bool {
         let checks_name = || demand.model.as_deref().is_some_and(|name| self.checks_name(name));
         match demand.lookup {
             Lookup::Listed => false,
@@ -238,7 +238,7 @@ impl Engine {
     }
 
     /// Whether the engine sends this request to the rank that the router chose, rather than picking one itself.
-    pub(crate) fn obeys_rank(&self, demand: &Demand) -> bool {
+    pub(crate) fn obeys_rank(&self, demand: &RequestProfile) -> bool {
         self.obeys_rank_on(demand.route)
     }
 
@@ -258,13 +258,13 @@ impl Engine {
     }
 
     /// The engine's limit for this request, in tokens of prompt and output together.
-    pub(super) fn context(&self, demand: &Demand) -> u64 {
+    pub(super) fn context(&self, demand: &RequestProfile) -> u64 {
         self.max_prompt_tokens().saturating_add(demand.max_output_tokens.unwrap_or(0)).min(self.max_model_len)
     }
 
     /// Like [`context`](Self::context), for a prefill leg. That leg needs no space for output, unless the connector
     /// sends the whole request to both engines.
-    pub(super) fn prefill_context(&self, demand: &Demand) -> u64 {
+    pub(super) fn prefill_context(&self, demand: &RequestProfile) -> u64 {
         if self.status.pairing.connector.is_concurrent() {
             return self.context(demand);
         }
@@ -272,12 +272,12 @@ impl Engine {
     }
 
     /// Whether the engine can take the request's decode leg from some prefill engine.
-    pub(crate) fn can_decode(&self, demand: &Demand) -> bool {
+    pub(crate) fn can_decode(&self, demand: &RequestProfile) -> bool {
         self.has_role(Role::Decode) && self.is_available() && self.serves(demand)
     }
 
     /// Whether the engine can take the prefill leg of a request that needs `context` tokens.
-    pub(crate) fn can_prefill(&self, demand: &Demand, context: u64) -> bool {
+    pub(crate) fn can_prefill(&self, demand: &RequestProfile, context: u64) -> bool {
         self.has_role(Role::Prefill)
             && self.is_available()
             && self.serves(demand)
@@ -287,7 +287,7 @@ impl Engine {
             && (self.status.pairing.connector.protocol().rank_directory.is_none() || self.obeys_rank(demand))
     }
 
-    pub(crate) fn can_aggregate(&self, demand: &Demand, context: u64) -> bool {
+    pub(crate) fn can_aggregate(&self, demand: &RequestProfile, context: u64) -> bool {
         (self.status.serves_aggregated() || demand.route.only_tokenizes()) && self.context(demand) >= context
     }
 
@@ -299,7 +299,7 @@ impl Engine {
     }
 
     /// Whether `other` can decode from this engine's KV cache, for a request that needs `context` tokens.
-    pub(crate) fn pairs_with(&self, other: &Self, demand: &Demand, context: u64) -> bool {
+    pub(crate) fn pairs_with(&self, other: &Self, demand: &RequestProfile, context: u64) -> bool {
         self.prefill_context(demand).min(other.context(demand)) >= context
             && self.is_compatible(other)
             && !other.unsplittable.intersects(demand.features)
@@ -307,7 +307,7 @@ impl Engine {
     }
 
     /// Whether this engine and `other` have the same possible partners for this request.
-    pub(crate) fn is_interchangeable(&self, other: &Self, demand: &Demand) -> bool {
+    pub(crate) fn is_interchangeable(&self, other: &Self, demand: &RequestProfile) -> bool {
         let (ours, theirs) = (&self.status.pairing, &other.status.pairing);
         ours.connector == theirs.connector
             && ours.facts == theirs.facts

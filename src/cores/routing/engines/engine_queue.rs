@@ -5,8 +5,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::admission::Admission;
 use crate::base::core::Mono;
-use crate::cores::routing::placement::Admission;
 
 /// The fewest requests that may wait inside an endpoint.
 const MIN_WAITING: u32 = 2;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::registry::Engines;
 use super::target::{Contact, EngineId, Target};
-use crate::cores::routing::request::{Demand, Lookup, key_of};
+use crate::cores::routing::request::{Lookup, RequestProfile, key_of};
 
 use crate::base::core::Mono;
 use crate::engines::Model;
@@ -41,7 +41,7 @@ impl Engines {
     }
 
     /// Calibrates a new request and sets its model lookup. Returns whether the model is known.
-    pub(crate) fn prepare(&self, now: Mono, demand: &mut Demand) -> bool {
+    pub(crate) fn prepare(&self, now: Mono, demand: &mut RequestProfile) -> bool {
         if let Some(adapter) = demand.lora_path.take().and_then(|path| self.adapter_at(demand.model.as_deref(), &path))
         {
             demand.model = Some(adapter.id.as_str().into());
@@ -110,7 +110,7 @@ impl Engines {
     }
 
     /// The engines with a request's model that may still get requests, now or after a pause or a drain.
-    pub(crate) fn engines_for(&self, demand: &Demand) -> Vec<Arc<Contact>> {
+    pub(crate) fn engines_for(&self, demand: &RequestProfile) -> Vec<Arc<Contact>> {
         let engines = self.iter().filter(|it| it.is_up() || it.is_resting() || it.is_available());
         engines.filter(|it| it.serves(demand)).map(|engine| engine.contact.clone()).collect()
     }
@@ -128,7 +128,7 @@ impl Engines {
     }
 
     /// Records that `target` has begun to serve a request, in case no engine lists its model.
-    pub(crate) fn record_model(&mut self, demand: &Demand, target: &Target) {
+    pub(crate) fn record_model(&mut self, demand: &RequestProfile, target: &Target) {
         let base = || Some(key_of(self.by_id(target.endpoint.engine)?.base_model()?.as_bytes()));
         let lookup = match demand.lookup {
             Lookup::Unknown => base().map(Lookup::OnDemand),

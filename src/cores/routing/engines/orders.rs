@@ -7,7 +7,7 @@ use super::registry::Engines;
 use super::restrictions::Restrictions;
 use super::target::EngineId;
 use crate::cores::routing::placement::Exclusions;
-use crate::cores::routing::request::Demand;
+use crate::cores::routing::request::RequestProfile;
 
 use crate::base::model::NodeName;
 
@@ -61,7 +61,7 @@ impl Engines {
     }
 
     /// Excludes the prefill engines that orders have separated from all their partners in service.
-    pub(crate) fn exclude_isolated(&self, demand: &Demand, from: &mut Exclusions) {
+    pub(crate) fn exclude_isolated(&self, demand: &RequestProfile, from: &mut Exclusions) {
         if self.restrictions.taken_out.is_empty() {
             return;
         }

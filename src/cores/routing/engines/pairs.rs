@@ -7,10 +7,11 @@ use foldhash::fast::FixedState;
 use super::engine::Engine;
 use super::registry::Engines;
 use super::target::{EngineId, Target};
-use crate::cores::routing::placement::Exclusions;
-use crate::cores::routing::request::Demand;
-
 use crate::base::model::Role;
+use crate::cores::routing::placement::Exclusions;
+use crate::cores::routing::request::RequestProfile;
+
+use crate::base::core::Mono;
 use crate::engines::{Feature, Features, Load};
 
 /// The maximum number of engines reported as having no compatible partner.
@@ -19,11 +20,11 @@ const MAX_MISMATCHES: usize = 5;
 impl Engines {
     /// The longest prompt, in tokens, that an engine or a pair accepts for this request; `u64::MAX` if they check that
     /// themselves. Engines that are down count too, since that is not the client's fault.
-    pub(crate) fn max_prompt_tokens(&self, demand: &Demand) -> u64 {
+    pub(crate) fn max_prompt_tokens(&self, demand: &RequestProfile) -> u64 {
         self.largest(demand, |_| true, Engine::max_prompt_tokens, Engine::max_prompt_tokens)
     }
 
-    fn max_context(&self, demand: &Demand, counts: fn(&Engine) -> bool) -> u64 {
+    fn max_context(&self, demand: &RequestProfile, counts: fn(&Engine) -> bool) -> u64 {
         self.largest(demand, counts, |engine| engine.context(demand), |engine| engine.prefill_context(demand))
     }
 
@@ -31,7 +32,7 @@ impl Engines {
     /// legs'.
     fn largest(
         &self,
-        demand: &Demand,
+        demand: &RequestProfile,
         counts: fn(&Engine) -> bool,
         limit: impl Fn(&Engine) -> u64,
         prefill_limit: impl Fn(&Engine) -> u64,
@@ -50,7 +51,7 @@ impl Engines {
 
     /// The context that an engine must have. Tokens are estimated, so a request that seems too long for all available
     /// engines is tried on the largest of them, unless that has already rejected it.
-    pub(crate) fn needed_context(&self, demand: &Demand) -> u64 {
+    pub(crate) fn needed_context(&self, demand: &RequestProfile) -> u64 {
         let needed = demand.tokens + demand.max_output_tokens.unwrap_or(0);
         let fits =
             |engine: &Engine| engine.is_available() && engine.serves(demand) && engine.can_aggregate(demand, needed);
@@ -60,7 +61,7 @@ impl Engines {
 
     /// The minimum context for the retry after `target` rejected a request as too long; `None` if no engine has a
     /// longer one.
-    pub(crate) fn longer_context(&self, demand: &Demand, target: &Target, is_prefill: bool) -> Option<u64> {
+    pub(crate) fn longer_context(&self, demand: &RequestProfile, target: &Target, is_prefill: bool) -> Option<u64> {
         let engine = self.by_id(target.endpoint.engine)?;
         let own = if is_prefill { engine.prefill_context(demand) } else { engine.context(demand) };
         (own < self.max_context(demand, |_| true) && demand.previous_response.is_none()).then(|| own + 1)
@@ -70,14 +71,14 @@ impl Engines {
     pub(crate) fn partners<'a>(
         &'a self,
         prefill: &'a Engine,
-        demand: &'a Demand,
+        demand: &'a RequestProfile,
         context: u64,
     ) -> impl Iterator<Item = &'a Engine> {
         self.iter().filter(move |engine| engine.can_decode(demand) && prefill.pairs_with(engine, demand, context))
     }
 
     /// One of each group of interchangeable prefill engines. There are few groups, however large the fleet is.
-    pub(crate) fn prefill_groups(&self, demand: &Demand, context: u64) -> Vec<&Engine> {
+    pub(crate) fn prefill_groups(&self, demand: &RequestProfile, context: u64) -> Vec<&Engine> {
         let mut groups: Vec<&Engine> = Vec::new();
         for engine in self.iter().filter(|engine| engine.can_prefill(demand, context)) {
             if !groups.iter().any(|group| group.is_interchangeable(engine, demand)) {
@@ -88,7 +89,7 @@ impl Engines {
     }
 
     /// The decode engines that can pair with at least one prefill engine.
-    pub(crate) fn paired_decodes<'a>(&'a self, demand: &'a Demand) -> impl Iterator<Item = &'a Engine> {
+    pub(crate) fn paired_decodes<'a>(&'a self, demand: &'a RequestProfile) -> impl Iterator<Item = &'a Engine> {
         let context = self.needed_context(demand);
         let groups = self.prefill_groups(demand, context);
         let engines = if groups.is_empty() { &[] } else { self.as_slice() };
@@ -99,7 +100,7 @@ impl Engines {
 
     /// Whether one of the [`paired_decodes`](Self::paired_decodes) passes `test`. A partner of the first prefill engine
     /// usually does, which saves grouping the others.
-    pub(crate) fn any_paired_decode(&self, demand: &Demand, test: impl Fn(&Engine) -> bool) -> bool {
+    pub(crate) fn any_paired_decode(&self, demand: &RequestProfile, test: impl Fn(&Engine) -> bool) -> bool {
         let context = self.needed_context(demand);
         let Some(first) = self.iter().find(|engine| engine.can_prefill(demand, context)) else { return false };
         let partner = self.iter().find(|engine| engine.can_decode(demand) && first.pairs_with(engine, demand, context));
@@ -107,12 +108,16 @@ impl Engines {
     }
 
     /// Whether there are engines for both legs.
-    pub(crate) fn can_split(&self, demand: &Demand) -> bool {
+    pub(crate) fn can_split(&self, demand: &RequestProfile) -> bool {
         self.any_paired_decode(demand, |_| true)
     }
 
     /// The request feature that none of its prefill engines can split, if any.
-    pub(crate) fn unsplittable_feature(&self, demand: &Demand, may_aggregate: impl Fn() -> bool) -> Option<Feature> {
+    pub(crate) fn unsplittable_feature(
+        &self,
+        demand: &RequestProfile,
+        may_aggregate: impl Fn() -> bool,
+    ) -> Option<Feature> {
         if demand.features == Features::default() {
             return None;
         }
@@ -127,30 +132,30 @@ impl Engines {
     }
 
     /// Whether a decode engine is left for the request, full or not.
-    pub(crate) fn has_decode(&self, demand: &Demand, excluded: &Exclusions) -> bool {
+    pub(crate) fn has_decode(&self, demand: &RequestProfile, excluded: &Exclusions) -> bool {
         let has_rank = |engine: &Engine| engine.ranks().any(|(id, _)| !excluded.covers_rank(id));
         self.paired_decodes(demand).any(|engine| !excluded.covers_engine(engine.id) && has_rank(engine))
     }
 
     /// Whether an engine that is up could generate the request's response, full or not.
-    pub(crate) fn has_healthy_decode(&self, demand: &Demand, excluded: &Exclusions) -> bool {
+    pub(crate) fn has_healthy_decode(&self, demand: &RequestProfile, excluded: &Exclusions) -> bool {
         self.iter().any(|it| it.is_serving() && it.can_decode(demand) && !excluded.covers_engine(it.id))
     }
 
     /// As `has_healthy_decode`, but an engine also counts if it is only a last resort.
-    pub(crate) fn has_available_decode(&self, demand: &Demand, excluded: &Exclusions) -> bool {
+    pub(crate) fn has_available_decode(&self, demand: &RequestProfile, excluded: &Exclusions) -> bool {
         self.iter().any(|it| it.can_decode(demand) && !excluded.covers_engine(it.id))
     }
 
     /// Whether there is a prefill engine, but no decode engine that can pair with one.
-    pub(crate) fn has_only_unpaired_prefill(&self, demand: &Demand) -> bool {
+    pub(crate) fn has_only_unpaired_prefill(&self, demand: &RequestProfile) -> bool {
         self.iter().any(|engine| engine.can_prefill(demand, 0)) && !self.can_split(demand)
     }
 
     /// Excludes the prefill engines that send concurrent legs, and have failed the request with each of their partners.
     pub(crate) fn exclude_cut_off(
         &self,
-        demand: &Demand,
+        demand: &RequestProfile,
         has_failed: impl Fn(EngineId, EngineId) -> bool,
         from: &mut Exclusions,
     ) {
@@ -164,18 +169,18 @@ impl Engines {
     }
 
     /// The running prefills that will need the same decode endpoints as this request.
-    pub(crate) fn claimed_sessions(&self, demand: &Demand) -> u32 {
+    pub(crate) fn claimed_sessions(&self, demand: &RequestProfile) -> u32 {
         let ranks = self.iter().filter(|engine| engine.serves(demand)).flat_map(|engine| &engine.endpoints);
         ranks.map(|rank| rank.work().prefills).fold(0, u32::saturating_add)
     }
 
     /// Whether the agents of all the request's decode endpoints are short of KV memory.
-    pub(crate) fn is_short_of_leases(&self, demand: &Demand) -> bool {
+    pub(crate) fn is_short_of_leases(&self, demand: &RequestProfile) -> bool {
         !self.any_paired_decode(demand, |engine| engine.endpoints.iter().any(|rank| !rank.is_short_of_leases(demand)))
     }
 
     /// A hash that is equal for requests which the same engines can serve, and changes when engines or models do.
-    pub(crate) fn fingerprint(&self, demand: &Demand, more: impl Hash) -> u64 {
+    pub(crate) fn fingerprint(&self, demand: &RequestProfile, more: impl Hash) -> u64 {
         let (mut hasher, context) = (FixedState::default().build_hasher(), self.needed_context(demand));
         for engine in self.iter() {
             let (fits, can_split) =
@@ -188,7 +193,7 @@ impl Engines {
 
     /// The size of the request's lease: its KV cache where that is largest, but no more than some decode engine has
     /// free. The request may share blocks with others, so only the engine can tell whether it fits.
-    pub(crate) fn kv_bytes(&self, demand: &Demand) -> u64 {
+    pub(crate) fn kv_bytes(&self, demand: &RequestProfile) -> u64 {
         let decodes = self.iter().filter(|engine| engine.has_role(Role::Decode));
         let free = |load: &Load| if load.kv_tokens == 0 { u64::MAX } else { load.kv_tokens_free };
         let bytes = |load: &Load| load.bytes_per_token.saturating_mul(demand.tokens.min(free(load)));
@@ -199,22 +204,22 @@ impl Engines {
     }
 
     /// Whether all the request's engines are aggregated engines, so that there is nothing to split.
-    pub(crate) fn is_pool(&self, demand: &Demand) -> bool {
+    pub(crate) fn is_pool(&self, demand: &RequestProfile) -> bool {
         self.iter().all(|engine| engine.status.is_pooled || !engine.serves(demand))
     }
 
     /// Whether an engine is known, up or not, that would serve the request aggregated.
-    pub(crate) fn knows_aggregated(&self, demand: &Demand) -> bool {
+    pub(crate) fn knows_aggregated(&self, demand: &RequestProfile) -> bool {
         self.iter().any(|engine| engine.serves(demand) && engine.can_aggregate(demand, 0))
     }
 
     /// Whether the request has a decode engine that serves only in pairs.
-    pub(crate) fn has_paired_only_decode(&self, demand: &Demand) -> bool {
+    pub(crate) fn has_paired_only_decode(&self, demand: &RequestProfile) -> bool {
         self.iter().any(|engine| engine.can_decode(demand) && !engine.status.serves_aggregated())
     }
 
     /// Whether engines are available for the request, but none that serves it aggregated.
-    pub(crate) fn needs_pair(&self, demand: &Demand) -> bool {
+    pub(crate) fn needs_pair(&self, demand: &RequestProfile) -> bool {
         let mut engines = self.iter().filter(|engine| engine.is_available() && engine.serves(demand)).peekable();
         let context = self.needed_context(demand);
         engines.peek().is_some() && !engines.any(|engine| engine.can_aggregate(demand, context))
@@ -237,5 +242,15 @@ impl Engines {
             })
         };
         engines().filter_map(mismatch).take(MAX_MISMATCHES).collect()
+    }
+
+    /// Gives the engines that have come up after this time another chance.
+    pub(crate) fn readmit_restarted(&self, since: Mono, from: &mut Exclusions) {
+        from.failed.retain(|(id, _)| !self.by_id(*id).is_some_and(|it| it.is_serving() && it.up_since > since));
+    }
+
+    /// Excludes all engines but one, whatever was excluded before.
+    pub(crate) fn exclude_all_but(&self, kept: EngineId, from: &mut Exclusions) {
+        from.failed = self.iter().filter(|engine| engine.id != kept).map(|engine| (engine.id, None)).collect();
     }
 }

@@ -13,8 +13,7 @@ use super::lockstep::Siblings;
 use super::restrictions::Restrictions;
 use super::target::{Contact, EndpointId, EngineId, Target};
 use crate::base::model::NodeName;
-use crate::cores::routing::placement::Exclusions;
-use crate::cores::routing::request::Demand;
+use crate::cores::routing::request::RequestProfile;
 
 use crate::base::core::Mono;
 use crate::engines::{Load, Priority, State};
@@ -92,23 +91,13 @@ impl Engines {
         self.by_id(target.endpoint.engine).map_or(0, |engine| self.peers_of(engine).count())
     }
 
-    /// Gives the engines that have come up after this time another chance.
-    pub(crate) fn readmit_restarted(&self, since: Mono, from: &mut Exclusions) {
-        from.failed.retain(|(id, _)| !self.by_id(*id).is_some_and(|it| it.is_serving() && it.up_since > since));
-    }
-
     /// Whether an operator has paused a target's engine, or put it to sleep.
     pub(crate) fn is_resting(&self, target: &Target) -> bool {
         self.by_id(target.endpoint.engine).is_some_and(Engine::is_resting)
     }
 
-    /// Excludes all engines but one, whatever was excluded before.
-    pub(crate) fn exclude_all_but(&self, kept: EngineId, from: &mut Exclusions) {
-        from.failed = self.iter().filter(|engine| engine.id != kept).map(|engine| (engine.id, None)).collect();
-    }
-
     /// The client's `priority`, negated if the request's engines serve the highest first.
-    pub(crate) fn ascending_priority(&self, demand: &Demand) -> i64 {
+    pub(crate) fn ascending_priority(&self, demand: &RequestProfile) -> i64 {
         let is_high_first = |engine: &Engine| engine.status.priority == Priority::HighFirst && engine.serves(demand);
         if demand.priority != 0 && self.iter().any(is_high_first) {
             demand.priority.saturating_neg()
@@ -147,7 +136,7 @@ impl Engines {
     }
 
     /// Whether an engine, up or not, has the request's model and route.
-    pub(crate) fn knows(&self, demand: &Demand) -> bool {
+    pub(crate) fn knows(&self, demand: &RequestProfile) -> bool {
         self.iter().any(|engine| engine.serves(demand))
     }
 

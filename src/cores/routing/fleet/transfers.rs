@@ -3,7 +3,7 @@
 use super::Fleet;
 use super::peers::PeerUpdate;
 use crate::cores::routing::engines::EndpointId;
-use crate::cores::routing::health::Subject;
+use crate::cores::routing::health::CheckTarget;
 use crate::cores::routing::paths::{
     Assessment, Context, Owner, PathCondition, Paths, Planner, RECENT_MS, Reported, SignOfLife, TestEvent, Transfer,
     TransferTest,
@@ -60,7 +60,7 @@ impl Fleet {
 
     /// The tests to begin now, besides those that are `running`. Report each by [`TestEvent`]s.
     #[must_use]
-    pub fn due_tests(&self, now: Mono, running: &[Subject]) -> Vec<TransferTest> {
+    pub fn due_tests(&self, now: Mono, running: &[CheckTarget]) -> Vec<TransferTest> {
         self.planner(now).due_tests(running)
     }
 
@@ -86,7 +86,7 @@ impl Fleet {
     /// waiting in a full engine.
     pub(crate) fn waits_on_failing_path(&self, request: u64) -> bool {
         self.paths.transfers.in_flight(Owner::Request(request)).is_some_and(|it| {
-            it.reported != Reported::Failed && it.hangs(self.now) && self.paths.estimates.is_losing(it.path)
+            it.reported != Reported::Failed && it.hangs_like_others(self.now) && self.paths.estimates.is_losing(it.path)
         })
     }
 

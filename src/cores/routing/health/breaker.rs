@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::core::Mono;
 use crate::cores::routing::engines::{EndpointId, EngineId, Target};
-use crate::cores::routing::lifecycle::Cause;
+use crate::cores::routing::response::Cause;
 
 /// The first open period of a breaker, in milliseconds. Doubles with each failed trial.
 const OPEN_MS: u64 = 1_000;

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::breaker::MAX_OPEN_MS;
 use crate::cores::routing::engines::EngineId;
-use crate::cores::routing::request::Demand;
+use crate::cores::routing::request::RequestProfile;
 
 use crate::base::core::Mono;
 
@@ -24,7 +24,7 @@ pub(crate) struct BrokenStreams {
 
 impl BrokenStreams {
     /// What a retry has in common with its request, although it may add the answer so far to the prompt.
-    pub(crate) fn key(demand: &Demand) -> u64 {
+    pub(crate) fn key(demand: &RequestProfile) -> u64 {
         demand.blocks.last().copied().unwrap_or(demand.fingerprint)
     }
 
@@ -39,7 +39,7 @@ impl BrokenStreams {
 
     /// The engine that has broken the stream which this request seems to retry. Each stream counts once, because many
     /// other prompts may begin like its own.
-    pub(crate) fn take(&mut self, demand: &Demand) -> Option<EngineId> {
+    pub(crate) fn take(&mut self, demand: &RequestProfile) -> Option<EngineId> {
         self.by_prompt.first_key_value()?;
         let mut keys = demand.blocks.iter().rev().chain([&demand.fingerprint]);
         let key = keys.find(|key| self.by_prompt.get(key).is_some_and(|(_, _, retries)| *retries > 0))?;

@@ -23,7 +23,7 @@ mod schedule;
 mod state;
 mod subjects;
 
-pub use check::{Check, CheckMode, CheckResult, Grade, NamedSubject, Sample, SharedCheck, Subject};
+pub use check::{Check, CheckMode, CheckResult, CheckTarget, Grade, NamedCheckTarget, Sample, SharedCheck};
 pub use results::{CheckReport, Finding, LastResult, ModelResults, NotExcluded, Part};
 pub(super) use state::Verdicts;
 pub(crate) use state::{Checker, Checks, Culprit, SharedVerdict};

@@ -5,7 +5,7 @@ use super::breaker::MAX_OPEN_MS;
 use crate::base::model::Role;
 use crate::cores::routing::engines::{Engine, EngineId, Engines};
 use crate::cores::routing::placement::Exclusions;
-use crate::cores::routing::request::Demand;
+use crate::cores::routing::request::RequestProfile;
 
 use crate::base::core::Mono;
 use crate::engines::State;
@@ -21,7 +21,7 @@ impl Engines {
     pub(crate) fn expects_engine(
         &self,
         now: Mono,
-        demand: &Demand,
+        demand: &RequestProfile,
         excluded: &Exclusions,
         error_from: Option<(EngineId, Mono)>,
     ) -> bool {

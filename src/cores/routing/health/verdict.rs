@@ -7,7 +7,7 @@ use crate::engines::State;
 /// Ordered from best to worst. A request goes only to the endpoints with the best verdict among those that could serve
 /// it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Verdict {
+pub(crate) enum EndpointHealth {
     Usable,
     /// It will probably fail the request. If nothing better is left, the request finds out, as with Envoy's panic mode.
     LastResort(Problem),
@@ -44,7 +44,7 @@ pub(crate) enum Problem {
     Withdrawn,
 }
 
-impl Verdict {
+impl EndpointHealth {
     #[inline]
     pub(crate) fn is_out(self) -> bool {
         matches!(self, Self::Out(_))
@@ -73,26 +73,26 @@ impl Verdict {
 
 impl Problem {
     #[inline]
-    pub(crate) fn last_resort_if(self, applies: bool) -> Verdict {
-        if applies { Verdict::LastResort(self) } else { Verdict::Usable }
+    pub(crate) fn last_resort_if(self, applies: bool) -> EndpointHealth {
+        if applies { EndpointHealth::LastResort(self) } else { EndpointHealth::Usable }
     }
 }
 
 impl Engine {
     /// The verdict from the engine's reports alone.
     #[inline]
-    pub(crate) fn verdict(&self) -> Verdict {
+    pub(crate) fn verdict(&self) -> EndpointHealth {
         let status = &self.status;
         // Agents of Seam 0.3 do not say whether an engine accepts connections. One that is late does.
         let is_reachable = || status.accepts_connections || status.is_late && self.agent.is_some();
         match status.state {
-            _ if status.draining || self.is_removed() => Verdict::Out(Problem::Withdrawn),
-            State::Up => Verdict::Usable,
-            State::Stuck if self.is_watched() => Verdict::LastResort(Problem::Stuck),
-            State::Dead if self.is_watched() && is_reachable() => Verdict::LastResort(Problem::Dead),
-            State::Dead | State::Stuck => Verdict::Out(Problem::Dead),
-            State::Asleep => Verdict::Out(Problem::Asleep),
-            State::Unknown => Verdict::Out(Problem::Withdrawn),
+            _ if status.draining || self.is_removed() => EndpointHealth::Out(Problem::Withdrawn),
+            State::Up => EndpointHealth::Usable,
+            State::Stuck if self.is_watched() => EndpointHealth::LastResort(Problem::Stuck),
+            State::Dead if self.is_watched() && is_reachable() => EndpointHealth::LastResort(Problem::Dead),
+            State::Dead | State::Stuck => EndpointHealth::Out(Problem::Dead),
+            State::Asleep => EndpointHealth::Out(Problem::Asleep),
+            State::Unknown => EndpointHealth::Out(Problem::Withdrawn),
         }
     }
 }

@@ -8,7 +8,7 @@ use crate::cores::routing::engines::Target;
 use crate::cores::routing::fleet::Fleet;
 use crate::cores::routing::placement::Choice;
 use crate::cores::routing::queue::Queue;
-use crate::cores::routing::request::Demand;
+use crate::cores::routing::request::RequestProfile;
 use crate::cores::routing::response::Usage;
 
 use crate::base::core::Mono;
@@ -36,11 +36,11 @@ impl Dispatcher<'_> {
         &mut self.fleet.move_budget
     }
 
-    pub(crate) fn record_usage(&mut self, demand: &Demand, usage: Usage, computed_on: Option<&Target>) {
+    pub(crate) fn record_usage(&mut self, demand: &RequestProfile, usage: Usage, computed_on: Option<&Target>) {
         self.fleet.engines.record_usage(demand, usage, computed_on);
     }
 
-    pub(crate) fn record_model(&mut self, demand: &Demand, target: &Target) {
+    pub(crate) fn record_model(&mut self, demand: &RequestProfile, target: &Target) {
         self.fleet.engines.record_model(demand, target);
     }
 
@@ -54,7 +54,7 @@ impl Dispatcher<'_> {
         self.fleet.protection.record_arrival(self.fleet.now, blocks);
     }
 
-    pub(crate) fn pin(&mut self, demand: &Demand, urgency: u8, choice: &Choice) -> Option<PinnedPrompt> {
+    pub(crate) fn pin(&mut self, demand: &RequestProfile, urgency: u8, choice: &Choice) -> Option<PinnedPrompt> {
         self.fleet.protection.pin(&mut self.fleet.engines, demand, urgency, choice)
     }
 

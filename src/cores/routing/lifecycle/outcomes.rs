@@ -1,13 +1,13 @@
 //! Passes the outcome of each leg to health, and to the backoffs and pauses of the engine that it concerns.
 
 use super::dispatcher::Dispatcher;
-use super::step::Cause;
 use crate::base::model::NodeName;
 use crate::cores::policy::objections::Objection;
 use crate::cores::routing::engines::{EndpointId, EngineId, Target};
 use crate::cores::routing::fleet::Fleet;
 use crate::cores::routing::health::BreakerKey;
-use crate::cores::routing::request::Demand;
+use crate::cores::routing::request::RequestProfile;
+use crate::cores::routing::response::Cause;
 
 use crate::base::core::Mono;
 use crate::engines::{Features, State};
@@ -65,16 +65,16 @@ impl Dispatcher<'_> {
     }
 
     /// The engine that has broken the stream which this request retries, if it seems to.
-    pub(crate) fn take_broken_stream(&mut self, demand: &Demand) -> Option<EngineId> {
+    pub(crate) fn take_broken_stream(&mut self, demand: &RequestProfile) -> Option<EngineId> {
         self.fleet.health.broken_streams.take(demand)
     }
 
     /// Clears a request that was served of suspected crashes.
-    pub(crate) fn record_completion(&mut self, demand: &Demand) {
+    pub(crate) fn record_completion(&mut self, demand: &RequestProfile) {
         self.fleet.health.poison.clear(demand.fingerprint);
     }
 
-    pub(crate) fn record_missing_model(&mut self, demand: &Demand) {
+    pub(crate) fn record_missing_model(&mut self, demand: &RequestProfile) {
         self.fleet.engines.catalog.forget(demand);
     }
 
@@ -88,7 +88,7 @@ impl Dispatcher<'_> {
 
     /// Counts an error response, regardless of its cause. `is_final` means that it is not retried. Returns whether the
     /// endpoint has a higher error rate than its peers.
-    pub(crate) fn record_error(&mut self, demand: &Demand, target: &Target, is_final: bool) -> bool {
+    pub(crate) fn record_error(&mut self, demand: &RequestProfile, target: &Target, is_final: bool) -> bool {
         let is_outlier = self.fleet.health.outliers.record_error(&mut self.fleet.engines, target.endpoint, is_final);
         if let Some(rank) = self.fleet.engines.endpoint(target.endpoint).filter(|_| is_outlier && is_final) {
             self.fleet.placement.affinity.sever(self.fleet.now, demand, (target.endpoint, rank));
@@ -97,7 +97,7 @@ impl Dispatcher<'_> {
     }
 
     /// Clears a request of the crashes that it has outlived on `target`. Media may take any time to download.
-    pub(crate) fn forget_outlived_crashes(&mut self, demand: &Demand, target: &Target, sent_at: Mono) {
+    pub(crate) fn forget_outlived_crashes(&mut self, demand: &RequestProfile, target: &Target, sent_at: Mono) {
         if let Some(rank) = self.fleet.engines.endpoint(target.endpoint).filter(|_| !demand.fetches_media) {
             let prompt_ms = demand.tokens.saturating_mul(rank.pace.own_us) / 1_000;
             self.fleet.health.poison.forget_outlived(demand.fingerprint, rank.run_time_ms(sent_at), prompt_ms);
@@ -158,7 +158,7 @@ impl Dispatcher<'_> {
 
     /// Suspends prefill legs on an engine that returned no usable KV cache. `demand` is set if the request's route may
     /// be the cause: engines added KV transfer to some routes later than to others.
-    pub(crate) fn mark_no_kv(&mut self, prefill: &Target, demand: Option<&Demand>) {
+    pub(crate) fn mark_no_kv(&mut self, prefill: &Target, demand: Option<&RequestProfile>) {
         let Some(engine) = self.fleet.engines.by_id_mut(prefill.endpoint.engine) else { return };
         match demand.map(|demand| demand.features.intersection(Features::ROUTES)).filter(|it| it.first().is_some()) {
             Some(route) => {
@@ -176,7 +176,11 @@ impl Dispatcher<'_> {
     }
 
     /// Backs off from the request's decode engines that lack capacity by these objections. Returns whether there is one.
-    pub(crate) fn back_off_from_full_hosts(&mut self, demand: &Demand, objections: &[(NodeName, Objection)]) -> bool {
+    pub(crate) fn back_off_from_full_hosts(
+        &mut self,
+        demand: &RequestProfile,
+        objections: &[(NodeName, Objection)],
+    ) -> bool {
         let full = self.engines.paired_decodes(demand).filter(|engine| engine.lacks_capacity(objections));
         let full = Vec::from_iter(full.map(|engine| engine.id));
         full.iter().for_each(|engine| self.back_off_for_leases(*engine));

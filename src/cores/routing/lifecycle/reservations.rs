@@ -3,7 +3,7 @@
 use super::dispatcher::Dispatcher;
 use crate::cores::routing::engines::{EndpointId, Prompt, Purpose, Target};
 use crate::cores::routing::placement::{Choice, PrefixUse};
-use crate::cores::routing::request::Demand;
+use crate::cores::routing::request::RequestProfile;
 
 /// A request is overdue after this many times the expected time to compute its prompt and those queued before it.
 const PROMPT_FACTOR: u64 = 3;
@@ -11,7 +11,7 @@ const PROMPT_FACTOR: u64 = 3;
 impl Dispatcher<'_> {
     /// Counts a leg on its endpoint; `source` is the prefill endpoint of a decode leg. Release its prompt, and then its
     /// response or its claim on a decode endpoint.
-    pub(crate) fn reserve(&mut self, demand: &Demand, choice: &Choice, source: Option<&Target>) {
+    pub(crate) fn reserve(&mut self, demand: &RequestProfile, choice: &Choice, source: Option<&Target>) {
         let (now, Choice { target, purpose, remembers_prompt, .. }) = (self.fleet.now, choice);
         self.fleet.health.record_start(now, target, source);
         self.fleet.health.outliers.record_attempt(&mut self.fleet.engines, target.endpoint);

@@ -29,19 +29,19 @@ mod waiting;
 use serde::{Deserialize, Serialize};
 
 use super::dispatcher::Dispatcher;
-use super::step::{Placement, RejectReason, Rejection, Step, StepResult, Trace};
+use super::step::{Placement, Step, StepResult, Trace};
 use crate::base::model::NodeName;
 use crate::cores::policy::limits::Limits;
 use crate::cores::policy::objections::Objection;
 use crate::cores::routing::cache::{Blocks, PinnedPrompt};
-use crate::cores::routing::engines::{EndpointId, EngineId, Target};
+use crate::cores::routing::engines::{Admission, EndpointId, EngineId, Target};
 use crate::cores::routing::fleet::Fleet;
 use crate::cores::routing::health::{BreakerKey, BrokenStreams};
 use crate::cores::routing::paths::Needs;
-use crate::cores::routing::placement::{Admission, Exclusions};
+use crate::cores::routing::placement::Exclusions;
 use crate::cores::routing::queue::{Ticket, WaitReason};
 use crate::cores::routing::report::{Attempt, NotSplit, PathChoice, ServingMode};
-use crate::cores::routing::request::{Class, Demand, Unsplittable};
+use crate::cores::routing::request::{Class, RejectReason, Rejection, RequestProfile, Unsplittable};
 use crate::cores::routing::response::Usage;
 use crate::cores::routing::rules::{QueueMode, Rules};
 use moves::MoveHistory;
@@ -63,7 +63,7 @@ pub(crate) struct RequestState {
     /// The request's id in the router.
     pub(crate) number: u64,
     arrived: Mono,
-    demand: Demand,
+    demand: RequestProfile,
     rules: Rules,
     name: String,
     class: Class,
@@ -195,7 +195,13 @@ impl NextAttempt {
 }
 
 impl RequestState {
-    pub(crate) fn new(demand: Demand, rules: Rules, name: String, class: Class, deadline: Option<Mono>) -> Self {
+    pub(crate) fn new(
+        demand: RequestProfile,
+        rules: Rules,
+        name: String,
+        class: Class,
+        deadline: Option<Mono>,
+    ) -> Self {
         let mut excluded = Exclusions::default();
         excluded.limits = class.default_limits();
         excluded.admission = match rules.queue {

@@ -6,11 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use super::move_budget::Allowance;
 use crate::base::model::{NodeName, Role};
-use crate::cores::routing::engines::{Contact, Endpoint, EndpointId, Engine, Engines, Target};
+use crate::cores::routing::engines::{Admission, Contact, Endpoint, EndpointId, Engine, Engines, Target};
 use crate::cores::routing::fleet::Fleet;
-use crate::cores::routing::health::Verdict;
-use crate::cores::routing::placement::{Admission, DecodeSearch, Exclusions, Pick, SPLIT_US, Scope};
-use crate::cores::routing::request::{Demand, Route};
+use crate::cores::routing::health::EndpointHealth;
+use crate::cores::routing::placement::{DecodeSearch, Exclusions, Pick, SPLIT_US, Scope};
+use crate::cores::routing::request::{RequestProfile, Route};
 use crate::cores::routing::rules::Policy;
 
 use crate::base::core::Mono;
@@ -92,7 +92,7 @@ impl Engine {
 
 impl Fleet {
     /// A few engines that can turn the token ids of a stream on `origin` into text. `turn` spreads the calls.
-    pub(crate) fn tokenizers(&self, demand: &Demand, origin: &Target, turn: u64) -> Vec<Arc<Contact>> {
+    pub(crate) fn tokenizers(&self, demand: &RequestProfile, origin: &Target, turn: u64) -> Vec<Arc<Contact>> {
         let fits = |engine: &&Engine| {
             (engine.is_up() || engine.is_available()) && engine.serves(demand) && self.engines.is_alike(origin, engine)
         };
@@ -104,7 +104,7 @@ impl Fleet {
     }
 
     /// The best place for a continuation or a copy. `None` if the request would get no healthy decode endpoint.
-    pub(crate) fn offer(&self, demand: &Demand, may_aggregate: bool, excluded: &Exclusions) -> Option<Offer> {
+    pub(crate) fn offer(&self, demand: &RequestProfile, may_aggregate: bool, excluded: &Exclusions) -> Option<Offer> {
         let (placer, policy) = (self.placer(), Policy::Seam);
         let is_good = |pick: &Pick<'_>| !pick.verdict.is_failing();
         let split = placer.choose_prefill(demand, policy, excluded).filter(is_good).and_then(|prefill| {
@@ -117,7 +117,7 @@ impl Fleet {
         (pick.engine.has_role(Role::Decode) && is_good(&pick)).then(|| Offer {
             delay_ms: (prefill_us + pick.cost.delay_us()) / 1_000,
             token_ms: pick.endpoint.load.token_time_ms,
-            is_fast: is_open && pick.verdict == Verdict::Usable && !pick.cost.has_penalty(),
+            is_fast: is_open && pick.verdict == EndpointHealth::Usable && !pick.cost.has_penalty(),
             keeps_prompts: prefill_us > 0 || pick.engine.keeps_prompts(),
             is_held: pick.is_held,
             makes_progress: pick.endpoint.makes_progress(),
@@ -194,19 +194,19 @@ impl Engines {
     }
 
     /// Excludes the engines that could serve the request, but not continue its stream from `origin`.
-    pub(crate) fn exclude_unlike(&self, demand: &Demand, origin: &Target, from: &mut Exclusions) {
+    pub(crate) fn exclude_unlike(&self, demand: &RequestProfile, origin: &Target, from: &mut Exclusions) {
         let unlike = self.iter().filter(|engine| engine.serves(demand) && !self.is_alike(origin, engine));
         unlike.for_each(|engine| from.add_engine(engine.id));
     }
 
     /// Excludes the engines that cannot take the token ids of this continuation as its prompt.
-    pub(crate) fn exclude_ignoring_ids(&self, demand: &Demand, from: &mut Exclusions) {
+    pub(crate) fn exclude_ignoring_ids(&self, demand: &RequestProfile, from: &mut Exclusions) {
         let ignoring = self.iter().filter(|it| it.status.ignores_chat_ids && demand.route == Route::Chat);
         ignoring.for_each(|engine| from.add_engine(engine.id));
     }
 
     /// What the engines that could continue a chat offer for that.
-    pub(crate) fn chat_support(&self, demand: &Demand) -> ChatSupport {
+    pub(crate) fn chat_support(&self, demand: &RequestProfile) -> ChatSupport {
         let engines = || self.iter().filter(|engine| engine.is_available() && engine.serves(demand));
         let ignoring = engines().find(|engine| engine.status.ignores_chat_ids);
         ChatSupport {
@@ -218,7 +218,12 @@ impl Engines {
 
     /// The prefill time of a continuation in milliseconds, and what the endpoints that are not `excluded` allow for all
     /// moves together. `None` if there are no such endpoints.
-    pub(crate) fn move_allowance(&self, now: Mono, demand: &Demand, excluded: &Exclusions) -> Option<(u64, Allowance)> {
+    pub(crate) fn move_allowance(
+        &self,
+        now: Mono,
+        demand: &RequestProfile,
+        excluded: &Exclusions,
+    ) -> Option<(u64, Allowance)> {
         let ranks = |role: Role| -> Vec<&Endpoint> {
             let is_usable = |it: &&Engine| it.has_role(role) && it.is_available() && it.serves(demand);
             let engines = self.iter().filter(is_usable).filter(|it| !excluded.covers_engine(it.id));

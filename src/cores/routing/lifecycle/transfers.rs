@@ -5,7 +5,7 @@ use crate::cores::routing::engines::Target;
 use crate::cores::routing::fleet::Fleet;
 use crate::cores::routing::paths::{Ending, Owner, Part, Path};
 use crate::cores::routing::placement::StallCost;
-use crate::cores::routing::request::Demand;
+use crate::cores::routing::request::RequestProfile;
 
 use crate::cores::policy::limits::Limits;
 
@@ -25,7 +25,7 @@ impl Dispatcher<'_> {
     pub(crate) fn begin_handover(
         &mut self,
         request: u64,
-        demand: &Demand,
+        demand: &RequestProfile,
         legs: (&Target, &Target),
         permit: Option<Part>,
     ) {

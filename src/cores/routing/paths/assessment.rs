@@ -11,7 +11,7 @@ use super::estimates::{Exposure, PathCondition};
 use super::part::{Part, Path, Side};
 use super::scales::{HANGS_AFTER_MS, LARGE_TOKENS};
 use crate::cores::policy::limits::Limits;
-use crate::cores::routing::placement::DOUBT_US;
+use crate::cores::routing::placement::SUSPICION_US;
 pub(crate) use costs::Penalty;
 use costs::{AMBIGUITY_US, penalty_of_link};
 
@@ -69,7 +69,7 @@ impl Paths {
         // The path whose turn it is must be the cheapest way to its receiver, however suspect it is.
         if let Some(turn) = self.transfers.inquiries.other_turn(path) {
             assessment.penalty = assessment.penalty.max(self.assess_alone(turn, needs, |_| true).penalty);
-            assessment.penalty.fixed_us += DOUBT_US;
+            assessment.penalty.fixed_us += SUSPICION_US;
         }
         assessment
     }

@@ -12,8 +12,8 @@ use super::remedies::TestReason;
 use super::transfers::{Context, Ending, Owner, Reported, TransferOutput};
 use super::{Paths, SignOfLife};
 use crate::cores::routing::engines::{EndpointId, EngineId, Target};
-use crate::cores::routing::health::Subject;
-use crate::cores::routing::request::Demand;
+use crate::cores::routing::health::CheckTarget;
+use crate::cores::routing::request::RequestProfile;
 
 use crate::base::core::Mono;
 
@@ -21,15 +21,15 @@ use crate::base::core::Mono;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TestEvent {
     /// A test of this many tokens has been sent. An output check has no such event, because it has its own budget.
-    Sent(Subject, u64, TestReason),
+    Sent(CheckTarget, u64, TestReason),
     /// A test has been answered in full.
-    Answered(Subject),
+    Answered(CheckTarget),
     /// A test has broken as it would if an engine had crashed. Each leg has its engine's `Contact::process`.
-    Broken(Subject<(EngineId, u64)>),
+    Broken(CheckTarget<(EngineId, u64)>),
     /// The transfer begins between these endpoints, with this many tokens.
-    Began(Subject, u64),
+    Began(CheckTarget, u64),
     /// A short output check has been sent. It is not timed, but its fetch may be one that the rank counts as failed.
-    Untimed(Subject),
+    Untimed(CheckTarget),
     /// The KV cache has arrived.
     Arrived,
     /// It has arrived, but the time includes computing the prompt, which the prefill engine's cache lacked.
@@ -42,7 +42,13 @@ pub enum TestEvent {
 
 impl Paths {
     /// Begins to time the handover of a request, whose decode leg is already counted on its endpoint.
-    pub(crate) fn begin_handover(&mut self, cx: Context<'_>, request: u64, demand: &Demand, legs: (&Target, &Target)) {
+    pub(crate) fn begin_handover(
+        &mut self,
+        cx: Context<'_>,
+        request: u64,
+        demand: &RequestProfile,
+        legs: (&Target, &Target),
+    ) {
         if let Some(transfer) = self.transfers.begin_handover(cx, request, demand, legs) {
             self.remedies.record_handover(cx.now, transfer.path, legs.1.uncached_tokens);
             self.remedies.update_traffic(transfer.path, |it| it.tokens_in_flight += transfer.new_tokens);
@@ -84,12 +90,12 @@ impl Paths {
     pub(crate) fn record_test(&mut self, cx: Context<'_>, test: u64, event: TestEvent) {
         let owner = Owner::Test(test);
         match event {
-            TestEvent::Sent(Subject { prefill: Some(prefill), .. }, tokens, reason) => {
+            TestEvent::Sent(CheckTarget { prefill: Some(prefill), .. }, tokens, reason) => {
                 if let Some(engine) = cx.engines.by_id(prefill.engine) {
                     self.remedies.budget_mut(engine.model_key()).charge_test(reason, engine.cost_of_test(tokens));
                 }
             }
-            TestEvent::Began(Subject { prefill: Some(prefill), target }, tokens) => {
+            TestEvent::Began(CheckTarget { prefill: Some(prefill), target }, tokens) => {
                 if let Some(transfer) = self.transfers.begin_test(cx, owner, (prefill, target), tokens) {
                     self.remedies.record_test_start(cx.now, transfer.path);
                     self.remedies.update_traffic(transfer.path, |it| it.tokens_in_flight += tokens);
@@ -101,7 +107,7 @@ impl Paths {
                     self.end_transfer(cx, owner, Ending::Arrived);
                 }
             }
-            TestEvent::Untimed(Subject { prefill: Some(prefill), target }) => {
+            TestEvent::Untimed(CheckTarget { prefill: Some(prefill), target }) => {
                 if let Some(path) = cx.engines.path(prefill, target) {
                     self.transfers.record_check(cx.now, path);
                 }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::core::Mono;
 use crate::cores::routing::engines::{Endpoint, EndpointId, EngineId, Purpose};
 use crate::cores::routing::recent::Recent;
-use crate::cores::routing::request::{Demand, hash_of};
+use crate::cores::routing::request::{RequestProfile, hash_of};
 
 /// The endpoints that last served a session.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
@@ -28,18 +28,18 @@ pub(crate) struct Affinity {
 }
 
 /// Identifies the longest prefix of a prompt on one endpoint; `None` if it has none cached.
-fn prefix_key(demand: &Demand, (id, rank): (EndpointId, &Endpoint)) -> Option<u64> {
+fn prefix_key(demand: &RequestProfile, (id, rank): (EndpointId, &Endpoint)) -> Option<u64> {
     let last_block = demand.blocks.get(rank.prefixes.matching(&demand.blocks).checked_sub(1)?)?;
     Some(hash_of((id.engine, id.rank, last_block)))
 }
 
 impl Affinity {
-    pub(super) fn session_endpoint(&self, demand: &Demand, purpose: Purpose) -> Option<EndpointId> {
+    pub(super) fn session_endpoint(&self, demand: &RequestProfile, purpose: Purpose) -> Option<EndpointId> {
         let session = self.sessions.get(demand.session?)?;
         if purpose == Purpose::Prefill { session.prefill } else { session.response }
     }
 
-    pub(super) fn move_session(&mut self, now: Mono, demand: &Demand, purpose: Purpose, endpoint: EndpointId) {
+    pub(super) fn move_session(&mut self, now: Mono, demand: &RequestProfile, purpose: Purpose, endpoint: EndpointId) {
         let Some(key) = demand.session else { return };
         let mut session = self.sessions.get(key).unwrap_or_default();
         *if purpose == Purpose::Prefill { &mut session.prefill } else { &mut session.response } = Some(endpoint);
@@ -47,13 +47,13 @@ impl Affinity {
     }
 
     /// Ends the affinity of a request's session and cached prefix to an outlier that has failed it.
-    pub(crate) fn sever(&mut self, now: Mono, demand: &Demand, rank: (EndpointId, &Endpoint)) {
+    pub(crate) fn sever(&mut self, now: Mono, demand: &RequestProfile, rank: (EndpointId, &Endpoint)) {
         demand.session.into_iter().for_each(|key| self.sessions.remove(key));
         prefix_key(demand, rank).into_iter().for_each(|key| self.severed.insert(now, key, ()));
     }
 
     /// Whether an endpoint has served the request's session or prefix, and has not failed it since.
-    pub(super) fn has_served(&self, demand: &Demand, purpose: Purpose, rank: (EndpointId, &Endpoint)) -> bool {
+    pub(super) fn has_served(&self, demand: &RequestProfile, purpose: Purpose, rank: (EndpointId, &Endpoint)) -> bool {
         self.session_endpoint(demand, purpose) == Some(rank.0)
             || prefix_key(demand, rank).is_some_and(|key| self.severed.get(key).is_none())
     }
@@ -74,7 +74,7 @@ impl Affinity {
     }
 
     /// The engine that has the response which the request continues, if that is known.
-    pub(crate) fn storing_engine(&self, demand: &Demand) -> Option<EngineId> {
+    pub(crate) fn storing_engine(&self, demand: &RequestProfile) -> Option<EngineId> {
         self.responses.get(demand.previous_response?)
     }
 

@@ -8,7 +8,7 @@ use super::pick::Pick;
 use crate::base::model::{NodeName, Role};
 use crate::cores::policy::objections::Objection;
 use crate::cores::routing::engines::{AgentWatch, Engine, EngineId, Engines, Restrictions, Target};
-use crate::cores::routing::request::Demand;
+use crate::cores::routing::request::RequestProfile;
 
 use crate::base::core::Mono;
 
@@ -54,7 +54,7 @@ impl Engines {
 
     /// Whether an operator has limited the sessions of all the request's decode engines, and their ledgers may know of
     /// requests that fill them: there are other gateways, or over half of the sessions are taken.
-    pub(crate) fn may_meet_session_limit(&self, demand: &Demand, has_peers: bool) -> bool {
+    pub(crate) fn may_meet_session_limit(&self, demand: &RequestProfile, has_peers: bool) -> bool {
         let claimed = u64::from(self.claimed_sessions(demand));
         // This is much cheaper than finding the request's own engines.
         let mut ranks = self.iter().filter(|it| it.has_role(Role::Decode)).flat_map(|it| &it.endpoints);
@@ -76,7 +76,7 @@ impl Engines {
     }
 
     /// The lease for an aggregated request; `None` if the request is sent without one.
-    pub(crate) fn lease_terms(&self, now: Mono, demand: &Demand, target: &Target) -> Option<LeaseTerms> {
+    pub(crate) fn lease_terms(&self, now: Mono, demand: &RequestProfile, target: &Target) -> Option<LeaseTerms> {
         // An agent grants no lease while its engine is down.
         if target.engine.agent.is_none() || target.is_failing || demand.route.only_tokenizes() {
             return None;

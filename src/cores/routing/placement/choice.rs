@@ -5,12 +5,12 @@ use std::cell::OnceCell;
 use super::Placer;
 use super::affinity::PrefixUse;
 use super::cost::SPLIT_US;
-use super::exclusions::{Admission, Exclusions};
+use super::exclusions::Exclusions;
 use super::pick::Pick;
 use super::search::{Candidate, Search};
-use crate::cores::routing::engines::{Endpoint, EndpointId, Engine, Purpose};
-use crate::cores::routing::health::{Problem, Verdict};
-use crate::cores::routing::request::Demand;
+use crate::cores::routing::engines::{Admission, Endpoint, EndpointId, Engine, Purpose};
+use crate::cores::routing::health::{EndpointHealth, Problem};
+use crate::cores::routing::request::RequestProfile;
 use crate::cores::routing::rules::Policy;
 
 use crate::base::model::{NodeName, Role};
@@ -23,7 +23,7 @@ const LOCAL_MARGIN_US: u64 = 50_000;
 /// The search for a decode endpoint.
 #[derive(Clone, Copy)]
 pub(crate) struct DecodeSearch<'a> {
-    pub(crate) demand: &'a Demand,
+    pub(crate) demand: &'a RequestProfile,
     pub(crate) prefill: EndpointId,
     pub(crate) policy: Policy,
     pub(crate) excluded: &'a Exclusions,
@@ -42,7 +42,12 @@ pub(crate) enum Scope<'a> {
 
 impl<'a> Placer<'a> {
     /// Chooses a prefill endpoint. Its verdict and whether it is held cover its decode partners too.
-    pub(crate) fn choose_prefill(self, demand: &Demand, policy: Policy, excluded: &Exclusions) -> Option<Pick<'a>> {
+    pub(crate) fn choose_prefill(
+        self,
+        demand: &RequestProfile,
+        policy: Policy,
+        excluded: &Exclusions,
+    ) -> Option<Pick<'a>> {
         let (engines, context) = (self.engines, self.engines.needed_context(demand));
         let outlook =
             |group| (group, self.outlook(engines.partners(group, demand, context), demand, excluded.admission));
@@ -61,9 +66,9 @@ impl<'a> Placer<'a> {
                 |is_so: &dyn Fn(&Engine) -> bool| has_bad_pairs && engines.partners(engine, demand, context).all(is_so);
             let of_pair = |partner: &Engine| {
                 let ranks = partner.ranks().map(|rank| self.health.of_leg(self.now, rank, Purpose::ANY_DECODE));
-                let is_wrong = ranks.min() == Some(Verdict::Out(Problem::Wrong));
+                let is_wrong = ranks.min() == Some(EndpointHealth::Out(Problem::Wrong));
                 if is_wrong {
-                    Verdict::Out(Problem::Wrong)
+                    EndpointHealth::Out(Problem::Wrong)
                 } else {
                     self.health.of_pair(self.now, engine.id, partner.id)
                 }
@@ -90,11 +95,11 @@ impl<'a> Placer<'a> {
     fn outlook<'e>(
         self,
         decodes: impl Iterator<Item = &'e Engine>,
-        demand: &Demand,
+        demand: &RequestProfile,
         admission: Admission,
-    ) -> (Verdict, bool) {
+    ) -> (EndpointHealth, bool) {
         let (claimed, mut best, mut free) =
-            (self.engines.claimed_sessions(demand), Verdict::Out(Problem::Withdrawn), 0);
+            (self.engines.claimed_sessions(demand), EndpointHealth::Out(Problem::Withdrawn), 0);
         for (engine, (id, rank)) in decodes.flat_map(|engine| engine.ranks().map(move |rank| (engine, rank))) {
             let verdict = self.health.of_engine(self.now, engine).max(self.health.of_leg(
                 self.now,
@@ -107,7 +112,7 @@ impl<'a> Placer<'a> {
                 let leases = if rank.is_short_of_leases(demand) { 1 } else { rank.free_sessions() };
                 free = free.saturating_add(rank.openings(admission).min(leases));
             }
-            if best == Verdict::Usable && free > claimed {
+            if best == EndpointHealth::Usable && free > claimed {
                 break;
             }
         }
@@ -115,20 +120,20 @@ impl<'a> Placer<'a> {
     }
 
     /// Whether the request has decode endpoints, and all of them are full.
-    pub(crate) fn is_decode_full(self, demand: &Demand, admission: Admission) -> bool {
+    pub(crate) fn is_decode_full(self, demand: &RequestProfile, admission: Admission) -> bool {
         let (verdict, is_full) = self.outlook(self.engines.paired_decodes(demand), demand, admission);
         is_full && !verdict.is_out()
     }
 
     /// Whether a class must wait because it leaves this share of the sessions and KV memory to more urgent ones.
-    pub(crate) fn is_reserved(self, demand: &Demand, leaves: f64, split: bool) -> bool {
+    pub(crate) fn is_reserved(self, demand: &RequestProfile, leaves: f64, split: bool) -> bool {
         let mut engines: Vec<&Engine> = if split { self.engines.paired_decodes(demand).collect() } else { Vec::new() };
         if engines.is_empty() {
             engines.extend(self.engines.iter().filter(|it| it.can_decode(demand) && it.status.serves_aggregated()));
         }
-        engines.retain(|engine| self.health.of_engine(self.now, engine) == Verdict::Usable);
+        engines.retain(|engine| self.health.of_engine(self.now, engine) == EndpointHealth::Usable);
         let ranks = engines.iter().flat_map(|engine| engine.ranks());
-        let ranks = ranks.filter(|rank| self.health.of_rank(self.now, *rank) == Verdict::Usable);
+        let ranks = ranks.filter(|rank| self.health.of_rank(self.now, *rank) == EndpointHealth::Usable);
         let sum = |value: fn(&Endpoint) -> u64| ranks.clone().map(|(_, rank)| value(rank)).fold(0, u64::saturating_add);
         let reserved = |total| (sum(total) as f64 * leaves) as u64;
         let taken = reserved(|rank| rank.load.max_sessions.into()) + u64::from(self.engines.claimed_sessions(demand));
@@ -178,7 +183,12 @@ impl<'a> Placer<'a> {
 
     /// Chooses an endpoint for an aggregated request. The engine with the request's previous response, unless it is out,
     /// is the only candidate.
-    pub(crate) fn choose_aggregated(self, demand: &Demand, policy: Policy, excluded: &Exclusions) -> Option<Pick<'a>> {
+    pub(crate) fn choose_aggregated(
+        self,
+        demand: &RequestProfile,
+        policy: Policy,
+        excluded: &Exclusions,
+    ) -> Option<Pick<'a>> {
         let search = Search { purpose: Purpose::Aggregated, policy, demand, excluded };
         let context = self.engines.needed_context(demand);
         let fits = move |engine: &&Engine| engine.serves(demand) && engine.can_aggregate(demand, context);
@@ -196,14 +206,14 @@ impl<'a> Placer<'a> {
     /// prefill engines come to cache it.
     pub(crate) fn prefers_local(
         self,
-        demand: &Demand,
+        demand: &RequestProfile,
         excluded: &Exclusions,
     ) -> Option<((u64, u64), Option<PrefixUse>)> {
         let (policy, half) = (Policy::Seam, demand.block_tokens.div_ceil(2).max(1));
         let decodes = self.engines.iter().filter(|engine| engine.has_role(Role::Decode));
         decodes.flat_map(|engine| &engine.endpoints).find(|rank| rank.prefixes.has_at_least(&demand.blocks, half))?;
         let local = self.choose_aggregated(demand, policy, excluded)?;
-        if local.verdict != Verdict::Usable || local.is_held || local.cached_tokens < demand.tokens / 2 {
+        if local.verdict != EndpointHealth::Usable || local.is_held || local.cached_tokens < demand.tokens / 2 {
             return None;
         }
         let prefill = self.choose_prefill(demand, policy, excluded)?;

@@ -8,7 +8,7 @@ use super::weights::Weights;
 pub(crate) const UNNOTICED_TOKENS: u64 = 256;
 /// The cost of a faulty NIC, and of each other reason for doubt, in microseconds. It is a cost rather than a ban,
 /// because such an endpoint still beats a long queue, or computing a long cached prompt again.
-pub(crate) const DOUBT_US: u64 = 1_000_000;
+pub(crate) const SUSPICION_US: u64 = 1_000_000;
 /// The cost of an endpoint that gives wrong output and cannot be excluded, so that it takes only what would wait long.
 const WRONG_US: u64 = 120_000_000;
 /// The wait inside a full engine counts this many times, because the request also delays those that come after it.
@@ -62,7 +62,7 @@ pub(crate) struct Hits {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Terms {
     pub(crate) work: Work,
-    pub(crate) doubts: u64,
+    pub(crate) suspicions: u64,
     pub(crate) path_us: u64,
     /// The KV path may cost more for some of the ranks.
     pub(super) differs_by_rank: bool,
@@ -107,7 +107,7 @@ pub(crate) struct Quote<'a> {
     pub(crate) leaves_session: bool,
     pub(crate) has_faulty_nic: bool,
     /// The number of these that apply: a blamed host, a lost agent, and a sibling rank that has failed the request.
-    pub(crate) doubts: u64,
+    pub(crate) suspicions: u64,
     /// The cost of a KV path that is in doubt, gray or far, in microseconds.
     pub(crate) path_us: u64,
     pub(crate) lockstep: Lockstep,
@@ -147,7 +147,7 @@ pub(crate) struct Cost {
     adapter: u64,
     /// Generating the response on a slow endpoint.
     slow: u64,
-    /// See [`DOUBT_US`].
+    /// See [`SUSPICION_US`].
     nic: u64,
     doubt: u64,
     wrong: u64,
@@ -168,7 +168,7 @@ impl Quote<'_> {
         let common = Cost {
             session: if self.leaves_session { weights.session_us.into() } else { 0 },
             backlog: self.backlog_us * BACKLOG_WEIGHT,
-            doubt: self.doubts * DOUBT_US,
+            doubt: self.suspicions * SUSPICION_US,
             wrong: u64::from(self.is_wrong) * WRONG_US,
             ..Cost::default()
         };
@@ -187,11 +187,11 @@ impl Quote<'_> {
             slow: self.slow_us,
             ..cost
         };
-        let nic = u64::from(self.has_faulty_nic) * DOUBT_US;
+        let nic = u64::from(self.has_faulty_nic) * SUSPICION_US;
         match self.work {
             Work::Prefill => prompt(Cost { nic, path: self.path_us, ..common }),
             Work::Decode { transfer_us, takes_headroom } => {
-                let headroom = if takes_headroom { DOUBT_US } else { 0 };
+                let headroom = if takes_headroom { SUSPICION_US } else { 0 };
                 response(Cost { transfer: uncached_tokens * transfer_us, path: self.path_us, headroom, nic, ..common })
             }
             Work::Aggregated | Work::Local => {
@@ -319,7 +319,7 @@ mod tests {
         adapter_us: 0,
         slow_us: 0,
         has_faulty_nic: false,
-        doubts: 0,
+        suspicions: 0,
         path_us: 0,
         lockstep: Lockstep { responses: 0, queue_us: 0 },
         is_wrong: false,

@@ -7,7 +7,7 @@ use super::search::Search;
 use crate::cores::policy::forecast::{PathEstimate, Unavailable};
 use crate::cores::policy::limits::Limits;
 use crate::cores::routing::engines::{Endpoint, EndpointId, Engine};
-use crate::cores::routing::health::{Problem, Verdict};
+use crate::cores::routing::health::{EndpointHealth, Problem};
 use crate::cores::routing::paths::{Needs, PathCondition};
 
 use crate::base::model::{NodeName, Role};
@@ -28,7 +28,7 @@ impl<'a> Placer<'a> {
     pub(crate) fn host_estimates(self, search: DecodeSearch<'_>, chosen: Option<&Pick<'_>>) -> Vec<HostEstimate<'a>> {
         let (admission, is_copy) = (search.excluded.admission, search.excluded.is_copy);
         let mut candidates = self.decode_candidates(search).into_iter().flatten().peekable();
-        let best = chosen.map_or(Verdict::Usable, |pick| pick.verdict);
+        let best = chosen.map_or(EndpointHealth::Usable, |pick| pick.verdict);
         let full = if chosen.is_none() { self.best_decode(search) } else { None };
         let own_choice = chosen.or(full.as_ref());
         // A ledger learns of a request without a lease only from its next poll, and would lease that session again.
@@ -47,7 +47,7 @@ impl<'a> Placer<'a> {
             let Some(agent) = &engine.agent else { continue };
             let mut estimate = match engine.live_agent() {
                 Some(_) if is_candidate => self.estimate(search, engine, best, &is_open).1,
-                Some(_) if engine.verdict() == Verdict::Usable => {
+                Some(_) if engine.verdict() == EndpointHealth::Usable => {
                     self.unavailable(search, engine, Unavailable::Incompatible)
                 }
                 Some(_) => self.unavailable(search, engine, cause(search, engine, engine.verdict())),
@@ -68,7 +68,7 @@ impl<'a> Placer<'a> {
         self,
         decode: DecodeSearch<'_>,
         engine: &Engine,
-        best: Verdict,
+        best: EndpointHealth,
         is_open: &dyn Fn(EndpointId, &Endpoint) -> bool,
     ) -> (EndpointId, PathEstimate) {
         let search @ Search { demand, purpose, excluded, .. } = decode.into();
@@ -131,11 +131,13 @@ impl<'a> Placer<'a> {
     }
 }
 
-fn cause(search: DecodeSearch<'_>, engine: &Engine, verdict: Verdict) -> Unavailable {
+fn cause(search: DecodeSearch<'_>, engine: &Engine, verdict: EndpointHealth) -> Unavailable {
     match verdict {
         _ if engine.status.draining || engine.is_removed() => Unavailable::Draining,
         _ if search.excluded.count(engine.id) > 0 => Unavailable::Tried,
-        Verdict::LastResort(Problem::Unchecked) | Verdict::Out(Problem::Withdrawn) => Unavailable::Unknown,
+        EndpointHealth::LastResort(Problem::Unchecked) | EndpointHealth::Out(Problem::Withdrawn) => {
+            Unavailable::Unknown
+        }
         _ => Unavailable::Failing,
     }
 }

@@ -5,9 +5,9 @@ use super::choice::{DecodeSearch, Scope};
 use super::estimates::HostEstimate;
 use super::exclusions::Exclusions;
 use super::pick::Pick;
+use super::query::PlacementQuery;
 use crate::cores::routing::engines::{EndpointId, EngineId, Engines, Target};
-use crate::cores::routing::lifecycle::PlacementQuery;
-use crate::cores::routing::request::Demand;
+use crate::cores::routing::request::RequestProfile;
 use crate::cores::routing::rules::Policy;
 
 use crate::cores::policy::forecast::{PathEstimate, Unavailable};
@@ -17,7 +17,7 @@ const MAX_QUERY_HOSTS: usize = 1_000;
 
 impl Engines {
     /// Whether this engine has its prefill engine free a KV cache by rejecting the request's leg, which takes no transfer.
-    pub(crate) fn frees_by_rejection(&self, demand: &Demand, decode: EngineId) -> bool {
+    pub(crate) fn frees_by_rejection(&self, demand: &RequestProfile, decode: EngineId) -> bool {
         self.by_id(decode).is_some_and(|engine| {
             !engine.status.pairing.connector.protocol().pushes_by_id
                 && engine.status.frees_rejected_kv(demand.route.path())
@@ -54,7 +54,7 @@ impl Placer<'_> {
     }
 
     /// A decode endpoint that can fetch, and so free, an abandoned KV cache.
-    pub(crate) fn discarder(self, demand: &Demand, prefill: EndpointId) -> Option<Target> {
+    pub(crate) fn discarder(self, demand: &RequestProfile, prefill: EndpointId) -> Option<Target> {
         let (policy, excluded) = (Policy::Seam, &Exclusions::default());
         let pick = self.choose_decode(DecodeSearch { demand, prefill, policy, excluded, scope: Scope::Any })?;
         Some(pick.choice(demand).target)

@@ -2,7 +2,7 @@
 
 use super::exclusions::Exclusions;
 use crate::cores::routing::engines::{EndpointId, EndpointName, Engine, Engines};
-use crate::cores::routing::request::Demand;
+use crate::cores::routing::request::RequestProfile;
 
 use crate::base::model::Capacity;
 
@@ -15,7 +15,7 @@ pub(crate) struct OfferedEndpoint {
 }
 
 /// An engine that picks the rank itself is one endpoint.
-fn offers<'a>(engine: &'a Engine, demand: &Demand) -> impl Iterator<Item = OfferedEndpoint> + use<'a> {
+fn offers<'a>(engine: &'a Engine, demand: &RequestProfile) -> impl Iterator<Item = OfferedEndpoint> + use<'a> {
     let count = if engine.obeys_rank(demand) { engine.endpoints.len() } else { 1 };
     let up = engine.ranks().filter(|(_, rank)| engine.is_serving() && !rank.state.is_down());
     up.take(count).map(move |(id, endpoint)| {
@@ -28,7 +28,7 @@ fn offers<'a>(engine: &'a Engine, demand: &Demand) -> impl Iterator<Item = Offer
 }
 
 impl Engines {
-    pub(crate) fn offered_prefills<'a>(&'a self, demand: &'a Demand) -> impl Iterator<Item = OfferedEndpoint> {
+    pub(crate) fn offered_prefills<'a>(&'a self, demand: &'a RequestProfile) -> impl Iterator<Item = OfferedEndpoint> {
         let context = self.needed_context(demand);
         self.iter().filter(move |it| it.can_prefill(demand, context)).flat_map(|it| offers(it, demand))
     }
@@ -36,7 +36,7 @@ impl Engines {
     pub(crate) fn offered_decodes<'a>(
         &'a self,
         prefill: EndpointId,
-        demand: &'a Demand,
+        demand: &'a RequestProfile,
     ) -> impl Iterator<Item = OfferedEndpoint> {
         let context = self.needed_context(demand);
         let mut taken_out = Exclusions::default();

@@ -5,10 +5,10 @@ use super::choice::DecodeSearch;
 use crate::cores::policy::forecast::{PathEstimate, Unavailable};
 use crate::cores::policy::limits::Limits;
 use crate::cores::routing::engines::{Endpoint, EndpointId, EndpointName, Engine};
-use crate::cores::routing::health::Verdict;
+use crate::cores::routing::health::EndpointHealth;
 use crate::cores::routing::paths::{Part, PathCondition, Side};
 use crate::cores::routing::report::PathOption;
-use crate::cores::routing::request::Demand;
+use crate::cores::routing::request::RequestProfile;
 use crate::cores::routing::rules::Policy;
 
 use crate::base::model::{Blame, Role};
@@ -72,7 +72,7 @@ impl Placer<'_> {
 
     /// The paths that matter to a choice, although no other decode engine leads there: those over a gray rank or from a
     /// gray prefill engine. If the chosen path's own sender is gray, it is one from a healthy sender.
-    pub(crate) fn other_paths(self, demand: &Demand, (from, to): Ends) -> Vec<Ends> {
+    pub(crate) fn other_paths(self, demand: &RequestProfile, (from, to): Ends) -> Vec<Ends> {
         let mut all = Vec::new();
         for (part, (late_from, late_to)) in self.gray_examples() {
             let ends = match part {
@@ -100,7 +100,7 @@ impl Placer<'_> {
     }
 
     /// The gray paths that could have served the request, but are not admissible.
-    pub(crate) fn refused_paths(self, demand: &Demand, limits: Limits) -> Vec<PathOption> {
+    pub(crate) fn refused_paths(self, demand: &RequestProfile, limits: Limits) -> Vec<PathOption> {
         let is_refused = |(from, to): Ends| {
             self.engines.path(from, to).is_some_and(|it| !self.paths.assess(it, limits.into()).is_admissible)
         };
@@ -115,8 +115,9 @@ impl Placer<'_> {
         last_paths.map(|(part, path)| (part, (path.from.endpoint(), path.to.endpoint())))
     }
 
-    fn could_serve(self, demand: &Demand, (from, to): Ends) -> bool {
-        let usable = |id| self.engines.by_id(id).filter(|it| self.health.of_engine(self.now, it) == Verdict::Usable);
+    fn could_serve(self, demand: &RequestProfile, (from, to): Ends) -> bool {
+        let usable =
+            |id| self.engines.by_id(id).filter(|it| self.health.of_engine(self.now, it) == EndpointHealth::Usable);
         usable(from.engine).zip(usable(to.engine)).is_some_and(|(prefill, decode)| {
             prefill.can_prefill(demand, 0)
                 && decode.can_decode(demand)
@@ -129,7 +130,7 @@ impl Placer<'_> {
         if self.paths.is_all_clear() { None } else { self.paths.inspect(self.engines.path(from, to)?).blame() }
     }
 
-    fn option_without_cost(self, demand: &Demand, (from, to): Ends) -> Option<PathOption> {
+    fn option_without_cost(self, demand: &RequestProfile, (from, to): Ends) -> Option<PathOption> {
         let (engine, rank) = self.engines.by_id(to.engine).zip(self.engines.endpoint(to))?;
         let estimate = self.figures(from, (engine, to), demand.tokens - rank.hits(demand).tokens);
         self.option((from, to), estimate, self.engines.count_engines(engine, Role::Decode))

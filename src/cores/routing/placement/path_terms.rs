@@ -3,9 +3,9 @@
 use super::Placer;
 use super::exclusions::Exclusions;
 use crate::cores::routing::engines::{Endpoint, EndpointId, Engine, MAX_QUEUE_US, Purpose};
-use crate::cores::routing::health::Verdict;
+use crate::cores::routing::health::EndpointHealth;
 use crate::cores::routing::paths::{Needs, Path, PathCondition, Penalty, Side};
-use crate::cores::routing::request::Demand;
+use crate::cores::routing::request::RequestProfile;
 
 use crate::cores::policy::limits::Limits;
 
@@ -16,17 +16,17 @@ const EXAMPLES: usize = 4;
 /// The decode engines that could take a request now, ordered by the cost of their own end, and then by their rack.
 pub(super) struct Receivers<'a> {
     engines: Vec<(u64, &'a Engine)>,
-    demand: &'a Demand,
+    demand: &'a RequestProfile,
     needs: Needs,
 }
 
 impl<'a> Placer<'a> {
-    pub(super) fn receivers(self, demand: &'a Demand, excluded: &Exclusions) -> Receivers<'a> {
+    pub(super) fn receivers(self, demand: &'a RequestProfile, excluded: &Exclusions) -> Receivers<'a> {
         let needs = excluded.needs();
         let has_opening =
             |rank: &Endpoint| rank.has_slot(self.now, excluded.admission) && rank.openings(excluded.admission) > 0;
         let is_open = |it: &Engine| {
-            self.health.of_engine(self.now, it) == Verdict::Usable && it.endpoints.iter().any(has_opening)
+            self.health.of_engine(self.now, it) == EndpointHealth::Usable && it.endpoints.iter().any(has_opening)
         };
         let own_us = |it: &Engine| self.paths.penalty_of_end(Side::Decode, it.end(None), needs).total_us(demand.tokens);
         let mut engines =
@@ -69,7 +69,7 @@ impl<'a> Placer<'a> {
     }
 
     /// Whether one of the request's prefill engines has only gray paths that are open.
-    pub(crate) fn has_cut_off_prefill(self, demand: &'a Demand, excluded: &Exclusions) -> bool {
+    pub(crate) fn has_cut_off_prefill(self, demand: &'a RequestProfile, excluded: &Exclusions) -> bool {
         let receivers = Receivers { needs: Limits::TIGHTEST.into(), ..self.receivers(demand, excluded) };
         let mut senders = self.engines.iter().filter(|it| it.can_prefill(demand, 0));
         senders.any(|it| matches!(self.best_path(it, &receivers), (_, PathCondition::Gray)))
@@ -100,7 +100,7 @@ impl<'a> Placer<'a> {
     pub(super) fn rank_path_us(
         self,
         purpose: Purpose,
-        demand: &Demand,
+        demand: &RequestProfile,
         needs: Needs,
         (id, rank): (EndpointId, &Endpoint),
     ) -> u64 {
@@ -147,7 +147,7 @@ impl<'a> Placer<'a> {
 
 impl Endpoint {
     /// What a prefill rank has cached, a decode rank probably has too. So on either side, only the rest counts.
-    fn path_us(&self, penalty: Penalty, demand: &Demand) -> u64 {
+    fn path_us(&self, penalty: Penalty, demand: &RequestProfile) -> u64 {
         if penalty.token_us == 0 {
             penalty.fixed_us
         } else {

@@ -5,11 +5,10 @@ use std::fmt::Write as _;
 use super::Placer;
 use super::affinity::PrefixUse;
 use super::cost::Cost;
-use super::exclusions::Admission;
-use crate::cores::routing::engines::{Endpoint, EndpointId, Engine, Purpose, Target};
-use crate::cores::routing::health::Verdict;
+use crate::cores::routing::engines::{Admission, Endpoint, EndpointId, Engine, Purpose, Target};
+use crate::cores::routing::health::EndpointHealth;
 use crate::cores::routing::paths::Side;
-use crate::cores::routing::request::{Demand, TOKEN_RATIOS};
+use crate::cores::routing::request::{RequestProfile, TOKEN_RATIOS};
 use crate::cores::routing::rules::Policy;
 
 use crate::base::model::Role;
@@ -34,7 +33,7 @@ pub(crate) struct Pick<'a> {
     pub(crate) id: EndpointId,
     pub(super) purpose: Purpose,
     pub(crate) policy: Policy,
-    pub(crate) verdict: Verdict,
+    pub(crate) verdict: EndpointHealth,
     /// All endpoints with this verdict are full, so the request should wait.
     pub(crate) is_held: bool,
     /// Its output is wrong, and it was picked because the right endpoints have no free session.
@@ -48,7 +47,7 @@ pub(crate) struct Pick<'a> {
 }
 
 impl Pick<'_> {
-    pub(crate) fn choice(&self, demand: &Demand) -> Choice {
+    pub(crate) fn choice(&self, demand: &RequestProfile) -> Choice {
         let (index, count) = (self.id.rank.into(), self.engine.endpoints.len() as u32);
         let rank = self.endpoint.global_rank.filter(|_| self.engine.obeys_rank(demand));
         let prefix_use = self.last_cached_block.and_then(|block| self.endpoint.prefixes.last_use(block));
@@ -68,12 +67,12 @@ impl Pick<'_> {
         Choice { target, purpose: self.purpose, prefix_use: self.prefix_use, remembers_prompt }
     }
 
-    pub(crate) fn uncached_tokens(&self, demand: &Demand) -> u64 {
+    pub(crate) fn uncached_tokens(&self, demand: &RequestProfile) -> u64 {
         demand.tokens - self.cached_tokens
     }
 
     /// What the path of this decode leg costs beyond the usual, in microseconds.
-    pub(crate) fn path_excess_us(&self, demand: &Demand) -> u64 {
+    pub(crate) fn path_excess_us(&self, demand: &RequestProfile) -> u64 {
         self.cost.path_us().saturating_sub(self.uncached_tokens(demand) * self.engine.usual_transfer_us())
     }
 
@@ -108,7 +107,7 @@ impl Pick<'_> {
     }
 
     /// The reason for choosing this endpoint, for `explain`.
-    pub(crate) fn explain(&self, demand: &Demand) -> String {
+    pub(crate) fn explain(&self, demand: &RequestProfile) -> String {
         let (endpoint, count, mut text) = (self.endpoint, self.candidates, String::with_capacity(160));
         // Writing to a string cannot fail.
         let _ = match endpoint.global_rank.filter(|_| self.engine.endpoints.len() > 1) {
@@ -132,7 +131,7 @@ impl Pick<'_> {
                 matches!(self.prefix_use, Some(PrefixUse::Spread { .. })),
                 "; chosen to spread a hot prefix, which is computed here too",
             ),
-            (self.verdict != Verdict::Usable, "; it is a last resort, as no better one could take the request"),
+            (self.verdict != EndpointHealth::Usable, "; it is a last resort, as no better one could take the request"),
         ] {
             text.push_str(if applies { remark } else { "" });
         }
@@ -175,7 +174,7 @@ impl Pick<'_> {
     }
 
     /// Lists the other endpoints for this leg that are unhealthy or slow.
-    fn write_avoided(&self, demand: &Demand, text: &mut String) {
+    fn write_avoided(&self, demand: &RequestProfile, text: &mut String) {
         let Placer { now, engines, health, .. } = self.placer;
         let role = if self.purpose == Purpose::Prefill { Role::Prefill } else { Role::Decode };
         let mut count = 0;
@@ -212,7 +211,7 @@ impl Pick<'_> {
         }
     }
 
-    fn write_cost(&self, demand: &Demand, text: &mut String) -> std::fmt::Result {
+    fn write_cost(&self, demand: &RequestProfile, text: &mut String) -> std::fmt::Result {
         let endpoint = self.endpoint;
         write!(text, "lowest cost of {}: {}, with ", self.candidates, self.cost)?;
         if self.purpose != Purpose::Prefill {

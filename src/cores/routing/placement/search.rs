@@ -1,4 +1,4 @@
-//! Finds the best endpoint among candidates: by [`Verdict`], then by [`Cost`], then by how long ago it was last chosen.
+//! Finds the best endpoint among candidates: by [`EndpointHealth`], then by [`Cost`], then by how long ago it was last chosen.
 //!
 //! What runs for every rank is `#[inline(always)]`. The release profile optimises for size, and would otherwise pass
 //! each quote and cost through memory.
@@ -9,12 +9,12 @@ use foldhash::quality::FixedState;
 
 use super::affinity::PrefixUse;
 use super::cost::{Cost, Hits, Lockstep, Quote, Terms, Work};
-use super::exclusions::{Admission, Exclusions};
+use super::exclusions::Exclusions;
 use super::pick::Pick;
 use super::{History, Placer};
-use crate::cores::routing::engines::{Endpoint, EndpointId, Engine, Purpose};
-use crate::cores::routing::health::{Problem, Verdict};
-use crate::cores::routing::request::Demand;
+use crate::cores::routing::engines::{Admission, Endpoint, EndpointId, Engine, Purpose};
+use crate::cores::routing::health::{EndpointHealth, Problem};
+use crate::cores::routing::request::RequestProfile;
 use crate::cores::routing::rules::Policy;
 
 use crate::base::model::Role;
@@ -24,7 +24,7 @@ use crate::base::model::Role;
 pub(super) struct Search<'a> {
     pub(super) purpose: Purpose,
     pub(super) policy: Policy,
-    pub(super) demand: &'a Demand,
+    pub(super) demand: &'a RequestProfile,
     pub(super) excluded: &'a Exclusions,
 }
 
@@ -32,7 +32,7 @@ pub(super) struct Search<'a> {
 #[derive(Clone, Copy)]
 pub(super) struct Candidate<'a> {
     pub(super) engine: &'a Engine,
-    pub(super) verdict: Verdict,
+    pub(super) verdict: EndpointHealth,
     /// The agents blame this prefill engine's host, or all its pairs are failing.
     pub(super) has_slow_path: bool,
     /// What the best path of this prefill engine costs beyond the usual, in microseconds.
@@ -47,7 +47,7 @@ impl<'a> From<&'a Engine> for Candidate<'a> {
     fn from(engine: &'a Engine) -> Self {
         Self {
             engine,
-            verdict: Verdict::Usable,
+            verdict: EndpointHealth::Usable,
             has_slow_path: false,
             path_us: 0,
             is_stranded: false,
@@ -62,7 +62,7 @@ struct Leader<'a> {
     candidate: Candidate<'a>,
     rank: (EndpointId, &'a Endpoint),
     /// The verdict, and whether the endpoint may not be sent the request now.
-    grade: (Verdict, bool),
+    grade: (EndpointHealth, bool),
     /// The endpoint's cost, or the score that another policy gives it. Lowest wins.
     score: u64,
     /// The lowest load of any endpoint with the same grade.
@@ -121,22 +121,23 @@ impl<'a> Placer<'a> {
 
     /// The verdict on an engine for one request.
     #[inline]
-    pub(super) fn judge_engine(self, search: Search<'_>, candidate: Candidate<'_>) -> Verdict {
+    pub(super) fn judge_engine(self, search: Search<'_>, candidate: Candidate<'_>) -> EndpointHealth {
         let Candidate { engine, verdict, is_leased, .. } = candidate;
         if search.excluded.covers_engine(engine.id) {
-            return Verdict::Out(Problem::Withdrawn);
+            return EndpointHealth::Out(Problem::Withdrawn);
         }
         let has_sick_rank = || {
-            let is_wrong = |rank| self.health.of_leg(self.now, rank, search.purpose) == Verdict::Out(Problem::Wrong);
+            let is_wrong =
+                |rank| self.health.of_leg(self.now, rank, search.purpose) == EndpointHealth::Out(Problem::Wrong);
             engine.ranks().any(|(id, rank)| rank.state.is_down() || is_wrong((id, rank)))
         };
         let own = match search.purpose {
             Purpose::Decode { prefill } => self.health.of_pair(self.now, prefill.engine, engine.id),
             Purpose::Aggregated => Problem::PrefillOnly.last_resort_if(!engine.has_role(Role::Decode)),
-            Purpose::Prefill => Verdict::Usable,
+            Purpose::Prefill => EndpointHealth::Usable,
         };
         let of_engine = match self.health.of_engine(self.now, engine) {
-            Verdict::Out(problem) if is_leased && engine.is_up() => Verdict::LastResort(problem),
+            EndpointHealth::Out(problem) if is_leased && engine.is_up() => EndpointHealth::LastResort(problem),
             verdict => verdict,
         };
         // A 429 or 503 may come from the server that all ranks share.
@@ -150,17 +151,17 @@ impl<'a> Placer<'a> {
 
     /// The verdict on a rank for one request, apart from that on its engine.
     #[inline(always)]
-    pub(super) fn judge_rank(self, search: Search<'_>, (id, rank): (EndpointId, &Endpoint)) -> Verdict {
+    pub(super) fn judge_rank(self, search: Search<'_>, (id, rank): (EndpointId, &Endpoint)) -> EndpointHealth {
         let Search { purpose, demand, excluded, .. } = search;
         let is_at_home = || !excluded.is_retry && self.history.affinity.has_served(demand, purpose, (id, rank));
         match self.health.of_leg(self.now, (id, rank), purpose) {
-            _ if excluded.covers_rank(id) => Verdict::Out(Problem::Withdrawn),
+            _ if excluded.covers_rank(id) => EndpointHealth::Out(Problem::Withdrawn),
             // The errors may all be one client's, which must not drive the others off their caches.
-            Verdict::LastResort(Problem::Outlier) if is_at_home() => Verdict::Usable,
-            Verdict::Usable if rank.nic_is_down == Some(true) && purpose != Purpose::Aggregated => {
-                Verdict::LastResort(Problem::DeadNic)
+            EndpointHealth::LastResort(Problem::Outlier) if is_at_home() => EndpointHealth::Usable,
+            EndpointHealth::Usable if rank.nic_is_down == Some(true) && purpose != Purpose::Aggregated => {
+                EndpointHealth::LastResort(Problem::DeadNic)
             }
-            Verdict::Usable if excluded.is_retry => {
+            EndpointHealth::Usable if excluded.is_retry => {
                 Problem::FailedOthers.last_resort_if(rank.backoffs > 0 || self.health.has_failed(id, purpose.source()))
             }
             verdict => verdict,
@@ -177,7 +178,8 @@ impl<'a> Placer<'a> {
     ) -> Option<Scan<'a>> {
         let Search { purpose, policy, demand, excluded } = search;
         let (is_adaptive, session) = (policy == Policy::Seam, self.session_endpoint(demand, purpose));
-        let (mut leader, mut candidates, mut best_open) = (None::<Leader<'a>>, 0, Verdict::Out(Problem::Withdrawn));
+        let (mut leader, mut candidates, mut best_open) =
+            (None::<Leader<'a>>, 0, EndpointHealth::Out(Problem::Withdrawn));
         let (mut best_unlimited, mut best_right_without_slot) = (best_open, best_open);
         for candidate in engines {
             let (engine, of_engine) = (candidate.engine, self.judge_engine(search, candidate));
@@ -185,8 +187,8 @@ impl<'a> Placer<'a> {
             for (id, endpoint) in engine.ranks() {
                 let verdict = match of_engine.max(self.judge_rank(search, (id, endpoint))) {
                     // The tokenizer does not sleep.
-                    Verdict::Out(Problem::Asleep) if demand.route.only_tokenizes() => Verdict::Usable,
-                    Verdict::Out(_) => continue,
+                    EndpointHealth::Out(Problem::Asleep) if demand.route.only_tokenizes() => EndpointHealth::Usable,
+                    EndpointHealth::Out(_) => continue,
                     verdict => verdict,
                 };
                 let has_slot = !candidate.is_stranded
@@ -276,7 +278,7 @@ impl<'a> Placer<'a> {
     }
 
     /// The endpoint of the request's session, while it exists.
-    pub(super) fn session_endpoint(self, demand: &Demand, purpose: Purpose) -> Option<EndpointId> {
+    pub(super) fn session_endpoint(self, demand: &RequestProfile, purpose: Purpose) -> Option<EndpointId> {
         self.history.affinity.session_endpoint(demand, purpose).filter(|id| self.engines.by_id(id.engine).is_some())
     }
 
@@ -294,7 +296,7 @@ impl<'a> Placer<'a> {
             Purpose::Aggregated if engine.status.aggregated_only => Work::Aggregated,
             Purpose::Aggregated => Work::Local,
         };
-        let doubts =
+        let suspicions =
             u64::from(has_slow_path) + u64::from(!engine.is_watched()) + search.excluded.count(engine.id) as u64;
         let ranks = engine.endpoints.iter();
         let lockstep = engine.status.steps_together.then(|| Lockstep {
@@ -302,7 +304,7 @@ impl<'a> Placer<'a> {
             queue_us: ranks.map(|rank| rank.queue_us(self.now)).max().unwrap_or(0),
         });
         let differs_by_rank = engine.handshake_us > 0 || !self.paths.is_all_clear();
-        Terms { work, doubts, path_us, differs_by_rank, lockstep: lockstep.unwrap_or_default() }
+        Terms { work, suspicions, path_us, differs_by_rank, lockstep: lockstep.unwrap_or_default() }
     }
 }
 
@@ -314,7 +316,7 @@ impl<'a> Placer<'a> {
 #[inline(always)]
 fn cost_if_below(
     to_beat: u64,
-    demand: &Demand,
+    demand: &RequestProfile,
     endpoint: &Endpoint,
     quote: &Quote<'_>,
     (cold, free_tokens): (&Cost, u64),

@@ -4,7 +4,7 @@ use super::Placer;
 use super::cost::UNNOTICED_TOKENS;
 use super::pick::Pick;
 use crate::cores::routing::engines::{EndpointId, Engine, EngineRole};
-use crate::cores::routing::request::Demand;
+use crate::cores::routing::request::RequestProfile;
 
 /// The harm that an unsplit prompt does to running streams.
 #[derive(Clone, Copy, Debug)]
@@ -17,7 +17,7 @@ pub(crate) struct StallCost {
 }
 
 impl Placer<'_> {
-    pub(crate) fn stall_of(self, demand: &Demand, pick: &Pick<'_>) -> StallCost {
+    pub(crate) fn stall_of(self, demand: &RequestProfile, pick: &Pick<'_>) -> StallCost {
         let model = pick.engine.model_key();
         let own_us = pick.cost.stall_us();
         // An aggregated engine computes prompts anyway.

@@ -6,8 +6,7 @@ use std::collections::BTreeMap;
 
 use super::Queue;
 use super::demand_meter::{Backlog, Backlogs, DemandMeter};
-use crate::cores::routing::engines::{Endpoint, EndpointId, Engine, EngineRole, Engines};
-use crate::cores::routing::placement::Admission;
+use crate::cores::routing::engines::{Admission, Endpoint, EndpointId, Engine, EngineRole, Engines};
 use crate::engines::State;
 
 use crate::base::core::Mono;

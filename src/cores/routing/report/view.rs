@@ -9,7 +9,7 @@ use crate::base::model::{NodeName, coded};
 use crate::base::stats::quantile;
 use crate::cores::routing::engines::{Engine, EngineRole};
 use crate::cores::routing::fleet::Fleet;
-use crate::cores::routing::health::{Problem, Verdict};
+use crate::cores::routing::health::{EndpointHealth, Problem};
 use crate::cores::routing::queue::WaitReason;
 use crate::cores::routing::request::hash_of;
 
@@ -226,7 +226,7 @@ impl Fleet {
             Some(error) => (State::Dead, format!("its agent reaches it, but this gateway cannot connect: {error}")),
             None => (state, detail),
         };
-        let ejected = Verdict::LastResort(Problem::Ejected);
+        let ejected = EndpointHealth::LastResort(Problem::Ejected);
         let ranks = engine.ranks().map(|(id, rank)| RankView {
             rank: rank.global_rank.unwrap_or(0),
             state: if state == State::Up { rank.state } else { state },

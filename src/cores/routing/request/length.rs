@@ -3,8 +3,8 @@
 use serde_json::Value;
 
 use super::Request;
+use super::rejection::{RejectReason, Rejection};
 use crate::cores::routing::BYTES_PER_TOKEN;
-use crate::cores::routing::lifecycle::{RejectReason, Rejection};
 
 /// An upper bound on the mean number of letters and digits per token in a long prompt.
 const MAX_LETTERS_PER_TOKEN: usize = 16;

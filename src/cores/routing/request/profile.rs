@@ -18,7 +18,7 @@ pub(crate) const TOKEN_RATIOS: RangeInclusive<f64> = 0.1..=4.0;
 
 /// The properties of a request that routing depends on.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Demand {
+pub struct RequestProfile {
     /// The route that the client called.
     pub route: Route,
     /// The requested model.
@@ -71,7 +71,7 @@ pub struct Demand {
     pub adapter: Option<u64>,
 }
 
-impl Demand {
+impl RequestProfile {
     /// A request without a prompt.
     pub fn empty(route: Route) -> Self {
         Self {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use serde_json::value::RawValue;
 
 use super::legs::members_without;
-use super::profile::{Demand, hash_of};
+use super::profile::{RequestProfile, hash_of};
 use super::route::Route;
 use super::{BadBody, Request, member, string};
 use crate::cores::routing::cache::{Blocks, tokens_of};
@@ -67,7 +67,7 @@ pub struct ResumePlan {
     members: Box<str>,
     /// The messages of a chat that can be continued from its text.
     messages: Option<Bytes>,
-    demand: Demand,
+    demand: RequestProfile,
     max_tokens: Option<u64>,
     min_tokens: u64,
     has_repetition_penalty: bool,
@@ -122,7 +122,7 @@ impl Request {
     fn resume_obstacle(&self) -> Option<&'static str> {
         const FEATURES: Features =
             Features::of(&[Feature::PromptLogprobs, Feature::PromptOutputs, Feature::BestOf, Feature::BeamSearch]);
-        let Demand { route, unsplittable, features, .. } = self.demand;
+        let RequestProfile { route, unsplittable, features, .. } = self.demand;
         let is_greedy = self.text("temperature").and_then(number) == Some(0.0);
         let has_seed = self.text("seed").is_some_and(|seed| number(seed) != Some(-1.0));
         let reasons = [
@@ -273,7 +273,7 @@ impl ResumePlan {
         let (members, limits, continues) = (&self.members, self.limits(output_tokens, remaining), !text.is_empty());
         let body = format!(r#"{{{members}{limits}"continue_final_message":{continues},"messages":[{messages}]}}"#);
         let mut request = Request::parse(Route::Chat, body.into()).map_err(|error| error.to_string())?;
-        request.demand = Demand {
+        request.demand = RequestProfile {
             tokens: ((prompt_tokens + output_tokens) as u64).max(self.demand.tokens),
             is_text: false,
             max_output_tokens: remaining,
@@ -292,7 +292,7 @@ impl ResumePlan {
     }
 
     /// The properties of the client's request.
-    pub(crate) fn demand(&self) -> &Demand {
+    pub(crate) fn demand(&self) -> &RequestProfile {
         &self.demand
     }
 
@@ -312,7 +312,7 @@ impl ResumePlan {
         };
         let mut request = Request::parse(route, Bytes::from(format!("{{{members}{limits}{prompt}}}")))?;
         let (tokens, prompt_tokens) = (ids.len() as u64, ids.len().saturating_sub(output_tokens) as u64);
-        request.demand = Demand {
+        request.demand = RequestProfile {
             route,
             tokens,
             block_tokens: self.demand.block_tokens * tokens / prompt_tokens.max(1),
@@ -328,7 +328,7 @@ impl ResumePlan {
     /// The hashes of the original prompt, which lead to an endpoint that has it cached, followed by hashes of the other
     /// ids, which lead a second continuation to the endpoint of the first.
     fn blocks(&self, ids: &[u32], prompt_tokens: u64) -> Blocks {
-        let Demand { blocks, block_tokens, fingerprint, .. } = &self.demand;
+        let RequestProfile { blocks, block_tokens, fingerprint, .. } = &self.demand;
         let boundary = |count| (tokens_of(count) * prompt_tokens / (*block_tokens).max(1)) as usize;
         let mut last = *fingerprint;
         let further = (blocks.len()..).map_while(|at| {

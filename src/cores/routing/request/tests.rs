@@ -140,7 +140,7 @@ fn template_fields_count_as_part_of_the_prompt() {
     };
     let first = request("t", "s", "u");
     let shared =
-        |other: Demand| first.blocks.iter().zip(&*other.blocks).take_while(|(one, other)| one == other).count();
+        |other: RequestProfile| first.blocks.iter().zip(&*other.blocks).take_while(|(one, other)| one == other).count();
     assert_eq!((first.tokens, first.blocks.len()), (3_007, 46));
     assert_eq!([request("t", "s", "x"), request("t", "x", "u"), request("x", "s", "u")].map(shared), [31, 15, 0]);
 }

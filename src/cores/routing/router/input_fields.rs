@@ -3,14 +3,14 @@
 
 use super::Input;
 use crate::cores::routing::lifecycle::StepResult;
-use crate::cores::routing::request::Demand;
+use crate::cores::routing::request::RequestProfile;
 
 impl Input {
     /// Replaces each hash that was derived from what a client sent: prompts, keys, sessions and ids.
     pub(crate) fn map_hashes(&mut self, map: impl Fn(u64) -> u64) {
         match self {
             Self::Begin { demand, .. } | Self::Continue { demand, .. } => {
-                let Demand { blocks, fingerprint, client, session, previous_response, .. } = demand;
+                let RequestProfile { blocks, fingerprint, client, session, previous_response, .. } = demand;
                 *blocks = blocks.iter().copied().map(&map).collect();
                 for hash in [fingerprint, client].into_iter().chain(session).chain(previous_response) {
                     *hash = map(*hash);

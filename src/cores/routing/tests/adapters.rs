@@ -13,8 +13,8 @@ fn with_slots<const N: usize>(engines: [&str; N], count: Option<u32>) -> Gateway
 }
 
 impl Gateway {
-    fn for_model(&self, model: &str) -> Demand {
-        let mut demand = Demand { model: Some(model.into()), ..short() };
+    fn for_model(&self, model: &str) -> RequestProfile {
+        let mut demand = RequestProfile { model: Some(model.into()), ..short() };
         self.fleet().prepare(&mut demand);
         demand
     }

@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn in_session(key: &str, client: u64) -> Demand {
+fn in_session(key: &str, client: u64) -> RequestProfile {
     let mut demand = short();
     demand.identify(client, Some(key.as_bytes()));
     demand
@@ -38,7 +38,7 @@ fn round_robin_ignores_sessions() {
     assert_eq!([(); 2].map(|()| gateway.route(&in_session("s", 0))), ["aggregated w0", "aggregated w1"]);
 }
 
-fn continuing(id: &str) -> Demand {
+fn continuing(id: &str) -> RequestProfile {
     demand(Route::Responses, &json!({"model": "m", "input": "a".repeat(4_000), "previous_response_id": id}))
 }
 

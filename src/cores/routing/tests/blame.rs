@@ -73,7 +73,7 @@ fn an_engine_that_drains_stays_ejected_while_it_finishes_its_old_requests() {
 }
 
 /// Begins requests that stay in flight unless one of `rejecting` gets them, and returns the number that were rejected.
-fn rejected(gateway: &mut Gateway, demand: &Demand, count: usize, rejecting: &[&str]) -> usize {
+fn rejected(gateway: &mut Gateway, demand: &RequestProfile, count: usize, rejecting: &[&str]) -> usize {
     let mut rejected = 0;
     for _ in 0..count {
         let (request, step) = gateway.after(100).begin_as(demand, Class::FIRST, None);
@@ -91,7 +91,7 @@ fn rejected(gateway: &mut Gateway, demand: &Demand, count: usize, rejecting: &[&
 
 #[test]
 fn an_engine_that_rejects_what_its_peers_serve_gets_less_than_its_share_and_is_reported() {
-    for demand in [short(), long('a'), Demand { session: Some(1), ..short() }] {
+    for demand in [short(), long('a'), RequestProfile { session: Some(1), ..short() }] {
         let mut gateway = pool_of_three();
         assert_eq!(gateway.serve(&demand, 10), "aggregated w0");
         let count = rejected(&mut gateway, &demand, 90, &["w0"]);

@@ -10,7 +10,12 @@ fn short_and_long() -> Gateway {
     Gateway::direct([("short", with_context(worker(), 2_000)), ("long", with_context(worker(), 8_000))])
 }
 
-fn report_usage(gateway: &mut Gateway, demand: &Demand, prompt_tokens: u64, cached_tokens: Option<u64>) -> String {
+fn report_usage(
+    gateway: &mut Gateway,
+    demand: &RequestProfile,
+    prompt_tokens: u64,
+    cached_tokens: Option<u64>,
+) -> String {
     let (request, step) = gateway.stream(demand, 0);
     gateway.send(Input::Usage(request, Usage { prompt_tokens, cached_tokens }));
     gateway.end(request);
@@ -22,7 +27,7 @@ fn prompt_and_output_together_must_fit_the_context() {
     for (tokens, output, expected) in
         [(1_000, 1_000, "short"), (1_000, 1_001, "long"), (3_000, 1, "long"), (9_000, 1, "long"), (1, 9_000, "long")]
     {
-        let demand = Demand { max_output_tokens: Some(output), ..runs(&[('a', tokens)]) };
+        let demand = RequestProfile { max_output_tokens: Some(output), ..runs(&[('a', tokens)]) };
         assert_eq!(short_and_long().route(&demand), format!("aggregated {expected}"), "{tokens} + {output}");
     }
     assert_eq!(short_and_long().fleet().engines.models(NOW)[0].max_model_len, Some(8_000));
@@ -35,7 +40,7 @@ fn a_prefill_engine_needs_context_only_for_the_prompt() {
     let gateway = Gateway::direct(engines.map(|((engine, status), tokens)| (engine, with_context(status, tokens))));
     for (tokens, expected) in [(1_000, "decode d1 from p0"), (3_000, "decode d1 from p1")] {
         let mut gateway = gateway.clone();
-        let demand = Demand { max_output_tokens: Some(4_000), ..runs(&[('a', tokens)]) };
+        let demand = RequestProfile { max_output_tokens: Some(4_000), ..runs(&[('a', tokens)]) };
         let (request, _) = gateway.begin_as(&demand, Class::FIRST, None);
         assert_eq!(gateway.next(request, prefilled()), expected);
     }
@@ -55,14 +60,14 @@ fn a_request_that_an_engine_finds_too_long_goes_to_a_longer_one() {
 fn sizes_follow_what_the_engines_of_that_model_count() {
     let mut gateway = short_and_long();
     report_usage(&mut gateway, &long('a'), 1_500, None);
-    let size = |gateway: &Gateway, mut demand: Demand| {
+    let size = |gateway: &Gateway, mut demand: RequestProfile| {
         gateway.fleet().engines.calibrate(&mut demand);
         gateway.fleet().engines.calibrate(&mut demand);
         demand.tokens
     };
     assert_eq!(size(&gateway, runs(&[('b', 1_600)])), 2_400);
     assert_eq!(gateway.route(&runs(&[('a', 1_600)])), "aggregated long");
-    assert_eq!(size(&gateway, Demand { model: Some("other".into()), ..long('b') }), 1_000);
+    assert_eq!(size(&gateway, RequestProfile { model: Some("other".into()), ..long('b') }), 1_000);
     assert_eq!(size(&gateway, demand(Route::Completions, &json!({"model": "m", "prompt": vec![7; 1_000]}))), 1_000);
     report_usage(&mut gateway, &short(), 30, None);
     report_usage(&mut gateway, &long('c'), 500, None);

@@ -30,7 +30,7 @@ struct Lab {
     prompts: Vec<(usize, String, PromptKind)>,
 }
 
-fn spell(legs: &Subject<Target>) -> String {
+fn spell(legs: &CheckTarget<Target>) -> String {
     let name = |target: &Target| match target.endpoint.rank {
         0 => target.engine.name.to_string(),
         rank => format!("{}/{rank}", target.engine.name),
@@ -93,7 +93,7 @@ impl Lab {
         self.gateways.iter_mut().for_each(|gateway| _ = gateway.after(STEP_MS));
         for (owner, check) in std::mem::take(&mut self.running) {
             let (legs, kind) = (&check.legs, check.kind);
-            let mut ask = |legs: &Subject<Target>| {
+            let mut ask = |legs: &CheckTarget<Target>| {
                 self.prompts.push((owner, spell(legs), kind));
                 let needs_chat = self.needs_chat.contains(&spell(legs).as_str());
                 if needs_chat && !check.is_chat { Grade::Wrong } else { (self.oracle)(&spell(legs), kind) }

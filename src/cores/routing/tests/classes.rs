@@ -47,7 +47,7 @@ fn a_free_session_goes_to_the_most_urgent_request_and_then_to_the_oldest() {
 
 #[test]
 fn a_full_queue_sheds_the_least_urgent_class_first() {
-    let (mut gateway, demand) = (mesh(), Demand { body_bytes: 32 << 20, ..short() });
+    let (mut gateway, demand) = (mesh(), RequestProfile { body_bytes: 32 << 20, ..short() });
     fill(&mut gateway, INTERACTIVE, 8);
     let batch = [(); 2].map(|()| gateway.begin_as(&demand, BATCH, None).0);
     let shed = (0..65).flat_map(|_| {

@@ -15,7 +15,7 @@ fn measured_pool(w1_us: u64) -> Gateway {
     gateway
 }
 
-fn why(gateway: &mut Gateway, demand: &Demand) -> String {
+fn why(gateway: &mut Gateway, demand: &RequestProfile) -> String {
     let (request, _) = gateway.begin_as(demand, Class::FIRST, None);
     gateway.end(request).attempts[0].decode_why.clone()
 }

@@ -11,8 +11,8 @@ fn full() -> (Gateway, u64) {
     (gateway, running)
 }
 
-fn of_client(client: char, tokens: usize) -> Demand {
-    Demand { client: client.into(), max_output_tokens: Some(100), ..runs(&[(client, tokens - 100)]) }
+fn of_client(client: char, tokens: usize) -> RequestProfile {
+    RequestProfile { client: client.into(), max_output_tokens: Some(100), ..runs(&[(client, tokens - 100)]) }
 }
 
 /// Frees the session, and returns the request that got it.
@@ -66,7 +66,7 @@ fn a_queue_for_one_model_does_not_hold_up_another() {
     let (mut gateway, _) = full();
     gateway.poll("w1", EngineStatus { models: vec![model("other")], ..worker() });
     (0..10).for_each(|_| _ = gateway.begin(&short(), "wait"));
-    assert_eq!(gateway.route(&Demand { model: Some("other".into()), ..short() }), "aggregated w1");
+    assert_eq!(gateway.route(&RequestProfile { model: Some("other".into()), ..short() }), "aggregated w1");
 }
 
 #[test]

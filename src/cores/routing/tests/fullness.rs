@@ -137,7 +137,7 @@ fn a_burst_is_spread_although_only_one_engine_is_open() {
 }
 
 /// The engine w0 is full and has `cached`. The engine w1 has a larger batch, and takes one more request.
-fn one_costly_opening(cached: &Demand) -> Gateway {
+fn one_costly_opening(cached: &RequestProfile) -> Gateway {
     let mut gateway = reporting(["w0", "w1"]);
     gateway.begin(cached, "aggregated w0");
     while gateway.requests().iter().any(|requests| *requests < 6) {
@@ -190,7 +190,7 @@ fn a_slow_engine_works_once_the_wait_on_the_other_is_worse() {
     for (engine, ms) in [("fast", 20.0), ("weak", 70.0)] {
         gateway.change_speed(engine, |status| status.ranks[0].load.token_time_ms = Some(ms));
     }
-    let demand = Demand { max_output_tokens: Some(100), is_streamed: false, ..short() };
+    let demand = RequestProfile { max_output_tokens: Some(100), is_streamed: false, ..short() };
     (0..12).for_each(|_| _ = gateway.begin(&demand, "aggregated fast"));
     for (ms, expected) in [(1_000, "aggregated fast"), (3_000, "aggregated weak")] {
         gateway.at(ms).report_load("fast", 8, 4);

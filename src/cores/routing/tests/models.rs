@@ -2,8 +2,8 @@
 
 use super::*;
 
-fn named(gateway: &Gateway, model: &str) -> Demand {
-    let mut demand = Demand { model: Some(model.into()), ..long('a') };
+fn named(gateway: &Gateway, model: &str) -> RequestProfile {
+    let mut demand = RequestProfile { model: Some(model.into()), ..long('a') };
     gateway.fleet().prepare(&mut demand);
     demand
 }

@@ -41,7 +41,7 @@ impl Gateway {
     }
 
     /// Begins the continuation of a stream, and describes its first step if the router accepts it.
-    fn continue_stream(&mut self, origin: u64, demand: Demand) -> Option<(u64, String)> {
+    fn continue_stream(&mut self, origin: u64, demand: RequestProfile) -> Option<(u64, String)> {
         let request = self.steps.len() as u64;
         self.send(Input::Continue { request, name: format!("g.{request}"), demand, origin });
         self.steps.get(&request).map(|(_, step)| (request, describe(step)))

@@ -2,11 +2,11 @@
 
 use super::*;
 
-fn generate() -> Demand {
+fn generate() -> RequestProfile {
     demand(Route::Generate, &json!({"text": "a".repeat(4_000)}))
 }
 
-fn generate_tokens() -> Demand {
+fn generate_tokens() -> RequestProfile {
     demand(Route::GenerateTokens, &json!({"token_ids": vec![7; 1_000], "sampling_params": {}}))
 }
 

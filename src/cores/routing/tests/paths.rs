@@ -31,7 +31,7 @@ type Names = (String, String);
 struct Fetch {
     pair: Names,
     /// The request, or the number and the subject of a test.
-    owner: Result<u64, (u64, Subject)>,
+    owner: Result<u64, (u64, CheckTarget)>,
     since: Mono,
     ms: u64,
 }
@@ -120,7 +120,7 @@ impl Lab {
         self.times.extend(pairs.map(|pair| (pair, ms)));
     }
 
-    fn new_prompt(&mut self) -> Demand {
+    fn new_prompt(&mut self) -> RequestProfile {
         self.prompts += 1;
         prompt(&format!("{:08}", self.prompts).repeat(TOKENS as usize / 2))
     }
@@ -140,7 +140,7 @@ impl Lab {
         describe(self.gateway.step(request))
     }
 
-    fn fetch(&mut self, prefill: &Target, decode: &Target, owner: Result<u64, (u64, Subject)>, tokens: u64) {
+    fn fetch(&mut self, prefill: &Target, decode: &Target, owner: Result<u64, (u64, CheckTarget)>, tokens: u64) {
         let pair = names((prefill.engine.name.as_str(), decode.engine.name.as_str()));
         let ms = self.times.get(&pair).unwrap_or(&USUAL_MS).saturating_mul(tokens) / TOKENS;
         let computes =
@@ -160,7 +160,7 @@ impl Lab {
 
     /// Begins a request, and its handover on this pair.
     fn begin_over(&mut self, pair: (&str, &str), class: Class, is_streamed: bool) -> u64 {
-        let demand = Demand { is_streamed, ..self.new_prompt() };
+        let demand = RequestProfile { is_streamed, ..self.new_prompt() };
         self.only(pair, |lab| {
             let (request, _) = lab.gateway.begin_as(&demand, class, None);
             assert!(lab.proceed(request).contains(pair.1), "{:?}", lab.gateway.step(request));
@@ -213,7 +213,7 @@ impl Lab {
     }
 
     /// Reports the start of the tests that are due, and returns them with their numbers.
-    fn begin_tests(&mut self, running: &[Subject]) -> Vec<(u64, TransferTest)> {
+    fn begin_tests(&mut self, running: &[CheckTarget]) -> Vec<(u64, TransferTest)> {
         let due = if self.runs_tests { self.gateway.fleet().due_tests(self.gateway.now, running) } else { Vec::new() };
         let due = Vec::from_iter((self.tests.len() as u64..).zip(due));
         for &(number, TransferTest { ref legs, tokens, reason, .. }) in &due {

@@ -32,7 +32,7 @@ struct Simulation {
     connector: Connector,
     /// Whether engines restart with other numbers of ranks.
     resizes: bool,
-    demands: Vec<Demand>,
+    demands: Vec<RequestProfile>,
     in_flight: BTreeSet<u64>,
     /// The concurrent requests whose prefill leg is done.
     prefilled: BTreeSet<u64>,

@@ -14,12 +14,17 @@ fn one_engine() -> Gateway {
     Gateway::direct([("w0", small_cache(worker()))])
 }
 
-fn turn(letter: char, number: usize) -> Demand {
+fn turn(letter: char, number: usize) -> RequestProfile {
     runs(&[(letter, 4_096 + 64 * number)])
 }
 
 /// Serves turns of the conversations `a` and `b` with these pauses, and leaves the last two running.
-fn converse_with(gateway: &mut Gateway, pause_ms: u64, class: Class, turn: fn(char, usize) -> Demand) -> [u64; 2] {
+fn converse_with(
+    gateway: &mut Gateway,
+    pause_ms: u64,
+    class: Class,
+    turn: fn(char, usize) -> RequestProfile,
+) -> [u64; 2] {
     let mut running = None::<[u64; 2]>;
     for number in 0..6 {
         running.into_iter().flatten().for_each(|request| _ = gateway.end(request));
@@ -192,7 +197,7 @@ fn a_short_prompt_waits_neither_for_room_nor_behind_long_ones() {
 fn clients_take_turns_at_the_room_that_frees() {
     let (mut gateway, [a, _]) = nearly_full();
     let waiting = [(1, 'c'), (1, 'd'), (1, 'e'), (2, 'f')]
-        .map(|(client, letter)| gateway.begin(&Demand { client, ..runs(&[(letter, 2_048)]) }, "wait"));
+        .map(|(client, letter)| gateway.begin(&RequestProfile { client, ..runs(&[(letter, 2_048)]) }, "wait"));
     gateway.end(a);
     assert_eq!(gateway.after(500).hand_off(), [waiting[0], waiting[3]]);
 }
@@ -343,7 +348,7 @@ fn requests_whose_wait_is_over_still_take_turns_with_other_clients() {
     let (mut gateway, [a, _]) = nearly_full();
     let cold = gateway.begin(&long('c'), "wait");
     gateway.change("w0", |status| status.load.max_sessions = 2);
-    let other = gateway.begin(&Demand { client: 7, ..short() }, "wait");
+    let other = gateway.begin(&RequestProfile { client: 7, ..short() }, "wait");
     assert_eq!(gateway.after(120_000).next(cold, StepResult::Waited), "wait");
     gateway.end(a);
     assert_eq!(gateway.hand_off(), [other]);

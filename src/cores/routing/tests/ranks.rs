@@ -7,7 +7,7 @@ fn two_ranks() -> Gateway {
     Gateway::direct([("w0", ranked(worker(), 0..2))])
 }
 
-fn responses() -> Demand {
+fn responses() -> RequestProfile {
     demand(Route::Responses, &json!({"model": "m", "input": "a".repeat(4_000)}))
 }
 
@@ -221,7 +221,7 @@ fn responses_and_messages_select_a_rank_from_the_version_that_obeys() {
         let mut status = ranked(EngineStatus { kind: kind.to_owned(), is_pooled: true, ..worker() }, 0..2);
         status.pairing.facts.insert("version".to_owned(), version.to_owned());
         let mut gateway = Gateway::direct([("w0", status)]);
-        let (request, _) = gateway.begin_as(&Demand { route, ..long('a') }, Class::FIRST, None);
+        let (request, _) = gateway.begin_as(&RequestProfile { route, ..long('a') }, Class::FIRST, None);
         assert_eq!(gateway.target(request).rank.is_some(), is_selected, "{kind} {version} {route:?}");
     }
 }

@@ -121,7 +121,7 @@ fn a_request_that_must_be_split_repeats_its_query_before_it_is_rejected() {
 #[test]
 fn an_unknown_model_differs_from_a_fleet_without_engines() {
     let mut gateway = mesh();
-    let request = gateway.begin(&Demand { model: Some("x".into()), ..short() }, "404 model_not_found");
+    let request = gateway.begin(&RequestProfile { model: Some("x".into()), ..short() }, "404 model_not_found");
     assert_eq!(gateway.message(request), "the model `x` does not exist here; available models: m");
     assert_eq!(Gateway::empty().route(&long('a')), "503 no_engine");
 }

@@ -84,7 +84,10 @@ fn prefill_counts_the_time_that_it_computes_and_its_backlog() {
     assert!((prefill - 0.55).abs() < 0.02, "half of the time, and a tenth of the horizon while it computes: {prefill}");
 
     for letter in ['ä', 'ö'] {
-        gateway.begin(&Demand { tokens: 50_000, block_tokens: 50_000, is_text: false, ..long(letter) }, "prefill p");
+        gateway.begin(
+            &RequestProfile { tokens: 50_000, block_tokens: 50_000, is_text: false, ..long(letter) },
+            "prefill p",
+        );
     }
     assert_eq!(gateway.settled(), ["m prefill 3.0", "m decode 0.2"], "10 s of backlog");
 }
@@ -136,7 +139,7 @@ fn a_burst_of_one_second_barely_changes_the_demand() {
 fn a_request_for_a_configured_model_without_engines_creates_demand() {
     let (mut gateway, idle) = (Gateway::empty(), ["m prefill 0.0", "m decode 0.0", "m both 0.0"]);
     gateway.send(Input::ConfiguredModels(["m".to_owned()].into()));
-    gateway.route(&Demand { model: Some("made-up".into()), ..short() });
+    gateway.route(&RequestProfile { model: Some("made-up".into()), ..short() });
     assert_eq!(gateway.settled(), idle);
     for _ in 0..9 {
         assert_eq!(gateway.route(&short()), "503 model_unavailable");

@@ -9,7 +9,7 @@ fn with_metrics() -> Gateway {
 }
 
 /// w0 leaves a request unanswered, and w1 answers a later one in `peer_ms`.
-fn unanswered(demand: &Demand, peer_ms: u64) -> (Gateway, u64) {
+fn unanswered(demand: &RequestProfile, peer_ms: u64) -> (Gateway, u64) {
     let mut gateway = with_metrics();
     let request = gateway.begin(demand, "aggregated w0");
     assert_eq!(gateway.serve(&short(), peer_ms), "aggregated w1");

@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn request(route: Route, mut options: Value) -> Demand {
+fn request(route: Route, mut options: Value) -> RequestProfile {
     options[route.prompt_fields()[0]] = "a".repeat(4_000).into();
     demand(route, &options)
 }

@@ -195,7 +195,7 @@ fn a_short_limit_on_waiting_neither_uses_up_the_copies_nor_lets_a_leg_be_closed_
     let mut status = by_default(worker());
     status.ranks[0].load.max_sessions = 1;
     status.ranks[0].is_generating = true;
-    let stalled = |demand: &Demand| {
+    let stalled = |demand: &RequestProfile| {
         let rules = Rules { wait_ms: 1_000, ..Rules::default() };
         let mut gateway = Gateway::direct([("w0", status.clone()), ("w1", status.clone())]).with_rules(rules);
         let requests = ["aggregated w0", "aggregated w1"].map(|step| gateway.begin(demand, step));

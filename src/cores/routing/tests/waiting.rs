@@ -16,7 +16,7 @@ fn a_priority_orders_only_the_requests_of_its_own_client() {
         let mut gateway = full(EngineStatus { priority, ..worker() }, Rules::default());
         for (client, priority) in [(1, json!(3)), (2, json!("9")), (2, json!(null)), (2, json!(-5))] {
             let demand = demand(Route::Completions, &json!({"prompt": "a", "priority": priority}));
-            gateway.begin(&Demand { client, ..demand }, "wait");
+            gateway.begin(&RequestProfile { client, ..demand }, "wait");
         }
         (0..4).for_each(|request| _ = gateway.end(request));
         assert_eq!(gateway.hand_off(), expected);

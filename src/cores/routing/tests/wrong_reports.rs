@@ -129,8 +129,11 @@ impl World {
         let burst = if self.below(6) == 0 { self.below(30) } else { self.below(2) };
         for _ in 0..burst.min(REQUESTS - self.gateway.steps.len()) {
             let (letter, tokens) = (char::from(b'a' + self.below(4) as u8), [1, 1_000, 15_000][self.below(3)]);
-            let demand =
-                Demand { client: self.below(3) as u64, is_streamed: self.below(2) == 0, ..runs(&[(letter, tokens)]) };
+            let demand = RequestProfile {
+                client: self.below(3) as u64,
+                is_streamed: self.below(2) == 0,
+                ..runs(&[(letter, tokens)])
+            };
             let (request, _) = self.gateway.begin_as(&demand, Class::FIRST, None);
             self.perform(request);
             self.hand_off();

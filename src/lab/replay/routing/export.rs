@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::Serialize;
 
 use super::logs::{FileReport, RoutingLogs};
-use crate::cores::routing::{Demand, Input};
+use crate::cores::routing::{Input, RequestProfile};
 use crate::io::journal::routing::RoutingEntry;
 
 /// The tokens that one of a row's `hash_ids` stands for.
@@ -29,7 +29,7 @@ pub struct TraceRow {
 
 struct Request {
     ts: u64,
-    demand: Demand,
+    demand: RequestProfile,
     /// The engine's own count.
     prompt_tokens: Option<u64>,
     output_tokens: u64,

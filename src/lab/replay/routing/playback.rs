@@ -12,7 +12,7 @@ use crate::base::model::{DecisionId, Mode, OnNoAdmissible, PathHealth, PathId, W
 use crate::cores::policy::limits::Limits;
 use crate::cores::policy::record::DecisionRecord;
 use crate::cores::routing::{
-    Decision, Demand, EndpointId, Fleet, Input, Output, Router, Step, Target, Trace, engine_path,
+    Decision, EndpointId, Fleet, Input, Output, RequestProfile, Router, Step, Target, Trace, engine_path,
 };
 
 /// A KV path between two ranks.
@@ -32,7 +32,7 @@ pub(crate) struct Request {
     pub(crate) arrival: Now,
     pub(crate) class: Workload,
     pub(crate) limits: Limits,
-    pub(crate) demand: Demand,
+    pub(crate) demand: RequestProfile,
 }
 
 /// The first path that a request was given.

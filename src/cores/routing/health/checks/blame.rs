@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Deref, DerefMut};
 
-use super::check::{CheckMode, Subject};
+use super::check::{CheckMode, CheckTarget};
 use super::results::NotExcluded;
 use super::state::{Blame, Case, Checker, Checks, Conviction, Culprit, PassRate};
 use crate::cores::routing::engines::{EndpointId, Engine, Target};
@@ -36,9 +36,9 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
     }
 
     /// Whether open cases may still show that one rank is at fault, and not the whole pair.
-    fn is_being_narrowed(&self, subject: Subject, culprit: Culprit) -> bool {
+    fn is_being_narrowed(&self, subject: CheckTarget, culprit: Culprit) -> bool {
         let has_ranks = |id: &EndpointId| self.engines.by_id(id.engine).is_some_and(|it| it.endpoints.len() > 1);
-        let is_open = |(&(other, kind), case): (&(Subject, PromptKind), &Case)| {
+        let is_open = |(&(other, kind), case): (&(CheckTarget, PromptKind), &Case)| {
             let is_neighbour = other.prefill == subject.prefill || other.target == subject.target;
             is_neighbour && case.conviction.is_none() && self.checks.is_followed_up(other, kind)
         };
@@ -153,10 +153,10 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
             let serves_alone =
                 engine.status.is_pooled || engine.status.serves_aggregated() && self.checks.may_aggregate;
             let has_partner = |other: &Engine| {
-                engine.sends_to(other) && other.ranks().any(|(to, _)| is_clear(Subject::split(id, to)))
-                    || other.sends_to(engine) && other.ranks().any(|(from, _)| is_clear(Subject::split(from, id)))
+                engine.sends_to(other) && other.ranks().any(|(to, _)| is_clear(CheckTarget::split(id, to)))
+                    || other.sends_to(engine) && other.ranks().any(|(from, _)| is_clear(CheckTarget::split(from, id)))
             };
-            is_clear(Subject::aggregated(id)) && (serves_alone || engines().any(has_partner))
+            is_clear(CheckTarget::aggregated(id)) && (serves_alone || engines().any(has_partner))
         };
         let usable = engines().map(|engine| engine.ranks().filter(|(id, _)| is_usable(engine, *id)).count());
         2 * usable.sum::<usize>() >= engines().map(|engine| engine.endpoints.len()).sum()
@@ -167,7 +167,7 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
         // A request that selected none of several ranks may be on any of them, so it counts only if all are wrong.
         let ranks = self.engines.by_id(target.endpoint.engine)?.ranks().map(|(id, _)| id);
         let mut culprits = ranks.filter(|id| *id == target.endpoint || target.rank.is_none()).map(|id| {
-            let subject = Subject { prefill: prefill.map(|it| it.endpoint), target: id };
+            let subject = CheckTarget { prefill: prefill.map(|it| it.endpoint), target: id };
             Culprit::all_of(subject).find(|it| self.checks.verdicts.excluded.contains(it))
         });
         let culprit = culprits.next()?.filter(|_| culprits.all(|other| other.is_some()))?;

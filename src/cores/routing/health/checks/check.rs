@@ -40,17 +40,17 @@ coded!(
 
 /// What one check exercises: an endpoint alone, or with the KV cache of a prefill endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Subject<E = EndpointId> {
+pub struct CheckTarget<E = EndpointId> {
     /// The endpoint that computes the prompt of a split check.
     pub prefill: Option<E>,
     /// The endpoint that generates the output.
     pub target: E,
 }
 
-/// A [`Subject`] as all gateways know it: each endpoint is its engine's name and its position there.
-pub type NamedSubject = Subject<(NodeName, u16)>;
+/// A [`CheckTarget`] as all gateways know it: each endpoint is its engine's name and its position there.
+pub type NamedCheckTarget = CheckTarget<(NodeName, u16)>;
 
-impl<E> Subject<E> {
+impl<E> CheckTarget<E> {
     pub(crate) fn aggregated(target: E) -> Self {
         Self { prefill: None, target }
     }
@@ -64,25 +64,25 @@ impl<E> Subject<E> {
     }
 
     /// Converts each endpoint; `None` if that fails for one.
-    pub(crate) fn try_map<T>(&self, convert: impl Fn(&E) -> Option<T>) -> Option<Subject<T>> {
+    pub(crate) fn try_map<T>(&self, convert: impl Fn(&E) -> Option<T>) -> Option<CheckTarget<T>> {
         let prefill = match &self.prefill {
             Some(prefill) => Some(convert(prefill)?),
             None => None,
         };
-        Some(Subject { prefill, target: convert(&self.target)? })
+        Some(CheckTarget { prefill, target: convert(&self.target)? })
     }
 }
 
-impl Subject<Target> {
+impl CheckTarget<Target> {
     /// The endpoints as this gateway's router knows them.
-    pub fn ids(&self) -> Subject {
-        Subject { prefill: self.prefill.as_ref().map(|it| it.endpoint), target: self.target.endpoint }
+    pub fn ids(&self) -> CheckTarget {
+        CheckTarget { prefill: self.prefill.as_ref().map(|it| it.endpoint), target: self.target.endpoint }
     }
 
     /// The endpoints as all gateways know them.
-    pub fn names(&self) -> NamedSubject {
+    pub fn names(&self) -> NamedCheckTarget {
         let name = |target: &Target| (target.engine.name.clone(), target.endpoint.rank);
-        Subject { prefill: self.prefill.as_ref().map(name), target: name(&self.target) }
+        CheckTarget { prefill: self.prefill.as_ref().map(name), target: name(&self.target) }
     }
 }
 
@@ -90,7 +90,7 @@ impl Subject<Target> {
 #[derive(Clone, Debug)]
 pub struct Check {
     /// Where to send the prompt.
-    pub legs: Subject<Target>,
+    pub legs: CheckTarget<Target>,
     /// The model to ask for.
     pub model: String,
     /// The kind of prompt.
@@ -108,7 +108,7 @@ pub struct Check {
 impl Check {
     /// The result of this check, which did not break.
     #[must_use]
-    pub fn result(&self, grade: Grade, control: Option<(&Subject<Target>, Grade)>, took_ms: u64) -> CheckResult {
+    pub fn result(&self, grade: Grade, control: Option<(&CheckTarget<Target>, Grade)>, took_ms: u64) -> CheckResult {
         let targets = self.legs.endpoints().chain(control.into_iter().flat_map(|(legs, _)| legs.endpoints()));
         CheckResult {
             subject: self.legs.names(),
@@ -128,7 +128,7 @@ impl Check {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckResult {
     /// What was checked.
-    pub subject: NamedSubject,
+    pub subject: NamedCheckTarget,
     /// The [process](super::Contact::process) of each engine that took part.
     #[serde(default)]
     pub processes: BTreeMap<NodeName, u64>,
@@ -146,7 +146,7 @@ pub struct CheckResult {
     /// The outcome.
     pub grade: Grade,
     /// The control that was sent the same prompt, and its outcome.
-    pub control: Option<(NamedSubject, Grade)>,
+    pub control: Option<(NamedCheckTarget, Grade)>,
     /// The time since the check began, in milliseconds.
     pub took_ms: u64,
 }

@@ -8,7 +8,7 @@ use std::ops::Deref;
 
 use serde::{Deserialize, Serialize};
 
-use super::check::{CheckResult, Grade, Subject};
+use super::check::{CheckResult, CheckTarget, Grade};
 use super::state::{ByKind, Checker, Checks};
 use crate::cores::routing::engines::{Engine, EngineId};
 use crate::cores::routing::health::poison::{MAX_CRASHES, NOTICED_WITHIN_MS};
@@ -111,11 +111,16 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
     }
 
     /// Whether the engine may get this kind of prompt now, beside the `running` checks.
-    pub(super) fn may_try(&self, engine: &Engine, kind: PromptKind, running: impl Iterator<Item = Subject>) -> bool {
+    pub(super) fn may_try(
+        &self,
+        engine: &Engine,
+        kind: PromptKind,
+        running: impl Iterator<Item = CheckTarget>,
+    ) -> bool {
         let trial = &self.checkpoint(engine).trials[kind];
         let has_room = || {
             let (key, most) = (engine.checkpoint(), MAX_CRASHES.saturating_sub(trial.crashes).max(1));
-            let is_alike = |other: &Subject| {
+            let is_alike = |other: &CheckTarget| {
                 (kind == PromptKind::Short || self.checks.of(other.target).extra == Some(kind))
                     && self.engines.by_id(other.target.engine).is_some_and(|it| it.checkpoint() == key)
             };
@@ -191,7 +196,7 @@ impl Checker<'_, &mut Checks> {
     }
 
     /// The same for a test transfer. Each leg has its engine's process.
-    pub(crate) fn suspect_test(&mut self, legs: &Subject<(EngineId, u64)>) {
+    pub(crate) fn suspect_test(&mut self, legs: &CheckTarget<(EngineId, u64)>) {
         let Some(source) = legs.prefill.and_then(|(engine, _)| self.engines.by_id(engine)) else { return };
         let (checkpoint, prompt) = (source.checkpoint(), OwnPrompt::TestTransfer);
         for &(engine, process) in legs.endpoints() {
@@ -200,7 +205,7 @@ impl Checker<'_, &mut Checks> {
         self.settle_suspects();
     }
 
-    pub(crate) fn record_harmless_test(&mut self, legs: Subject) {
+    pub(crate) fn record_harmless_test(&mut self, legs: CheckTarget) {
         if let Some(source) = legs.prefill.and_then(|rank| self.engines.by_id(rank.engine))
             && let Some(trial) = self.trial(source.checkpoint(), OwnPrompt::TestTransfer)
         {

@@ -4,7 +4,7 @@ use std::hash::BuildHasher;
 
 use foldhash::quality::FixedState;
 
-use super::check::{CheckMode, Grade, Subject};
+use super::check::{CheckMode, CheckTarget, Grade};
 use super::state::{Checker, Checks, Culprit};
 use crate::cores::routing::engines::{EndpointId, Engine, Target};
 
@@ -13,7 +13,7 @@ use crate::engines::copy_prompt::PromptKind;
 impl Checker<'_, &Checks> {
     /// The peer that is likeliest to be healthy. `seed` spreads the controls over those that are equally likely.
     /// What is excluded already needs none.
-    pub fn control_for(&self, (failed, kind): (Subject, PromptKind), seed: u64) -> Option<Subject<Target>> {
+    pub fn control_for(&self, (failed, kind): (CheckTarget, PromptKind), seed: u64) -> Option<CheckTarget<Target>> {
         if Culprit::all_of(failed).any(|culprit| self.checks.verdicts.excludes(culprit))
             && self.checks.is_convicted(failed, kind)
         {
@@ -51,12 +51,12 @@ impl Checker<'_, &Checks> {
             let (prefill, ..) = best(&mut peers().filter(sends), failed.prefill)?;
             let mut partners = self.check_partners(self.engines.by_id(prefill.engine)?, true);
             let (decode, is_same, _) = best(&mut partners, Some(failed.target))?;
-            (!is_same || failed.prefill.is_some_and(|it| it != prefill)).then(|| Subject::split(prefill, decode))
+            (!is_same || failed.prefill.is_some_and(|it| it != prefill)).then(|| CheckTarget::split(prefill, decode))
         };
         let control = match alone {
-            Some((id, _, false)) => Subject::aggregated(id),
-            Some((id, _, true)) if failed.prefill.is_none() => Subject::aggregated(id),
-            _ => split().or(alone.map(|(id, ..)| Subject::aggregated(id)))?,
+            Some((id, _, false)) => CheckTarget::aggregated(id),
+            Some((id, _, true)) if failed.prefill.is_none() => CheckTarget::aggregated(id),
+            _ => split().or(alone.map(|(id, ..)| CheckTarget::aggregated(id)))?,
         };
         self.legs(control)
     }

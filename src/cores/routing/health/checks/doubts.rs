@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::check::{CheckMode, Grade, Subject};
+use super::check::{CheckMode, CheckTarget, Grade};
 use super::state::{Checker, Checks, FAILURES_TO_CONVICT, FAILURES_TO_GIVE_UP, MAX_PROMPTS, PassRate, RecentGrades};
 use crate::cores::routing::engines::{EndpointId, Engine};
 
@@ -38,12 +38,12 @@ impl PassRate {
 }
 
 impl Checker<'_, &mut Checks> {
-    pub(super) fn has_requests(&self, subject: Subject) -> bool {
+    pub(super) fn has_requests(&self, subject: CheckTarget) -> bool {
         let mut engines = subject.endpoints().filter_map(|id| self.engines.by_id(id.engine));
         engines.any(|it| it.status.load.running > 0 || it.endpoints.iter().any(|rank| rank.responses > 0))
     }
 
-    pub(super) fn track_doubts(&mut self, model: &str, subject: Subject, kind: PromptKind, grade: Grade) {
+    pub(super) fn track_doubts(&mut self, model: &str, subject: CheckTarget, kind: PromptKind, grade: Grade) {
         let is_unanswered = match grade {
             Grade::Timeout | Grade::Failed => true,
             Grade::Rejected => self.checks.rate(model, kind).passed > 0,

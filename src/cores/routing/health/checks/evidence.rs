@@ -1,6 +1,6 @@
 //! Turns the results of checks into cases, convictions and acquittals.
 
-use super::check::{CheckMode, CheckResult, Grade, Subject};
+use super::check::{CheckMode, CheckResult, CheckTarget, Grade};
 use super::state::{Case, Checker, Checks, Culprit, FAILURES_TO_CONVICT};
 use crate::base::model::NodeName;
 use crate::cores::routing::engines::{EndpointId, Engine, EngineId};
@@ -24,7 +24,7 @@ const MAX_CASES: usize = 16_384;
 /// One graded or ungraded prompt.
 #[derive(Clone, Copy)]
 struct Outcome {
-    subject: Subject,
+    subject: CheckTarget,
     kind: PromptKind,
     grade: Grade,
     began: Mono,
@@ -81,7 +81,7 @@ impl Checker<'_, &mut Checks> {
     }
 
     /// Whether the endpoints are up, and cannot have changed their weights since this time.
-    fn is_unchanged_since(&self, subject: Subject, since: Mono) -> bool {
+    fn is_unchanged_since(&self, subject: CheckTarget, since: Mono) -> bool {
         subject.endpoints().all(|id| {
             let rank = self.engines.endpoint(*id).filter(|_| self.engines.by_id(id.engine).is_some_and(Engine::is_up));
             rank.is_some_and(|rank| rank.state == State::Up && self.checks.of(*id).renewed_at <= since)
@@ -216,7 +216,7 @@ impl Checker<'_, &mut Checks> {
     }
 
     /// Has a subject checked at once, unless it has a case already. If not `is_own`, another gateway goes first.
-    pub(super) fn open_case(&mut self, subject: Subject, kind: PromptKind, is_own: bool) {
+    pub(super) fn open_case(&mut self, subject: CheckTarget, kind: PromptKind, is_own: bool) {
         let engine = self.engines.by_id(subject.target.engine).filter(|engine| engine.has_one_model());
         let Some(model) = engine.and_then(Engine::base_model) else { return };
         let checks = &mut self.checks;
@@ -230,17 +230,17 @@ impl Checker<'_, &mut Checks> {
 
     fn suspect_alone(&mut self, id: EndpointId, kind: PromptKind, is_own: bool) {
         if self.engines.by_id(id.engine).is_some_and(|engine| engine.status.serves_aggregated()) {
-            self.open_case(Subject::aggregated(id), kind, is_own);
+            self.open_case(CheckTarget::aggregated(id), kind, is_own);
         }
     }
 
     /// After a conviction, opens the cases that show how far the fault reaches.
-    fn suspect_neighbours(&mut self, subject: Subject, kind: PromptKind, is_own: bool) {
+    fn suspect_neighbours(&mut self, subject: CheckTarget, kind: PromptKind, is_own: bool) {
         let siblings = |checker: &Self, id: EndpointId| -> Vec<EndpointId> {
             let ranks = checker.engines.by_id(id.engine).into_iter().flat_map(Engine::ranks_up);
             ranks.map(|(other, _)| other).filter(|other| *other != id).collect()
         };
-        let Subject { prefill: Some(from), target: to } = subject else {
+        let CheckTarget { prefill: Some(from), target: to } = subject else {
             self.checks
                 .cases
                 .retain(|(other, _), _| other.prefill.is_none() || other.endpoints().all(|id| *id != subject.target));
@@ -252,9 +252,10 @@ impl Checker<'_, &mut Checks> {
         }
         let culprits = self.find_culprits();
         for (side, own, partner, is_prefill) in sides {
-            let join =
-                |own, partner| if is_prefill { Subject::split(own, partner) } else { Subject::split(partner, own) };
-            let neighbours: Vec<Subject> = if culprits.iter().any(|(_, culprit)| *culprit == side) {
+            let join = |own, partner| {
+                if is_prefill { CheckTarget::split(own, partner) } else { CheckTarget::split(partner, own) }
+            };
+            let neighbours: Vec<CheckTarget> = if culprits.iter().any(|(_, culprit)| *culprit == side) {
                 siblings(self, own).into_iter().map(|sibling| join(sibling, partner)).collect()
             } else {
                 let engine = self.engines.by_id(own.engine).into_iter();
@@ -272,7 +273,7 @@ impl Checker<'_, &mut Checks> {
     }
 
     /// Starts a check because a client's response from these endpoints looks like garbage.
-    pub(crate) fn record_sign(&mut self, subject: Subject) {
+    pub(crate) fn record_sign(&mut self, subject: CheckTarget) {
         let model = self.engines.by_id(subject.target.engine).and_then(Engine::base_model).unwrap_or_default();
         let is_graded = self.checks.mode != CheckMode::Off && self.checks.rate(model, PromptKind::Short).passed > 0;
         let sign_at = &mut self.checks.of_mut(subject.target).sign_at;

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::check::{CheckMode, Grade, NamedSubject, Sample};
+use super::check::{CheckMode, Grade, NamedCheckTarget, Sample};
 use crate::engines::copy_prompt::PromptKind;
 
 use crate::base::model::{NodeName, coded};
@@ -80,7 +80,7 @@ pub struct Finding {
     /// The time at which it passed again, was removed, or was explained by another finding.
     pub ended_ms: Option<u64>,
     /// The endpoints of the failed checks.
-    pub subject: NamedSubject,
+    pub subject: NamedCheckTarget,
     /// The texts of the last failed check.
     pub sample: Option<Sample>,
     /// The ids of the requests that it served since its last pass, newest first. Only with `?requests=true`.

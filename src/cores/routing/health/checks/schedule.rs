@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::check::{Check, CheckMode, Grade, Subject};
+use super::check::{Check, CheckMode, CheckTarget, Grade};
 use super::doubts::UNANSWERED_TO_REPORT;
 use super::state::{Case, Checker, Checks, Culprit, FAILURES_TO_CONVICT, PairRecord};
 use crate::base::model::Role;
@@ -79,7 +79,7 @@ struct Planner<'a> {
     delay_ms: u64,
     wanted: Wanted,
     /// The number of checks in flight or planned.
-    running: BTreeMap<Subject, u32>,
+    running: BTreeMap<CheckTarget, u32>,
     /// Their endpoints, and whether one of an endpoint's checks is split.
     busy: BTreeMap<EndpointId, bool>,
     free: usize,
@@ -90,7 +90,7 @@ struct Planner<'a> {
 
 impl Checker<'_, &Checks> {
     /// The checks to begin now, besides those that are `running`. A check stays due until its result is recorded.
-    pub fn due_checks(&self, now: Mono, running: &[Subject]) -> Vec<Check> {
+    pub fn due_checks(&self, now: Mono, running: &[CheckTarget]) -> Vec<Check> {
         let ahead = self.checks.peers.values().filter(|(ticket, _)| *ticket < self.checks.ticket).count() as u64;
         self.plan(
             now,
@@ -101,7 +101,7 @@ impl Checker<'_, &Checks> {
     }
 
     /// Whether to give up a prompt that has had no response for this many milliseconds.
-    pub fn is_check_late(&self, subject: Subject, waited_ms: u64) -> bool {
+    pub fn is_check_late(&self, subject: CheckTarget, waited_ms: u64) -> bool {
         let extension_ms = |rank: &Endpoint| match rank.load.is_read {
             _ if rank.batch_size() <= 1 || rank.state != State::Up || rank.silence.is_silent() => 0,
             true => MAX_EXTENSION_MS,
@@ -112,7 +112,7 @@ impl Checker<'_, &Checks> {
     }
 
     /// Whether a prompt would have to wait for a place in the batch.
-    fn is_full(&self, subject: Subject) -> bool {
+    fn is_full(&self, subject: CheckTarget) -> bool {
         let is_full = |rank: &Endpoint| rank.load.waiting > 0 || rank.free_sessions() == 0;
         self.engines.endpoint(subject.target).is_some_and(is_full)
     }
@@ -125,7 +125,7 @@ impl Checker<'_, &Checks> {
         is_held || !self.plan(now, &[], 0, Wanted::Pending(engine)).is_empty()
     }
 
-    fn plan(&self, now: Mono, running: &[Subject], delay_ms: u64, wanted: Wanted) -> Vec<Check> {
+    fn plan(&self, now: Mono, running: &[CheckTarget], delay_ms: u64, wanted: Wanted) -> Vec<Check> {
         let (free, due) = (if matches!(wanted, Wanted::All) { MAX_CHECKS } else { 1 }, Vec::new());
         let mut planner = Planner {
             checker: self,
@@ -166,13 +166,13 @@ impl Checker<'_, &Checks> {
 }
 
 impl Planner<'_> {
-    fn occupy(&mut self, subject: Subject) {
+    fn occupy(&mut self, subject: CheckTarget) {
         *self.running.entry(subject).or_default() += 1;
         subject.endpoints().for_each(|id| *self.busy.entry(*id).or_default() |= subject.prefill.is_some());
         self.free = self.free.saturating_sub(1);
     }
 
-    fn add(&mut self, subject: Subject, kind: PromptKind, is_routine: bool) -> Option<()> {
+    fn add(&mut self, subject: CheckTarget, kind: PromptKind, is_routine: bool) -> Option<()> {
         let engines = &self.checker.engines;
         let is_wanted = match self.wanted {
             Wanted::All => true,
@@ -219,10 +219,10 @@ impl Planner<'_> {
         checked_at < ordered_at || checked_at < asked_at && self.has_come(asked_at)
     }
 
-    fn plan_case(&mut self, subject: Subject, kind: PromptKind, case: &Case) {
+    fn plan_case(&mut self, subject: CheckTarget, kind: PromptKind, case: &Case) {
         let (checker, checks) = (self.checker, self.checker.checks);
         // A fault of one endpoint explains its split checks too, so that question comes first.
-        let is_in_doubt = |id: &EndpointId| checks.has_active_case(Subject::aggregated(*id));
+        let is_in_doubt = |id: &EndpointId| checks.has_active_case(CheckTarget::aggregated(*id));
         let must_wait = subject.prefill.is_some() && subject.endpoints().any(is_in_doubt);
         if must_wait || !case.is_active(checks.rate(&case.model, kind)) {
             return;
@@ -304,7 +304,7 @@ impl Planner<'_> {
 
     fn add_endpoint(&mut self, (engine, id): (&Engine, EndpointId), kind: PromptKind, is_routine: bool) {
         let subject = match engine.status.serves_aggregated() {
-            true => Some(Subject::aggregated(id)),
+            true => Some(CheckTarget::aggregated(id)),
             false => self.with_partner(engine, id),
         };
         if let Some(subject) = subject.filter(|subject| !self.checker.checks.is_followed_up(*subject, kind)) {
@@ -330,9 +330,9 @@ impl Planner<'_> {
 
     /// A split check for an endpoint that serves only in pairs, with the healthy partner that has waited longest.
     /// An idle partner is left alone if there is another.
-    fn with_partner(&self, engine: &Engine, id: EndpointId) -> Option<Subject> {
+    fn with_partner(&self, engine: &Engine, id: EndpointId) -> Option<CheckTarget> {
         let (checks, is_prefill) = (self.checker.checks, engine.has_role(Role::Prefill));
-        let join = |other| if is_prefill { Subject::split(id, other) } else { Subject::split(other, id) };
+        let join = |other| if is_prefill { CheckTarget::split(id, other) } else { CheckTarget::split(other, id) };
         let others = self.checker.check_partners(engine, is_prefill).flat_map(Engine::ranks_up);
         let others = others.filter(|(other, rank)| {
             let is_explained = Culprit::all_of(join(*other)).any(|it| checks.culprits.contains(&it));
@@ -393,7 +393,7 @@ impl Planner<'_> {
             if is_other || best.is_some_and(|(best, _)| best <= key) {
                 continue;
             }
-            let subject = self.next_rank(decode).map(|(to, _)| Subject::split(from, to));
+            let subject = self.next_rank(decode).map(|(to, _)| CheckTarget::split(from, to));
             let is_excluded = checker.checks.verdicts.excludes(Culprit::Pair(prefill.id, decode.id));
             if let Some(subject) = subject.filter(|subject| !is_excluded && !checks.is_followed_up(*subject, kind)) {
                 best = Some((key, subject));
@@ -407,7 +407,7 @@ impl Planner<'_> {
     /// The rank whose turn it is to take part in a pair's check; `None` while the engine has a split check.
     fn next_rank<'e>(&self, engine: &'e Engine) -> Option<(EndpointId, &'e Endpoint)> {
         let is_fit = |(id, rank): &(EndpointId, &Endpoint)| {
-            let is_in_doubt = self.checker.checks.has_active_case(Subject::aggregated(*id));
+            let is_in_doubt = self.checker.checks.has_active_case(CheckTarget::aggregated(*id));
             !self.busy.contains_key(id) && !rank.silence.is_silent() && !is_in_doubt
         };
         let has_split_check = engine.ranks().any(|(id, _)| self.busy.get(&id) == Some(&true));

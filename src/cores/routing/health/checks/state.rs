@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::check::{CheckMode, Grade, NamedSubject, Subject};
+use super::check::{CheckMode, CheckTarget, Grade, NamedCheckTarget};
 use super::checkpoints::{Checkpoint, Suspect};
 use super::results::{Finding, NotExcluded};
 use crate::base::model::NodeName;
@@ -168,7 +168,7 @@ pub(super) struct ModelRecord {
     pub(super) rates: ByKind<PassRate>,
     /// The short prompts that have failed since any endpoint passed one, and where the last of them did.
     pub(super) failures: u32,
-    pub(super) last_failure: Option<Subject>,
+    pub(super) last_failure: Option<CheckTarget>,
     pub(super) passed_at: Mono,
     pub(super) is_rejected: bool,
     /// The last time that an engine had the model.
@@ -213,14 +213,14 @@ pub(crate) enum Culprit {
 
 impl Culprit {
     /// Everything that could spoil the output of a subject.
-    pub(crate) fn all_of(Subject { prefill, target }: Subject) -> impl Iterator<Item = Self> {
+    pub(crate) fn all_of(CheckTarget { prefill, target }: CheckTarget) -> impl Iterator<Item = Self> {
         let of_transfer = move |from: EndpointId| {
             [Self::Endpoint(from), Self::Sender(from), Self::Receiver(target), Self::Pair(from.engine, target.engine)]
         };
         [Self::Endpoint(target)].into_iter().chain(prefill.into_iter().flat_map(of_transfer))
     }
 
-    pub(super) fn explains(self, subject: Subject) -> bool {
+    pub(super) fn explains(self, subject: CheckTarget) -> bool {
         Self::all_of(subject).any(|it| it == self)
     }
 }
@@ -230,7 +230,7 @@ impl Culprit {
 pub(super) struct Conviction {
     pub(super) at: Mono,
     pub(super) last_pass: Mono,
-    pub(super) subject: Subject,
+    pub(super) subject: CheckTarget,
     pub(super) kind: PromptKind,
 }
 
@@ -244,7 +244,7 @@ pub(super) struct Blame {
 /// An endpoint or pair that has failed the output check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SharedVerdict {
-    pub(super) subject: NamedSubject,
+    pub(super) subject: NamedCheckTarget,
     /// Identifies the engines' processes, because two gateways may know different engines by one name.
     pub(super) process: u64,
     pub(super) kind: PromptKind,
@@ -290,7 +290,7 @@ pub struct Checks {
     pub(crate) may_aggregate: bool,
     /// The wall clock at the last input, in milliseconds since the Unix epoch.
     pub(crate) wall_ms: u64,
-    pub(super) cases: BTreeMap<(Subject, PromptKind), Case>,
+    pub(super) cases: BTreeMap<(CheckTarget, PromptKind), Case>,
     pub(super) pairs: BTreeMap<(EngineId, EngineId), PairRecord>,
     pub(super) models: BTreeMap<String, ModelRecord>,
     #[serde(default)]
@@ -329,7 +329,7 @@ impl Checks {
         self.endpoints.range(first..=last).map(|(_, it)| time(it)).max().unwrap_or(Mono(0))
     }
 
-    pub(super) fn is_convicted(&self, subject: Subject, kind: PromptKind) -> bool {
+    pub(super) fn is_convicted(&self, subject: CheckTarget, kind: PromptKind) -> bool {
         self.cases.get(&(subject, kind)).is_some_and(|case| case.conviction.is_some())
     }
 
@@ -338,11 +338,11 @@ impl Checks {
     }
 
     /// Whether a case has the subject checked with this kind of prompt.
-    pub(super) fn is_followed_up(&self, subject: Subject, kind: PromptKind) -> bool {
+    pub(super) fn is_followed_up(&self, subject: CheckTarget, kind: PromptKind) -> bool {
         self.cases.get(&(subject, kind)).is_some_and(|case| case.is_active(self.rate(&case.model, kind)))
     }
 
-    pub(super) fn has_active_case(&self, subject: Subject) -> bool {
+    pub(super) fn has_active_case(&self, subject: CheckTarget) -> bool {
         !self.cases.is_empty() && PromptKind::ALL.iter().any(|kind| self.is_followed_up(subject, *kind))
     }
 

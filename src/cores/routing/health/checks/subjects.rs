@@ -2,7 +2,7 @@
 
 use std::ops::Deref;
 
-use super::check::{CheckResult, NamedSubject, Subject};
+use super::check::{CheckResult, CheckTarget, NamedCheckTarget};
 use super::state::{CheckState, Checker, Checks};
 use crate::base::model::Role;
 use crate::cores::routing::engines::{Endpoint, EndpointId, Engine, Target};
@@ -81,12 +81,12 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
     }
 
     /// The latest of these times among the endpoints of a subject.
-    pub(super) fn latest(&self, subject: Subject, time: impl Fn(&CheckState) -> Mono) -> Mono {
+    pub(super) fn latest(&self, subject: CheckTarget, time: impl Fn(&CheckState) -> Mono) -> Mono {
         subject.endpoints().map(|id| time(self.checks.of(*id))).max().unwrap_or(Mono(0))
     }
 
     /// The latest time at which a subject can last have passed this kind of prompt; zero if it never has.
-    pub(super) fn last_pass(&self, subject: Subject, kind: PromptKind) -> Mono {
+    pub(super) fn last_pass(&self, subject: CheckTarget, kind: PromptKind) -> Mono {
         let Some(prefill) = subject.prefill else { return self.checks.of(subject.target).passed_at[kind] };
         let pair = self.checks.pairs.get(&(prefill.engine, subject.target.engine));
         (pair.map_or(Mono(0), |pair| pair.passed_at[kind]))
@@ -95,7 +95,7 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
     }
 
     /// Where to send a check; `None` if one of the endpoints cannot take one now.
-    pub(crate) fn legs(&self, subject: Subject) -> Option<Subject<Target>> {
+    pub(crate) fn legs(&self, subject: CheckTarget) -> Option<CheckTarget<Target>> {
         subject.try_map(|id| {
             let engine = self.engines.by_id(id.engine).filter(|engine| self.model_to_check(engine).is_some())?;
             let rank = engine.endpoints.get(usize::from(id.rank)).filter(|rank| rank.state == State::Up)?;
@@ -112,7 +112,7 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
         })
     }
 
-    pub(crate) fn resolve(&self, subject: &NamedSubject) -> Option<Subject> {
+    pub(crate) fn resolve(&self, subject: &NamedCheckTarget) -> Option<CheckTarget> {
         subject.try_map(|(name, rank)| Some(EndpointId { engine: self.engines.id_of(name)?, rank: *rank }))
     }
 
@@ -121,19 +121,19 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
         self.are_same_processes(&result.subject, result)
     }
 
-    pub(super) fn are_same_processes(&self, subject: &NamedSubject, result: &CheckResult) -> bool {
+    pub(super) fn are_same_processes(&self, subject: &NamedCheckTarget, result: &CheckResult) -> bool {
         subject.endpoints().all(|(name, _)| {
             self.engines.named(name).is_some_and(|engine| result.processes.get(name) == Some(&engine.contact.process))
         })
     }
 
     /// One number for the processes of a subject.
-    pub(super) fn processes(&self, subject: Subject) -> Option<u64> {
+    pub(super) fn processes(&self, subject: CheckTarget) -> Option<u64> {
         let process = |id: &EndpointId| Some(self.engines.by_id(id.engine)?.contact.process);
         subject.endpoints().try_fold(0, |sum: u64, id| Some(sum.wrapping_add(process(id)?)))
     }
 
-    pub(super) fn name(&self, subject: Subject) -> Option<NamedSubject> {
+    pub(super) fn name(&self, subject: CheckTarget) -> Option<NamedCheckTarget> {
         subject.try_map(|id| Some((self.engines.by_id(id.engine)?.contact.name.clone(), id.rank)))
     }
 }

@@ -7,7 +7,9 @@ use super::retry::FailedLeg;
 use super::{Outcome, RequestState};
 use crate::cores::routing::fleet::Fleet;
 use crate::cores::routing::lifecycle::dispatcher::Dispatcher;
-use crate::cores::routing::lifecycle::step::{Cause, Failure, RejectReason, Step};
+use crate::cores::routing::lifecycle::step::Step;
+use crate::cores::routing::request::RejectReason;
+use crate::cores::routing::response::{Cause, Failure};
 
 use crate::base::core::Mono;
 

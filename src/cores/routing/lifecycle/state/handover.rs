@@ -5,12 +5,13 @@ use super::split::DecodeChoice;
 use super::{NextAttempt, RequestState, Stage};
 use crate::cores::routing::engines::{EndpointId, Target};
 use crate::cores::routing::fleet::Fleet;
-use crate::cores::routing::health::Verdict;
+use crate::cores::routing::health::EndpointHealth;
 use crate::cores::routing::lifecycle::dispatcher::Dispatcher;
-use crate::cores::routing::lifecycle::step::{RejectReason, Step};
+use crate::cores::routing::lifecycle::step::Step;
 use crate::cores::routing::paths::{Ending, Path, PathCondition};
-use crate::cores::routing::placement::{DOUBT_US, DecodeSearch, Exclusions, Pick, SPLIT_US, Scope, StallCost};
+use crate::cores::routing::placement::{DecodeSearch, Exclusions, Pick, SPLIT_US, SUSPICION_US, Scope, StallCost};
 use crate::cores::routing::report::NotSplit;
+use crate::cores::routing::request::RejectReason;
 use crate::cores::routing::rules::{HedgeMode, Policy, Rules};
 
 /// Another way for a request whose prompt has been computed once. Times are in microseconds.
@@ -25,7 +26,7 @@ struct Detour {
 }
 
 fn is_ready(pick: &Pick<'_>) -> bool {
-    pick.verdict == Verdict::Usable && !pick.is_held
+    pick.verdict == EndpointHealth::Usable && !pick.is_held
 }
 
 fn prefill_awaits_transfer(prefill: &Target) -> bool {
@@ -90,7 +91,7 @@ impl RequestState {
         }
         // Other requests would rather take a usable slow path than stall the streams of strict ones.
         let is_urgent = self.limits().is_strict() && fleet.paths.refuses_any(self.limits());
-        if !is_urgent && prefill.cost.fault_us() < DOUBT_US {
+        if !is_urgent && prefill.cost.fault_us() < SUSPICION_US {
             return None;
         }
         let decode = fleet.placer().best_decode(self.search_by_cost(prefill, &self.failed_decode))?;
@@ -217,7 +218,7 @@ impl RequestState {
             .overdue_handover(self.number)
             .is_some_and(|overdue| fleet.paths.estimates.condition(overdue.path) == PathCondition::Gray)
             && !self.rules.allows_aggregated(fleet, &self.demand)
-            && best().is_none_or(|pick| pick.cost.fault_us() >= DOUBT_US)
+            && best().is_none_or(|pick| pick.cost.fault_us() >= SUSPICION_US)
     }
 
     pub(super) fn hedge_reason(&self, fleet: &Fleet) -> Option<String> {

@@ -6,15 +6,15 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Outcome, RequestState};
-use crate::cores::routing::engines::Target;
+use crate::cores::routing::engines::{Admission, Target};
 use crate::cores::routing::fleet::Fleet;
 use crate::cores::routing::health::MAX_CRASHES;
 use crate::cores::routing::lifecycle::dispatcher::Dispatcher;
 use crate::cores::routing::lifecycle::move_budget::Claim;
-use crate::cores::routing::lifecycle::step::Cause;
 use crate::cores::routing::lifecycle::streams::{Offer, SuspectedFailure, Trouble};
-use crate::cores::routing::placement::{Admission, EXPECTED_TOKENS, Exclusions};
-use crate::cores::routing::request::{Demand, hash_of};
+use crate::cores::routing::placement::{EXPECTED_TOKENS, Exclusions};
+use crate::cores::routing::request::{RequestProfile, hash_of};
+use crate::cores::routing::response::Cause;
 use crate::cores::routing::rules::ResumeMode;
 
 use crate::base::core::Mono;
@@ -148,8 +148,11 @@ impl RequestState {
         if self.wrong_output(fleet).is_some() {
             return refuse(Verdict::WRONG_OUTPUT);
         }
-        let demand =
-            Demand { tokens: progress.tokens, max_output_tokens: progress.remaining_tokens, ..self.demand.clone() };
+        let demand = RequestProfile {
+            tokens: progress.tokens,
+            max_output_tokens: progress.remaining_tokens,
+            ..self.demand.clone()
+        };
         let excluded = self.excluded_for_move(fleet);
         match self.may_retry_abort(fleet, &demand, &excluded) {
             Some(true) => {}
@@ -203,7 +206,12 @@ impl RequestState {
     }
 
     /// The move of a stream that has not broken, if it is worthwhile.
-    fn weigh(&self, fleet: &Fleet, (demand, excluded): (&Demand, &Exclusions), progress: Progress) -> Option<Move> {
+    fn weigh(
+        &self,
+        fleet: &Fleet,
+        (demand, excluded): (&RequestProfile, &Exclusions),
+        progress: Progress,
+    ) -> Option<Move> {
         let origin = self.responder().filter(|_| self.needs_review(fleet, progress.silent_ms))?;
         let may_aggregate = self.rules.allows_aggregated(fleet, demand);
         let Offer { delay_ms, token_ms, is_fast, keeps_prompts, is_held, .. } =
@@ -250,7 +258,7 @@ impl RequestState {
     }
 
     /// The state of a request that continues this one's stream. `None` unless a move was granted.
-    pub(crate) fn continuation(&self, fleet: &Fleet, name: String, demand: Demand) -> Option<Self> {
+    pub(crate) fn continuation(&self, fleet: &Fleet, name: String, demand: RequestProfile) -> Option<Self> {
         let (cause, mut excluded) = (self.history.granted?, self.excluded_for_move(fleet));
         fleet.engines.exclude_ignoring_ids(&demand, &mut excluded);
         let (engine_failures, suspected) = self.engine_failures(fleet, cause);
@@ -285,7 +293,7 @@ impl RequestState {
     }
 
     /// The request's demand, and the endpoint that generates its stream.
-    pub(crate) fn stream(&self) -> Option<(&Demand, &Target)> {
+    pub(crate) fn stream(&self) -> Option<(&RequestProfile, &Target)> {
         Some((&self.demand, self.legs()?.1))
     }
 }

@@ -8,7 +8,7 @@ use super::split::DecodeChoice;
 use crate::cores::policy::objections::Objection;
 use crate::cores::routing::engines::{EndpointId, EngineId, Target};
 use crate::cores::routing::fleet::Fleet;
-use crate::cores::routing::health::Verdict;
+use crate::cores::routing::health::EndpointHealth;
 use crate::cores::routing::lifecycle::dispatcher::Dispatcher;
 use crate::cores::routing::lifecycle::step::{NoPlacement, Placement};
 use crate::cores::routing::placement::{DecodeSearch, Exclusions, Pick, Scope};
@@ -119,7 +119,8 @@ impl RequestState {
                 && other.cost.fault_us() <= placed.cost.fault_us();
             return if is_better && other.id != placed.id { Some((other, reason)) } else { None };
         }
-        let rank = |pick: &Pick<'_>| -> (Verdict, bool, u64) { (pick.verdict, pick.is_held, pick.cost.total_us()) };
+        let rank =
+            |pick: &Pick<'_>| -> (EndpointHealth, bool, u64) { (pick.verdict, pick.is_held, pick.cost.total_us()) };
         if rank(&other) < rank(placed) { Some((other, reason)) } else { None }
     }
 }

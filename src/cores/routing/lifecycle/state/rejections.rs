@@ -2,8 +2,9 @@
 
 use super::{NO_PARTNER, RequestState};
 use crate::cores::routing::fleet::Fleet;
-use crate::cores::routing::lifecycle::step::{RejectReason, Step};
+use crate::cores::routing::lifecycle::step::Step;
 use crate::cores::routing::report::NotSplit;
+use crate::cores::routing::request::RejectReason;
 
 impl RequestState {
     /// Rejects a request for which no known engine has both the model and the route.

@@ -6,10 +6,11 @@ use crate::cores::routing::engines::{Engine, EngineId, Target};
 use crate::cores::routing::fleet::Fleet;
 use crate::cores::routing::health::{BreakerKey, MAX_OPEN_MS};
 use crate::cores::routing::lifecycle::dispatcher::Dispatcher;
-use crate::cores::routing::lifecycle::step::{Cause, Failure, RejectReason, Step};
+use crate::cores::routing::lifecycle::step::Step;
 use crate::cores::routing::placement::{Exclusions, Scope};
 use crate::cores::routing::report::NotSplit;
-use crate::cores::routing::request::Lookup;
+use crate::cores::routing::request::{Lookup, RejectReason};
+use crate::cores::routing::response::{Cause, Failure};
 use crate::cores::routing::rules::Policy;
 
 use crate::base::core::Mono;

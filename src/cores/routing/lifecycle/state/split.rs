@@ -3,14 +3,15 @@
 use super::{DecodePlan, NextAttempt, RequestState, Stage};
 use crate::cores::routing::engines::{EndpointId, Target};
 use crate::cores::routing::fleet::Fleet;
-use crate::cores::routing::health::Verdict;
+use crate::cores::routing::health::EndpointHealth;
 use crate::cores::routing::lifecycle::abandoned_leg::AbandonedLeg;
 use crate::cores::routing::lifecycle::dispatcher::Dispatcher;
 use crate::cores::routing::lifecycle::outcomes::BACKOFF_MS;
-use crate::cores::routing::lifecycle::step::{Cause, Failure, NoPlacement, Placement, PlacementQuery, Step};
-use crate::cores::routing::placement::{Choice, DecodeSearch, Exclusions, Scope};
+use crate::cores::routing::lifecycle::step::{NoPlacement, Placement, Step};
+use crate::cores::routing::placement::{Choice, DecodeSearch, Exclusions, PlacementQuery, Scope};
 use crate::cores::routing::queue::WaitReason;
 use crate::cores::routing::report::NotSplit;
+use crate::cores::routing::response::{Cause, Failure};
 use crate::cores::routing::rules::{Policy, Rules};
 
 /// How often placement is retried for a request that may not be aggregated, while decode capacity appears to be free.
@@ -53,7 +54,7 @@ impl RequestState {
             best => match best.map_or(Ok(None), |best| self.admit(fleet, Some(best))) {
                 Ok(Some(pick)) => (pick.choice(&self.demand), pick.explain(&self.demand)),
                 Ok(None) => return self.aggregate(fleet, NotSplit::NoPrefill),
-                Err(WaitReason::Cache) if self.prefers_aggregated(fleet, Verdict::Usable, true) => {
+                Err(WaitReason::Cache) if self.prefers_aggregated(fleet, EndpointHealth::Usable, true) => {
                     return self.aggregate(fleet, NotSplit::NoPrefill);
                 }
                 Err(why) => return self.wait(fleet, NextAttempt::Split, why),
@@ -87,7 +88,7 @@ impl RequestState {
 
     /// Whether one engine should serve the request because the best pair has this verdict, or is full while an
     /// aggregated engine is not.
-    fn prefers_aggregated(&self, fleet: &Fleet, verdict: Verdict, is_full: bool) -> bool {
+    fn prefers_aggregated(&self, fleet: &Fleet, verdict: EndpointHealth, is_full: bool) -> bool {
         let best = || fleet.placer().choose_aggregated(&self.demand, self.rules.policy, &self.failed_decode);
         (verdict.is_failing() || is_full)
             && self.rules.allows_aggregated(fleet, &self.demand)

@@ -9,9 +9,9 @@ use crate::cores::routing::engines::Target;
 use crate::cores::routing::fleet::Fleet;
 use crate::cores::routing::health::ABORT_SETTLES_MS;
 use crate::cores::routing::lifecycle::dispatcher::Dispatcher;
-use crate::cores::routing::lifecycle::step::Cause;
 use crate::cores::routing::placement::Exclusions;
-use crate::cores::routing::request::{Demand, Route};
+use crate::cores::routing::request::{RequestProfile, Route};
+use crate::cores::routing::response::Cause;
 use crate::cores::routing::rules::{DEFAULT_WAIT_MS, Rules};
 
 /// Without `engine.stuck_after`, a response that has begun is given up after this many milliseconds on a stuck engine.
@@ -143,14 +143,25 @@ impl RequestState {
         let target = self.stalled_leg()?.target().clone();
 
         self.failures += 1;
+        let awaits_kv = fleet.overdue_handover(self.number).is_some() || fleet.waits_on_failing_path(self.number);
         // A KV transfer that hangs is no sign of a crash, unless the engine has stopped too.
-        if fleet.overdue_handover(self.number).is_none() || fleet.engines.has_hung(fleet.now, &target) {
+        if !awaits_kv || fleet.engines.has_hung(fleet.now, &target) {
             self.suspect_crash(fleet, FailedLeg::Aggregated(&target), Cause::Lost);
         }
         let excluded = self.without(fleet, &target);
+        let mut failed_prefill = excluded.clone();
+        if awaits_kv && let Some((Some(prefill), _)) = self.legs() {
+            if self.failures > 1 && self.rules.allows_aggregated(fleet, &self.demand) {
+                // A copy between other ranks has hung too, so the next one needs no transfer from this engine.
+                failed_prefill.add_engine(prefill.endpoint.engine);
+            } else if prefill.has_siblings() {
+                // That rank has the prompt cached, and would be chosen again.
+                failed_prefill.add(prefill, true);
+            }
+        }
         let copy = Self::new(self.demand.clone(), Rules { retries: 0, ..self.rules }, name, self.class, self.deadline);
         let copy = Self { copy_of: Some(self.number), ..copy };
-        Some(Self { failed_prefill: excluded.clone(), failed_decode: excluded, was_admitted: true, ..copy })
+        Some(Self { failed_prefill, failed_decode: excluded, was_admitted: true, ..copy })
     }
 
     /// The original of a copy that has waited and reached no engine.
@@ -170,7 +181,12 @@ impl RequestState {
 
     /// Whether an aborted request may go to another engine; `None` while it is too early to tell whether the same order
     /// has reached that one too. True for a request that was not aborted.
-    pub(super) fn may_retry_abort(&self, fleet: &Fleet, demand: &Demand, excluded: &Exclusions) -> Option<bool> {
+    pub(super) fn may_retry_abort(
+        &self,
+        fleet: &Fleet,
+        demand: &RequestProfile,
+        excluded: &Exclusions,
+    ) -> Option<bool> {
         let Some((origin, at)) = self.aborted.as_ref().filter(|(origin, _)| !fleet.engines.is_going_away(origin))
         else {
             return Some(true);

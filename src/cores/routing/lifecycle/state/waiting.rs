@@ -7,13 +7,15 @@
 use std::cmp::Reverse;
 
 use super::{Deferral, NextAttempt, RequestState, Stage};
+use crate::cores::routing::engines::Admission;
 use crate::cores::routing::fleet::Fleet;
 use crate::cores::routing::lifecycle::dispatcher::Dispatcher;
 use crate::cores::routing::lifecycle::outcomes::BACKOFF_MS;
-use crate::cores::routing::lifecycle::step::{RejectReason, Step};
-use crate::cores::routing::placement::{Admission, Pick};
+use crate::cores::routing::lifecycle::step::Step;
+use crate::cores::routing::placement::Pick;
 use crate::cores::routing::queue::{LaneId, WaitReason};
 use crate::cores::routing::report::NotSplit;
+use crate::cores::routing::request::RejectReason;
 
 use crate::base::core::Mono;
 

@@ -6,7 +6,7 @@ use crate::cores::routing::paths::Paths;
 use crate::cores::routing::paths::estimates::{Exposure, PathCondition};
 use crate::cores::routing::paths::part::{End, Part, Path, Side};
 use crate::cores::routing::paths::scales::HANGS_AFTER_MS;
-use crate::cores::routing::placement::DOUBT_US;
+use crate::cores::routing::placement::SUSPICION_US;
 
 use crate::cores::policy::limits::Limits;
 use crate::engines::LinkFault;
@@ -15,9 +15,9 @@ use crate::engines::LinkFault;
 /// this, because that leaves the healthy paths to others.
 const CLASS_WEIGHT: f64 = 3.0;
 /// The fixed cost of a part that exceeds the class's limits, in microseconds.
-const REFUSED_US: u64 = 2 * DOUBT_US;
+const REFUSED_US: u64 = 2 * SUSPICION_US;
 /// The cost of repeating a late transfer between two suspects, which cannot tell them apart, in microseconds.
-pub(super) const AMBIGUITY_US: u64 = DOUBT_US / 10;
+pub(super) const AMBIGUITY_US: u64 = SUSPICION_US / 10;
 
 /// What a path costs beyond the usual, in microseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -96,7 +96,7 @@ impl Paths {
         let penalties = self.exposures_of_rank(side, end).map(|it| self.penalty_of(it, needs));
         let mut penalty = penalties.fold(Penalty::default(), Penalty::max);
         if from.is_some_and(|path| self.transfers.inquiries.other_turn(path).is_some()) {
-            penalty.fixed_us += DOUBT_US;
+            penalty.fixed_us += SUSPICION_US;
         }
         penalty
     }

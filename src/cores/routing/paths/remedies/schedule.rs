@@ -10,13 +10,13 @@ use std::time::Duration;
 use super::budget::{FULL_PREFILL_WEIGHT, TestReason};
 use crate::base::model::Role;
 use crate::cores::routing::engines::{EndpointId, Engine, Engines, Target};
-use crate::cores::routing::health::{Checker, Checks, Subject};
+use crate::cores::routing::health::{CheckTarget, Checker, Checks};
 use crate::cores::routing::paths::Paths;
 use crate::cores::routing::paths::estimates::{Exposure, PathCondition, Suspect};
 use crate::cores::routing::paths::part::{End, Pair, Part, Path, Side};
 use crate::cores::routing::paths::scales::{HANGS_AFTER_MS, LARGE_TOKENS, MIN_SAMPLES, RECENT_MS, TEST_TOKENS};
 use crate::cores::routing::paths::transfers::Transfer;
-use crate::cores::routing::request::{Demand, Route};
+use crate::cores::routing::request::{RequestProfile, Route};
 
 use crate::base::core::Mono;
 
@@ -33,7 +33,7 @@ const HANDSHAKE_TOKENS: u64 = 64;
 #[derive(Clone, Debug)]
 pub struct TransferTest {
     /// The prefill and the decode endpoint.
-    pub legs: Subject<Target>,
+    pub legs: CheckTarget<Target>,
     /// The model to ask for.
     pub model: String,
     /// The size of the prompt.
@@ -100,7 +100,7 @@ impl Suspect {
 
 impl<'a> Planner<'a> {
     /// The tests to begin now, besides those that are `running`.
-    pub(crate) fn due_tests(&self, running: &[Subject]) -> Vec<TransferTest> {
+    pub(crate) fn due_tests(&self, running: &[CheckTarget]) -> Vec<TransferTest> {
         if self.paths.remedies.are_tests_off || !self.paths.transfers.is_timing() {
             return Vec::new();
         }
@@ -149,7 +149,7 @@ impl<'a> Planner<'a> {
     }
 
     /// The paths of the tests that another would slow or confuse. One that is long overdue holds up no other.
-    fn busy_paths(&self, running: &[Subject]) -> Vec<Path> {
+    fn busy_paths(&self, running: &[CheckTarget]) -> Vec<Path> {
         let mut busy = Vec::from_iter(running.iter().filter_map(|it| self.engines.path(it.prefill?, it.target)));
         let is_overdue = |it: &&Transfer| {
             let is_gray = self.paths.estimates.condition(it.path) == PathCondition::Gray;
@@ -346,7 +346,7 @@ impl<'a> Planner<'a> {
         }
         let context = [prefill, decode].map(|it| it.max_model_len.min(it.max_prompt_tokens())).into_iter().min()?;
         let tokens = tokens.min(context.saturating_sub(HANDSHAKE_TOKENS / 2));
-        let demand = Demand { tokens, ..Demand::empty(Route::Completions) };
+        let demand = RequestProfile { tokens, ..RequestProfile::empty(Route::Completions) };
         let pick = |engine: &Engine, end: End| {
             let (id, rank) = engine.ranks_up().find(|(id, _)| end.rank.is_none_or(|rank| rank == id.rank))?;
             // A queue without any request of a gateway does not shrink by being avoided.
@@ -355,7 +355,7 @@ impl<'a> Planner<'a> {
                 end == path.to && (delays_clients || rank.lacks_memory(2 * tokens) || rank.free_sessions() == 0);
             if is_full || !rank.has_room(&demand, 0) { None } else { Some(id) }
         };
-        let legs = self.checker.legs(Subject::split(pick(prefill, path.from)?, pick(decode, path.to)?))?;
+        let legs = self.checker.legs(CheckTarget::split(pick(prefill, path.from)?, pick(decode, path.to)?))?;
         Some(TransferTest { legs, model: decode.base_model()?.to_owned(), tokens, reason })
     }
 }

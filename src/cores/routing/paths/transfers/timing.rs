@@ -7,7 +7,7 @@ use crate::cores::routing::engines::{Endpoint, EndpointId, Engines, Target};
 use crate::cores::routing::paths::observation::TransferId;
 use crate::cores::routing::paths::part::Path;
 use crate::cores::routing::paths::scales::{MAX_BESIDE, RECENT_MS};
-use crate::cores::routing::request::Demand;
+use crate::cores::routing::request::RequestProfile;
 
 use crate::base::core::Mono;
 use crate::engines::connector::Calls;
@@ -18,7 +18,7 @@ impl Transfers {
         &mut self,
         cx: Context<'_>,
         request: u64,
-        demand: &Demand,
+        demand: &RequestProfile,
         (prefill, decode): (&Target, &Target),
     ) -> Option<&Transfer> {
         let ends = (prefill.endpoint, decode.endpoint);

@@ -206,6 +206,11 @@ impl Transfer {
         now >= self.due().plus_ms(self.limit_ms()).plus_ms(HANGS_AFTER_MS)
     }
 
+    /// The same, on a path whose transfers are known to hang, where a handshake is no likely explanation.
+    pub(crate) fn hangs_like_others(&self, now: Mono) -> bool {
+        self.elapsed_ms(now) >= self.limit_ms().saturating_mul(2).saturating_add(HANGS_AFTER_MS)
+    }
+
     /// Whether it would still be running if its path were healthy. Only then can other transfers delay it.
     pub(super) fn is_young(&self, now: Mono) -> bool {
         self.reported == Reported::Nothing

@@ -6,7 +6,7 @@ use super::*;
 use crate::base::sweep::sweep;
 
 /// The last steps of a dozen such requests, on a copy of the gateway.
-fn steps(lab: &mut Lab, demand: &Demand) -> BTreeSet<String> {
+fn steps(lab: &mut Lab, demand: &RequestProfile) -> BTreeSet<String> {
     let mut gateway = lab.gateway().clone();
     let mut serve = || {
         let (request, step) = gateway.begin_as(demand, Class::FIRST, None);
@@ -25,7 +25,7 @@ fn round_robin(gateway: Gateway) -> Gateway {
 #[test]
 fn a_wrong_engine_is_no_last_resort_and_loses_its_prefixes_and_sessions() {
     let mut lab = Lab::healthy(pool_of(2));
-    let session = Demand { session: Some(7), ..long('a') };
+    let session = RequestProfile { session: Some(7), ..long('a') };
     assert_eq!(lab.gateway().serve(&session, 10), "aggregated w0");
     lab.spoil(|it| it == "w0").run(35_000);
     assert_eq!(Vec::from_iter(steps(&mut lab, &session)), ["aggregated w1"]);

@@ -95,7 +95,7 @@ fn tests_pause_after_they_have_crashed_an_engine_twice() {
             return false;
         };
         let process = |leg: &Target| (leg.endpoint.engine, leg.engine.process);
-        let processes = Subject { prefill: legs.prefill.as_ref().map(process), target: process(&legs.target) };
+        let processes = CheckTarget { prefill: legs.prefill.as_ref().map(process), target: process(&legs.target) };
         lab.gateway.send(Input::Test(0, TestEvent::Broken(processes)));
         lab.gateway.change("d0", |status| status.incarnation.start += 1);
         true

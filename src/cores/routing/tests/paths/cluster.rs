@@ -6,7 +6,7 @@ use super::*;
 pub(super) struct Read {
     from: String,
     to: String,
-    owner: Result<u64, (u64, Subject)>,
+    owner: Result<u64, (u64, CheckTarget)>,
     /// The time that the engine measures; `None` if the read fails at once.
     ms: Option<u64>,
     ends_at: Mono,
@@ -118,7 +118,7 @@ impl Cluster {
         }
     }
 
-    fn read(&mut self, prefill: &Target, decode: &Target, owner: Result<u64, (u64, Subject)>, tokens: u64) -> u64 {
+    fn read(&mut self, prefill: &Target, decode: &Target, owner: Result<u64, (u64, CheckTarget)>, tokens: u64) -> u64 {
         let (now, from, to) = (self.lab.gateway.now, prefill.to_string(), decode.to_string());
         let free_at =
             self.connected_at.iter().filter(|((_, own), _)| *own == to).map(|(_, at)| *at).fold(now, Mono::max);
