@@ -1,6 +1,6 @@
 //! Relays a stream that another engine can continue, and starts a move when its engine fails, turns slow or is drained.
 //!
-//! `routing/state/moves.rs` decides whether it moves, and `routing/resume.rs` how its events are joined.
+//! `routing/lifecycle/state/moves.rs` decides whether it moves, and `routing/response/resume.rs` how its events are joined.
 
 mod continuation;
 mod find_cut;

@@ -26,7 +26,7 @@ use crate::cores::routing::{self, PREFIX_HASH_VERSION};
 /// The minimum interval between engine status updates.
 const SPACING: Duration = Duration::from_millis(250);
 /// The maximum interval between engine status updates. It must be below `REPORT_VALID_MS` in
-/// `routing/fleet/orphans.rs`, after which gateways check the engine themselves.
+/// `routing/engines/orphans.rs`, after which gateways check the engine themselves.
 const ENGINE_HEARTBEAT: Duration = Duration::from_secs(1);
 
 impl RpcHandler for ServiceInner {

@@ -1,8 +1,8 @@
 //! Health: takes the evidence about engines, and gives one [`EndpointHealth`] for each endpoint and pair.
 //!
 //! The evidence is the watchers' reports, the outcomes of legs (breaker.rs and outliers.rs), the time that requests go
-//! unanswered (silence.rs), the times of tokens (speed.rs), and the output check (../checks.rs). Slowness is no
-//! verdict: placement reads it as a cost, as it does a gray path (../paths.rs).
+//! unanswered (silence.rs), the times of tokens (speed.rs), and the output check (checks.rs). Slowness is no
+//! verdict: placement reads it as a cost, as it does a gray path (../paths/).
 
 mod breaker;
 mod broken_streams;

@@ -7,6 +7,10 @@
 //!                         other gateways ◀─▶ sharing.rs               └─▶ remedies/: tests, permits and budgets
 //! ```
 //!
+//! The events come from `lifecycle/transfers.rs` (a request's legs) and `fleet/transfers.rs` (tests, polls and upkeep).
+//! `placement/path_terms.rs` turns assessments into costs, and `lifecycle/state/choices.rs` writes them into the
+//! decision record.
+//!
 //! Only `estimates/` holds health. The component reads the list of engines, and changes nothing outside itself: what
 //! other components have to know is returned as a [`SignOfLife`].
 

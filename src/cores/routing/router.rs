@@ -412,7 +412,9 @@ impl Core for Router {
                 fleet.update_paths(|paths, cx| paths.review_transfer(cx, Owner::Request(request)))
             }
             Input::TransferTime(request, ms) => {
-                fleet.update_paths(|paths, cx| paths.record_engine_time(cx, Owner::Request(request), ms))
+                let legs = self.requests.get(&request).and_then(|state| state.responder());
+                let decode = legs.map(|target| target.endpoint.engine);
+                fleet.update_paths(|paths, cx| paths.record_engine_time(cx, (Owner::Request(request), decode), ms));
             }
             Input::LegAbandoned { request, leg } => {
                 if let Some(state) = self.requests.get_mut(&request) {
@@ -427,7 +429,7 @@ impl Core for Router {
             }
             Input::Result(request, result) => {
                 if let Some(state) = self.requests.get_mut(&request) {
-                    let has_failed = matches!(result, StepResult::Failed(_) | StepResult::PrefillFailed(_));
+                    let has_failed = matches!(&result, StepResult::Failed(failure) | StepResult::PrefillFailed(failure) if failure.cause.may_be_failed_fetch());
                     fleet
                         .dispatcher(None)
                         .end_handover(request, if has_failed { Ending::Failed } else { Ending::Cancelled });

@@ -259,7 +259,7 @@ impl Gateway {
     }
 
     fn is_decode_full(&self, demand: &RequestProfile) -> bool {
-        self.fleet().placer().is_decode_full(demand, placement::Admission::Normal)
+        self.fleet().placer().is_decode_full(demand, engines::Admission::Normal)
     }
 
     fn message(&self, request: u64) -> &str {

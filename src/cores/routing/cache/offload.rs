@@ -1,4 +1,4 @@
-//! What is known about an endpoint's offloaded cache. `cache.rs` uses and corrects it.
+//! What is known about an endpoint's offloaded cache. `hits.rs` uses and corrects it.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,10 +1,7 @@
 //! The steps of a request, their results, and the typed causes of failure.
 
-use std::fmt;
-
 use crate::base::core::Mono;
 use crate::base::model::{DecisionId, LeaseId, NodeName};
-use crate::cores::policy::forecast::PathEstimate;
 use crate::cores::routing::engines::Target;
 use crate::cores::routing::placement::PlacementQuery;
 use crate::cores::routing::report::{Attempt, NotSplit, PathChoice, ServingMode};

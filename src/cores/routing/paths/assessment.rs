@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::Paths;
 use super::estimates::{Exposure, PathCondition};
 use super::part::{Part, Path, Side};
-use super::scales::{HANGS_AFTER_MS, LARGE_TOKENS};
+use super::scales::{HANGS_AFTER_MS, LARGE_TOKENS, MAX_BESIDE};
 use crate::cores::policy::limits::Limits;
 use crate::cores::routing::placement::SUSPICION_US;
 pub(crate) use costs::Penalty;
@@ -76,6 +76,7 @@ impl Paths {
 
     fn assess_alone(&self, path: Path, needs: Needs, counts: impl Fn(&Exposure<'_>) -> bool) -> Assessment<'_> {
         let link = self.estimates.link_faults().get(&path.pair());
+        let permitted = self.estimates.exposures(path).find(|it| self.remedies.permits(it.part, it.suspect, needs));
         let mut assessment = Assessment {
             paths: self,
             path,
@@ -83,7 +84,7 @@ impl Paths {
             is_admissible: link.is_none_or(|fault| fault.admits(needs.limits)),
             risk: None,
             penalty: Penalty::default(),
-            has_permit: self.estimates.exposures(path).any(|it| self.remedies.permits(it.part, it.suspect, needs)),
+            has_permit: permitted.is_some(),
         };
         let mut of_sender = Penalty::default();
         let mut of_rest = Penalty {
@@ -100,8 +101,9 @@ impl Paths {
                 assessment.is_admissible &= self.remedies.tolerates(part, suspect, needs.limits);
                 assessment.risk = Some(assessment.risk.unwrap_or(0.0).max(self.remedies.risk(part)));
             }
-            // The suspects beside a gray part are usually only other explanations of its transfers.
-            if assessment.has_permit && condition != PathCondition::Gray {
+            // A suspect whose late transfers all crossed the permitted part is only another explanation of them.
+            let is_covered = permitted.is_some_and(|it| suspect.paths.iter().all(|late| late.crosses(it.part)));
+            if is_covered && condition != PathCondition::Gray {
                 continue;
             }
             let sum = match part.side() {
@@ -133,7 +135,8 @@ impl Paths {
     }
 
     fn verdicts_on_gray(&self, limits: Limits) -> impl Iterator<Item = bool> {
-        let of_links = self.estimates.link_faults().values().map(move |fault| fault.admits(limits));
+        // A few links stand for all, so that the work for a request does not grow with the pairs.
+        let of_links = self.estimates.link_faults().values().take(MAX_BESIDE).map(move |fault| fault.admits(limits));
         of_links.chain(self.estimates.gray_parts().map(move |(part, it)| self.remedies.tolerates(part, it, limits)))
     }
 }

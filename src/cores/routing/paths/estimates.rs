@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::observation::{Late, Observation, Outcome, TransferId};
+use super::observation::{Late, Observation, Outcome, Symptom, TransferId};
 use super::part::{End, Pair, Part, Path, Side, is_end_of};
 use crate::cores::routing::engines::EngineId;
 use evidence::Evidence;
@@ -69,6 +69,10 @@ impl Estimates {
                 return is_urgent;
             }
             Outcome::Late(late) => self.evidence.add_late(transfer, path, began, late),
+            // A group may prove a failure only after the transfer's own reading has withdrawn its delay.
+            Outcome::Revised(late) if late.symptom == Symptom::Failed => {
+                self.evidence.add_late(transfer, path, began, late)
+            }
             Outcome::Revised(late) | Outcome::Prolonged(late) => self.evidence.revise(transfer, late),
             Outcome::Withdrawn => self.evidence.withdraw(transfer),
         }

@@ -69,9 +69,10 @@ impl Paths {
         self.take_outputs(cx);
     }
 
-    /// Takes the time that an engine's response gives for a transfer, in milliseconds.
-    pub(crate) fn record_engine_time(&mut self, cx: Context<'_>, owner: Owner, ms: u64) {
-        self.transfers.record_engine_time(cx, &self.estimates, owner, ms);
+    /// Takes the time that an engine's response gives for a transfer, in milliseconds. The transfer's decode
+    /// engine shortens the search for it.
+    pub(crate) fn record_engine_time(&mut self, cx: Context<'_>, transfer: (Owner, Option<EngineId>), ms: u64) {
+        self.transfers.record_engine_time(cx, &self.estimates, transfer, ms);
         self.take_outputs(cx);
     }
 
@@ -112,12 +113,14 @@ impl Paths {
                     self.transfers.record_check(cx.now, path);
                 }
             }
-            TestEvent::Timed(ms) => self.record_engine_time(cx, owner, ms),
+            TestEvent::Timed(ms) => self.record_engine_time(cx, (owner, None), ms),
             TestEvent::Failed => {
                 if let Some(test) = self.transfers.in_flight(owner).filter(|it| it.reported == Reported::Nothing) {
                     self.remedies.record_test_refusal(cx.now, test.path);
                 }
-                self.end_transfer(cx, owner, Ending::Failed);
+                // A test whose prefill leg has failed begins and ends at once, without any fetch.
+                let has_run = self.transfers.in_flight(owner).is_some_and(|it| it.elapsed_ms(cx.now) > 0);
+                self.end_transfer(cx, owner, if has_run { Ending::Failed } else { Ending::Cancelled });
             }
             TestEvent::Sent(..)
             | TestEvent::Began(..)

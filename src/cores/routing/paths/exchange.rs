@@ -33,6 +33,9 @@ pub(crate) struct SharedSample {
     /// The time since the transfer began, because each gateway has its own clock.
     pub(super) age_ms: u64,
     pub(super) outcome: Outcome,
+    /// Its gateway attributes failures by group tests. One of Seam 0.7 guesses, and lacks this field.
+    #[serde(default)]
+    pub(super) tests_groups: bool,
 }
 
 /// A [`Member`] as it travels.

@@ -33,7 +33,15 @@ impl Paths {
             match news {
                 News::Observation(Observation { transfer, path, began, outcome }) if now.since(began) < MEMORY => {
                     let Some((from, to)) = name_ends(engines, path) else { continue };
-                    samples.push(SharedSample { sequence, transfer, from, to, age_ms: now.ms_since(began), outcome });
+                    samples.push(SharedSample {
+                        sequence,
+                        transfer,
+                        from,
+                        to,
+                        age_ms: now.ms_since(began),
+                        outcome,
+                        tests_groups: true,
+                    });
                 }
                 News::Observation(_) => {}
                 News::Member(Member { path, failures, gateway, tokens, is_new, explains_failure }) => {
@@ -68,10 +76,11 @@ impl Paths {
     fn adopt_sample(&mut self, cx: Context<'_>, shared: &SharedSample) -> bool {
         let &SharedSample { transfer, ref from, ref to, age_ms, mut outcome, .. } = shared;
         if let Outcome::Late(late) | Outcome::Revised(late) = &mut outcome {
-            if late.symptom == Symptom::PossiblyFailed {
+            if matches!(late.symptom, Symptom::Failed | Symptom::PossiblyFailed) && !shared.tests_groups {
                 return false;
             }
             late.took = late.took.min(MEMORY);
+            late.usual = late.usual.min(MEMORY);
         }
         let Some(path) = find_path(cx.engines, from, to) else { return false };
         if !self.transfers.admit_shared(cx.now, path, outcome) {

@@ -12,6 +12,8 @@ impl Paths {
     /// `prs_limit` is the configured limit on a path's risk score.
     pub(crate) fn refresh(&mut self, cx: Context<'_>, prs_limit: f64) {
         self.estimates.read_link_faults(cx.engines);
+        self.transfers.refresh_groups(cx, &self.estimates);
+        self.take_outputs(cx);
         if !self.transfers.is_timing() {
             return;
         }

@@ -1,7 +1,5 @@
 //! The question that a gateway asks the agent of a prefill host.
 
-use serde::{Deserialize, Serialize};
-
 use crate::base::model::NodeName;
 use crate::cores::policy::forecast::PathEstimate;
 

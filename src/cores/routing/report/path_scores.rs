@@ -56,6 +56,7 @@ impl Fleet {
     pub fn gray_pair_views(&self) -> Vec<PairView> {
         let transfers = &self.paths.transfers;
         let mut pairs = BTreeSet::new();
+        let mut is_wide = false;
         for (part, _) in self.paths.estimates.gray_parts() {
             match part {
                 Part::Nic(Side::Prefill, EndpointId { engine, .. }) | Part::Engine(Side::Prefill, engine) => {
@@ -65,12 +66,11 @@ impl Fleet {
                     pairs.extend(self.engines.iter().map(|prefill| (prefill.id, engine)));
                 }
                 Part::Pair(pair) => _ = pairs.insert(pair),
-                Part::Uplink { .. } | Part::Racks(..) | Part::Fabric { .. } => {
-                    pairs.extend(transfers.pairs().map(|(pair, _)| *pair));
-                }
+                Part::Uplink { .. } | Part::Racks(..) | Part::Fabric { .. } => is_wide = true,
             }
         }
-        let mut views = self.views_of(pairs.iter().filter_map(|pair| Some((pair, transfers.pair(*pair)?))));
+        let known = pairs.iter().filter_map(|pair| Some((pair, transfers.pair(*pair)?)));
+        let mut views = if is_wide { self.pair_views() } else { self.views_of(known) };
         views.retain(|view| view.health.state.is_degraded());
         views
     }

@@ -1,9 +1,5 @@
 //! Why the gateway itself answers a request with an error.
 
-use serde::{Deserialize, Serialize};
-
-use crate::cores::routing::health::Poison;
-
 /// The gateway's own error response to a request that no engine served.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rejection {

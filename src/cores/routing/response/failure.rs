@@ -85,6 +85,11 @@ impl Cause {
     pub(crate) fn because(self, detail: impl Into<String>) -> Failure {
         Failure { cause: self, detail: detail.into(), signature: None }
     }
+
+    /// Whether an engine may respond like this when it could not fetch or send a KV cache.
+    pub(crate) fn may_be_failed_fetch(self) -> bool {
+        matches!(self, Self::ServerError | Self::Aborted | Self::NoKv | Self::KvHangs | Self::Lost)
+    }
 }
 
 impl Failure {

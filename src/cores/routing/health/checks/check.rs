@@ -1,4 +1,4 @@
-//! The output check as the gateway performs it: what to send where, and how to report the result. `fleet/checks.rs`
+//! The output check as the gateway performs it: what to send where, and how to report the result. `health/checks.rs`
 //! has the decisions.
 
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! Lets a cold prompt wait for a bounded time while it would evict young tokens. `fleet/protection.rs` measures that.
+//! Lets a cold prompt wait for a bounded time while it would evict young tokens. `cache/protection.rs` measures that.
 
 use super::{NextAttempt, RequestState};
 use crate::cores::routing::fleet::Fleet;

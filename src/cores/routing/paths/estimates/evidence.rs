@@ -205,6 +205,9 @@ impl Evidence {
         for part in path.parts() {
             if let Some((tally, section)) = self.tallies.get_mut(&part).zip(part.section_on(path)) {
                 tally.reach.withdraw(section, id);
+                let earlier =
+                    self.entries.iter().rfind(|it| it.path.crosses(part) && part.section_on(it.path) == Some(section));
+                earlier.into_iter().for_each(|it| tally.reach.add_late(section, it.began, it.id));
             }
         }
     }

@@ -243,7 +243,10 @@ impl<'a> Planner<'a> {
             } else {
                 suspect.test_plan()
             };
-            if !is_covered && self.now.since(traffic.sampled_at) >= interval {
+            // The parts of engines that are down would stay the most urgent, and crowd out all others.
+            let is_up =
+                part.side().is_none_or(|side| self.engines.by_id(last.end(side).engine).is_some_and(Engine::is_up));
+            if is_up && !is_covered && self.now.since(traffic.sampled_at) >= interval {
                 let is_fading = suspect.condition != PathCondition::Gray && suspect.timely_since > 0;
                 let order = (reason != TestReason::Fault, is_fading, traffic.sampled_at);
                 let aim = Aim::Part(*part, suspect);

@@ -4,6 +4,7 @@ use super::inquiries::Question;
 use super::observe::{Reading, handshake_ms, observe};
 use super::transfer::{Ending, EngineReport, Owner, Reported, Signal, Transfer, TransferState};
 use super::{Context, TransferOutput, Transfers};
+use crate::cores::routing::engines::EngineId;
 use crate::cores::routing::paths::estimates::{Estimates, PathCondition};
 use crate::cores::routing::paths::observation::{Late, Observation, Outcome, Symptom};
 use crate::cores::routing::paths::scales::{LARGE_TOKENS, MAX_PAIRS};
@@ -57,12 +58,19 @@ impl Transfers {
 
     /// Takes the time that a response gives for its transfer. vLLM's comes only at the end of the response, so it may
     /// correct an earlier observation.
-    pub(crate) fn record_engine_time(&mut self, cx: Context<'_>, estimates: &Estimates, owner: Owner, ms: u64) {
+    pub(crate) fn record_engine_time(
+        &mut self,
+        cx: Context<'_>,
+        estimates: &Estimates,
+        (owner, decode): (Owner, Option<EngineId>),
+        ms: u64,
+    ) {
         if let Some(mut transfer) = self.untimed.remove(&owner) {
             transfer.engine_report.own_ms = Some(ms);
             return self.report_reading(cx, estimates, &mut transfer);
         }
-        let mut unsettled = self.unsettled.values_mut().flatten();
+        let engines = decode.map_or(EngineId(0)..=EngineId(u32::MAX), |id| id..=id);
+        let mut unsettled = self.unsettled.range_mut(engines).flat_map(|(_, transfers)| transfers);
         if let Some(transfer) = self.in_flight.get_mut(&owner).or_else(|| unsettled.rfind(|it| it.owner == owner)) {
             transfer.engine_report.own_ms = Some(ms);
         }

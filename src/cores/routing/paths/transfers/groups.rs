@@ -99,7 +99,9 @@ impl Group {
     /// Whether the rank has had transfers that no gateway has reported. A member that began just before the previous poll
     /// may be counted only in this one, unless that poll had more tokens than expected too.
     pub(super) fn has_strangers(&self, members: &[Member], had_strangers: bool) -> bool {
-        self.others.exceed(members.iter().filter(|it| it.is_new || !had_strangers).map(|it| it.tokens).sum())
+        self.others.exceed(
+            members.iter().filter(|it| it.is_new || !had_strangers).map(|it| it.tokens).fold(0, u64::saturating_add),
+        )
     }
 
     /// The number of failed transfers that a group without strangers proves, if it is up to `gateway` to report them. `was_asked` says

@@ -73,6 +73,7 @@ impl Transfers {
                 let each_ms = self.models.get(&path.model)?.allowed_handshake_ms();
                 return Some(Handshake {
                     count: 1,
+                    waited_ms: 0,
                     each_ms,
                     until: now.plus_ms(MAX_HANDSHAKE_MS),
                     is_initiator: false,
@@ -90,8 +91,9 @@ impl Transfers {
         self.set_connection(path, Connection::Pending { until });
         Some(Handshake {
             count,
+            waited_ms: 0,
             each_ms: self.models.entry(path.model).or_default().allowed_handshake_ms(),
-            until,
+            until: until.min(now.plus_ms(MAX_HANDSHAKE_MS)),
             is_initiator,
         })
     }
@@ -123,12 +125,26 @@ impl Transfers {
         let path = transfer.path;
         if transfer.has_ended(Ending::Arrived) {
             self.mark_connected(now, path);
+            if transfer.handshake.is_some_and(|it| it.is_initiator) {
+                self.advance_handshakes(now, path);
+            }
         } else if transfer.handshake.is_some()
             && transfer.elapsed_ms(now) < transfer.limit_ms()
             && let Some(record) = self.pairs.get_mut(&path.pair())
         {
             // The leg may have been refused before any handshake.
             record.connections.remove(&(path.from.rank, path.to.rank));
+        }
+    }
+
+    /// Gives the transfers that have waited behind this path's handshake the time for the next one.
+    fn advance_handshakes(&mut self, now: Mono, done: Path) {
+        let behind = self.in_flight.values_mut().filter(|it| it.path.to == done.to && it.path != done);
+        for transfer in behind {
+            if let Some(handshake) = &mut transfer.handshake {
+                handshake.waited_ms = now.ms_since(transfer.since);
+                handshake.until = now.plus_ms(MAX_HANDSHAKE_MS);
+            }
         }
     }
 

@@ -91,7 +91,15 @@ fn judge_time(transfer: &Transfer, ended_at: Mono, report: &EngineReport) -> Rea
     }
     let bounds = bounds(transfer, transfer.elapsed_ms(ended_at), report);
     if transfer.is_timed() {
-        return judge_by_clock(transfer, ended_at, bounds);
+        let reading = judge_by_clock(transfer, ended_at, bounds);
+        // The slow reads of a gray sender confirm nothing about the transfers beside them.
+        let is_proven = report.own_ms.is_some() || bounds.is_some_and(|it| it.least_ms > transfer.limit_ms());
+        return match reading {
+            Reading::Late(late) if report.is_beside_fault && report.has_company && !is_proven => {
+                Reading::Late(Late { is_confirmed: false, ..late })
+            }
+            reading => reading,
+        };
     }
     let Some(Bounds { least_ms, most_ms }) = bounds else { return Reading::Unknown };
     let took_ms = transfer.elapsed_ms(ended_at);

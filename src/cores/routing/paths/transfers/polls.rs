@@ -8,7 +8,7 @@ use super::transfer::{Ending, EngineReport, Reported, Signal, Transfer};
 use super::{Context, TransferOutput, Transfers};
 use crate::base::model::Role;
 use crate::cores::routing::engines::{Endpoint, EndpointId, Engine, EngineId, Engines};
-use crate::cores::routing::paths::estimates::Estimates;
+use crate::cores::routing::paths::estimates::{Estimates, PathCondition};
 use crate::cores::routing::paths::part::{End, Path};
 use crate::cores::routing::paths::scales::MAX_BESIDE;
 
@@ -101,6 +101,7 @@ impl Transfers {
         mut group: Group,
         transfers: &[&mut Transfer],
     ) {
+        let is_full = cx.engines.endpoint(rank).is_some_and(|it| it.queued > Some(0) || it.is_nearly_full());
         for transfer in transfers.iter().take(MAX_BESIDE) {
             let has_shown_fault = transfer.has_ended(Ending::Failed)
                 || transfer.reported == Reported::Failed
@@ -111,7 +112,7 @@ impl Transfers {
                 gateway: cx.gateway,
                 tokens: transfer.uncounted_tokens(last_poll),
                 is_new: transfer.since > last_poll,
-                explains_failure: has_shown_fault || transfer.may_have_expired(cx.now),
+                explains_failure: has_shown_fault || is_full && transfer.may_have_expired(cx.now),
             };
             group.own.push(transfer.failure(cx.now));
             self.add_member(cx.now, member);
@@ -193,6 +194,8 @@ impl Transfers {
         };
         let load = if transfer.path.to.rank.is_some() { &rank.load } else { &engine.status.load };
         let report = &mut transfer.engine_report;
+        report.is_beside_fault =
+            estimates.has_gray_path_to(transfer.path) && estimates.condition(transfer.path) != PathCondition::Gray;
         report.has_all_reads = counts_reads;
         report.read_ms = load.fetch_ms.map(|(least, most)| (least as u64, most as u64));
         report.has_recent_failures = self.has_recent_failures(cx.now, transfer.decode);
@@ -212,6 +215,13 @@ impl Transfers {
         } else if most_tokens < transfer.size.tokens / 2 {
             transfer.limit = self.limit_of(engines, transfer, Size { tokens: most_tokens, ..transfer.size });
         }
+    }
+
+    /// The upkeep of the groups. A gateway that sends no request reads the counters too.
+    pub(crate) fn refresh_groups(&mut self, cx: Context<'_>, estimates: &Estimates) {
+        self.conclude_groups(cx, estimates);
+        self.groups.expire(cx.now);
+        self.inquiries.expire(cx.now);
     }
 }
 

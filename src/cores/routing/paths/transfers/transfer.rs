@@ -68,8 +68,11 @@ pub(crate) enum Reported {
 /// The wait of two ranks that may not be connected yet.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Handshake {
-    /// Their own handshake and those ahead of it, and the milliseconds that are allowed for each.
+    /// Their own handshake and those ahead of it.
     pub(super) count: u64,
+    /// The time that it has waited for handshakes which have ended, and the time that is allowed for the next one, both
+    /// in milliseconds. A queue of handshakes that does not move therefore earns no more time than one.
+    pub(super) waited_ms: u64,
     pub(super) each_ms: u64,
     /// No handshake explains a delay after this time.
     pub(super) until: Mono,
@@ -89,6 +92,8 @@ pub(super) struct EngineReport {
     pub(super) expected_tokens: u64,
     /// Some of the other transfers may have taken another path.
     pub(super) has_company: bool,
+    /// Another sender's path to the rank is gray, so slow reads are to be expected there.
+    pub(super) is_beside_fault: bool,
     /// The last of those polls has come, and the rank counts each read.
     pub(super) has_all_reads: bool,
     /// Bounds on the times of the rank's recent reads, in milliseconds.
@@ -198,7 +203,7 @@ impl Transfer {
     }
 
     fn handshake_ms(&self) -> u64 {
-        self.handshake.map_or(0, |it| it.count * it.each_ms)
+        self.handshake.map_or(0, |it| it.waited_ms + it.each_ms)
     }
 
     /// Whether it is far later than a slow path explains.

@@ -8,7 +8,7 @@ use super::{Context, Transfers};
 use crate::cores::routing::engines::{EngineId, Engines};
 use crate::cores::routing::paths::estimates::Estimates;
 use crate::cores::routing::paths::observation::{Outcome, Reference};
-use crate::cores::routing::paths::part::{Path, is_end_of};
+use crate::cores::routing::paths::part::{Pair, Path, is_end_of};
 use crate::cores::routing::paths::scales::{LARGE_TOKENS, MAX_PAIRS, MEMORY, MIN_SAMPLES, RECENT_MS};
 
 use crate::base::core::Mono;
@@ -109,9 +109,6 @@ impl Transfers {
     pub(crate) fn refresh(&mut self, cx: Context<'_>, estimates: &Estimates, seconds: f64) {
         let now = cx.now;
         self.review_all(now);
-        self.conclude_groups(cx, estimates);
-        self.groups.expire(now);
-        self.inquiries.expire(now);
         self.fade_pauses(seconds);
         self.unsettled.retain(|_, transfers| {
             transfers.retain(|it| it.ended_at().is_some_and(|at| now.ms_since(at) < RECENT_MS));
@@ -126,11 +123,19 @@ impl Transfers {
     /// A baseline that all large transfers of a model have contradicted for minutes is itself wrong. The time to compute
     /// a prompt remains as a limit. Transfers that hang or fail say nothing about a baseline.
     fn drop_contradicted_baselines(&mut self, now: Mono, estimates: &Estimates) {
-        for (_, suspect) in estimates.gray_parts() {
+        for (part, suspect) in estimates.gray_parts() {
             let Some(key) = suspect.paths.last().map(|path| path.model) else { continue };
             let Some(model) = self.models.get_mut(&key) else { continue };
             let is_still_slow = !suspect.harm.is_losing && now.ms_since(suspect.late_at) < RECENT_MS;
-            if is_still_slow && now.since(suspect.since.max(model.confirmed_at)) >= MEMORY {
+            if !is_still_slow || now.since(suspect.since.max(model.confirmed_at)) < MEMORY {
+                continue;
+            }
+            // A pair that has been timely lately contradicts nothing, even if all its transfers were small.
+            let is_timely = |(pair, record): (&Pair, &PairRecord)| {
+                let is_recent = record.timely_at.is_some_and(|at| now.ms_since(at) < RECENT_MS);
+                record.model == key && is_recent && suspect.paths.iter().all(|path| path.pair() != *pair)
+            };
+            if part.is_fabric() || !self.pairs.iter().any(is_timely) {
                 model.samples = Samples::default();
                 model.confirmed_at = now;
                 self.pairs.values_mut().filter(|it| it.model == key).for_each(|it| it.samples = Samples::default());

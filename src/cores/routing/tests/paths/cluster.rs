@@ -31,6 +31,8 @@ pub(super) struct Cluster {
     pub(super) has_torn_polls: bool,
     /// The decode rank that counts a failed fetch of some other client, and the milliseconds between two of those.
     pub(super) outside_failures: Option<(&'static str, u64)>,
+    /// The time until the first token after a failed fetch.
+    pub(super) recompute_ms: u64,
     pub(super) counts_failures: bool,
     /// The tokens of each client's prompt that the decode ranks have cached, unknown to the gateway.
     pub(super) cached_tokens: u64,
@@ -61,6 +63,7 @@ impl Cluster {
             good_workers: 0,
             has_torn_polls: false,
             outside_failures: None,
+            recompute_ms: USUAL_MS,
             counts_failures: true,
             cached_tokens: 0,
             connected_at,
@@ -126,7 +129,7 @@ impl Cluster {
             *self.connected_at.entry((from.clone(), to.clone())).or_insert(free_at.plus_ms(self.handshake_ms));
         let count = self.in_flight.iter().chain(&self.ended).filter(|it| it.to == to).count();
         let ms = (self.network)(&from, &to, count as u64).map(|ms| ms * tokens / TOKENS);
-        let ends_at = connected_at.max(now).plus_ms(ms.unwrap_or(USUAL_MS));
+        let ends_at = connected_at.max(now).plus_ms(ms.unwrap_or(self.recompute_ms));
         self.totals.entry(to.clone()).or_default().tokens += tokens;
         self.in_flight.push(Read { from, to, owner, ms, ends_at });
         ends_at.ms_since(now)
@@ -152,7 +155,7 @@ impl Cluster {
         }
     }
 
-    fn poll(&mut self) {
+    pub(super) fn poll(&mut self) {
         let now = self.lab.gateway.now;
         for engine in self.lab.gateway.engine_names() {
             self.lab.gateway.change(&engine, |status| {

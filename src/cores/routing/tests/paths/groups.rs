@@ -57,3 +57,26 @@ fn the_failures_of_other_clients_blame_no_path_and_are_reported() {
         assert_eq!((notices(&cluster), cluster.lab.is_all_clear()), (vec![], true));
     }
 }
+
+#[test]
+fn a_failing_worker_is_named_if_the_prompt_then_takes_long_to_compute() {
+    let mut cluster = Cluster { recompute_ms: 900, ..sharded(7, 2_000) };
+    let findings = cluster.run(15, |_, to, _| fails_if(to == "d0"));
+    assert_eq!(findings.last().unwrap(), "KV transfers to d0 are failing");
+}
+
+#[test]
+fn the_notice_of_a_gateway_without_requests_ends_with_the_failures() {
+    let mut cluster = Cluster::new(&["p0", "d0"], 1);
+    for failed in [0, 1] {
+        cluster.totals.insert("d0".to_owned(), Fetches { failed, ..Fetches::default() });
+        cluster.lab.gateway.after(500);
+        cluster.poll();
+    }
+    assert_eq!(notices(&cluster).len(), 1);
+    for _ in 0..70 {
+        cluster.lab.gateway.after(500).send(Input::Tick);
+        cluster.poll();
+    }
+    assert_eq!(notices(&cluster), [""; 0]);
+}
