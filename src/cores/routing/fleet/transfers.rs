@@ -14,10 +14,10 @@ use crate::base::core::Mono;
 impl Fleet {
     /// Gives the paths an event, and passes on what they have learned about the ranks themselves.
     pub(crate) fn update_paths(&mut self, event: impl FnOnce(&mut Paths, Context<'_>)) {
-        let has_peers = !self.other_gateways.is_empty();
+        let gateways = 1 + self.other_gateways.len();
         event(
             &mut self.paths,
-            Context { now: self.now, engines: &self.engines, gateway: self.checks.ticket, has_peers },
+            Context { now: self.now, engines: &self.engines, gateway: self.checks.ticket, gateways },
         );
         for sign in self.paths.take_signs_of_life() {
             let (SignOfLife::Waits(id, _) | SignOfLife::Answered(id)) = sign;

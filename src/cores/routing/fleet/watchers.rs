@@ -84,13 +84,14 @@ impl Fleet {
     }
 
     /// Whether routing depends on news of the engine with this name: it has got a burst of requests that it may have no
-    /// room for, one of its ranks is under an inquiry, or some engine has aborted requests, which an operator's pause of all engines may cause.
+    /// room for, only its counters can show whose fetches fail, or some engine has aborted requests,
+    /// which an operator's pause of all engines may cause.
     pub fn needs_poll(&self, name: &NodeName) -> bool {
         let is_untried =
             |rank: &Endpoint| rank.load.is_read && rank.queue.has_unknown_capacity(rank.silence.unanswered());
         self.health.has_recent_aborts()
             || self.engines.named(name).is_some_and(|it| {
-                it.endpoints.iter().any(is_untried) || self.paths.transfers.inquiries.awaits_poll(it.id)
+                it.endpoints.iter().any(is_untried) || self.paths.transfers.needs_poll(self.now, it.id)
             })
     }
 

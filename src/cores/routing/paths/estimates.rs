@@ -221,6 +221,11 @@ impl Estimates {
         part.section_on(path).is_none_or(|section| self.evidence.is_section_late(part, section).is_some())
     }
 
+    /// Whether the latest transfer of a rank among several was late, and began after this time.
+    pub(crate) fn is_rank_late(&self, side: Side, end: End, since: Mono) -> bool {
+        self.evidence.is_late_since(Part::Engine(side, end.engine), Part::Nic(side, end.endpoint()), since)
+    }
+
     pub(crate) fn worst(&self, path: Path) -> Option<Exposure<'_>> {
         self.exposures(path).max_by(|a, b| a.condition.cmp(&b.condition).then(a.weight.total_cmp(&b.weight)))
     }

@@ -50,7 +50,7 @@ impl Paths {
         legs: (&Target, &Target),
     ) {
         if let Some(transfer) = self.transfers.begin_handover(cx, request, demand, legs) {
-            self.remedies.record_handover(cx.now, transfer.path, legs.1.uncached_tokens);
+            self.remedies.record_handover(cx.now, &self.estimates, transfer.path, legs.1.uncached_tokens);
             self.remedies.update_traffic(transfer.path, |it| it.tokens_in_flight += transfer.new_tokens);
         }
     }

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::estimates::{Estimates, Suspect};
+use super::estimates::{Estimates, Exposure, Suspect};
 use super::observation::{Observation, Outcome, Symptom};
 use super::part::{Pair, Part, Path, Side, is_end_of};
 use super::scales::HANGS_AFTER_MS;
@@ -76,9 +76,12 @@ impl Remedies {
         self.budgets.entry(model).or_default()
     }
 
-    pub(crate) fn repay(&mut self, seconds: f64) {
+    pub(crate) fn repay(&mut self, seconds: f64, gateways: usize) {
         self.hedges.record_upkeep();
-        self.budgets.values_mut().for_each(|budget| budget.repay(seconds));
+        for budget in self.budgets.values_mut() {
+            budget.other_gateways = gateways.saturating_sub(1) as u32;
+            budget.repay(seconds);
+        }
     }
 
     pub(crate) fn update_traffic(&mut self, path: Path, update: impl Fn(&mut Traffic)) {
@@ -91,17 +94,24 @@ impl Remedies {
         self.traffic.get(&part).map_or(0, |it| it.tokens_in_flight)
     }
 
-    pub(crate) fn record_handover(&mut self, now: Mono, path: Path, tokens: u64) {
+    pub(crate) fn record_handover(&mut self, now: Mono, estimates: &Estimates, path: Path, tokens: u64) {
         self.hedges.record_handover();
         self.budget_mut(path.model).record_handover(tokens);
-        self.update_traffic(path, |traffic| {
-            traffic.used_at = now;
-            traffic.permit = Permit::Closed;
-        });
+        // A transfer of a rank or a pair that a fault spares does not try that fault.
+        for Exposure { part, .. } in estimates.exposures(path) {
+            if let Some(traffic) = self.traffic.get_mut(&part) {
+                traffic.used_at = now;
+                traffic.permit = Permit::Closed;
+            }
+        }
     }
 
     pub(crate) fn record_test_start(&mut self, now: Mono, path: Path) {
         self.tested_at.insert(path.pair(), now);
+        self.postpone_tests(now, path);
+    }
+
+    pub(crate) fn postpone_tests(&mut self, now: Mono, path: Path) {
         self.update_traffic(path, |traffic| traffic.sampled_at = now);
     }
 
@@ -122,7 +132,9 @@ impl Remedies {
         let Observation { path, began, outcome, .. } = observation;
         match outcome {
             Outcome::Timely { tokens } => {
-                for (part, _) in estimates.suspects_on(path).filter(|(part, it)| it.is_revealed_by(*part, tokens)) {
+                for Exposure { part, .. } in
+                    estimates.exposures(path).filter(|it| it.suspect.is_revealed_by(it.part, tokens))
+                {
                     self.traffic.entry(part).and_modify(|traffic| traffic.sampled_at = traffic.sampled_at.max(at));
                 }
                 return;

@@ -58,6 +58,10 @@ impl Paths {
         for shared in members.iter().take(MAX_SHARED) {
             let &SharedMember { ref from, ref to, failures, gateway, tokens, is_new, explains_failure } = shared;
             if let Some(path) = find_path(cx.engines, from, to) {
+                // Another gateway's test of a failing path may prove nothing, but need not be repeated at once.
+                if self.estimates.explains_failures_on(path) {
+                    self.remedies.postpone_tests(cx.now, path);
+                }
                 self.transfers.add_member(cx.now, Member { path, failures, gateway, tokens, is_new, explains_failure });
             }
         }

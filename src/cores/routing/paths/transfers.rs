@@ -45,8 +45,14 @@ pub(crate) struct Context<'a> {
     pub(crate) engines: &'a Engines,
     /// A random number that names this gateway's process.
     pub(crate) gateway: u64,
-    /// Other gateways send requests to the same engines.
-    pub(crate) has_peers: bool,
+    /// The number of gateways that send requests to the same engines, including this one.
+    pub(crate) gateways: usize,
+}
+
+impl Context<'_> {
+    fn has_peers(self) -> bool {
+        self.gateways > 1
+    }
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -129,6 +135,12 @@ impl Transfers {
             || self.in_flight.values().any(|it| it.is_test() && it.decode.engine == engine)
     }
 
+    /// Whether an inquiry, or the result of a test, waits for this engine's counters.
+    pub(crate) fn needs_poll(&self, now: Mono, engine: EngineId) -> bool {
+        let mut unsettled = self.unsettled.get(&engine).into_iter().flatten();
+        self.inquiries.awaits_poll(engine) || unsettled.any(|it| it.is_test() && self.may_have_failed(now, it.decode))
+    }
+
     pub(crate) fn has_open_groups(&self) -> bool {
         !self.groups.is_empty()
     }
@@ -186,7 +198,7 @@ impl Transfers {
         self.ranks.get(&rank).is_some_and(|it| it.has_failed_test)
     }
 
-    fn counts_reads(&self, rank: EndpointId) -> bool {
+    pub(crate) fn counts_reads(&self, rank: EndpointId) -> bool {
         self.ranks.get(&rank).and_then(|it| it.meter).is_some_and(|it| it.counts_reads)
     }
 

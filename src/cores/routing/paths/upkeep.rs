@@ -20,7 +20,7 @@ impl Paths {
         let seconds = cx.now.since(std::mem::replace(&mut self.refreshed_at, cx.now)).as_secs_f64();
         self.transfers.refresh(cx, &self.estimates, seconds);
         self.take_outputs(cx);
-        self.remedies.repay(seconds);
+        self.remedies.repay(seconds, cx.gateways);
         self.exchange.expire(cx.now);
         if self.estimates.needs_judging(cx.now) {
             self.estimates.retain_paths(|path| cx.engines.has_path(path));

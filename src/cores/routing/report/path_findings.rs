@@ -107,6 +107,9 @@ impl Fleet {
                 let all = Suspect { confirmed_paths, since, ..suspect.clone() };
                 let mut finding = self.finding(Part::Engine(side, engine), &all, last)?;
                 finding.evidence = format!("{}: {suspect}", self.gray_ranks(side, engine)?);
+                if suspect.is_partial || matches!(part, Part::Nic(..)) {
+                    "check the NICs of those ranks".clone_into(&mut finding.advice);
+                }
                 Some(finding)
             }
             Part::Uplink { .. } | Part::Racks(..) | Part::Fabric { .. } => self.finding(part, suspect, last),

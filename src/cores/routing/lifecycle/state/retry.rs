@@ -71,6 +71,10 @@ impl RequestState {
         }
         self.update_attempt(|attempt| attempt.failed = Some(format!("{target}: {failure}")));
         if let (Cause::KvHangs, Some(prefill)) = (failure.cause, source) {
+            // A copy has one attempt. The path has failed it, so neither engine is blamed.
+            if self.is_copy() {
+                return self.reject(RejectReason::EnginesFailed, failure.detail.clone());
+            }
             return self.leave_hanging_path(fleet, prefill, target);
         }
         (self.failed_prefill.is_retry, self.failed_decode.is_retry) = (true, true);

@@ -51,6 +51,9 @@ impl RequestState {
             false if hangs => Some(KV_HANGS),
             false => None,
         };
+        if hangs && self.is_copy() && loss.is_none() && !fleet.engines.is_ignored(fleet.now, target) {
+            return Some(Remedy::Reroute(KV_HANGS.to_owned()));
+        }
         let loss = loss.or_else(|| self.is_copy().then(is_ignored)?.map(str::to_owned));
         // Nothing is lost with a copy or an optional move, because the original is still running.
         if loss.is_some()

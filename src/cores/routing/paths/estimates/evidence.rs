@@ -132,6 +132,10 @@ impl Evidence {
         self.tallies.get(&part)?.reach.is_late(section, self.suspects.get(&part)?.since)
     }
 
+    pub(super) fn is_late_since(&self, part: Part, section: Part, since: Mono) -> bool {
+        self.tallies.get(&part).is_some_and(|tally| tally.reach.is_late(section, since) == Some(true))
+    }
+
     pub(super) fn last_late(&self, pair: Pair) -> Option<Mono> {
         self.entries.iter().filter(|it| it.path.pair() == pair).map(|it| it.began).max()
     }
@@ -368,8 +372,11 @@ impl Evidence {
             timely_since,
             paths: entries.iter().map(|it| it.path).collect(),
             confirmed_paths,
-            example: *late
-                .max_by_key(|it| (it.is_lost() == harm.is_losing, it.is_confirmed, it.symptom != Symptom::Overdue))?,
+            // A fetch that hangs and then fails is called a failure, so that the finding does not change with each one.
+            example: *late.max_by_key(|it| {
+                let is_typical = it.is_lost() == harm.is_losing;
+                (is_typical, it.is_confirmed, it.symptom == Symptom::Failed, it.symptom != Symptom::Overdue)
+            })?,
             revealing_tokens: *sizes.select_nth_unstable((entries.len() - 1) / 2).1,
             is_partial: false,
         };

@@ -47,6 +47,8 @@ pub(crate) struct Budget {
     routine_debt: f64,
     /// In seconds for which all streams of the model stand still.
     stall_debt_s: f64,
+    /// The gateways share their tests' results, so they also share what a fault may cost.
+    pub(super) other_gateways: u32,
 }
 
 impl Budget {
@@ -57,9 +59,14 @@ impl Budget {
     pub(crate) fn repay(&mut self, seconds: f64) {
         let faded_tokens = self.recent_tokens * (seconds / RATE_WINDOW_S).min(1.0);
         self.recent_tokens -= faded_tokens;
+        let own_seconds = seconds * self.own_share();
         self.doubt_debt = (self.doubt_debt - (DOUBT_SHARE * faded_tokens).max(MIN_DOUBT_RATE * seconds)).max(0.0);
-        self.repay_fault_and_routine((FAULT_SHARE * faded_tokens).max(MIN_FAULT_RATE * seconds));
+        self.repay_fault_and_routine((FAULT_SHARE * faded_tokens).max(MIN_FAULT_RATE * own_seconds));
         self.stall_debt_s = (self.stall_debt_s - STALL_SHARE * seconds).max(0.0);
+    }
+
+    fn own_share(&self) -> f64 {
+        1.0 / (1.0 + f64::from(self.other_gateways))
     }
 
     /// Splits the repayment evenly. What one debt does not need goes to the other.
@@ -72,8 +79,8 @@ impl Budget {
     pub(crate) fn allows_test(&self, reason: TestReason) -> bool {
         match reason {
             TestReason::Doubt => self.doubt_debt < DOUBT_BURST,
-            TestReason::Fault => self.fault_debt < FAULT_BURST,
-            TestReason::Routine => self.routine_debt < ROUTINE_BURST,
+            TestReason::Fault => self.fault_debt < FAULT_BURST * self.own_share(),
+            TestReason::Routine => self.routine_debt < ROUTINE_BURST * self.own_share(),
         }
     }
 

@@ -119,7 +119,11 @@ impl<'a> Planner<'a> {
             let repeated = unjudged.iter().copied().find(|path| self.may_repeat(aim, *path, &unjudged));
             let others = || busy.iter().chain(unjudged.iter().filter(|path| Some(**path) != repeated));
             let paths = match (aim, repeated) {
-                (Aim::Part(part, _), _) if others().any(|path| path.crosses(part)) => continue,
+                (Aim::Part(part, suspect), _)
+                    if others().any(|path| path.crosses(part)) && self.untried_ranks(part, suspect).is_empty() =>
+                {
+                    continue;
+                }
                 (Aim::Part(part, suspect), None) => self.paths_over(part, suspect),
                 (Aim::Part(..), Some(path)) | (Aim::Path(path) | Aim::Turn(path), _) => vec![path],
             };
@@ -238,11 +242,12 @@ impl<'a> Planner<'a> {
                 && matches!(part, Part::Pair(_))
                 && suspect.timely_since == 0
                 && self.paths.estimates.is_losing(*last);
-            let (reason, interval) = if self.has_untried_partner(*part, suspect) {
-                (TestReason::Fault, UNSURE_INTERVAL)
-            } else {
-                suspect.test_plan()
-            };
+            let (reason, interval) =
+                if self.has_untried_partner(*part, suspect) || !self.untried_ranks(*part, suspect).is_empty() {
+                    (TestReason::Fault, UNSURE_INTERVAL)
+                } else {
+                    suspect.test_plan()
+                };
             // The parts of engines that are down would stay the most urgent, and crowd out all others.
             let is_up =
                 part.side().is_none_or(|side| self.engines.by_id(last.end(side).engine).is_some_and(Engine::is_up));
@@ -267,11 +272,40 @@ impl<'a> Planner<'a> {
         engine.is_some_and(|it| self.checker.check_partners(it, side == Side::Prefill).count() > 1)
     }
 
+    /// If a gray pair or engine has been steadily late, the paths between its ranks that have not. Requests need one
+    /// such path, and none of them looks for it.
+    fn untried_ranks(&self, part: Part, suspect: &Suspect) -> Vec<Path> {
+        let is_cut = suspect.condition == PathCondition::Gray && suspect.timely_since == 0 && suspect.is_steady();
+        let is_of_all_ranks = matches!(part, Part::Pair(_) | Part::Engine(..)) && !suspect.is_partial;
+        if !is_cut || !is_of_all_ranks {
+            return Vec::new();
+        }
+        let Some(last) = suspect.paths.last() else { return Vec::new() };
+        let untried = |side: Side| {
+            let engine = self.engines.by_id(last.end(side).engine).filter(|it| it.endpoints.len() > 1);
+            let ends = engine.into_iter().flat_map(|it| it.ranks_up().map(|(id, _)| it.end(Some(id.rank))));
+            Vec::from_iter(ends.filter(|end| !self.paths.estimates.is_rank_late(side, *end, suspect.since)))
+        };
+        let senders = untried(Side::Prefill);
+        let receivers = untried(Side::Decode);
+        // Each path gets other ends where there are enough, so that their tests can run at once.
+        let path = |at: usize| Path {
+            from: senders.get(at % senders.len().max(1)).copied().unwrap_or(last.from),
+            to: receivers.get(at % receivers.len().max(1)).copied().unwrap_or(last.to),
+            ..*last
+        };
+        (0..senders.len().max(receivers.len())).map(path).collect()
+    }
+
     /// The paths on which a part can be tested. The best crosses no other suspect, needs no handshake, and has not been
     /// tested for longest.
     fn paths_over(&self, part: Part, suspect: &Suspect) -> Vec<Path> {
         let estimates = &self.paths.estimates;
-        let mut paths = suspect.paths.clone();
+        let mut paths = self.untried_ranks(part, suspect);
+        if !paths.is_empty() {
+            return paths;
+        }
+        paths.extend(&suspect.paths);
         if let Some((side, last)) = part.side().zip(suspect.paths.last())
             && let Some(engine) = self.engines.by_id(last.end(side).engine)
         {
@@ -353,7 +387,10 @@ impl<'a> Planner<'a> {
         let pick = |engine: &Engine, end: End| {
             let (id, rank) = engine.ranks_up().find(|(id, _)| end.rank.is_none_or(|rank| rank == id.rank))?;
             // A queue without any request of a gateway does not shrink by being avoided.
-            let delays_clients = rank.may_queue(0) && rank.work().responses > 0;
+            let is_queueing = rank.may_queue(0) && rank.work().responses > 0;
+            // The counters show whether a fetch has failed, however long the test then waits for its one token.
+            let shows_repair = self.paths.estimates.is_losing(path) && self.paths.transfers.counts_reads(id);
+            let delays_clients = is_queueing && !shows_repair;
             let is_full =
                 end == path.to && (delays_clients || rank.lacks_memory(2 * tokens) || rank.free_sessions() == 0);
             if is_full || !rank.has_room(&demand, 0) { None } else { Some(id) }

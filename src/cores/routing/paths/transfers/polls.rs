@@ -81,7 +81,7 @@ impl Transfers {
         let own_tokens = group.iter().map(|it| it.uncounted_tokens(old.read_at)).sum();
         let others = Others::of(rank, new.totals, counted);
         let has_several_paths = group.windows(2).any(|two| matches!(two, [one, next] if one.path != next.path));
-        let has_company = has_several_paths || cx.has_peers || others.exceed(own_tokens);
+        let has_company = has_several_paths || cx.has_peers() || others.exceed(own_tokens);
         for report in group.iter_mut().map(|it| &mut it.engine_report) {
             report.counted = report.counted.plus(counted);
             report.expected_tokens = report.expected_tokens.saturating_add(expected_tokens);
@@ -144,7 +144,7 @@ impl Transfers {
 
     /// Concludes the groups that the other gateways have had time to complete.
     pub(super) fn conclude_groups(&mut self, cx: Context<'_>, estimates: &Estimates) {
-        let wait_ms = if cx.has_peers { MAX_LAG_MS / 2 } else { 0 };
+        let wait_ms = if cx.has_peers() { MAX_LAG_MS / 2 } else { 0 };
         for (rank, group, members) in self.groups.take_complete(cx.now, wait_ms) {
             let record = self.ranks.entry(rank).or_default();
             let had_strangers = record.had_strangers;
