@@ -236,7 +236,7 @@ impl Cost {
 
     /// The part that no cached prefix lowers: other requests, and the endpoint's faults.
     #[inline]
-    pub(super) fn handicap_us(&self) -> u64 {
+    pub(crate) fn handicap_us(&self) -> u64 {
         self.queue + self.backlog + self.batch + self.context + self.fault_us()
     }
 
@@ -250,7 +250,7 @@ impl Cost {
     }
 
     /// The part that depends on the KV path.
-    pub(super) fn path_us(&self) -> u64 {
+    pub(crate) fn path_us(&self) -> u64 {
         self.transfer + self.path
     }
 

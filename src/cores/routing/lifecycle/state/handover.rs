@@ -96,6 +96,10 @@ impl RequestState {
         }
         let decode = fleet.placer().best_decode(self.search_by_cost(prefill, &self.failed_decode))?;
         let (local, stall) = self.unsplit_candidate(fleet, (prefill.id, decode.id))?;
+        // Only a wait or a fault is a reason not to split. The two engines' speeds are estimates, which differ by chance.
+        if prefill.cost.handicap_us() + decode.cost.path_us() < stall.total_us {
+            return None;
+        }
         let local_us = local.cost.total_us() - local.cost.stall_us() + stall.total_us;
         // The cost of a prefill endpoint already includes that of its best path.
         let split_us =

@@ -62,7 +62,7 @@ impl Budget {
         let own_seconds = seconds * self.own_share();
         self.doubt_debt = (self.doubt_debt - (DOUBT_SHARE * faded_tokens).max(MIN_DOUBT_RATE * seconds)).max(0.0);
         self.repay_fault_and_routine((FAULT_SHARE * faded_tokens).max(MIN_FAULT_RATE * own_seconds));
-        self.stall_debt_s = (self.stall_debt_s - STALL_SHARE * seconds).max(0.0);
+        self.stall_debt_s = (self.stall_debt_s - STALL_SHARE * own_seconds).max(0.0);
     }
 
     fn own_share(&self) -> f64 {
@@ -79,7 +79,8 @@ impl Budget {
     pub(crate) fn allows_test(&self, reason: TestReason) -> bool {
         match reason {
             TestReason::Doubt => self.doubt_debt < DOUBT_BURST,
-            TestReason::Fault => self.fault_debt < FAULT_BURST * self.own_share(),
+            // Gateways that find a fault at the same time repeat each other's first tests.
+            TestReason::Fault => self.fault_debt < FAULT_BURST * self.own_share().max(0.5),
             TestReason::Routine => self.routine_debt < ROUTINE_BURST * self.own_share(),
         }
     }
@@ -99,7 +100,7 @@ impl Budget {
     }
 
     pub(crate) fn allows_stall(&self) -> bool {
-        self.stall_debt_s < STALL_BURST_S
+        self.stall_debt_s < STALL_BURST_S * self.own_share()
     }
 
     pub(crate) fn charge_stall(&mut self, seconds: f64) {
