@@ -145,7 +145,7 @@ impl Accounting {
             is_streamed: demand.is_streamed,
             has_choices: matches!(demand.unsplittable, Some(Unsplittable::SeveralChoices | Unsplittable::PromptList)),
             span,
-            model: demand.model.clone().filter(|_| is_known_model),
+            model: if is_known_model { demand.model.clone() } else { None },
             has_keep_alives: None,
         }
     }
@@ -219,8 +219,8 @@ impl Accounting {
         request.is_failed = self.gateway.log.count(request);
         let decode_ms = request.total_ms.zip(request.first_byte_ms).map(|(total, first)| total - first);
         let gaps = request.output_tokens.saturating_sub(1);
-        request.per_token_ms =
-            decode_ms.filter(|_| self.is_streamed && !self.has_choices && gaps > 0).map(|ms| ms / gaps as f64);
+        let has_token_time = self.is_streamed && !self.has_choices && gaps > 0;
+        request.per_token_ms = if has_token_time { decode_ms.map(|ms| ms / gaps as f64) } else { None };
         let usage @ [prompt_tokens, cached_tokens, _] = usage(request).unwrap_or_default();
         self.count_traffic(|counts| {
             counts.requests += 1;

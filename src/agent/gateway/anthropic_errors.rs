@@ -38,7 +38,7 @@ pub(super) fn type_for(status: u16) -> &'static str {
 pub(super) fn envelope(error: &Value, status: u16) -> Value {
     let mut error = if error.is_object() { error.clone() } else { json!({"message": error}) };
     let is_known = error.get("type").is_some_and(|found| TYPES.iter().any(|(_, name)| found == name));
-    if let Some(fields) = error.as_object_mut().filter(|_| !is_known) {
+    if !is_known && let Some(fields) = error.as_object_mut() {
         fields.insert("type".to_owned(), type_for(status).into());
     }
     json!({"type": "error", "error": error})

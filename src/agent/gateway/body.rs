@@ -79,7 +79,10 @@ pub(super) async fn read(
         }
         let mut allowance = Allowance { kib: gateway.body_memory.claim(client), max_bytes };
         let body = collect(body, declared, &mut allowance, &gateway.uploads).await?;
-        let Some(encoding) = encoding.filter(|_| !body.is_empty()) else { return Ok((body, allowance.kib)) };
+        if body.is_empty() {
+            return Ok((body, allowance.kib));
+        }
+        let Some(encoding) = encoding else { return Ok((body, allowance.kib)) };
         let unpacked =
             tokio::task::spawn_blocking(move || Ok((unpack(encoding, &body, &mut allowance)?, allowance.kib)));
         unpacked.await.unwrap_or_else(|error| Err(BodyError::Broken(error.to_string())))

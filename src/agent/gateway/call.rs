@@ -221,7 +221,9 @@ impl<'a> Call<'a> {
             if let Ok(result) = timeout(interval, &mut work).await {
                 return result;
             }
-            if let Some(request) = self.number.filter(|_| self.has_handover) {
+            if self.has_handover
+                && let Some(request) = self.number
+            {
                 interval = self.review_handover(request);
             }
             match cores.router.read_router(|router| router.remedy(self.number, self.target, sent)) {
@@ -290,7 +292,7 @@ impl<'a> Call<'a> {
         let mut headers = headers::to_engine(&self.caller.headers, self.attempt, &self.gateway.node, is_read_here);
         headers::authorize(&mut headers, &engine.credentials, self.caller.name.is_some());
         let optional = self.optional_fields(leg);
-        let in_body = optional.priority.filter(|_| self.request.is_json());
+        let in_body = if self.request.is_json() { optional.priority } else { None };
         let mut additions = Additions { priority: in_body, ignores_stops: true, ..optional };
         if engine.pairing.connector.protocol().pushes_by_id {
             additions.transfer_id = Some(self.attempt);

@@ -82,7 +82,10 @@ fn prompt_for(check: &Check, seed: u64) -> CopyPrompt {
 
 /// The texts of a wrong answer.
 fn sample(prompt: &CopyPrompt, grade: Grade, output: &Output) -> Option<Sample> {
-    let (text, _) = output.as_ref().ok().filter(|_| grade == Grade::Wrong)?;
+    if grade != Grade::Wrong {
+        return None;
+    }
+    let (text, _) = output.as_ref().ok()?;
     let received = text.trim_start_matches(' ').chars().take(MAX_RECEIVED_CHARS).collect();
     Some(Sample { expected: prompt.expected(), received })
 }

@@ -130,7 +130,7 @@ impl Choices {
         while self.tasks.try_join_next().is_some() {}
         self.begin_more()?;
         loop {
-            let prefilled = self.caller.prefilled.clone().filter(|_| self.max_in_flight == 1);
+            let prefilled = if self.max_in_flight == 1 { self.caller.prefilled.clone() } else { None };
             let received = tokio::select! {
                 received = self.receiver.recv() => received,
                 Some(()) = OptionFuture::from(prefilled.as_deref().map(Notify::notified)) => {

@@ -204,8 +204,10 @@ fn with_fingerprint_of(usage: &[u8], mut last: Vec<u8>) -> Vec<u8> {
     }
     const NAME: &str = "\"system_fingerprint\":";
     let event = sse::data(usage).and_then(|json| serde_json::from_slice::<Event<'_>>(json).ok());
-    let end = memchr::memrchr(b'}', &last).filter(|_| memmem::find(&last, NAME.as_bytes()).is_none());
-    if let Some((event, end)) = event.zip(end) {
+    if let Some(event) = event
+        && let Some(end) = memchr::memrchr(b'}', &last)
+        && memmem::find(&last, NAME.as_bytes()).is_none()
+    {
         last.splice(end..end, format!(",{NAME}{}", event.system_fingerprint).into_bytes());
     }
     last

@@ -52,7 +52,7 @@ fn model_of_parts(boundary: &str, body: &[u8]) -> Option<String> {
         let (head, value) = part.split_at_checked(memmem::find(part, b"\r\n\r\n")?)?;
         let head = String::from_utf8_lossy(head);
         let disposition = head.lines().find(|line| starts_with(line, "content-disposition:"))?;
-        value.get(4..).filter(|_| parameter(disposition, "name") == Some(MODEL))
+        if parameter(disposition, "name") == Some(MODEL) { value.get(4..) } else { None }
     });
     parts.last().map(String::from_utf8_lossy).map(Cow::into_owned)
 }

@@ -29,7 +29,10 @@ impl Handshake {
     /// `None` unless the request opens a WebSocket. No other upgrade is forwarded, because a protocol such as h2c would
     /// let the client call any route.
     pub(super) fn of(request: &mut request::Parts) -> Option<Self> {
-        let protocol = request.headers.get(UPGRADE).filter(|_| request.method == Method::GET)?;
+        if request.method != Method::GET {
+            return None;
+        }
+        let protocol = request.headers.get(UPGRADE)?;
         protocol.as_bytes().trim_ascii().eq_ignore_ascii_case(b"websocket").then_some(())?;
         Some(Self { connection: request.extensions.remove()?, handoff: request.extensions.remove()? })
     }

@@ -179,7 +179,7 @@ impl Window {
     fn failures(&mut self, now: Instant) -> Failures {
         self.expire(now);
         let failed = self.buckets.iter().map(|bucket| bucket.failed).sum();
-        let last = self.last_failure.as_ref().filter(|_| failed > 0);
+        let last = if failed > 0 { self.last_failure.as_ref() } else { None };
         Failures {
             requests: self.buckets.iter().map(|bucket| bucket.requests).sum(),
             failed,

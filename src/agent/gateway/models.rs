@@ -35,7 +35,9 @@ pub(super) async fn get(gateway: &Gateway, id: Option<&str>, headers: &HeaderMap
         if let Some(refusal) = check_key(&request).await? {
             return Ok(refusal);
         }
-        if let Some(refusal) = add_hidden(&request, &mut models).await.filter(|_| models.is_empty()) {
+        if let Some(refusal) = add_hidden(&request, &mut models).await
+            && models.is_empty()
+        {
             return Ok(refusal);
         }
     }

@@ -21,7 +21,10 @@ pub(super) async fn measure(gateway: Weak<Gateway>) {
         let began = Instant::now();
         sleep(if is_timing { PERIOD } else { IDLE_PERIOD }).await;
         let pause = began.elapsed().saturating_sub(PERIOD);
-        if let Some(gateway) = gateway.upgrade().filter(|_| is_timing && pause >= PERIOD) {
+        if is_timing
+            && pause >= PERIOD
+            && let Some(gateway) = gateway.upgrade()
+        {
             gateway.cores.router.step(Input::Paused(pause));
         }
     }

@@ -190,7 +190,10 @@ impl Relay {
         }
         let can_explain = self.is_between_events && !self.upstream.proxy.is_over();
         self.end(&breakage);
-        let Some(obstacle) = self.obstacle.filter(|_| can_explain) else { return Err(breakage.detail.into()) };
+        if !can_explain {
+            return Err(breakage.detail.into());
+        }
+        let Some(obstacle) = self.obstacle else { return Err(breakage.detail.into()) };
         let event = self.upstream.proxy.error_event(&breakage.detail, obstacle);
         self.cut_off = Some((breakage.detail, false));
         Ok(Frame::data(event))

@@ -25,13 +25,14 @@ pub(super) struct RequestLine {
 
 impl RequestLine {
     pub(super) fn of(route: Route, request: &mut Parts) -> Self {
+        let handshake = Handshake::of(request);
         let query = request.uri.query().map(forms::without_reserved).filter(|query| !query.is_empty());
         Self {
             method: request.method.clone(),
             path: without_trailing_slash(request.uri.path()).to_owned(),
             query: query.map(|query| format!("?{query}")).unwrap_or_default(),
             nonce: request.headers.get(SEC_WEBSOCKET_KEY).cloned(),
-            handshake: Handshake::of(request).filter(|_| [Route::REALTIME, Route::LISTED].contains(&route)),
+            handshake: if [Route::REALTIME, Route::LISTED].contains(&route) { handshake } else { None },
         }
     }
 

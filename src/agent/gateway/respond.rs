@@ -51,7 +51,7 @@ pub(super) async fn serve(
         return handshake.complete(parts, *engine, proxy);
     }
     let (kind, is_stream) = (proxy.responder_kind(), headers::is_stream(&parts.headers));
-    let plan = plan.filter(|_| parts.status.is_success() && is_stream);
+    let plan = if parts.status.is_success() && is_stream { plan } else { None };
     let plan = plan.map(|plan| plan.and_then(|plan| Ok((plan.transcript(kind)?.with(extras, holds_calls), plan))));
     let keep_alive = if is_stream { keep_alive::text(route, &proxy.caller.headers) } else { "" };
     if let Some(caller) = Arc::get_mut(&mut proxy.caller) {
@@ -61,7 +61,8 @@ pub(super) async fn serve(
     }
     let is_readable = is_stream && !parts.headers.contains_key(CONTENT_ENCODING);
     let filter = (is_readable && route == Route::Messages).then(StreamFilter::default);
-    let signs = kind.and_then(|kind| kind.adapter().abort_signs).filter(|_| !passes_aborts && !route.is_auxiliary());
+    let signs =
+        if passes_aborts || route.is_auxiliary() { None } else { kind.and_then(|kind| kind.adapter().abort_signs) };
     let guard = is_readable && (signs.is_some() || extras.field().is_some());
     let guard = guard.then(|| EndGuard::new(route, signs, extras));
     if parts.headers.contains_key(CONTENT_ENCODING) || !parts.status.is_success() {

@@ -68,9 +68,13 @@ impl Call<'_> {
     pub(super) fn optional_fields(&self, leg: Leg<'_>) -> Additions<'_> {
         let (engine, route) = (&self.target.engine, self.request.demand.route);
         let may_add = |field| self.adds_optional_fields && self.reaction(field) != Some(Reaction::Rejected);
-        let priority = engine.priority.of(self.caller.class.urgency);
-        let priority = priority.filter(|_| !route.only_tokenizes() && may_add(PRIORITY));
-        let mut fields = Additions { priority, ..Additions::default() };
+        let mut fields = Additions::default();
+        if let Some(priority) = engine.priority.of(self.caller.class.urgency)
+            && !route.only_tokenizes()
+            && may_add(PRIORITY)
+        {
+            fields.priority = Some(priority);
+        }
         if let Some(adapter) = engine.kind.map(EngineKind::adapter) {
             let generates =
                 matches!(leg, Leg::Aggregated | Leg::Decode { .. } | Leg::Concurrent(LegFields::Unlimited(_)));

@@ -64,7 +64,7 @@ impl Call<'_> {
         if start.is_empty() && parts.status.is_success() && !route.is_auxiliary() {
             return Err(Cause::Disconnected.because("the response is empty").into());
         }
-        let signs = self.target.engine.kind.and_then(|kind| kind.adapter().abort_signs).filter(|_| !is_stream);
+        let signs = if is_stream { None } else { self.target.engine.kind.and_then(|kind| kind.adapter().abort_signs) };
         let is_aborted = match (route, signs) {
             _ if !may_hold && !route.is_auxiliary() => false,
             (Route::Messages, Some(signs)) => signs.message.is_in(&start, false),

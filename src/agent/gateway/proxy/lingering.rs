@@ -33,7 +33,9 @@ impl<T: Send> Future for Lingering<T> {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
         let poll = self.leg.poll_unpin(context);
-        self.until = self.until.filter(|_| poll.is_pending());
+        if poll.is_ready() {
+            self.until = None;
+        }
         poll
     }
 }

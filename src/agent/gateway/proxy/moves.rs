@@ -134,9 +134,11 @@ impl Proxy {
     /// Adds the attempts of a request that has ended to the client's record.
     pub(super) fn record_trace(&self, output: Option<Output>) {
         let Some(Output::Routed(_, mut trace)) = output else { return };
-        for attempt in trace.attempts.iter_mut().filter(|_| self.is_over && self.accounting.is_continuation()) {
-            let why = attempt.failed.as_deref().unwrap_or("its response had not begun");
-            attempt.failed = Some(Attempt::describe_unused(why));
+        if self.is_over && self.accounting.is_continuation() {
+            for attempt in trace.attempts.iter_mut() {
+                let why = attempt.failed.as_deref().unwrap_or("its response had not begun");
+                attempt.failed = Some(Attempt::describe_unused(why));
+            }
         }
         self.gateway.decisions.record(&self.gateway.config.borrow(), &self.caller, &mut trace);
         self.accounting.add_trace(trace);
