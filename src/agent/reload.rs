@@ -173,7 +173,9 @@ fn running(old: &AgentConfig, new: &AgentConfig) -> AgentConfig {
     config.transfer = TransferConfig { mover: old.transfer.mover, ..new.transfer.clone() };
     config.api.token_file.clone_from(&new.api.token_file);
     config.api.tls.clone_from(&new.api.tls);
-    if let (Some(engine), Some(new)) = (&mut config.engine, new.engine.as_ref().filter(|_| !new.has_implied_engine)) {
+    if !new.has_implied_engine
+        && let (Some(engine), Some(new)) = (&mut config.engine, new.engine.as_ref())
+    {
         engine.priority = new.priority;
         engine.connector = new.connector;
         engine.bootstrap.clone_from(&new.bootstrap);

@@ -96,13 +96,16 @@ pub(crate) fn policy(config: &AgentConfig) -> policy::Settings {
 /// The ledger's settings, or `None` unless this is a decode host. `engine_bytes` is its engine's KV capacity, once
 /// known.
 pub(crate) fn ledger(config: &Config, engine_bytes: Option<u64>) -> Option<ledger::Settings> {
-    let decode = config.decode.as_ref().filter(|_| config.has_role(Role::Decode))?;
+    if !config.has_role(Role::Decode) {
+        return None;
+    }
+    let decode = config.decode.as_ref()?;
     let moves = config.transfer.mover == Mover::Seam;
     Some(ledger::Settings {
         max_sessions: decode.max_sessions,
         soft_fraction: decode.soft_fraction,
         kv_bytes: engine_bytes.map_or(decode.kv_bytes, |bytes| bytes.min(decode.kv_bytes)),
-        arena_bytes: config.arena.as_ref().filter(|_| moves).map(|arena| arena.size),
+        arena_bytes: if moves { config.arena.as_ref().map(|arena| arena.size) } else { None },
         model: config.node.model.clone(),
         max_leases: MAX_LEASES,
         max_ttl_ms: MAX_LEASE_TTL_MS,

@@ -190,7 +190,11 @@ impl RouterHandle {
     /// Records an output check that this gateway has made, if `is_own`, or another.
     pub(crate) fn record_check(&self, (result, sample): SharedCheck, is_own: bool) {
         let is_known = || is_own || self.read(|fleet, _| fleet.checker().is_about_own_engines(&result));
-        sample.iter().filter(|_| is_known()).for_each(|sample| self.samples.add(&result.subject, sample));
+        if let Some(sample) = &sample
+            && is_known()
+        {
+            self.samples.add(&result.subject, sample);
+        }
         self.step(Input::Checked { result: Box::new(result.clone()), is_own });
         if is_own {
             // Fails only if no other gateway listens.

@@ -124,7 +124,13 @@ fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Refusal> {
             (Some(path), Some(missing)) => Some(format!("{path}.{missing}")),
             (path, missing) => path.or_else(|| missing.map(str::to_owned)),
         };
-        let named = field.as_ref().filter(|_| missing.is_none()).map(|field| format!("{field}: ")).unwrap_or_default();
+        let named = if missing.is_none()
+            && let Some(field) = &field
+        {
+            format!("{field}: ")
+        } else {
+            String::new()
+        };
         Refusal::bad_input(field, format!("{named}{message}, {position}"))
     })
 }

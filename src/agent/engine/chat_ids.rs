@@ -31,7 +31,10 @@ pub(crate) fn is_asked(status: &EngineStatus) -> bool {
 
 /// What an engine that ignores the ids cannot do, and the remedy.
 pub(crate) fn problem(status: &EngineStatus) -> Option<String> {
-    let remedy = remedy(status).filter(|_| status.ignores_chat_ids)?;
+    if !status.ignores_chat_ids {
+        return None;
+    }
+    let remedy = remedy(status)?;
     Some(format!("it cannot continue a chat that has tools or is still reasoning; start it with {remedy}"))
 }
 
@@ -42,7 +45,9 @@ pub(crate) fn ask(
     credentials: &Credentials,
     status: &EngineStatus,
 ) -> Option<impl Future<Output = Option<bool>> + use<>> {
-    let model = &status.models.first().filter(|_| remedy(status).is_some())?.id;
+    // Only an engine for which there is a remedy is asked.
+    remedy(status)?;
+    let model = &status.models.first()?.id;
     let body = json!({
         "model": model, "messages": [{"role": "user", "content": "Hi"}], "max_tokens": 1, "return_token_ids": true,
         "kv_transfer_params": {"prompt_token_ids": IDS},

@@ -83,7 +83,8 @@ impl Fetcher {
     ) -> Result<Poll, Health> {
         let (pool, base_url) = (self.pool.clone(), spec.entry.url.to_string());
         let client = StatusClient { pool: &pool, credentials, base_url, timeout: effort.timeout };
-        let kind = match (spec.entry.kind.or(self.kind.filter(|_| !effort.detects)), self.kind) {
+        let trusted_kind = if effort.detects { None } else { self.kind };
+        let kind = match (spec.entry.kind.or(trusted_kind), self.kind) {
             (Some(kind), _) => kind,
             (None, None) => match detect(&client).await {
                 Ok((kind, _)) => kind,
@@ -176,7 +177,9 @@ impl Fetcher {
         }
         check_role(spec, self.settings.mode)?;
         // Fetch the list of ranks on every poll, because they get new ids when the engine restarts.
-        if let Some(directory) = connector.protocol().rank_directory.filter(|_| spec.roles.contains(&Role::Prefill)) {
+        if spec.roles.contains(&Role::Prefill)
+            && let Some(directory) = connector.protocol().rank_directory
+        {
             let (host, port) = self.bootstrap(spec);
             // The bootstrap server speaks plain HTTP, so it must not get the engine's key.
             let client =
@@ -198,7 +201,8 @@ impl Fetcher {
     pub(super) async fn responds(&self, spec: &EngineSpec, credentials: &Credentials, lists_models: bool) -> bool {
         let base_url = spec.entry.url.to_string();
         let client = StatusClient { pool: &self.pool, credentials, base_url, timeout: CHECK_TIMEOUT };
-        let route = self.kind.filter(|_| !lists_models).map_or(MODELS_ROUTE, |kind| kind.adapter().health_route);
+        let route =
+            if !lists_models && let Some(kind) = self.kind { kind.adapter().health_route } else { MODELS_ROUTE };
         client.get(route).await.err().is_none_or(|error| error.is_route_closed())
     }
 

@@ -29,7 +29,9 @@ impl PauseCheck {
         let work = ranks.iter().map(|(_, metrics)| metrics.work).sum();
         let has_progressed = std::mem::replace(&mut self.work, work) != work;
         // A sleeping engine calls itself paused too.
-        self.is_paused = match signal.filter(|_| ranks.iter().any(|(_, metrics)| !metrics.asleep)) {
+        let is_awake = ranks.iter().any(|(_, metrics)| !metrics.asleep);
+        let signal = if is_awake { signal } else { None };
+        self.is_paused = match signal {
             Some(PauseSignal::FailedHealthCheck) => matches!(health, Health::Broken(_)),
             Some(PauseSignal::Route(route)) if *health == Health::Well && !has_progressed && !self.lacks_route => {
                 let is_paused = self.ask(client, route).await;

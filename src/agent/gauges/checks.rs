@@ -49,7 +49,9 @@ pub(super) fn update(parts: &Parts, drained: &Drained, logged: &mut Logged) {
     }
     logged.warnings = warnings;
     for model in models {
-        if let Some(why) = model.cannot_be_checked.filter(|_| logged.unchecked_models.insert(model.model.clone())) {
+        if let Some(why) = model.cannot_be_checked
+            && logged.unchecked_models.insert(model.model.clone())
+        {
             tracing::warn!(model = model.model, "the output of this model cannot be checked: {why}");
         }
     }

@@ -101,7 +101,7 @@ impl KvNetwork {
         let mixed = state.carrier.as_ref().filter(|it| state.basis == Basis::Observed && !it.rdma.is_empty());
         let wants_rdma = mixed.map(|carrier| !carrier.tcp_peers.contains(&request.from));
         let ports = state.chosen.iter().filter_map(|name| state.ports.get(name)).map(OpenPort::describe);
-        let observed = state.carrier.as_ref().filter(|_| state.basis == Basis::Observed);
+        let observed = if state.basis == Basis::Observed { state.carrier.as_ref() } else { None };
         let ports = ports.filter(|port| port.is_rdma || observed.is_none_or(|it| it.serves(&request.from, &port.name)));
         let ports = ports.filter(|port| wants_rdma.is_none_or(|wanted| port.is_rdma == wanted)).collect();
         request.addresses.truncate(MAX_ADDRESSES);

@@ -46,8 +46,10 @@ impl Service {
             report.models.retain(|it| models.contains(&it.model));
             report.results.retain(|result| result.engine == name || result.decode.as_ref() == Some(&name));
         }
-        for finding in report.findings.iter_mut().filter(|_| query.requests) {
-            finding.requests = Some(inner.parts.gateway_log.served_by(finding));
+        if query.requests {
+            for finding in &mut report.findings {
+                finding.requests = Some(inner.parts.gateway_log.served_by(finding));
+            }
         }
         Ok(report)
     }

@@ -226,7 +226,8 @@ async fn measure(traffic: &TrafficState, probe: &Probe, has_hosted_engines: bool
     if small && !probe.warm && result == ProbeResult::Lost {
         // Fall back only if the engines transfer the KV caches. Seam's own transfers use the probed port, so they would
         // fail too.
-        if let Some(mesh) = traffic.cores.mesh.get().filter(|_| has_hosted_engines)
+        if has_hosted_engines
+            && let Some(mesh) = traffic.cores.mesh.get()
             && let Some(round_trip) = traffic.closed_ports.round_trip(mesh, &probe.path).await
         {
             return Observation::ByMesh(round_trip);

@@ -187,7 +187,7 @@ impl Peers {
         let is_simultaneous = peer.since.elapsed() < SIMULTANEOUS_DIAL && peer.initiator < *initiator;
         let keep_old = is_simultaneous && old.as_ref().is_some_and(|old| old.remote() == connection.remote());
         let surplus = if keep_old { Some(connection) } else { peer.replace(connection, initiator) };
-        if let Some(connection) = peer.open().filter(|_| !keep_old) {
+        if !keep_old && let Some(connection) = peer.open() {
             for packet in peer.backlog.drain(..) {
                 self.send_on(&connection, packet);
             }

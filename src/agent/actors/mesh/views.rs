@@ -92,7 +92,9 @@ fn host(envelope: &Envelope) -> Option<HostRecord> {
 fn counts(core: &MeshCore, now: Now) -> [u64; 3] {
     let mut counts = [1, 0, 0];
     for (member, state) in core.listed_members(now) {
-        if let Some(count) = counts.get_mut(state as usize).filter(|_| member.name != core.identity().name) {
+        if member.name != core.identity().name
+            && let Some(count) = counts.get_mut(state as usize)
+        {
             *count += 1;
         }
     }

@@ -161,7 +161,9 @@ impl Watcher<'_> {
         }
         // The last status, and when it arrived: a change of drain is reported with it.
         let mut since = cores.clock.now().mono;
-        while let Some(news) = self.channel.next().await.filter(|_| self.may_follow()) {
+        while let Some(news) = self.channel.next().await
+            && self.may_follow()
+        {
             match news {
                 News::Up(status) => {
                     since = cores.clock.now().mono;

@@ -72,7 +72,10 @@ impl Pod {
     /// `None` if no selector matches, or the pod has ended.
     pub(super) fn select(config: &DiscoveryConfig, object: &objects::Pod) -> Option<Self> {
         let metadata = &object.metadata;
-        let labels = metadata.labels.as_ref().filter(|_| !object.has_ended())?;
+        if object.has_ended() {
+            return None;
+        }
+        let labels = metadata.labels.as_ref()?;
         let (_, role, _) = config.selectors().find(|(_, _, selector)| selector.matches(labels))?;
         let ip = object.status.pod_ip.parse::<IpAddr>().ok();
         let state = match metadata.deletion_timestamp {
@@ -126,7 +129,7 @@ fn worker_ports(configured: Option<&Ports>, pod: &objects::Pod, problem: &mut Op
         return ports;
     }
     let lacks_default = !pod.declared_ports().any(|port| port == DEFAULT_PORT);
-    if let Some(declared) = pod.declared_ports().next().filter(|_| lacks_default) {
+    if lacks_default && let Some(declared) = pod.declared_ports().next() {
         problem.get_or_insert(format!(
             "declares port {declared}, but is reached at the default port {DEFAULT_PORT}; set --service-discovery-port"
         ));

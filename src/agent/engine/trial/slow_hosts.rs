@@ -28,10 +28,11 @@ async fn due(cores: &Cores, hosted: &HostedEngines, config: &AgentConfig) -> Vec
     let idle = config.hosted_engines().into_iter().zip(report.engines()).filter_map(|(spec, engine)| {
         let status = &engine.status;
         let is_idle = status.state == State::Up && !status.draining && status.load.requests() == 0;
-        let model = status
-            .models
-            .first()
-            .filter(|_| is_idle && status.serves_aggregated() && status.load.token_time_ms.is_some())?;
+        let can_be_timed = is_idle && status.serves_aggregated() && status.load.token_time_ms.is_some();
+        if !can_be_timed {
+            return None;
+        }
+        let model = status.models.first()?;
         Some(Trial {
             url: spec.entry.url.to_string(),
             credentials: engine.credentials.clone(),

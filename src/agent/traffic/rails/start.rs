@@ -120,19 +120,20 @@ fn device(config: &AgentConfig, rail: &RailConfig, advertised: &Addresses) -> Op
         // The mesh's address is often on a management network, which does not carry the engines' KV caches.
         _ if !config.has_listed_rails => None,
         BackendKind::Quic => {
-            let address = advertised.rails.get(&rail.name).filter(|_| rail.bind.ip().is_unspecified());
+            let address = if rail.bind.ip().is_unspecified() { advertised.rails.get(&rail.name) } else { None };
             let (name, gbps) = nics::port_of_address(&config.nics.sysfs, address.unwrap_or(&rail.bind).ip())?;
-            Some((name, gbps.filter(|_| needs_rate)))
+            Some((name, if needs_rate { gbps } else { None }))
         }
         BackendKind::Verbs => {
             let verbs = verbs_config(rail);
             // Choosing a port reads every GID table, so avoid it where the configuration says enough. Only old
             // cards have a second port on one device.
-            if let Some(device) = verbs.device.as_ref().filter(|_| !needs_rate) {
+            if !needs_rate && let Some(device) = verbs.device.as_ref() {
                 return Some((nics::port_name(device, verbs.port.unwrap_or(1).into()), None));
             }
             let port = sysfs::choose(Path::new("/"), &verbs).ok()?.port;
-            Some((nics::port_name(&port.device, port.number.into()), port.gbps().filter(|_| needs_rate)))
+            let gbps = if needs_rate { port.gbps() } else { None };
+            Some((nics::port_name(&port.device, port.number.into()), gbps))
         }
         // NIXL and UCX choose their own devices.
         BackendKind::Mock | BackendKind::Nixl | BackendKind::Ucx => None,
