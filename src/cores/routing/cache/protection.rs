@@ -43,7 +43,10 @@ impl Endpoint {
     /// Whether a prompt would evict no young token of a class that is at least this urgent. An idle endpoint takes any.
     pub(crate) fn has_room(&self, demand: &RequestProfile, urgency: u8) -> bool {
         let is_busy = self.work().responses > 0 || self.queued_tokens() > 0;
-        self.young.limit.filter(|_| is_busy).is_none_or(|limit| {
+        if !is_busy {
+            return true;
+        }
+        self.young.limit.is_none_or(|limit| {
             let own: u64 = self.young.by_urgency.range(urgency..).map(|(_, tokens)| tokens).sum();
             let room = limit.saturating_sub(own + self.young_tokens_of_peers(urgency));
             room == limit || room > 0 && demand.tokens - self.hits(demand).tokens <= room
@@ -89,8 +92,12 @@ impl Protection {
     /// Learns from a prompt that has reached this gateway or another.
     pub(crate) fn record_arrival(&mut self, now: Mono, blocks: &Blocks) {
         let Self { last_uses, models, .. } = self;
-        let prompt_tokens = samples(blocks).filter_map(|(block, _)| last_uses.get(block)).map(|last| last.tokens).sum();
-        for (block, _) in samples(blocks).filter(|_| prompt_tokens > 0) {
+        let prompt_tokens: u64 =
+            samples(blocks).filter_map(|(block, _)| last_uses.get(block)).map(|last| last.tokens).sum();
+        if prompt_tokens == 0 {
+            return;
+        }
+        for (block, _) in samples(blocks) {
             if let Some(last) = last_uses.get_mut(block)
                 && let Some((since, reuse)) = last.idle_since.take().zip(models.get_mut(&last.model))
             {

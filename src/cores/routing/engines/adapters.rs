@@ -125,12 +125,14 @@ impl Adapters {
     /// The key under which the request needs a slot, if it competes for one.
     #[inline]
     fn key_for(&self, demand: &RequestProfile) -> Option<u64> {
-        let key = match self.slots {
+        if demand.route.only_tokenizes() {
+            return None;
+        }
+        match self.slots {
             Slots::Enough => None,
             Slots::Scarce { includes_base: true, .. } => demand.adapter.or(Some(BASE)),
             Slots::Scarce { .. } | Slots::Unknown => demand.adapter,
-        };
-        key.filter(|_| !demand.route.only_tokenizes())
+        }
     }
 
     /// The position of an adapter, which is appended if it is new.

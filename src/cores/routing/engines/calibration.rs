@@ -22,7 +22,9 @@ const MIN_MISS_TOKENS: u64 = 512;
 impl Engines {
     /// Corrects a text prompt's token estimate by the ratio measured for its model. Calling it again has no effect.
     pub(crate) fn calibrate(&self, demand: &mut RequestProfile) {
-        if let Some(ratio) = self.token_ratios.get(demand.model.as_deref().unwrap_or("")).filter(|_| demand.is_text) {
+        if demand.is_text
+            && let Some(ratio) = self.token_ratios.get(demand.model.as_deref().unwrap_or(""))
+        {
             demand.tokens = (demand.block_tokens as f64 * ratio).ceil() as u64;
         }
     }
@@ -76,7 +78,9 @@ impl Engines {
         // Only whole blocks hit, and speculative decoding computes the last of them again.
         let block = endpoint.hit_alignment.or_else(|| target.engine.pairing.block_tokens()).unwrap_or(1).max(1);
         let certain = (expected / block).saturating_sub(1) * block;
-        if let Some(last_use) = target.prefix_use.filter(|_| certain >= MIN_MISS_TOKENS) {
+        if certain >= MIN_MISS_TOKENS
+            && let Some(last_use) = target.prefix_use
+        {
             endpoint.record_expected_hit(last_use, cached >= certain / 2);
         }
         if cached >= expected + MIN_MISS_TOKENS.max(usage.prompt_tokens / 4) {

@@ -93,7 +93,7 @@ impl EngineQueue {
     /// requests, so ranking by that would send it yet more.
     #[inline]
     pub(super) fn backlog_us(&self, unanswered: u32) -> u64 {
-        let delay_us = self.usual_delay_us.filter(|_| self.own_delay_us > 0).unwrap_or(self.own_delay_us);
+        let delay_us = if self.own_delay_us > 0 { self.usual_delay_us.unwrap_or(self.own_delay_us) } else { 0 };
         delay_us.saturating_mul(self.waiting(unanswered).into())
     }
 

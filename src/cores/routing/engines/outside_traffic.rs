@@ -19,10 +19,11 @@ pub(crate) struct OutsideTraffic {
 impl OutsideTraffic {
     /// Takes the engine's count of tokens. `is_in_use` says that the mesh has had requests there since the last one.
     pub(super) fn report(&mut self, now: Mono, tokens: u64, is_in_use: bool) {
-        match self.baseline.and_then(|baseline| tokens.checked_sub(baseline)).filter(|_| !is_in_use) {
-            Some(..MIN_TOKENS) => return,
-            Some(_) => self.seen_at = now,
-            None => {}
+        if !is_in_use && let Some(added) = self.baseline.and_then(|baseline| tokens.checked_sub(baseline)) {
+            if added < MIN_TOKENS {
+                return;
+            }
+            self.seen_at = now;
         }
         self.baseline = Some(tokens);
     }

@@ -128,7 +128,8 @@ impl Engines {
         }
         let prefills = self.iter().filter(|it| it.has_role(Role::Prefill) && it.serves(demand));
         let mut features = prefills.map(|engine| engine.unsplittable.intersection(demand.features).first());
-        features.next()?.filter(|_| features.all(|feature| feature.is_some()))
+        let first = features.next()??;
+        if features.all(|feature| feature.is_some()) { Some(first) } else { None }
     }
 
     /// Whether a decode engine is left for the request, full or not.

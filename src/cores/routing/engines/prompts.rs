@@ -67,7 +67,8 @@ impl Prompts {
             self.spoil_runs();
         }
         self.since = now;
-        self.take(at).map(|(_, run)| run).filter(|_| id > self.last_unmeasured)
+        let (_, run) = self.take(at)?;
+        if id > self.last_unmeasured { Some(run) } else { None }
     }
 
     /// Removes a prompt that will not be computed. Returns it if it was still queued.

@@ -80,10 +80,12 @@ fn count_errors_as_load(engines: &mut Engines) {
     let mut by_model = BTreeMap::<u64, (f64, u32, u32)>::new();
     for engine in engines.iter() {
         let (served, responses, most) = by_model.entry(hash_of(engine.base_model())).or_default();
-        for rank in engine.endpoints.iter().filter(|_| engine.has_role(Role::Decode)) {
-            *served += rank.error_rate.attempts - rank.error_rate.errors;
-            *responses = responses.saturating_add(rank.batch_size());
-            *most = rank.batch_size().max(*most);
+        if engine.has_role(Role::Decode) {
+            for rank in &engine.endpoints {
+                *served += rank.error_rate.attempts - rank.error_rate.errors;
+                *responses = responses.saturating_add(rank.batch_size());
+                *most = rank.batch_size().max(*most);
+            }
         }
     }
     for engine in engines.iter_mut() {

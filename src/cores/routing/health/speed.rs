@@ -50,7 +50,7 @@ impl Speed {
     pub(crate) fn of_streams(&self, now: Mono) -> Option<f64> {
         let [Some((at, _)), Some(_), _] = self.streams else { return None };
         let fastest = self.streams.iter().flatten().map(|(_, ms)| *ms).reduce(f64::min);
-        fastest.filter(|_| now.ms_since(at) < TOKEN_TIME_HOLDS_MS)
+        if now.ms_since(at) < TOKEN_TIME_HOLDS_MS { fastest } else { None }
     }
 
     /// `responses` is the gateway's own count, for an engine that reports no load.
@@ -77,7 +77,7 @@ impl Speed {
     /// The milliseconds per token of a slow rank, and those that it should take.
     #[inline]
     pub(crate) fn if_slow(&self) -> Option<(f64, f64)> {
-        self.ms.filter(|_| self.is_slow).map(|ms| (ms, ms / self.slowdown()))
+        if self.is_slow { self.ms.map(|ms| (ms, ms / self.slowdown())) } else { None }
     }
 
     fn tokens_per_step(&self) -> f64 {
@@ -93,7 +93,7 @@ impl Speed {
             if (ms - expected_ms).abs() < MIN_EXCESS_MS { 1.0 } else { ms / expected_ms }
         });
         let is_degraded = self.slowdown() > 1.0 && self.slowdown() >= threshold;
-        self.slow_since = self.slow_since.or(Some(self.measured_at)).filter(|_| is_degraded);
+        self.slow_since = if is_degraded { self.slow_since.or(Some(self.measured_at)) } else { None };
         let has_lasted = self.slow_since.is_some_and(|since| self.measured_at.ms_since(since) >= MIN_SLOW_MS);
         self.is_slow = is_degraded && (self.is_slow || has_lasted || self.slowdown() >= threshold * SEVERE_FACTOR);
     }
@@ -102,7 +102,7 @@ impl Speed {
 /// Compares each decoding rank with the median of all ranks that serve the same model.
 pub(super) fn compare(engines: &mut Engines, thresholds: &Thresholds) {
     fn pool(engine: &Engine) -> Option<&str> {
-        engine.base_model().filter(|_| engine.has_role(Role::Decode) && engine.is_up() && engine.is_watched())
+        if engine.has_role(Role::Decode) && engine.is_up() && engine.is_watched() { engine.base_model() } else { None }
     }
     let mut pools: BTreeMap<&str, Vec<[f64; 3]>> = BTreeMap::new();
     for (engine, pool) in engines.iter().filter_map(|engine| Some((engine, pool(engine)?))) {

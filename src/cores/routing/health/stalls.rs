@@ -48,7 +48,8 @@ impl Engines {
             let has_lasted = now.ms_since(down_since) >= grace_ms;
             return has_lasted.then(|| format!("the engine is {}: {}", status.state.as_str(), status.detail));
         }
-        let idle_since = match engine.endpoints.get(usize::from(endpoint.rank)).filter(|_| is_pinned) {
+        let pinned = if is_pinned { engine.endpoints.get(usize::from(endpoint.rank)) } else { None };
+        let idle_since = match pinned {
             Some(rank) if rank.state.is_down() => return Some(format!("the rank is {}", rank.state.as_str())),
             Some(rank) => rank.idle_since?,
             None => engine.idle_since()?,
@@ -69,7 +70,7 @@ impl Engines {
     pub(crate) fn death(&self, endpoint: EndpointId, is_pinned: bool, silent_ms: u64) -> Option<String> {
         let is_over_limit = |it: &&Engine| it.status.gives_up_requests() && silent_ms >= it.status.patience_ms();
         let engine = self.watched(endpoint).filter(is_over_limit)?;
-        let rank = engine.endpoints.get(usize::from(endpoint.rank)).filter(|_| is_pinned);
+        let rank = if is_pinned { engine.endpoints.get(usize::from(endpoint.rank)) } else { None };
         let states = engine.down_since.map(|_| engine.status.state).into_iter().chain(rank.map(|rank| rank.state));
         let state = states.into_iter().find(|state| matches!(state, State::Dead | State::Stuck))?;
         Some(format!("the engine {} is {}: {}", engine.contact.name, state.as_str(), engine.status.detail))

@@ -85,8 +85,8 @@ pub(crate) struct ChatSupport {
 impl Engine {
     /// The rank that a request is on. One that selected none of several ranks may be on any of them.
     fn rank_of(&self, target: &Target) -> Option<&Endpoint> {
-        let rank = self.endpoints.get(usize::from(target.endpoint.rank));
-        rank.filter(|_| target.rank.is_some() || self.endpoints.len() == 1)
+        let is_rank_known = target.rank.is_some() || self.endpoints.len() == 1;
+        if is_rank_known { self.endpoints.get(usize::from(target.endpoint.rank)) } else { None }
     }
 }
 

@@ -139,7 +139,7 @@ impl Placer<'_> {
     fn option(self, (from, to): Ends, estimate: PathEstimate, receivers: (u32, u32)) -> Option<PathOption> {
         let (prefill, decode) = self.engines.by_id(from.engine).zip(self.engines.by_id(to.engine))?;
         let name = |engine: &Engine, id: EndpointId| {
-            let rank = engine.endpoints.get(usize::from(id.rank)).filter(|_| engine.endpoints.len() > 1);
+            let rank = if engine.endpoints.len() > 1 { engine.endpoints.get(usize::from(id.rank)) } else { None };
             EndpointName { engine: engine.contact.name.clone(), rank: rank.and_then(|it| it.global_rank) }
         };
         let blame = self.blame((from, to));

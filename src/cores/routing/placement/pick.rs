@@ -49,11 +49,17 @@ pub(crate) struct Pick<'a> {
 impl Pick<'_> {
     pub(crate) fn choice(&self, demand: &RequestProfile) -> Choice {
         let (index, count) = (self.id.rank.into(), self.engine.endpoints.len() as u32);
-        let rank = self.endpoint.global_rank.filter(|_| self.engine.obeys_rank(demand));
+        let rank = if let Some(id) = self.endpoint.global_rank
+            && self.engine.obeys_rank(demand)
+        {
+            Some(Rank { index, id, count })
+        } else {
+            None
+        };
         let prefix_use = self.last_cached_block.and_then(|block| self.endpoint.prefixes.last_use(block));
         let target = Target {
             endpoint: self.id,
-            rank: rank.map(|id| Rank { index, id, count }),
+            rank,
             engine: self.engine.contact.clone(),
             is_failing: self.verdict.is_failing(),
             uncached_tokens: self.uncached_tokens(demand),
@@ -109,8 +115,9 @@ impl Pick<'_> {
     /// The reason for choosing this endpoint, for `explain`.
     pub(crate) fn explain(&self, demand: &RequestProfile) -> String {
         let (endpoint, count, mut text) = (self.endpoint, self.candidates, String::with_capacity(160));
+        let global_rank = if self.engine.endpoints.len() > 1 { endpoint.global_rank } else { None };
         // Writing to a string cannot fail.
-        let _ = match endpoint.global_rank.filter(|_| self.engine.endpoints.len() > 1) {
+        let _ = match global_rank {
             Some(rank) if self.engine.obeys_rank(demand) => write!(text, "rank {rank}, "),
             Some(_) => write!(text, "the engine picks the rank on this route; "),
             None => Ok(()),
@@ -120,7 +127,9 @@ impl Pick<'_> {
             Policy::Random => write!(text, "random among {count}"),
             Policy::Seam => self.write_cost(demand, &mut text),
         };
-        if let Some(ms) = endpoint.load.token_time_ms.filter(|_| self.purpose != Purpose::Prefill) {
+        if self.purpose != Purpose::Prefill
+            && let Some(ms) = endpoint.load.token_time_ms
+        {
             let _ = write!(text, ", {ms} ms per token");
         }
         let is_stored_here = self.placer.history.affinity.storing_engine(demand) == Some(self.engine.id);
@@ -190,19 +199,25 @@ impl Pick<'_> {
                 self.purpose.source().map(|from| health.of_pair(now, from, engine.id)).filter(|it| it.is_out());
             let of_engine = of_pair.unwrap_or_else(|| health.of_engine(now, engine));
             let path = self.path_problem(engine);
-            if let Some(fault) = of_engine.fault().or(path.as_deref()).filter(|_| engine.id != self.id.engine) {
+            if engine.id != self.id.engine
+                && let Some(fault) = of_engine.fault().or(path.as_deref())
+            {
                 add(&engine.contact.name, None, fault);
                 continue;
             }
             for (id, rank) in engine.ranks().filter(|(id, _)| *id != self.id && !engine.is_removed()) {
-                let slow = rank.speed.if_slow().filter(|_| role == Role::Decode).map(|_| "slow");
-                let nic = rank.nic_is_down.filter(|_| self.purpose != Purpose::Aggregated);
-                let nic = nic.and_then(|_| Some(engine.status.nic_fault(id.rank)?.text.as_str()));
+                let slow = if role == Role::Decode && rank.speed.if_slow().is_some() { Some("slow") } else { None };
+                let nic = if self.purpose != Purpose::Aggregated && rank.nic_is_down.is_some() {
+                    engine.status.nic_fault(id.rank).map(|fault| fault.text.as_str())
+                } else {
+                    None
+                };
                 let path = self.rank_problem(id);
                 if let Some(problem) =
                     health.of_leg(now, (id, rank), self.purpose).fault().or(slow).or(nic).or(path.as_deref())
                 {
-                    add(&engine.contact.name, rank.global_rank.filter(|_| engine.endpoints.len() > 1), problem);
+                    let global_rank = if engine.endpoints.len() > 1 { rank.global_rank } else { None };
+                    add(&engine.contact.name, global_rank, problem);
                 }
             }
         }

@@ -44,7 +44,7 @@ pub(crate) fn summarize(request: &RequestRecord) -> String {
     let failed =
         failed.into_iter().chain(request.tries.iter().rfind(|it| it.was_moved()).and_then(|it| it.failed.clone()));
     let prefill = last.prefill.iter().map(|engine| format!("prefill on {engine}"));
-    let decode = last.decode.iter().filter(|_| agents_decision(last).is_none());
+    let decode = if agents_decision(last).is_none() { last.decode.as_ref() } else { None };
     let decode = decode.map(|engine| format!("{} on {engine}: {}", last_leg(last), last.decode_why));
     [headline(request)].into_iter().chain(failed).chain(prefill).chain(decode).collect::<Vec<_>>().join("; ")
 }

@@ -148,7 +148,7 @@ impl Attempt {
 
     /// The error, unless the attempt has ended only because of a move.
     pub(crate) fn error(&self) -> Option<&str> {
-        self.failed.as_deref().filter(|_| !self.was_moved() && !self.is_unused())
+        if self.was_moved() || self.is_unused() { None } else { self.failed.as_deref() }
     }
 }
 

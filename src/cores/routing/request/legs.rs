@@ -107,7 +107,8 @@ impl Request {
             }
             Leg::Decode { parameters, tokens } | Leg::Discard { parameters, tokens } => {
                 let parameters = with_transfer_id(parameters, additions.transfer_id);
-                push_parameters(&mut body, &parameters, tokens.filter(|_| self.is_only_tokens).or(own_ids));
+                let ids = if self.is_only_tokens { tokens.or(own_ids) } else { own_ids };
+                push_parameters(&mut body, &parameters, ids);
             }
             Leg::Concurrent(LegFields::Unlimited(fields) | LegFields::OneToken(fields)) => {
                 match fields.strip_prefix(PARAMETERS) {

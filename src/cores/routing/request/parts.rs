@@ -30,7 +30,9 @@ pub(crate) struct Parts {
 impl Request {
     /// The request's parts, if it has several and each of them can be split.
     pub(crate) fn parts(&self) -> Option<Parts> {
-        self.demand.unsplittable.filter(|_| matches!(self.demand.route, Route::Chat | Route::Completions))?;
+        if self.demand.unsplittable.is_none() || !matches!(self.demand.route, Route::Chat | Route::Completions) {
+            return None;
+        }
         // Engines also accept numbers as strings.
         let option = |name| Some(std::str::from_utf8(self.value(name)?).ok()?.trim_matches('"').trim());
         let option = |name| option(name).filter(|text| *text != "null");

@@ -85,7 +85,8 @@ impl Request {
             let count = |text| number(text).filter(|it| *it >= 0.0 && it.fract() == 0.0).map(|it| it as u64);
             self.text(name).map(|text| count(text).ok_or("its token limits are not whole numbers")).transpose()
         };
-        let chat_limit = count("max_completion_tokens")?.filter(|_| self.demand.route == Route::Chat);
+        let max_completion_tokens = count("max_completion_tokens")?;
+        let chat_limit = if self.demand.route == Route::Chat { max_completion_tokens } else { None };
         let stops = self.stops().ok_or("it has too many or too long stop strings")?;
         let longest_stop = stops.iter().map(|stop| stop.chars().count()).max().unwrap_or(0);
         let usage = self.text("stream_options").and_then(|options| member(options, "include_usage"));
@@ -99,7 +100,7 @@ impl Request {
         let is_new_turn = !["continue_final_message", "input_ids", "documents"].iter().any(|name| self.is_set(name));
         Ok(ResumePlan {
             members: members.into(),
-            messages: messages.filter(|_| is_new_turn),
+            messages: if is_new_turn { messages } else { None },
             demand: self.demand.clone(),
             max_tokens: chat_limit.or(count("max_tokens")?),
             min_tokens: count("min_tokens")?.unwrap_or(0),

@@ -130,7 +130,9 @@ impl ResponseMerger {
     /// Adds a response's usage. A prompt counts once, however many choices it has.
     fn count(&mut self, index: usize, mut response: Object) {
         let mut usage = response.remove("usage").unwrap_or_default();
-        if let Some(usage) = usage.as_object_mut().filter(|_| !index.is_multiple_of(self.choices)) {
+        if !index.is_multiple_of(self.choices)
+            && let Some(usage) = usage.as_object_mut()
+        {
             usage.retain(|name, _| !name.starts_with("prompt_"));
             usage.insert("total_tokens".to_owned(), usage.get("completion_tokens").cloned().unwrap_or_default());
         }

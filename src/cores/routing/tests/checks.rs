@@ -99,11 +99,11 @@ impl Lab {
                 if needs_chat && !check.is_chat { Grade::Wrong } else { (self.oracle)(&spell(legs), kind) }
             };
             let (grade, seed) = (ask(legs), self.gateways[0].now.0);
-            let control = self.gateways[owner]
-                .fleet()
-                .checker()
-                .control_for((legs.ids(), kind), seed)
-                .filter(|_| grade == Grade::Wrong);
+            let control = if grade == Grade::Wrong {
+                self.gateways[owner].fleet().checker().control_for((legs.ids(), kind), seed)
+            } else {
+                None
+            };
             let result = check.result(grade, control.as_ref().map(|legs| (legs, ask(legs))), STEP_MS);
             for (at, gateway) in self.gateways.iter_mut().enumerate() {
                 gateway.send(Input::Checked { result: Box::new(result.clone()), is_own: at == owner });

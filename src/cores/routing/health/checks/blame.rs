@@ -170,7 +170,10 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
             let subject = CheckTarget { prefill: prefill.map(|it| it.endpoint), target: id };
             Culprit::all_of(subject).find(|it| self.checks.verdicts.excluded.contains(it))
         });
-        let culprit = culprits.next()?.filter(|_| culprits.all(|other| other.is_some()))?;
+        let culprit = culprits.next()??;
+        if culprits.any(|other| other.is_none()) {
+            return None;
+        }
         let name = |id| self.engines.by_id(id).map_or("", |engine| engine.contact.name.as_str());
         Some(match culprit {
             Culprit::Endpoint(id) | Culprit::Sender(id) | Culprit::Receiver(id) => {

@@ -19,6 +19,9 @@ impl Checker<'_, &Checks> {
         {
             return None;
         }
+        if self.checks.mode == CheckMode::Off {
+            return None;
+        }
         let own = self.engines.by_id(failed.target.engine)?;
         let (model, key, is_chat) = (own.base_model(), own.checkpoint(), self.checkpoint(own).is_chat);
         // Another checkpoint has to have survived the prompt in this form.
@@ -29,7 +32,7 @@ impl Checker<'_, &Checks> {
         let peers = || {
             let is_peer =
                 |it: &&Engine| self.model_to_check(it) == model && !it.status.is_balancer && it.has_one_model();
-            self.engines.iter().filter(is_peer).filter(|_| self.checks.mode != CheckMode::Off)
+            self.engines.iter().filter(is_peer)
         };
         let best = |engines: &mut dyn Iterator<Item = &Engine>, avoided: Option<EndpointId>| {
             let ranks = engines.filter(takes_prompt).flat_map(Engine::ranks_up);

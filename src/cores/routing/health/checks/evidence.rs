@@ -62,7 +62,9 @@ impl Checker<'_, &mut Checks> {
         for outcome in control.into_iter().chain(own) {
             let engine = self.engines.by_id(outcome.subject.target.engine);
             let model = engine.filter(|it| it.has_one_model()).and_then(Engine::base_model).map(str::to_owned);
-            if let Some(model) = model.filter(|_| self.checks.mode != CheckMode::Off) {
+            if self.checks.mode != CheckMode::Off
+                && let Some(model) = model
+            {
                 self.judge(&model, outcome);
                 // A busy engine may shed load. An idle one that does so is broken.
                 if !(result.is_overloaded && self.has_requests(outcome.subject)) {
@@ -71,8 +73,10 @@ impl Checker<'_, &mut Checks> {
             }
             self.stamp(outcome);
         }
-        for Outcome { subject, grade, .. } in control.into_iter().chain(own).filter(|_| kind == PromptKind::Short) {
-            self.count_towards_switch(subject.target.engine, result.is_chat, grade);
+        if kind == PromptKind::Short {
+            for Outcome { subject, grade, .. } in control.into_iter().chain(own) {
+                self.count_towards_switch(subject.target.engine, result.is_chat, grade);
+            }
         }
         // With many convictions that takes long, and other changes can wait for the next upkeep.
         if before.1 == 0 || tally(self) != before {
@@ -83,8 +87,9 @@ impl Checker<'_, &mut Checks> {
     /// Whether the endpoints are up, and cannot have changed their weights since this time.
     fn is_unchanged_since(&self, subject: CheckTarget, since: Mono) -> bool {
         subject.endpoints().all(|id| {
-            let rank = self.engines.endpoint(*id).filter(|_| self.engines.by_id(id.engine).is_some_and(Engine::is_up));
-            rank.is_some_and(|rank| rank.state == State::Up && self.checks.of(*id).renewed_at <= since)
+            let is_engine_up = self.engines.by_id(id.engine).is_some_and(Engine::is_up);
+            let rank = self.engines.endpoint(*id);
+            is_engine_up && rank.is_some_and(|rank| rank.state == State::Up && self.checks.of(*id).renewed_at <= since)
         })
     }
 

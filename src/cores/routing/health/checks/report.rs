@@ -82,7 +82,10 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
     /// The finding for a model whose endpoints all fail, so that there is no control.
     fn model_finding(&self, model: &str, record: &ModelRecord) -> Option<Finding> {
         let is_reliable = record.rates[PromptKind::Short].is_reliable();
-        let subject = record.last_failure.filter(|_| is_reliable && record.failures >= FAILURES_TO_CONVICT)?;
+        if !is_reliable || record.failures < FAILURES_TO_CONVICT {
+            return None;
+        }
+        let subject = record.last_failure?;
         let engines = self.engines.iter().filter(|engine| self.model_to_check(engine) == Some(model));
         if engines.flat_map(Engine::ranks_up).any(|(id, _)| self.checks.of(id).grade() == Some(Grade::Right)) {
             return None;
@@ -138,9 +141,12 @@ impl Checker<'_, &Checks> {
                 engine: name.clone(),
                 rank: (engine.endpoints.len() > 1).then(|| self.global_rank(id)),
                 decode: None,
-                grade: self.checks.of(id).grade().filter(|_| is_checked && engine.has_one_model()),
+                grade: if is_checked && engine.has_one_model() { self.checks.of(id).grade() } else { None },
             }));
-            results.extend(self.check_partners(engine, true).filter(|_| is_checked).map(|decode| LastResult {
+            if !is_checked {
+                continue;
+            }
+            results.extend(self.check_partners(engine, true).map(|decode| LastResult {
                 engine: name.clone(),
                 rank: None,
                 decode: Some(decode.contact.name.clone()),
@@ -148,7 +154,7 @@ impl Checker<'_, &Checks> {
                     // A pair is not checked while one of its engines is wrong.
                     let asked_at =
                         self.checks.latest(engine, |it| it.asked_at).max(self.checks.latest(decode, |it| it.asked_at));
-                    pair.grade.filter(|_| pair.began_at[PromptKind::Short] >= asked_at)
+                    if pair.began_at[PromptKind::Short] >= asked_at { pair.grade } else { None }
                 }),
             }));
         }

@@ -151,7 +151,7 @@ impl Checker<'_, &Checks> {
             }
         }
         for (engine, model) in engines() {
-            let model = Some(model).filter(|_| is_on && engine.has_one_model());
+            let model = if is_on && engine.has_one_model() { Some(model) } else { None };
             engine.ranks_up().for_each(|rank| planner.plan_endpoint(engine, model, rank));
         }
         for (engine, model) in engines().filter(|(engine, _)| is_on && engine.has_role(Role::Prefill)) {
@@ -180,7 +180,10 @@ impl Planner<'_> {
                 !is_routine && subject.endpoints().any(|id| engine.is_none_or(|it| it == id.engine))
             }
         };
-        let engine = engines.by_id(subject.target.engine).filter(|_| is_wanted && self.free > 0)?;
+        if !is_wanted || self.free == 0 {
+            return None;
+        }
+        let engine = engines.by_id(subject.target.engine)?;
         let running = self.running.iter().flat_map(|(subject, count)| std::iter::repeat_n(*subject, *count as usize));
         let legs = self.checker.may_try(engine, kind, running).then(|| self.checker.legs(subject))??;
         let (model, checkpoint) = (engine.base_model()?, self.checker.checkpoint(engine));
@@ -294,7 +297,10 @@ impl Planner<'_> {
     /// Plans the cached or the long prompt that follows a short one.
     fn plan_extra(&mut self, engine: &Engine, id: EndpointId) {
         let state = self.checker.checks.of(id);
-        let Some(kind) = state.extra.filter(|_| self.free > 0 && !self.busy.contains_key(&id)) else { return };
+        let Some(kind) = state.extra else { return };
+        if self.free == 0 || self.busy.contains_key(&id) {
+            return;
+        }
         let is_awaited = self.now.ms_since(state.long_ordered_at.max(state.renewed_at)) < AWAITED_MS;
         let is_ordered = is_awaited && state.long_ordered_at > state.renewed_at;
         if is_ordered || self.has_come_for_routine(state.extra_at) {
@@ -346,7 +352,10 @@ impl Planner<'_> {
     /// Plans at most one check for a pair of this prefill engine.
     fn plan_pairs(&mut self, prefill: &Engine, model: &str) {
         let (checker, checks) = (self.checker, self.checker.checks);
-        let Some((from, rank)) = self.next_rank(prefill).filter(|_| self.free > 0) else { return };
+        if self.free == 0 {
+            return;
+        }
+        let Some((from, rank)) = self.next_rank(prefill) else { return };
         let (is_graded, timed_at) =
             (checks.rate(model, PromptKind::Short).passed > 0, checks.latest(prefill, |it| it.timed_at));
         let partners = Vec::from_iter(checker.check_partners(prefill, true));
@@ -411,10 +420,9 @@ impl Planner<'_> {
             !self.busy.contains_key(id) && !rank.silence.is_silent() && !is_in_doubt
         };
         let has_split_check = engine.ranks().any(|(id, _)| self.busy.get(&id) == Some(&true));
-        engine
-            .ranks_up()
-            .filter(is_fit)
-            .min_by_key(|(id, _)| self.checker.checks.of(*id).paired_at)
-            .filter(|_| !has_split_check)
+        if has_split_check {
+            return None;
+        }
+        engine.ranks_up().filter(is_fit).min_by_key(|(id, _)| self.checker.checks.of(*id).paired_at)
     }
 }

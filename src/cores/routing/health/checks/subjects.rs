@@ -63,7 +63,7 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
             && engine.is_watched()
             && engine.obeys_rank_on(Route::Completions)
             && self.engines.id_of(&engine.contact.name) == Some(engine.id);
-        engine.base_model().filter(|_| is_reachable && (!engine.status.draining || is_ordered()))
+        if is_reachable && (!engine.status.draining || is_ordered()) { engine.base_model() } else { None }
     }
 
     /// The engines that `engine` can be checked with: its decode engines if `is_prefill`, and else its prefill engines.

@@ -70,7 +70,7 @@ impl RequestState {
         let seconds = fleet.health.poison.refused_until(self.demand.fingerprint)?.ms_since(fleet.now).div_ceil(1_000);
         // In a rolling restart, innocent requests meet two crashes. Going back to the first engine risks no third.
         let restarted = || fleet.restarted_after(self.demand.fingerprint, self.sent_at);
-        self.confined_to = self.confined_to.or_else(restarted).filter(|_| self.is_pooled && self.failures > 1);
+        self.confined_to = if self.is_pooled && self.failures > 1 { self.confined_to.or_else(restarted) } else { None };
         if let Some(engine) = self.confined_to {
             fleet.engines.exclude_all_but(engine, &mut self.failed_decode);
             self.failed_at = Mono(u64::MAX);
@@ -115,7 +115,9 @@ impl RequestState {
     pub(crate) fn complete(&self, fleet: &mut Dispatcher<'_>) {
         if self.outcome == Outcome::Responding {
             fleet.record_completion(&self.demand);
-        } else if let Some(target) = self.responder().filter(|_| self.outcome == Outcome::Broken) {
+        } else if self.outcome == Outcome::Broken
+            && let Some(target) = self.responder()
+        {
             fleet.record_broken_stream(self.retry_key, target.endpoint.engine);
         } else if self.is_model_missing && self.outcome == Outcome::Pending {
             fleet.record_missing_model(&self.demand);

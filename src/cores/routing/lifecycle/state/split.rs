@@ -101,7 +101,9 @@ impl RequestState {
     /// The query for the agent of `prefill`, if that chooses the decode host. The request then counts where it is
     /// cheapest until the agent's choice is used.
     fn ask_agent(&mut self, fleet: &mut Dispatcher<'_>, prefill: &Target) -> Option<PlacementQuery> {
-        prefill.engine.agent.as_ref().filter(|_| self.rules.decode_policy == Policy::Seam)?;
+        if prefill.engine.agent.is_none() || self.rules.decode_policy != Policy::Seam {
+            return None;
+        }
         let excluded = self.excluded_decodes(prefill.endpoint.engine);
         let search = self.decode_search(prefill.endpoint, &excluded, Scope::Any);
         let best = fleet.placer().choose_decode(search);

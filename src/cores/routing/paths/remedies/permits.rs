@@ -59,7 +59,7 @@ impl Remedies {
     /// Offers the permits that are due. `untestable` has the gray parts for which no test can run.
     pub(crate) fn offer_permits(&mut self, now: Mono, estimates: &Estimates, untestable: &BTreeSet<Part>) {
         for (part, traffic) in &mut self.traffic {
-            let suspect = estimates.suspects().get(part).filter(|_| untestable.contains(part));
+            let suspect = if untestable.contains(part) { estimates.suspects().get(part) } else { None };
             let quiet = suspect.map_or(Duration::ZERO, |suspect| traffic.quiet_for(now, suspect));
             traffic.permit = match traffic.permit {
                 // Its request may have ended without a transfer.

@@ -151,7 +151,10 @@ impl Inquiries {
     /// Clears a sender whose transfer was timely, and ends the turn of one whose transfer was late.
     pub(super) fn record(&mut self, Observation { path, began, outcome, .. }: Observation) {
         let rank = path.to.endpoint();
-        let Some(inquiry) = self.open.get_mut(&rank).filter(|_| path.to.rank.is_some()) else { return };
+        if path.to.rank.is_none() {
+            return;
+        }
+        let Some(inquiry) = self.open.get_mut(&rank) else { return };
         match outcome {
             Outcome::Timely { tokens } if inquiry.question == Question::Failure || tokens >= LARGE_TOKENS => {
                 inquiry.senders.retain(|it| !it.has_sent(path) || began < it.since);

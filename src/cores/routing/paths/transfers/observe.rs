@@ -153,7 +153,10 @@ fn confirmed(transfer: &Transfer, ms: u64) -> Reading {
 fn bounds(transfer: &Transfer, took_ms: u64, report: &EngineReport) -> Option<Bounds> {
     let of_reads = bounds_of_reads(took_ms, report);
     // The engine's own time includes a handshake, and in vLLM also a wait for a place in the batch.
-    let Some(own_ms) = report.own_ms.filter(|_| transfer.handshake.is_none()) else { return of_reads };
+    if transfer.handshake.is_some() {
+        return of_reads;
+    }
+    let Some(own_ms) = report.own_ms else { return of_reads };
     let most_ms = of_reads.map_or(own_ms, |reads| reads.most_ms.min(own_ms));
     if transfer.signal == Signal::EngineTimes {
         return Some(Bounds { least_ms: of_reads.map_or(0, |reads| reads.least_ms.min(most_ms)), most_ms });

@@ -188,8 +188,9 @@ impl Transfers {
         } else {
             POLL_LAG_MS
         };
-        let rank = cx.engines.endpoint(transfer.decode).filter(|it| it.load.is_read);
-        let Some(rank) = rank.filter(|_| lag_ms == 0 || ended_at.plus_ms(lag_ms) <= engine.metrics_at) else {
+        let is_lag_over = lag_ms == 0 || ended_at.plus_ms(lag_ms) <= engine.metrics_at;
+        let rank = if is_lag_over { cx.engines.endpoint(transfer.decode) } else { None };
+        let Some(rank) = rank.filter(|it| it.load.is_read) else {
             return self.unsettled.entry(engine.id).or_default().push(transfer);
         };
         let load = if transfer.path.to.rank.is_some() { &rank.load } else { &engine.status.load };

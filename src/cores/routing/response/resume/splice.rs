@@ -121,7 +121,7 @@ impl Splice {
             }
             None => text.strip_prefix(&std::mem::take(&mut self.overlap)).ok_or(Mismatch::Text)?.to_owned(),
         };
-        let copy = event.repeated_reasoning().filter(|_| channel == Channel::Reasoning);
+        let copy = if channel == Channel::Reasoning { event.repeated_reasoning() } else { None };
         for value in copy.into_iter().chain([json]) {
             edits.replace(value, serde_json::Value::from(rest.as_str()).to_string());
         }

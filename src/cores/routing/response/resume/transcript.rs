@@ -258,7 +258,9 @@ impl Transcript {
         if event.finish_reason() == Some("\"abort\"") && !self.passes_abort {
             return Err(Interruption::Aborted(Bytes::copy_from_slice(rest)));
         }
-        if let Some(chat) = self.head.as_ref().filter(|_| self.is_converted).and_then(|head| head.as_chat(&event)) {
+        if self.is_converted
+            && let Some(chat) = self.head.as_ref().and_then(|head| head.as_chat(&event))
+        {
             let line = chat.strip_suffix('\n').unwrap_or_default().as_bytes();
             let event = serde_json::from_slice(sse::data(line).unwrap_or_default());
             return self.relay_event(&event.map_err(|_| Interruption::Mismatch(Mismatch::Parser))?, line, out);
@@ -280,11 +282,17 @@ impl Transcript {
             return Ok(false);
         }
         let hides_prompt = !self.options.wants_token_ids || self.inherited_tokens.is_some();
-        let prompt_ids = event.prompt_token_ids().filter(|_| hides_prompt);
-        for ids in prompt_ids.into_iter().chain(event.token_ids().filter(|_| !self.options.wants_token_ids)) {
+        if hides_prompt && let Some(ids) = event.prompt_token_ids() {
             edits.replace(ids, "null");
         }
-        if let Some(head) = self.head.as_ref().filter(|_| self.inherited_tokens.is_some()) {
+        if !self.options.wants_token_ids
+            && let Some(ids) = event.token_ids()
+        {
+            edits.replace(ids, "null");
+        }
+        if self.inherited_tokens.is_some()
+            && let Some(head) = self.head.as_ref()
+        {
             head.adopt(event, &mut edits);
         }
         match (event.usage, self.inherited_tokens) {
@@ -320,10 +328,12 @@ impl Transcript {
                 Some(splice) => Some(splice.trim(event, (channel, json), edits)?),
                 None => unquote(json),
             };
-            match text.filter(|_| is_counted) {
-                Some(_) if self.held.is_some() => {}
-                Some(text) => self.push_text(channel, &text),
-                None => self.give_up(NO_IDS),
+            if is_counted && let Some(text) = text {
+                if self.held.is_none() {
+                    self.push_text(channel, &text);
+                }
+            } else {
+                self.give_up(NO_IDS);
             }
         }
         if let Some(splice) = &mut self.splice {
@@ -337,7 +347,9 @@ impl Transcript {
 
     /// Adds the event's output tokens. Returns whether it has what a continuation needs for them.
     fn count(&mut self, event: &Event<'_>) -> bool {
-        if let Some(ids) = event.token_ids().filter(|_| self.text.is_none()) {
+        if self.text.is_none()
+            && let Some(ids) = event.token_ids()
+        {
             self.output_tokens += self.push_ids(ids.get().as_bytes());
             return true;
         }
@@ -390,7 +402,9 @@ impl Transcript {
         if channel == Channel::Reasoning {
             self.reasoning_tokens = self.output_tokens;
         }
-        if let Some(all) = self.text.as_mut().filter(|_| self.obstacle.is_none()) {
+        if self.obstacle.is_none()
+            && let Some(all) = self.text.as_mut()
+        {
             all.push(channel, text);
         }
         self.tail.take_if(|tail| tail.channel != channel);
@@ -560,7 +574,10 @@ impl Transcript {
     /// The events that a finished response still lacks, if its engine has failed just before sending them.
     #[must_use]
     pub fn closing_events(&self) -> Option<String> {
-        let head = self.head.as_ref().filter(|_| self.is_finished && self.prompt_tokens > 0)?;
+        if !self.is_finished || self.prompt_tokens == 0 {
+            return None;
+        }
+        let head = self.head.as_ref()?;
         let (prompt, output) = (self.prompt_tokens, self.output_tokens);
         let usage = json!({"prompt_tokens": prompt, "completion_tokens": output, "total_tokens": prompt + output});
         let lacks_usage = self.options.wants_usage && !self.has_final_usage;

@@ -99,7 +99,7 @@ fn results_and_verdicts_of_another_engine_with_the_same_name_are_ignored() {
             for check in lab.gateway().fleet().checker().due_checks(now, &[]) {
                 let is_wrong = spell(&check.legs) == "w1";
                 let control = lab.gateway().fleet().checker().control_for((check.legs.ids(), check.kind), 0);
-                let control = control.as_ref().filter(|_| is_wrong).map(|legs| (legs, Grade::Right));
+                let control = if is_wrong { control.as_ref().map(|legs| (legs, Grade::Right)) } else { None };
                 let result = Box::new(check.result(if is_wrong { Grade::Wrong } else { Grade::Right }, control, 0));
                 lab.gateway().send(Input::Checked { result: result.clone(), is_own: true });
                 other.after(1).send(Input::Checked { result, is_own: false });

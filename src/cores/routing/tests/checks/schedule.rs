@@ -96,7 +96,10 @@ fn an_operator_gets_a_result_also_for_an_idle_or_drained_engine() {
         lab.oracle = wrong_if(move |it| is_wrong && it == "w1");
         lab.run(STEP_MS).gateway().send(Input::CheckNow { engine: Some(name("w1")), is_quick: false });
         assert!(lab.report().is_pending);
-        let steps = (0..100).take_while(|_| lab.run(STEP_MS).report().is_pending).count();
+        let mut steps = 0;
+        while steps < 100 && lab.run(STEP_MS).report().is_pending {
+            steps += 1;
+        }
         assert!(steps < 20, "{steps}");
         assert_eq!(lab.findings(), expected);
     }

@@ -47,7 +47,7 @@ fn batch_and_the_settings_allow_no_copy_until_the_transfer_hangs() {
         assert_eq!(remedy(&lab, request), None);
         lab.run(1_000);
         let copy = Remedy::Copy("d0: the KV transfer hangs".to_owned());
-        assert_eq!(remedy(&lab, request), Some(copy).filter(|_| is_copied));
+        assert_eq!(remedy(&lab, request), if is_copied { Some(copy) } else { None });
     }
 }
 

@@ -7,6 +7,8 @@ use super::*;
 
 use crate::base::model::PathState;
 
+const P0_TO_D0_FAILS: Network = |from, to, _| if (from, to) == ("p0", "d0") { None } else { Some(USUAL_MS) };
+
 fn slow_if(is_slow: bool) -> Option<u64> {
     Some(if is_slow { SLOW_MS } else { USUAL_MS })
 }
@@ -45,8 +47,10 @@ fn a_slow_link_between_racks_is_one_finding() {
     }
     for (has_racks, expected) in [(true, "between racks a and b"), (false, "between many engines")] {
         let mut cluster = Cluster::warm(&["p0", "p1", "p2", "d0", "d1", "d2", "d3"], 1);
-        for engine in cluster.lab.gateway.engine_names().iter().filter(|_| has_racks) {
-            cluster.lab.gateway.change(engine, |status| status.rack = Some(rack(engine).to_owned()));
+        if has_racks {
+            for engine in &cluster.lab.gateway.engine_names() {
+                cluster.lab.gateway.change(engine, |status| status.rack = Some(rack(engine).to_owned()));
+            }
         }
         cluster.run(40, |from, to, _| slow_if(rack(from) != rack(to)));
         assert_eq!(cluster.lab.findings(), [format!("KV transfers {expected} are slow")]);
@@ -94,7 +98,7 @@ fn one_slow_worker_of_a_full_engine_is_found() {
 
 #[test]
 fn a_test_passes_only_if_the_engine_has_counted_its_read() {
-    let network: Network = |_, to, _| Some(USUAL_MS).filter(|_| to != "d0");
+    let network: Network = |_, to, _| if to == "d0" { None } else { Some(USUAL_MS) };
     let mut cluster = Cluster::warm(&["p0", "d0", "d1"], 1);
     cluster.run(10, network);
     cluster.counts_failures = false;
@@ -106,7 +110,7 @@ fn a_test_passes_only_if_the_engine_has_counted_its_read() {
 fn a_repeated_report_makes_no_later_transfer_a_failure() {
     for poll_ms in [1_500, 3_000] {
         let mut cluster = Cluster { poll_ms, ..Cluster::warm(&["p0", "p1", "d0", "d1"], 1) };
-        let findings = cluster.run(30, |from, to, _| Some(USUAL_MS).filter(|_| (from, to) != ("p0", "d0")));
+        let findings = cluster.run(30, P0_TO_D0_FAILS);
         let expected = "KV transfers from p0 to d0 are failing";
         assert_eq!(findings, ["", expected], "{poll_ms}");
         assert_eq!(cluster.run(30, HEALTHY), [expected, ""], "{poll_ms}");
@@ -116,7 +120,7 @@ fn a_repeated_report_makes_no_later_transfer_a_failure() {
 #[test]
 fn the_tests_of_a_repaired_pair_do_not_wait_for_a_poll_each() {
     let mut cluster = Cluster { poll_ms: 3_000, ..Cluster::warm(&["p0", "p1", "d0", "d1"], 1) };
-    cluster.run(18, |from, to, _| Some(USUAL_MS).filter(|_| (from, to) != ("p0", "d0")));
+    cluster.run(18, P0_TO_D0_FAILS);
     assert_eq!(cluster.run(12, HEALTHY), ["KV transfers from p0 to d0 are failing", ""]);
 }
 
@@ -124,7 +128,7 @@ fn the_tests_of_a_repaired_pair_do_not_wait_for_a_poll_each() {
 fn one_failure_counts_once_among_repeated_tests() {
     let mut cluster = Cluster { poll_ms: 3_000, ..Cluster::new(&["p0", "p1", "d0", "d1"], 1) };
     cluster.run(21, HEALTHY);
-    cluster.run(18, |from, to, _| Some(USUAL_MS).filter(|_| (from, to) != ("p0", "d0")));
+    cluster.run(18, P0_TO_D0_FAILS);
     assert_eq!(cluster.run(6, HEALTHY), ["KV transfers from p0 to d0 are failing"]);
     let since = cluster.lab.gateway.now.minus_ms(3_000);
     let failures = |cluster: &Cluster| cluster.lab.gateway.fleet().paths.estimates.late_after(since).count();

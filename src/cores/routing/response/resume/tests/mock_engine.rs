@@ -144,8 +144,10 @@ impl Engine {
 
     fn prompt(&self, route: Route, body: &Value) -> Vec<u32> {
         let list = if route == Route::Chat { &body["kv_transfer_params"]["prompt_token_ids"] } else { &body["prompt"] };
-        let ids = serde_json::from_value::<Vec<u32>>(list.clone()).ok();
-        ids.filter(|_| !self.ignores_token_ids).unwrap_or_else(|| tokens(PROMPT))
+        if self.ignores_token_ids {
+            return tokens(PROMPT);
+        }
+        serde_json::from_value(list.clone()).unwrap_or_else(|_| tokens(PROMPT))
     }
 
     fn generate(&self, prompt: &[u32], body: &Value) -> Vec<Output> {

@@ -56,7 +56,10 @@ impl Transcript {
         if let Some(tail) = &mut next.tail {
             tail.tokens = tail.tokens.min(cut.tokens);
         }
-        let Some(head) = self.head.as_ref().filter(|_| !cut.withheld.is_empty()) else { return (next, Vec::new()) };
+        if cut.withheld.is_empty() {
+            return (next, Vec::new());
+        }
+        let Some(head) = self.head.as_ref() else { return (next, Vec::new()) };
         next.push_text(Channel::Content, &cut.withheld);
         let text = Value::from(cut.withheld.as_str());
         let text = match self.options.route {
