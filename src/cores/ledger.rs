@@ -371,7 +371,7 @@ impl Ledger {
     /// Finds a lease, if this incarnation granted it.
     fn find(&self, lease: &LeaseId) -> Option<&Held> {
         let ours = lease.node == self.node && lease.generation == self.generation;
-        self.held.get(&lease.number).filter(|_| ours)
+        if ours { self.held.get(&lease.number) } else { None }
     }
 
     fn renew(&mut self, now: Now, lease: &LeaseId, ttl_ms: u64, out: &mut Vec<Output>) -> bool {

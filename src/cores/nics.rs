@@ -239,7 +239,7 @@ impl Monitor {
 impl Reading {
     /// A link that is down reports some default.
     fn rate(&self) -> Option<f64> {
-        self.gbps.filter(|_| self.is_up)
+        if self.is_up { self.gbps } else { None }
     }
 }
 
@@ -248,7 +248,7 @@ fn usual_gbps(port: &Reading, all: &[Reading]) -> Option<f64> {
     let is_alike = |it: &&Reading| port.model.is_some() && it.model == port.model && it.rdma_layer == port.rdma_layer;
     let rates: Vec<f64> = all.iter().filter(is_alike).filter_map(Reading::rate).collect();
     let is_usual = |rate: &&f64| rates.iter().filter(|other| other == rate).count() * 2 > rates.len();
-    rates.iter().find(is_usual).copied().filter(|_| rates.len() >= MIN_SIBLINGS)
+    if rates.len() >= MIN_SIBLINGS { rates.iter().find(is_usual).copied() } else { None }
 }
 
 impl PcieLink {
@@ -294,7 +294,7 @@ impl Port {
             is_up: reading.is_up,
             gbps: reading.rate(),
             expected_gbps: self.peak_gbps.into_iter().chain(usual_gbps).chain(reading.bonded_gbps).reduce(f64::max),
-            lanes: reading.lanes.filter(|_| reading.is_up),
+            lanes: if reading.is_up { reading.lanes } else { None },
             sent_bytes_per_s: per_s(CounterKind::SentBytes),
             received_bytes_per_s: per_s(CounterKind::ReceivedBytes),
             rdma_received_bytes: reading.rdma_received_bytes,

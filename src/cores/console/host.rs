@@ -84,10 +84,10 @@ impl Host {
             condition,
             words,
             engine: report.engine.clone(),
-            sessions: report.sessions.filter(|_| is_known),
-            waiting: report.waiting.filter(|_| is_known),
-            kv_used: report.kv_used.filter(|_| is_known),
-            token_time_ms: report.token_time_ms.filter(|_| is_known),
+            sessions: if is_known { report.sessions } else { None },
+            waiting: if is_known { report.waiting } else { None },
+            kv_used: if is_known { report.kv_used } else { None },
+            token_time_ms: if is_known { report.token_time_ms } else { None },
         }
     }
 

@@ -78,7 +78,9 @@ impl OrderRequest {
             (Action::Undrain, None, _) => return bad("host", "found none, allowed the name of a member".to_owned()),
             (_, host, None) => (host.clone(), None, None),
         };
-        if let Some(class) = self.class.as_ref().filter(|_| end != Action::Normal) {
+        if end != Action::Normal
+            && let Some(class) = self.class.as_ref()
+        {
             return bad("class", format!("found {class}, allowed only with observe, advise, enforce or normal"));
         }
         let (length, min_length) = (reason.chars().count(), usize::from(!self.action.is_end()));
@@ -201,7 +203,7 @@ impl OrderLine {
             false => format!("{order} until {}", when(until_ms, now_ms)),
         };
         let end = OrderRequest {
-            host: order.host.clone().filter(|_| path.is_none()),
+            host: if path.is_none() { order.host.clone() } else { None },
             class: order.class.clone(),
             path,
             ..OrderRequest::of(order.action.end())

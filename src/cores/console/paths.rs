@@ -144,7 +144,7 @@ impl Cell {
             state: health.state,
             doubt: worst.doubt,
             since_ms: worst.since_ms,
-            blame: worst.blame.filter(|_| health.state.is_degraded()),
+            blame: if health.state.is_degraded() { worst.blame } else { None },
             gbps: worst.gbps,
             ratio: health.bandwidth_ratio.map(|ratio| libm::round(ratio * 100.0) / 100.0),
             lossy: health.mean_drop_rate >= LOSSY_FROM,

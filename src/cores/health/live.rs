@@ -199,7 +199,9 @@ impl MeshTrack {
                 self.silence.record_loss(thresholds, probe, &self.window).then(|| point(probe.elapsed_ms, 1.0))
             }
         };
-        if let Some(point) = counts.filter(|_| is_frozen && result.is_err())
+        if is_frozen
+            && result.is_err()
+            && let Some(point) = counts
             && self.add_small_sample(settings, taken, point, probe.outcome == SampleOutcome::Failed)
         {
             self.newest = self.newest.max(Some(taken));

@@ -34,7 +34,10 @@ pub struct Stall {
 impl Stall {
     /// Returns the reported age of a path's newest sample, in milliseconds: 0 while this host is frozen.
     pub(super) fn age_ms(&self, now: Mono, newest: Option<Mono>) -> u64 {
-        newest.filter(|_| !self.frozen()).map_or(0, |newest| now.ms_since(newest))
+        if self.frozen() {
+            return 0;
+        }
+        newest.map_or(0, |newest| now.ms_since(newest))
     }
 
     /// Whether the host is frozen: set when most recent samples are late, and cleared when most are on time.

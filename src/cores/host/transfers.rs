@@ -99,7 +99,10 @@ impl Tried {
         // The busier end limits the transfer rate.
         let inflight_bytes = measured.shared_here.max(measured.shared_there.min(carried_bytes as u64));
         let bytes = measured.bytes.saturating_add(inflight_bytes);
-        let outcome = measured.ended.outcome().filter(|_| is_fair(self.deadline_ms, bytes, gbps))?;
+        if !is_fair(self.deadline_ms, bytes, gbps) {
+            return None;
+        }
+        let outcome = measured.ended.outcome()?;
         Some(measured.sample(self.path.id.clone(), SampleKind::Transfer, outcome, inflight_bytes))
     }
 }

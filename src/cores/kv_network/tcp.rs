@@ -79,7 +79,7 @@ impl Retransmissions {
     }
 
     pub(super) fn lasting_excess(self) -> Option<f64> {
-        self.excess().filter(|_| self.bad_readings >= MIN_BAD_READINGS)
+        if self.bad_readings >= MIN_BAD_READINGS { self.excess() } else { None }
     }
 
     /// The share that was resent, if it is too high.

@@ -49,8 +49,11 @@ impl ReportCadence {
     /// intervals too. So regularity counts only while sessions are running, because then either kind of engine must
     /// report again.
     fn silent_at(&self, has_sessions: bool) -> Option<Mono> {
-        let last =
-            self.last.filter(|_| self.repeats >= REPEATS || (has_sessions && self.beats >= REGULAR_INTERVALS))?;
+        let is_regular = self.repeats >= REPEATS || (has_sessions && self.beats >= REGULAR_INTERVALS);
+        if !is_regular {
+            return None;
+        }
+        let last = self.last?;
         Some(last.plus_ms(self.pause_ms.saturating_mul(SILENT_AFTER_INTERVALS).max(MIN_SILENT_MS)))
     }
 }
@@ -73,7 +76,10 @@ impl Ledger {
     /// Returns the milliseconds since the engine's last report, if it counts as silent.
     #[must_use]
     pub fn engine_silent_ms(&self, now: Now) -> Option<u64> {
-        let last = self.habit.last.filter(|_| self.habit.silent)?;
+        if !self.habit.silent {
+            return None;
+        }
+        let last = self.habit.last?;
         Some(now.mono.ms_since(last))
     }
 
@@ -102,7 +108,7 @@ impl Ledger {
     }
 
     pub(super) fn silence_at(&self) -> Option<Mono> {
-        self.habit.silent_at(self.engine.active_sessions > 0).filter(|_| !self.habit.silent)
+        if self.habit.silent { None } else { self.habit.silent_at(self.engine.active_sessions > 0) }
     }
 
     /// Marks the engine as silent once its deadline has passed, and forces a publication.

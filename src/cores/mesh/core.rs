@@ -363,7 +363,10 @@ impl MeshCore {
             .iter()
             .filter(|member| member.state() != foca::State::Down)
             .all(|member| self.live.get(&member.id().name) == Some(member.id()));
-        let Some(identity) = foca::Identity::renew(self.membership.identity()).filter(|_| !unchanged) else { return };
+        if unchanged {
+            return;
+        }
+        let Some(identity) = foca::Identity::renew(self.membership.identity()) else { return };
         self.membership = Membership::new(identity.clone(), &self.timing, self.rng.random());
         out.push(Output::Renewed(identity));
         let mut effects = Effects::default();
@@ -402,7 +405,7 @@ impl Core for MeshCore {
         if self.left {
             return None;
         }
-        let sync = self.syncs.due().filter(|_| !self.live.is_empty());
+        let sync = if self.live.is_empty() { None } else { self.syncs.due() };
         [self.membership.deadline(), self.records.next_expiry(), self.own.due(), sync].into_iter().flatten().min()
     }
 

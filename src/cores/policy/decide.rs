@@ -86,9 +86,11 @@ fn decide_for(terms: &Terms<'_>, demand: Demand, candidates: &[Candidate]) -> De
         let mut readmitted = exclude::readmit_over_limit(terms.max_excluded_fraction, candidates, &assessments);
         if demand.takes_least_bad && readmitted.is_empty() && assessments.iter().all(|one| one.rank.is_none()) {
             readmitted.extend(exclude::least_bad(live, terms.tie, candidates, &assessments, |_, _| true));
-            let first = readmitted.first().and_then(|index| candidates.get(*index)).filter(|_| demand.requests_lease);
-            readmitted
-                .extend(first.and_then(|first| exclude::as_bad(live, terms.tie, first, candidates, &assessments)));
+            if demand.requests_lease
+                && let Some(first) = readmitted.first().and_then(|index| candidates.get(*index))
+            {
+                readmitted.extend(exclude::as_bad(live, terms.tie, first, candidates, &assessments));
+            }
         }
         for index in readmitted {
             if let (Some(candidate), Some(assessment)) = (candidates.get(index), assessments.get_mut(index)) {
@@ -100,7 +102,8 @@ fn decide_for(terms: &Terms<'_>, demand: Demand, candidates: &[Candidate]) -> De
     }
     let mut choice = Choice::among(&rules, candidates, &assessments);
     if let Some(live) = &rules.live
-        && let Some(chosen) = choice.chosen.filter(|_| demand.takes_least_bad)
+        && demand.takes_least_bad
+        && let Some(chosen) = choice.chosen
         && let Some(index) = slow::faster_alternative(live, terms.tie, chosen, candidates, &assessments)
         && let (Some(candidate), Some(assessment)) = (candidates.get(index), assessments.get_mut(index))
     {

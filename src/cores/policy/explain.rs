@@ -20,7 +20,9 @@ pub fn explain(record: &DecisionRecord) -> String {
     page.line(2, &demand(&record.workload));
     let has_costs = record.candidates.iter().any(|candidate| cost_text::recorded_cost_ms(candidate).is_some());
     let policy = record.candidates.iter().find_map(|candidate| candidate.selection_policy);
-    if let Some(policy) = policy.filter(|_| !record.id.is_of_gateway()) {
+    if !record.id.is_of_gateway()
+        && let Some(policy) = policy
+    {
         page.line(2, ranking(record.profile, policy));
         if has_costs {
             page.line(2, "among equally healthy candidates, the gateway's cost decides instead of load and tie-break");

@@ -87,7 +87,10 @@ impl PathEstimate {
     }
 
     pub(crate) fn cost(&self, is_admissible: bool) -> Option<u32> {
-        self.refused_cost_ms.filter(|_| !is_admissible).or(self.cost_ms).filter(|_| self.unavailable.is_none())
+        if self.unavailable.is_some() {
+            return None;
+        }
+        if is_admissible { self.cost_ms } else { self.refused_cost_ms.or(self.cost_ms) }
     }
 
     /// The cost for a class.

@@ -27,7 +27,7 @@ pub(super) struct Round {
 pub(super) fn decide(terms: &Terms<'_>, round: Round, candidates: &mut [Candidate]) -> Decision {
     let Round { is_first, is_from_gateway } = round;
     let mut decide_trusting = |ms: Option<u64>| {
-        let ms = ms.filter(|_| terms.profile == Profile::Mesh);
+        let ms = if terms.profile == Profile::Mesh { ms } else { None };
         // Skip paths with a failed transfer: there, `RejectedCapacity` means that a trial transfer is in flight.
         for candidate in
             candidates.iter_mut().filter(|one| is_full_report_stale(one, ms) && one.health.failed_bytes == 0)

@@ -187,7 +187,7 @@ impl Policy {
             asking.draft.predict(&path, predicted_ms);
         }
         // If Seam moves the bytes, the prediction already includes the host's inbound bytes, which spreads the load.
-        let token_time_ms = quote.token_time_ms.filter(|_| self.settings.mover == Mover::Engine);
+        let token_time_ms = if self.settings.mover == Mover::Engine { quote.token_time_ms } else { None };
         let new = Offer { lease, path, place, predicted_ms, sessions: quote.active_sessions, token_time_ms };
         let kept = match asking.offer.take() {
             None => new,

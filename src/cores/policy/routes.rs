@@ -146,7 +146,7 @@ impl Policy {
             workload,
             traceparent,
             costs: if self.settings.profile == Profile::Mesh { costs } else { Costs::default() },
-            forecast: forecast.filter(|_| self.settings.profile == Profile::Mesh),
+            forecast: if self.settings.profile == Profile::Mesh { forecast } else { None },
             refusals: Refusals::default(),
             answer: None,
             told: 0,

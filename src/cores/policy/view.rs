@@ -426,10 +426,13 @@ impl View {
             }
         }
         let median = |(pool, mut times): (&PoolName, Vec<f64>)| {
+            if times.len() < MEDIAN_HOSTS {
+                return None;
+            }
             times.sort_by(f64::total_cmp);
             // With two hosts, use the faster one's time as the median; otherwise the slower could never count as slow.
             let middle = if times.len() == 2 { 0 } else { times.len() / 2 };
-            let median = times.get(middle).copied().filter(|_| times.len() >= MEDIAN_HOSTS)?;
+            let median = *times.get(middle)?;
             Some((pool.clone(), median))
         };
         times.into_iter().filter_map(median).collect()

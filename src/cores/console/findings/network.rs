@@ -71,7 +71,7 @@ impl<'a> Findings<'a> {
     fn nics(&mut self, nics: &NicsByHost, is_blamed: impl Fn(&NodeName) -> bool) {
         let mut faults = Vec::new();
         for (node, nics) in nics {
-            let named = likely_cause(nics).filter(|_| is_blamed(node));
+            let named = if is_blamed(node) { likely_cause(nics) } else { None };
             let others = nics.iter().filter(|nic| Some(*nic) != named);
             for nic in others {
                 let Some(fault) = self.nic_fault(node, nic) else { continue };

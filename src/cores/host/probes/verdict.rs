@@ -56,7 +56,7 @@ impl Prober {
         }
         let Self { paths, rates, probes, bytes, sent, limits, canaries, .. } = self;
         let Some(path) = paths.get_mut(&probe.path.id) else { return Verdict::Withhold };
-        let round_started = path.latency.round_started().filter(|_| is_small);
+        let round_started = if is_small { path.latency.round_started() } else { None };
         // If this host stalled during the probe and no confirmation round is running, report the probe unconfirmed. The
         // health core discards it, but counts such probes to detect that the host is frozen.
         let expected = probe.expected.filter(|expected| {
