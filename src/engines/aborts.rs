@@ -104,9 +104,9 @@ struct Response<'a> {
 pub(crate) fn read_response(json: &[u8], has_raw_output: bool) -> (End, Option<Vec<u8>>) {
     let mut response: Response<'_> = serde_json::from_slice(json).unwrap_or_default();
     let Response { status, input_messages, output_messages, .. } = response.response.take().map_or(response, |it| *it);
-    let end = match (status, output_messages.filter(|_| has_raw_output)) {
+    let end = match (status, output_messages) {
         (Some("cancelled"), _) => End::Aborted,
-        (Some("completed"), Some(output)) => end_of(output),
+        (Some("completed"), Some(output)) if has_raw_output => end_of(output),
         _ => End::Whole,
     };
     let position = |value: &RawValue| {

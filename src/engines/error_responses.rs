@@ -80,8 +80,11 @@ pub(crate) fn names_field(body: &[u8], field: &str) -> bool {
 pub(crate) fn summary(status: u16, body: &[u8]) -> String {
     let body: Value = serde_json::from_slice(body).unwrap_or_default();
     let error = error_object(&body);
-    let message =
-        error.get("message").unwrap_or(error).as_str().filter(|_| !matches!(status, 401 | 403)).unwrap_or_default();
+    let message = if matches!(status, 401 | 403) {
+        ""
+    } else {
+        error.get("message").unwrap_or(error).as_str().unwrap_or_default()
+    };
     // vLLM begins some messages with an option's value in quotes.
     let message = message.strip_prefix('"').and_then(|rest| rest.split_once("\" ")).map_or(message, |(_, rest)| rest);
     let is_plain =

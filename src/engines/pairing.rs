@@ -47,9 +47,12 @@ impl Pairing {
 
     /// Describes the difference that makes two engines incompatible.
     pub(crate) fn difference(&self, other: &Self) -> String {
-        match self.conflicting_fact(other).filter(|_| self.connector == other.connector) {
-            Some((name, ours, theirs)) => format!("{name} {ours:?} and {theirs:?}"),
-            None => format!("connector {} and {}", self.connector.name(), other.connector.name()),
+        if self.connector == other.connector
+            && let Some((name, ours, theirs)) = self.conflicting_fact(other)
+        {
+            format!("{name} {ours:?} and {theirs:?}")
+        } else {
+            format!("connector {} and {}", self.connector.name(), other.connector.name())
         }
     }
 

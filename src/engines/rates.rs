@@ -154,8 +154,10 @@ impl RecentRates {
         // A request that runs alone stalls no other.
         let is_alone = self.samples.iter().all(|sample| sample.metrics.running <= 1);
         let own_tokens = start.unfinished_tokens + end.metrics.computed_tokens - start.metrics.computed_tokens;
-        let of_siblings = self.samples.iter().take(length).filter(|_| counts_siblings).map(|it| it.sibling_tokens);
-        let prompt_tokens = of_siblings.fold(if is_alone { 0.0 } else { own_tokens.max(0.0) }, f64::max);
+        let mut prompt_tokens = if is_alone { 0.0 } else { own_tokens.max(0.0) };
+        if counts_siblings {
+            prompt_tokens = self.samples.iter().take(length).map(|it| it.sibling_tokens).fold(prompt_tokens, f64::max);
+        }
         let per_step = prompt_tokens / (end.steps - start.steps);
         let bound = end.metrics.token_buckets.bound_of(&start.metrics.token_buckets, count_since(start) * CLEAN_SHARE);
         let ms = |seconds: f64| round(seconds.min(bound.unwrap_or(f64::MAX)) * 1e3);

@@ -105,7 +105,8 @@ fn filter_members(name: &str, value: &str, depth: u8) -> Option<String> {
         return None;
     }
     // An engine's parser may accept what this one does not, so an object that cannot be checked is emptied.
-    let Some(members) = serde_json::from_str::<BTreeMap<String, &RawValue>>(value).ok().filter(|_| depth > 0) else {
+    let members = if depth > 0 { serde_json::from_str::<BTreeMap<String, &RawValue>>(value).ok() } else { None };
+    let Some(members) = members else {
         return Some("{}".to_owned());
     };
     let (mut kept, mut is_changed) = (Vec::new(), false);

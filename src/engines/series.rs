@@ -27,7 +27,11 @@ pub(super) fn select<'a>(
 pub(super) fn values<'a>(text: &'a str, name: &'a str) -> impl Iterator<Item = f64> {
     memchr::memmem::find_iter(text.as_bytes(), name).filter_map(move |start| {
         let (before, rest) = text.split_at_checked(start)?;
-        let line = rest.lines().next().filter(|_| before.is_empty() || before.ends_with('\n'))?;
+        let starts_line = before.is_empty() || before.ends_with('\n');
+        if !starts_line {
+            return None;
+        }
+        let line = rest.lines().next()?;
         Series::parse(line).filter(|series| series.name == name).map(|series| series.value)
     })
 }

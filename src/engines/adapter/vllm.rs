@@ -122,8 +122,9 @@ fn parse_adapter_slots(text: &str, ranks: &RankMetrics) -> Option<AdapterSlots> 
     let newest = all.max_by(|one, other| one.value.total_cmp(&other.value))?;
     let is_current =
         newest.value < MIN_SUM_OF_TIMES && matches!(&ranks[..], [(_, only)] if only.running > 0 || only.waiting > 0);
-    let names = newest.label("running_lora_adapters").filter(|_| is_current).unwrap_or_default().split(',');
-    let in_use = names.filter(|name| !name.is_empty()).take(MAX_ADAPTERS_IN_USE).map(str::to_owned).collect();
+    let names = if is_current { newest.label("running_lora_adapters").unwrap_or_default() } else { "" };
+    let in_use =
+        names.split(',').filter(|name| !name.is_empty()).take(MAX_ADAPTERS_IN_USE).map(str::to_owned).collect();
     Some(AdapterSlots { count: newest.label("max_lora")?.parse().ok()?, includes_base: false, in_use })
 }
 
@@ -257,7 +258,9 @@ pub(crate) fn parse_metrics(text: &str) -> (RankMetrics, Facts, bool) {
     let (mut ranks, mut facts, mut lacks_prefix_cache) = (BTreeMap::<u32, Rank>::new(), Facts::new(), false);
     for series in series::select(text, "vllm:", |name| reader(name).is_some()) {
         let id = series.label("engine").and_then(|id| id.parse().ok()).unwrap_or(0);
-        if let Some(read) = reader(series.name).filter(|_| ranks.len() < MAX_RANKS || ranks.contains_key(&id)) {
+        if let Some(read) = reader(series.name)
+            && (ranks.len() < MAX_RANKS || ranks.contains_key(&id))
+        {
             let rank = ranks.entry(id).or_default();
             rank.has_nixl |= series.name.starts_with("nixl_");
             read(rank, &series);
@@ -283,7 +286,10 @@ pub(crate) fn parse_metrics(text: &str) -> (RankMetrics, Facts, bool) {
         };
     // A rank is selected by its position, so one that has some series but no request count yet must keep its place.
     let has_counts = ranks.values().any(|rank| rank.has_request_count);
-    (ranks.into_iter().filter(|_| has_counts).map(finish).collect(), facts, lacks_prefix_cache)
+    if !has_counts {
+        ranks.clear();
+    }
+    (ranks.into_iter().map(finish).collect(), facts, lacks_prefix_cache)
 }
 
 #[cfg(test)]

@@ -29,7 +29,10 @@ impl AdapterSlots {
         let mut guard = SlotGuard { slots: self.clone(), adapter: adapter.to_owned(), is_running: false };
         let start = |all: &mut BTreeMap<String, Requests>| {
             let others = all.iter().filter(|(name, requests)| *name != adapter && requests.running > 0).count();
-            let Some(own) = all.get_mut(adapter).filter(|_| others < limit) else { return false };
+            if others >= limit {
+                return false;
+            }
+            let Some(own) = all.get_mut(adapter) else { return false };
             *own = Requests { running: own.running + 1, waiting: own.waiting - 1 };
             true
         };

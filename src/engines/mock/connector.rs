@@ -16,7 +16,8 @@ use crate::engines::Version;
 pub(super) fn named_rank(route: Route, headers: &HeaderMap, body: &Value, options: &Options) -> Option<i64> {
     let header = || headers.get("x-data-parallel-rank")?.to_str().ok()?.trim().parse().ok();
     let number = |name| field(body, name).as_i64();
-    let by_room = || Some(room(body).filter(|_| options.role == Role::Prefill)? as i64 % options.ranks as i64);
+    let is_prefill = options.role == Role::Prefill;
+    let by_room = || if is_prefill { room(body).map(|room| room as i64 % options.ranks as i64) } else { None };
     let version = options.version.as_deref().and_then(Version::parse);
     match options.kind {
         Kind::Vllm if options.rust_frontend => header().map(|rank: i64| rank.saturating_sub(options.first_rank as i64)),

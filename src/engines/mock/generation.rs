@@ -203,7 +203,8 @@ impl Generation {
         let (shared, rank) = (&self.connection.shared, &self.rank);
         let acquire = |permits: &Arc<Semaphore>, count: usize| Arc::clone(permits).acquire_many_owned(count as u32);
         shared.wait_while(Some(rank), |faults| faults.sleep).await;
-        if let Some(limit) = shared.options.max_loras.filter(|_| shared.options.adapters.contains(&self.request.model))
+        if let Some(limit) = shared.options.max_loras
+            && shared.options.adapters.contains(&self.request.model)
         {
             self.adapter_slot = Some(rank.adapters.acquire(&self.request.model, limit.get()).await);
         }

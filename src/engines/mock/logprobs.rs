@@ -30,7 +30,7 @@ impl Logprobs {
         let tokens: Vec<_> = scored.iter().map(|(_, token)| text_of(&[*token])).collect();
         let values: Vec<_> = scored.iter().map(|(value, _)| *value).collect();
         let top = tokens.iter().zip(&values).map(|(token, value)| value.map(|value| json!({token: value})));
-        let top: Vec<_> = top.filter(|_| self.top > 0).collect();
+        let top: Vec<_> = if self.top > 0 { top.collect() } else { Vec::new() };
         json!({"text_offset": vec![-1; tokens.len()], "token_logprobs": values, "tokens": tokens, "top_logprobs": top})
     }
 
@@ -45,7 +45,7 @@ impl Logprobs {
 
 /// Pairs each prompt token with its logprob. The first token has none.
 fn scored_prompt(tokens: &[u32]) -> impl Iterator<Item = (Option<f64>, u32)> {
-    scored_output(tokens).enumerate().map(|(index, (value, token))| (value.filter(|_| index > 0), token))
+    scored_output(tokens).enumerate().map(|(index, (value, token))| (if index > 0 { value } else { None }, token))
 }
 
 fn scored_output(tokens: &[u32]) -> impl Iterator<Item = (Option<f64>, u32)> {

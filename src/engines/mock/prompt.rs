@@ -56,8 +56,9 @@ impl Tokenizer<'_> {
         // The start of the assistant's turn is tokenized by itself, as the model has generated it.
         let (last, earlier) = messages.split_last()?;
         let is_continued = field(body, "continue_final_message") == true;
-        if let Some(start) =
-            field(last, "content").as_str().filter(|_| is_continued && field(last, "role") == "assistant")
+        if is_continued
+            && field(last, "role") == "assistant"
+            && let Some(start) = field(last, "content").as_str()
         {
             let turn = self.chat(&without_continuation(body), earlier).into_iter().chain(self.text(start));
             return self.prompt(turn.flat_map(|part| part.tokens).collect());

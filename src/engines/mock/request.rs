@@ -118,7 +118,7 @@ impl Route {
             _ => return Ok(None),
         };
         // SGLang's decode engine never sees the logits of the prompt.
-        let prompt_from = prompt_from.filter(|_| (options.kind, options.role) != (Kind::Sglang, Role::Decode));
+        let prompt_from = if (options.kind, options.role) == (Kind::Sglang, Role::Decode) { None } else { prompt_from };
         Ok(top.map(|top| Logprobs { top, prompt_from }))
     }
 }
@@ -165,7 +165,7 @@ impl Request {
         let tokenizer = Tokenizer { model, block_tokens: options.block_tokens };
         // vLLM's decode leg can take the prefill leg's tokens in place of rendering the messages again.
         let rendered = tokenizer.ids(field(field(body, "kv_transfer_params"), "prompt_token_ids"));
-        let rendered = rendered.filter(|_| options.takes_chat_ids());
+        let rendered = if options.takes_chat_ids() { rendered } else { None };
         let is_rendered = rendered.is_some()
             || flag(body, "continue_final_message")?
             || body.pointer("/prompt/0").is_some_and(Value::is_number);
@@ -182,7 +182,8 @@ impl Request {
         let choices = count(route.sampling(body), "n", 1)?.unwrap_or(1);
         // The model ends at the same point if the start of its output comes back as part of the prompt.
         let own_length = || {
-            let generated = prompts.first().filter(|_| is_rendered).map_or(0, |it| tokenizer.generated_tokens(it));
+            let generated =
+                if is_rendered { prompts.first().map_or(0, |it| tokenizer.generated_tokens(it)) } else { 0 };
             options.output_tokens.saturating_sub(generated).max(1)
         };
         let output_tokens = max_tokens.unwrap_or_else(own_length);

@@ -79,9 +79,11 @@ impl Responder {
         let mut events = String::new();
         if first == 0 {
             self.start().await?;
-            for index in (0..self.generation.sequences.len()).filter(|_| route == Route::Chat) {
-                let delta = r#""delta":{"role":"assistant","content":""},"logprobs":null,"finish_reason":null"#;
-                events += &self.chunk(&format!(r#"{{"index":{index},{delta}}}"#), &self.prompt_ids(0));
+            if route == Route::Chat {
+                for index in 0..self.generation.sequences.len() {
+                    let delta = r#""delta":{"role":"assistant","content":""},"logprobs":null,"finish_reason":null"#;
+                    events += &self.chunk(&format!(r#"{{"index":{index},{delta}}}"#), &self.prompt_ids(0));
+                }
             }
         }
         self.generation.advance().await;
@@ -227,8 +229,13 @@ impl Responder {
     /// The member `prompt_token_ids` with a leading comma, if the request asked for it.
     fn prompt_ids(&self, index: usize) -> String {
         let request = &self.generation.request;
-        let prompt = request.prompts.get(index).filter(|_| request.return_token_ids);
-        prompt.map(|prompt| format!(r#","prompt_token_ids":{}"#, id_list(&prompt.tokens))).unwrap_or_default()
+        if request.return_token_ids
+            && let Some(prompt) = request.prompts.get(index)
+        {
+            format!(r#","prompt_token_ids":{}"#, id_list(&prompt.tokens))
+        } else {
+            String::new()
+        }
     }
 
     fn usage(&self) -> String {

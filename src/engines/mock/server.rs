@@ -183,7 +183,8 @@ async fn generate(
     let (shared, process) = (&connection.shared, &connection.process);
     let options = &shared.options;
     let in_flight = if is_trial(head) { &process.trials_in_flight } else { &process.in_flight }.add(1);
-    let text = bytes.strip_prefix("\u{feff}".as_bytes()).filter(|_| options.kind == Kind::Vllm).unwrap_or(bytes);
+    let text: &[u8] =
+        if options.kind == Kind::Vllm { bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes) } else { bytes };
     let body: Value = serde_json::from_slice(text).unwrap_or_default();
     let rank = process.pick_rank(named_rank(route, &head.headers, &body, options), options.kind);
     lock(&shared.log).record(head, bytes, Leg::from_body(&body, options), rank.as_ref().ok().map(|rank| rank.index));
@@ -206,7 +207,9 @@ async fn generate(
         }
         Err(error) => {
             // vLLM reads the transfer parameters only of a request that fits its schema.
-            if let Some(source) = rejected_source(&body, options).filter(|_| !error.message.starts_with(SCHEMA_ERROR)) {
+            if !error.message.starts_with(SCHEMA_ERROR)
+                && let Some(source) = rejected_source(&body, options)
+            {
                 source.release().await;
             }
             return failure(error);

@@ -158,7 +158,8 @@ pub(super) struct ReleaseGuard {
 impl Drop for ReleaseGuard {
     fn drop(&mut self) {
         // A process that was killed notifies nobody.
-        if let Some(source) = self.source.take().filter(|_| !self.process.exit.is_cancelled())
+        if let Some(source) = self.source.take()
+            && !self.process.exit.is_cancelled()
             && self.process.releases.get() < MAX_RELEASES
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
