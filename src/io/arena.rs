@@ -241,7 +241,11 @@ impl Arena {
     fn range(&self, offset: u64, length: usize) -> Result<usize, OutOfArena> {
         let bytes = length as u64;
         let fits = offset.checked_add(bytes).is_some_and(|end| end <= self.size);
-        usize::try_from(offset).ok().filter(|_| fits).ok_or(OutOfArena { offset, bytes, size: self.size })
+        if fits && let Ok(start) = usize::try_from(offset) {
+            Ok(start)
+        } else {
+            Err(OutOfArena { offset, bytes, size: self.size })
+        }
     }
 }
 

@@ -31,8 +31,7 @@ pub(crate) fn normalize_integers(json: &[u8]) -> Cow<'_, [u8]> {
                 let is_part = |byte: &&u8| matches!(byte, b'0'..=b'9' | b'.' | b'e' | b'E' | b'+' | b'-');
                 let number = rest.get(..rest.iter().take_while(is_part).count()).unwrap_or_default();
                 let has_more = number.iter().any(|byte| !byte.is_ascii_digit());
-                let text = std::str::from_utf8(number).ok().filter(|_| has_more);
-                if let Some(whole) = text.and_then(parse_integer) {
+                if has_more && let Some(whole) = std::str::from_utf8(number).ok().and_then(parse_integer) {
                     plain.extend_from_slice(json.get(taken..at).unwrap_or_default());
                     let end = plain.len() + number.len();
                     // Writing to a `Vec` cannot fail.

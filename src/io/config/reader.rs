@@ -104,7 +104,7 @@ pub(super) fn read_without<'t, T: DeserializeOwned>(
         let (key, found) = span.as_ref().and_then(|span| find(root.get_ref(), span, "")).unwrap_or_default();
         if !is_follow_up(error.message(), &key, &problems) {
             problems.push(Problem {
-                line: span.as_ref().filter(|_| !key.is_empty()).map(|span| line_of(text, span.start)),
+                line: if key.is_empty() { None } else { span.as_ref().map(|span| line_of(text, span.start)) },
                 detail: explain(error.message(), &key, &found),
                 key,
             });

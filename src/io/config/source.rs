@@ -139,7 +139,8 @@ impl ConfigSource {
         // A gateway's file without `[node]` needs no more keys than its flags do.
         let is_bare = |table: &Table| table.contains_key("gateway") && !table.contains_key("node");
         let needs_defaults = self.file.is_none() || table.as_ref().is_some_and(is_bare);
-        let Some(mut table) = table.filter(|_| has_overrides || needs_defaults) else {
+        let table = if has_overrides || needs_defaults { table } else { None };
+        let Some(mut table) = table else {
             // Parse the original text, so that errors keep their line numbers.
             return Ok(AgentConfig {
                 source: self.clone(),
@@ -174,11 +175,12 @@ impl ConfigSource {
         let sets_section = table.contains_key("engine") || self.settings.iter().any(|(key, _)| key == "engine.url");
         let mut defaults = Table::new();
         for (key, value) in self.address_settings().iter().chain(&self.settings) {
-            match key.strip_prefix("engine.").filter(|_| !sets_section) {
-                Some(key) => set(&mut defaults, key, value.clone()),
-                None => set(table, key, value.clone()),
-            }
-            .map_err(|detail| (key.clone(), detail))?;
+            let result = if !sets_section && let Some(key) = key.strip_prefix("engine.") {
+                set(&mut defaults, key, value.clone())
+            } else {
+                set(table, key, value.clone())
+            };
+            result.map_err(|detail| (key.clone(), detail))?;
         }
         for entry in table.get_mut("engines").and_then(Value::as_array_mut).into_iter().flatten() {
             entry.as_table_mut().into_iter().for_each(|entry| entry.extend(defaults.clone()));

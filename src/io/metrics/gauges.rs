@@ -194,8 +194,10 @@ fn render_pairs(registry: &Registry, pairs: &[PairView], drained: &BTreeSet<Node
         }
         registry.gauge("seam_path_severity", labels).set(health.state.severity());
         // Agents score their own hosts. Of their pairs, only those with a gray rank are here.
-        for end in [(source, "source"), (peer, "destination")].into_iter().filter(|_| !has_agents) {
-            scores.entry(end).or_default().push(health.gfs);
+        if !has_agents {
+            for end in [(source, "source"), (peer, "destination")] {
+                scores.entry(end).or_default().push(health.gfs);
+            }
         }
     }
     for ((engine, perspective), scores) in scores {

@@ -124,7 +124,7 @@ impl Secret {
                 ),
             });
         };
-        let value = |digit: char| digit.to_digit(16).filter(|_| !digit.is_ascii_uppercase());
+        let value = |digit: char| if digit.is_ascii_uppercase() { None } else { digit.to_digit(16) };
         let Some(values) = digits.chars().map(value).collect::<Option<Vec<_>>>() else {
             return Err(format!("found a character other than 0-9 and a-f after {PREFIX}"));
         };

@@ -38,9 +38,11 @@ impl HostNics {
             readings.extend(names.into_iter().map(|name| missing_port(name, rdma_layer.clone())));
         }
         // Storage and management networks have rates of their own, so their ports are compared with no others.
-        for port in readings.iter_mut().filter(|_| rdma_layer.is_some()) {
-            let serves_gpus = self.gpus.is_empty() || self.gpus.contains_key(&port.name);
-            port.model.take_if(|_| port.rdma_layer.is_none() || !serves_gpus);
+        if rdma_layer.is_some() {
+            for port in &mut readings {
+                let serves_gpus = self.gpus.is_empty() || self.gpus.contains_key(&port.name);
+                port.model.take_if(|_| port.rdma_layer.is_none() || !serves_gpus);
+            }
         }
         let required = Vec::from_iter(required.iter().chain(self.gpus.keys()).cloned());
         let mut nics = self.monitor.update(now, &readings, &required);

@@ -39,9 +39,12 @@ impl Table {
         for (format, names) in FORMATS {
             if let [Some(arrival), Some(input), Some(output)] = names.map(column) {
                 let includes_media = !names.contains(&"text_tokens");
-                let media =
-                    MEDIA.into_iter().filter(|_| !includes_media).filter_map(|name| Some((column(name)?, name)));
-                let (columns, media) = ([arrival, input, output], media.collect());
+                let media = if includes_media {
+                    Vec::new()
+                } else {
+                    MEDIA.into_iter().filter_map(|name| Some((column(name)?, name))).collect()
+                };
+                let columns = [arrival, input, output];
                 return Ok((format, Self { lines, fields, names, columns, media }));
             }
         }
@@ -92,7 +95,7 @@ impl Table {
 /// Parses an arrival as milliseconds since the trace's own origin, or since 1970 for a date, which is in UTC.
 fn arrival_ms(text: &str) -> Option<f64> {
     if let Some(seconds) = number(text) {
-        return Some(seconds * 1_000.0).filter(|_| seconds < SECONDS_BELOW);
+        return if seconds < SECONDS_BELOW { Some(seconds * 1_000.0) } else { None };
     }
     let text = text.strip_suffix("+00:00").unwrap_or(text);
     let date = humantime::parse_rfc3339_weak(text).ok()?;

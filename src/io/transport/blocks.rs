@@ -146,8 +146,13 @@ impl Reader {
     pub(super) async fn next(&mut self, arena: &Arena) -> Result<Part, PathError> {
         let taken = self.taken;
         let is_available = |supplied: &Supplied| supplied.is_complete || supplied.extents.len() > taken;
-        let waits = self.waits.as_deref().filter(|_| !is_available(&self.supplied.borrow()));
-        let _waiting = waits.map(Waits::begin);
+        let _waiting = if let Some(waits) = self.waits.as_deref()
+            && !is_available(&self.supplied.borrow())
+        {
+            Some(waits.begin())
+        } else {
+            None
+        };
         let withdrawn = |_| PathError::Local("the source withdrew the remaining blocks".to_owned());
         let supplied = self.supplied.wait_for(is_available).await.map_err(withdrawn)?;
         let left = supplied.extents.get(taken..).unwrap_or_default();

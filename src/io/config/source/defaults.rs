@@ -136,9 +136,10 @@ fn gateway(table: &Table, host: &impl Host) -> Defaults {
 fn agent_name(table: &Table, engine: &Table, host: &impl Host) -> NodeName {
     let shares_host = mesh_bind(table).is_some_and(|bind| bind.port() != DEFAULT_MESH_PORT);
     let url = engine.get("url").and_then(|url| url.as_str()?.parse::<EngineUrl>().ok());
-    match url.filter(|_| shares_host) {
-        Some(url) => NodeName::sanitized(&format!("{}-{}", host.name(), url.port())),
-        None => NodeName::sanitized(&host.name()),
+    if shares_host && let Some(url) = url {
+        NodeName::sanitized(&format!("{}-{}", host.name(), url.port()))
+    } else {
+        NodeName::sanitized(&host.name())
     }
 }
 

@@ -126,7 +126,7 @@ pub(super) async fn query(dialer: &Dialer, peer: &Peer, start: Instant, deadline
         // Further bytes are ignored, so that a later release can append fields.
         let mut report = [0; REPORT_BYTES];
         let has_report = reply == Reply::Echo && incoming.read_exact(&mut report).await.is_ok();
-        Ok(ResponderLoad::decode(&report).filter(|_| has_report))
+        Ok(if has_report { ResponderLoad::decode(&report) } else { None })
     };
     dialer.run(peer, Purpose::Small, &deadline, exchange).await.ok().flatten()
 }

@@ -203,7 +203,9 @@ async fn land(
                 let payload = part.take(&mut piece, landing.left())?;
                 let landed = arena.scatter(&mut landing, &payload)?;
                 counters.received_bytes.fetch_add(landed as u64, Ordering::Relaxed);
-                if let Some(out) = parts.as_deref_mut().filter(|_| part.is_over()) {
+                if let Some(out) = parts.as_deref_mut()
+                    && part.is_over()
+                {
                     // Fails only if the sender is gone or has stopped reading.
                     let _ = send_reply(out, &Reply::Came).await;
                 }

@@ -111,7 +111,7 @@ fn file(named: &Path) -> Result<PathBuf, LibraryError> {
     // Prefer the standard name.
     names.sort_by_key(|name| (name != NAME, name.clone()));
     let is_file = named.file_name().and_then(|name| name.to_str()).is_some_and(is_one);
-    let folder = named.parent().filter(|_| is_file).unwrap_or(named);
+    let folder = if is_file { named.parent().unwrap_or(named) } else { named };
     let missing = || LibraryError::Missing { looked_in: folder.display().to_string() };
     names.first().map(|name| named.join(name)).ok_or_else(missing)
 }
