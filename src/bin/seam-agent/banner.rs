@@ -51,7 +51,7 @@ impl Banner {
         if !self.is_from_flags && engines.iter().all(|engine| engine.agent.is_some()) {
             return;
         }
-        let (gateway, mesh) = (agent.gateway_addr(), agent.mesh_addr().filter(|_| self.uses_secret));
+        let (gateway, mesh) = (agent.gateway_addr(), if self.uses_secret { agent.mesh_addr() } else { None });
         let addresses = Addresses { gateway, mesh, api: agent.api_addr(), metrics: agent.metrics_addr() };
         let status = agent.service().status().await.ok();
         let discovery_notes = Vec::from_iter(status.iter().flat_map(Status::discovery_notes));

@@ -173,8 +173,10 @@ impl Cli {
             source.set_engine_key(key);
         }
         let mut settings = self.router.settings(self.host);
-        let of_gateway = self.router.wait_setting().into_iter().chain(self.router.ranks_setting());
-        settings.extend(of_gateway.filter(|_| !self.mesh.is_agent()));
+        if !self.mesh.is_agent() {
+            settings.extend(self.router.wait_setting());
+            settings.extend(self.router.ranks_setting());
+        }
         settings.extend(self.discovery.settings().map_err(usage_error)?);
         settings.extend(self.allow_worker_changes.then(|| "gateway.allow_worker_changes=true".to_owned()));
         // Quoted, so that a name such as 2026 or true stays a path.

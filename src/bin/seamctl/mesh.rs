@@ -146,8 +146,9 @@ pub(crate) async fn top(agent: Agent) -> Result<(), Failure> {
 /// appends.
 fn screen(text: &str) -> String {
     let out = std::io::stdout();
-    let window = rustix::termios::tcgetwinsize(&out).ok().filter(|size| size.ws_row > 1 && size.ws_col > 0);
-    let Some(window) = window.filter(|_| out.is_terminal() && paint::term_supports_escapes()) else {
+    let can_redraw = out.is_terminal() && paint::term_supports_escapes();
+    let window = if can_redraw { rustix::termios::tcgetwinsize(&out).ok() } else { None };
+    let Some(window) = window.filter(|size| size.ws_row > 1 && size.ws_col > 0) else {
         return format!("{text}\n");
     };
     let mut rows_left = usize::from(window.ws_row) - 1;

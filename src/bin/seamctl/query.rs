@@ -67,7 +67,9 @@ pub(crate) fn with_agent_flags_last(mut arguments: Vec<OsString>) -> Vec<OsStrin
         command += width;
     }
     let end = arguments.iter().position(|argument| argument == "--").unwrap_or(arguments.len());
-    if let Some(options) = arguments.get_mut(1..end).filter(|_| command < end) {
+    if command < end
+        && let Some(options) = arguments.get_mut(1..end)
+    {
         options.rotate_left(command - 1);
     }
     arguments
@@ -104,8 +106,8 @@ pub(crate) async fn members(flags: QueryFlags) -> Result<(), Failure> {
             state(member, host),
             roles.join(", "),
             or_dash(member.pool.as_ref()),
-            or_dash(member.sessions.filter(|_| is_known).map(|(active, max)| format!("{active}/{max}"))),
-            or_dash(kv_free.filter(|_| is_known)),
+            or_dash(if is_known { member.sessions.map(|(active, max)| format!("{active}/{max}")) } else { None }),
+            or_dash(if is_known { kv_free } else { None }),
             member.mesh_addr.clone(),
         ]
     });

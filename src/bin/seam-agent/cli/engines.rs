@@ -80,7 +80,9 @@ fn parse_engine(url: &str, role: EngineRole, port: Option<&str>) -> Result<Engin
 
 /// Parses an engine URL; `HOST:PORT` means HTTP. Errors leave out the parts of a URL that can hold a secret.
 fn parse_url(text: &str) -> Result<EngineUrl, String> {
-    if let Some((url, _)) = text.split_once('?').filter(|_| !text.contains('@')) {
+    if !text.contains('@')
+        && let Some((url, _)) = text.split_once('?')
+    {
         return Err(format!("found {url:?} with a query; remove the query"));
     }
     if let Some((url, after)) = text.rsplit_once('@') {

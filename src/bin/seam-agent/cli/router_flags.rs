@@ -115,7 +115,10 @@ impl RouterFlags {
 
     /// A timeout of zero turns off another router's own queue. In Seam it would refuse what the engines would queue.
     pub(super) fn wait_warning(&self) -> Option<String> {
-        let found = self.queue_timeout_secs.as_ref().filter(|_| self.wait_setting().is_none())?;
+        if self.wait_setting().is_some() {
+            return None;
+        }
+        let found = self.queue_timeout_secs.as_ref()?;
         Some(format!("ignoring --queue-timeout-secs: found {found}, allowed more than 0; gateway.wait limits the wait"))
     }
 

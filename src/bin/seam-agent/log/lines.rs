@@ -59,7 +59,10 @@ impl<W: Write + Send + 'static> Lines<W> {
         }
         let now = Instant::now();
         let is_soon = buffer.since.replace(now).is_some_and(|since| now < since + BATCH_WINDOW);
-        let Some(runtime) = Handle::try_current().ok().filter(|_| is_soon) else { return self.write(&mut buffer) };
+        if !is_soon {
+            return self.write(&mut buffer);
+        }
+        let Ok(runtime) = Handle::try_current() else { return self.write(&mut buffer) };
         buffer.is_flush_scheduled = true;
         drop(buffer);
         runtime.spawn(async {

@@ -82,7 +82,7 @@ fn row(engine: &EngineView) -> [String; 10] {
         format!("{healthy}/{}", ranks.len()),
         engine.requests().to_string(),
         or_dash((is_up && capacity > 0.0).then(|| format!("{:.0} %", 100.0 * used / capacity))),
-        or_dash(token_time.filter(|_| is_up).map(|ms| format!("{ms:.1} ms"))),
+        or_dash(if is_up { token_time.map(|ms| format!("{ms:.1} ms")) } else { None }),
         engine.agent.as_ref().map_or_else(|| "gateway".to_owned(), |agent| format!("agent {agent}")),
     ]
 }

@@ -45,7 +45,7 @@ pub(super) fn write(resolved: &Resolved, out: &Path, force: bool) -> Result<Stri
     let differs = |(name, text): &&(&str, String)| {
         out.join(name).exists() && std::fs::read(out.join(name)).ok().as_deref() != Some(text.as_bytes())
     };
-    if let Some((name, _)) = contents.iter().find(differs).filter(|_| !force) {
+    if !force && let Some((name, _)) = contents.iter().find(differs) {
         return Err(exists(&out.join(name)));
     }
     let is_for_service = is_system_wide(&setup.dir) && rustix::process::geteuid().is_root();

@@ -135,7 +135,9 @@ impl Cat {
 
     fn line(&self, incarnation: &Life, item: &Item, entry: &Entry) -> Result<Value, Error> {
         let (mut entry, costs) = (self.entry(entry)?, seam::unstable::gateway_costs(item));
-        if let Some(fields) = entry.as_object_mut().filter(|_| !costs.is_empty()) {
+        if !costs.is_empty()
+            && let Some(fields) = entry.as_object_mut()
+        {
             fields.insert("costs".to_owned(), json!(costs));
         }
         Ok(json!({

@@ -102,7 +102,9 @@ impl Tally {
         if let Some(outcome) = outcome {
             *self.decisions.entry(outcome.as_str()).or_default() += 1;
         }
-        if let Some(error) = error.filter(|_| self.errors.len() < MAX_ERRORS) {
+        if let Some(error) = error
+            && self.errors.len() < MAX_ERRORS
+        {
             self.errors.push(error);
         }
     }

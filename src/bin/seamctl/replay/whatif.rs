@@ -233,9 +233,9 @@ fn changed(replay: &Replay, rules: Option<config::Rules>) -> Rules {
         },
         // A file with only the policy table overrides the keys that it sets; the rest stay as recorded.
         Some(said) => Rules {
-            profile: Some(profile).filter(|_| said.profile || replay.profile.is_some()),
+            profile: if said.profile || replay.profile.is_some() { Some(profile) } else { None },
             workloads: arcs(policy.workloads.iter().map(WorkloadConfig::workload).collect()),
-            max_excluded_fraction: Some(policy.max_excluded_fraction).filter(|_| said.max_excluded_fraction),
+            max_excluded_fraction: if said.max_excluded_fraction { Some(policy.max_excluded_fraction) } else { None },
             thresholds: Some(policy.thresholds),
             named: Some(said.thresholds),
         },
