@@ -327,8 +327,8 @@ impl Replay {
             };
             player.tally.count(&facts, chosen.and_then(state));
             names.push(chosen.and_then(|index| candidates.get(index)).map(|one| one.target.pool.as_str()));
-            let row = chosen.and_then(|index| request.rows.get(index)).filter(|_| player.baseline.is_some());
-            if let Some(row) = row
+            if player.baseline.is_some()
+                && let Some(row) = chosen.and_then(|index| request.rows.get(index))
                 && let Some(pool) = self.pools.get(row.pool)
             {
                 self.chosen += 1;

@@ -131,12 +131,14 @@ impl Balancers {
             && let Some(attempt) = self.waiting.get_mut(host).and_then(VecDeque::pop_front)
         {
             let is_wanted = !run.has_timed_out(attempt.request) && reaches(run, attempt.route);
-            let write = run.request(attempt.request).filter(|_| is_wanted).and_then(|request| {
+            let write = if is_wanted && let Some(request) = run.request(attempt.request) {
                 // As in an agent, an attempt gets half of the remaining time budget, and the last attempt gets all of
                 // it.
                 let deadline_ms = request.budget_ms() >> (attempt.failed.len() as u32 + 1).min(ATTEMPTS - 1);
-                run.world.write(run.paths.get(&attempt.route)?, request.bytes, deadline_ms)
-            });
+                run.paths.get(&attempt.route).and_then(|path| run.world.write(path, request.bytes, deadline_ms))
+            } else {
+                None
+            };
             match write {
                 Some(write) => {
                     run.mark_sent(attempt.request, attempt.route);

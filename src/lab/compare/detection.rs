@@ -41,8 +41,11 @@ impl Detection {
         let slow_from = script.case.plan.policy.thresholds.token_time_degraded;
         for candidate in &record.candidates {
             let is_slow = candidate.capacity.token_time_ratio.is_some_and(|ratio| ratio >= slow_from);
-            let path = candidate.target.path.as_ref().filter(|_| is_slow || candidate.blame.is_some());
-            let Some(path) = path.filter(|_| script.schedule.fault.contains(&now_ms)) else { continue };
+            let is_accused = is_slow || candidate.blame.is_some();
+            if !is_accused || !script.schedule.fault.contains(&now_ms) {
+                continue;
+            }
+            let Some(path) = candidate.target.path.as_ref() else { continue };
             let injection = self.injection_on(script, path, now_ms, GRACE_MS).map(|(_, injection)| injection);
             if is_slow && matches!(injection, Some(Injection::SlowEngine(..))) {
                 self.slow_ms.get_or_insert(now_ms);

@@ -205,7 +205,8 @@ impl<'a> Run<'a> {
 
     /// Records that a request's KV has arrived. Returns whether its session starts; it does not if the client left.
     pub(super) fn start_session(&mut self, number: usize, host: usize) -> bool {
-        let Some(request) = self.request(number).filter(|_| !self.has_timed_out(number)) else {
+        let request = if self.has_timed_out(number) { None } else { self.request(number) };
+        let Some(request) = request else {
             self.open -= 1;
             return false;
         };

@@ -136,8 +136,8 @@ pub struct Fate {
 
 impl Audit {
     pub(super) fn record_decision(&mut self, now_ns: u64, record: Arc<DecisionRecord>, faulty: bool) {
-        let chosen = record.candidates.iter().find(|candidate| candidate.chosen).filter(|_| record.lease.is_some());
-        if let Some(candidate) = chosen
+        if record.lease.is_some()
+            && let Some(candidate) = record.candidates.iter().find(|candidate| candidate.chosen)
             && let Some(path) = candidate.target.path.clone()
         {
             let placed = Placed {

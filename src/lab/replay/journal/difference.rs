@@ -97,8 +97,8 @@ impl Wrong {
         // If the lengths differ, outputs at the same index may be unrelated.
         let comparable = recorded.len() == replayed.len();
         let pair = recorded.iter().zip(replayed).find(|(recorded, replayed)| differ(recorded, replayed));
-        match pair.filter(|_| comparable) {
-            Some((was, is)) if std::mem::discriminant(was) == std::mem::discriminant(is) => {
+        match pair {
+            Some((was, is)) if comparable && std::mem::discriminant(was) == std::mem::discriminant(is) => {
                 let (fields, more) = fields(was, is);
                 Self::Said { what: name(was), fields, more }
             }

@@ -89,7 +89,7 @@ fn rows(mut requests: Vec<Request>) -> impl Iterator<Item = TraceRow> {
     let (mut ids, mut next_id) = (HashMap::new(), 0..);
     requests.into_iter().map(move |Request { ts, demand, prompt_tokens, output_tokens, .. }| {
         let input_length = prompt_tokens.unwrap_or(demand.tokens).clamp(1, MAX_INPUT_TOKENS);
-        let ratio = ratios.get(&demand.model).filter(|_| demand.is_text).copied().unwrap_or(1.0);
+        let ratio = if demand.is_text { ratios.get(&demand.model).copied().unwrap_or(1.0) } else { 1.0 };
         let id_of = |block: u64| {
             let end = block * BLOCK_TOKENS;
             let mut fresh = || next_id.next().unwrap_or_default();

@@ -48,7 +48,10 @@ impl World {
         let mut met = false;
         for seed in SEEDS {
             let alive = self.nodes.get(seed).filter(|host| host.is_running()).map(|host| host.name.clone());
-            if let Some(name) = alive.filter(|_| node != seed && self.network.connects_both(node, seed)) {
+            if let Some(name) = alive
+                && node != seed
+                && self.network.connects_both(node, seed)
+            {
                 met = true;
                 self.post(node, Told::Mesh(Input::SeedSeen { node: name, addr: mesh_address(seed) }));
             }

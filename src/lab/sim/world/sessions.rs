@@ -46,7 +46,7 @@ impl World {
     /// Resets the engine when its agent dies, unless engines report their status.
     pub(super) fn process_died(&mut self, node: usize) {
         let reports = self.settings.engine_word_ms.is_some();
-        if let Some(host) = self.nodes.get_mut(node).filter(|_| !reports) {
+        if !reports && let Some(host) = self.nodes.get_mut(node) {
             host.engine = Engine::default();
         }
     }

@@ -49,7 +49,10 @@ impl World {
     fn attempt(&mut self, node: usize, transfer: LeaseId, plan: Plan) {
         let path = plan.path.id.clone();
         let bytes = self.cores_mut(node).and_then(|cores| cores.transfers.get(&transfer)).map_or(0, |t| t.bytes);
-        let Some(to) = self.index_of(&path.destination).filter(|_| bytes > 0) else { return };
+        if bytes == 0 {
+            return;
+        }
+        let Some(to) = self.index_of(&path.destination) else { return };
         if self.rails.writes.len() >= MAX_WRITES {
             self.audit.writes_refused += 1;
             return;

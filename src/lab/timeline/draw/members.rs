@@ -111,7 +111,10 @@ fn presence(facts: &Facts, member: &Member, window: Window) -> Vec<(u64, u64, us
             while let Some((_, then)) = changes.next_if(|(change, _)| change <= at) {
                 state = *then;
             }
-            match state.filter(|_| *at < end) {
+            if *at >= end {
+                continue;
+            }
+            match state {
                 Some(true) => votes.0 += 1,
                 Some(false) => votes.1 += 1,
                 None => {}
