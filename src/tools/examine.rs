@@ -82,7 +82,7 @@ fn engine(survey: &Survey, view: &EngineView, status: &EngineStatus) -> EngineRe
         is_busy: survey.busy.contains(&view.name),
         output,
         answers: Answers { right: count(Grade::Right), wrong: count(Grade::Wrong) },
-        sample: sample.filter(|_| matches!(output, Output::Wrong | Output::Doubtful)),
+        sample: if matches!(output, Output::Wrong | Output::Doubtful) { sample } else { None },
         token: None,
         prefill: None,
         settings: if view.state == State::Up { settings::of(status, model) } else { BTreeMap::new() },

@@ -71,9 +71,10 @@ async fn examine_one(spec: &EngineSpec) -> Vec<Finding> {
     let polled = Poller::new(spec).poll(spec, &checker.credentials, Now::default).await;
     let expects_nixl = polled.status.pairing.connector.returns_parameters() && spec.entry.role != EngineRole::Both;
     let is_prefill = spec.roles.contains(&Role::Prefill) && !polled.status.aggregated_only;
-    let bootstrap = match polled.status.pairing.bootstrap.as_ref().filter(|_| is_prefill) {
-        Some((host, port)) => Some(bootstrap(host, *port).await),
-        None => None,
+    let bootstrap = if is_prefill && let Some((host, port)) = &polled.status.pairing.bootstrap {
+        Some(bootstrap(host, *port).await)
+    } else {
+        None
     };
     let is_closed = bootstrap.as_ref().is_some_and(|finding| finding.remedy.is_some());
     match polled.health {

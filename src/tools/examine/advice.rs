@@ -166,7 +166,10 @@ fn pair_problems(engines: &[EngineResult], pairs: &[PairResult]) -> Vec<String> 
 }
 
 fn wanted_flags(engine: &EngineResult, status: &EngineStatus) -> Vec<String> {
-    let Some(kind) = EngineKind::from_name(&status.kind).filter(|_| status.state == State::Up) else {
+    if status.state != State::Up {
+        return Vec::new();
+    }
+    let Some(kind) = EngineKind::from_name(&status.kind) else {
         return Vec::new();
     };
     let wanted = kind.adapter().wanted_flags.iter().filter_map(|flag| match *flag {
@@ -178,7 +181,7 @@ fn wanted_flags(engine: &EngineResult, status: &EngineStatus) -> Vec<String> {
         WantedFlag::ForDecode(advice) => (engine.role == EngineRole::Decode).then_some(advice),
     });
     let cache = status.lacks_prefix_cache.then_some("Turn on the prefix cache, so that routing by prefix pays");
-    let chat_ids = status.chat_ids_remedy().filter(|_| status.ignores_chat_ids);
+    let chat_ids = if status.ignores_chat_ids { status.chat_ids_remedy() } else { None };
     let chat_ids = chat_ids.map(|remedy| format!("Use {remedy}, so that every chat can move to another engine"));
     wanted.chain(cache).map(str::to_owned).chain(chat_ids).collect()
 }
@@ -206,7 +209,8 @@ fn notes(survey: &Survey, engines: &[EngineResult], pairs: &[PairResult]) -> Vec
         if survey.failing_kinds.iter().any(|(model, _)| *model == it.model) {
             return None;
         }
-        let why = it.warning.as_ref().or(it.cannot_be_checked.as_ref().filter(|_| it.passed > 0))?;
+        let obstacle = if it.passed > 0 { it.cannot_be_checked.as_ref() } else { None };
+        let why = it.warning.as_ref().or(obstacle)?;
         Some(format!("The model {} is not fully checked: {why}", it.model))
     });
     let mut all = Vec::from_iter(survey.notes.iter().cloned().chain(details).chain(models));

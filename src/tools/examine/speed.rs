@@ -73,7 +73,8 @@ pub(super) fn compare_engines(survey: &Survey, slow_ratio: f64, engines: &mut [E
             // The slower a rank is, the fewer prompts it finishes within the time limit.
             let is_inconclusive = |speed: &Speed| engine.is_busy || speed.samples < MIN_SAMPLES;
             if token.as_ref().is_none_or(|speed| is_inconclusive(speed) && rank.slow.is_some()) {
-                let reported = summarize(Vec::from_iter(rank.token_time_ms.filter(|_| !rank.state.is_down())));
+                let reported_ms = if rank.state.is_down() { None } else { rank.token_time_ms };
+                let reported = summarize(Vec::from_iter(reported_ms));
                 token = reported.map(|speed| Speed { ratio: rank.slow, is_slow: rank.slow.is_some(), ..speed });
             }
             let number = (view.ranks.len() > 1).then_some(rank.rank);
