@@ -142,7 +142,10 @@ impl Ask {
 
     #[must_use]
     pub fn parts(&self) -> Option<Parts> {
-        let real = self.request.parts().filter(|_| !self.request.demand.features.intersects(NEVER_SPLIT))?;
+        if self.request.demand.features.intersects(NEVER_SPLIT) {
+            return None;
+        }
+        let real = self.request.parts()?;
         Some(Parts {
             route: self.route,
             choices: real.choices,

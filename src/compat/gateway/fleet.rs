@@ -167,7 +167,7 @@ impl Fleet {
         self.real
             .engines
             .loss(now, self.endpoint(node)?, false, (since, false))
-            .or_else(|| self.has_died(node).filter(|_| has_failed))
+            .or_else(|| if has_failed { self.has_died(node) } else { None })
     }
 
     #[must_use]
