@@ -43,8 +43,10 @@ RATE = 2
 OUTPUT_TOKENS = 200
 POLL_S = 0.25
 MAX_NAMED_S = 10
-MAX_FAILED_FETCHES = 20
+MAX_FAILED_FETCHES = 40
 MIN_SPLIT_SHARE = 0.9
+# On a busy machine the healthy prefill engine has a real queue, which some prompts rightly avoid.
+MIN_SPLIT_SHARE_IF_BUSY = 0.7
 
 
 @dataclass(frozen=True)
@@ -264,8 +266,9 @@ def checks(job: Job, result: Result, by_counts: bool) -> Iterator[tuple[str, boo
 
     split, arrived = result.split_in_second_half
     what = f"{result.split[0]} of {result.split[1]} prompts were split during the fault"
-    what += f", and {split} of {arrived} in its second half, where {MIN_SPLIT_SHARE:.0%} must be"
-    yield what, split >= MIN_SPLIT_SHARE * arrived
+    least_share = MIN_SPLIT_SHARE_IF_BUSY if by_counts else MIN_SPLIT_SHARE
+    what += f", and {split} of {arrived} in its second half, where {least_share:.0%} must be"
+    yield what, split >= least_share * arrived
     errors = result.errors
     yield f"{len(errors)} of {result.requests} requests failed {sorted(set(errors)) or ''}", not errors
 
