@@ -32,6 +32,12 @@ pub(super) use state::{Discovery, Settings};
 
 const FIRST_BACKOFF: Duration = Duration::from_millis(200);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
+/// The pods are listed again after this many watches in a row without an event or a bookmark. After etcd has been
+/// restored from a backup, the resource version is in the future, and a watch from it stays silent without failing.
+const MAX_SILENT_WATCHES: u32 = 3;
+/// They are also listed again after this time, because such a watch resumes once etcd has caught up with its version,
+/// and never reports the changes before that.
+const MAX_LIST_AGE: Duration = Duration::from_secs(300);
 
 /// Keeps the discovered engines current; never returns.
 pub(crate) async fn run(direct: Arc<DirectEngines>) {
@@ -40,7 +46,15 @@ pub(crate) async fn run(direct: Arc<DirectEngines>) {
     loop {
         let settings = changes.borrow_and_update().clone();
         if let Some(settings) = &settings {
-            let watcher = Watcher { direct: &direct, settings, served: &mut served, pods: None, failure: None };
+            let watcher = Watcher {
+                direct: &direct,
+                settings,
+                served: &mut served,
+                pods: None,
+                listed_at: Instant::now(),
+                silent_watches: 0,
+                failure: None,
+            };
             tokio::select! {
                 () = watcher.run() => {}
                 _ = changes.changed() => {}
@@ -62,6 +76,9 @@ struct Watcher<'a> {
     served: &'a mut Served,
     /// `None` until the first list.
     pods: Option<Pods>,
+    listed_at: Instant,
+    /// The watches that have been opened since the last list or event.
+    silent_watches: u32,
     /// The last error, until a watch is open again.
     failure: Option<String>,
 }
@@ -79,6 +96,7 @@ impl Watcher<'_> {
                 must_list |= error.needs_list();
                 self.fail(error);
             }
+            must_list |= self.silent_watches >= MAX_SILENT_WATCHES || self.listed_at.elapsed() >= MAX_LIST_AGE;
             if started.elapsed() >= config.watch_timeout() / 2 {
                 backoff = FIRST_BACKOFF;
                 if result.is_ok() {
@@ -100,10 +118,13 @@ impl Watcher<'_> {
             let mut pods = Pods::default();
             api.list(http, &selector, |page| pods.add_page(config, page)).await?;
             (self.pods, *must_list) = (Some(pods), false);
+            self.listed_at = Instant::now();
+            self.silent_watches = 0;
             self.publish();
         }
         let version = self.pods.as_ref().map_or("", Pods::resource_version);
         let mut watch = api.watch(http, &selector, version, config.watch_timeout()).await?;
+        self.silent_watches += 1;
         if self.failure.take().is_some() {
             tracing::info!("{NOTE_PREFIX}the pod watch has recovered");
         }
@@ -111,6 +132,7 @@ impl Watcher<'_> {
         // Publishing again adds any engine that was skipped earlier because its name or address was in use.
         self.publish();
         while let Some(event) = watch.next().await? {
+            self.silent_watches = 0;
             if self.pods.as_mut().is_some_and(|pods| pods.apply(config, event)) {
                 self.publish();
             }

@@ -62,6 +62,22 @@ async fn missed_changes_are_found_by_a_new_list() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_pods_are_listed_again_after_watches_that_end_without_an_event() {
+    let api = ApiServer::start().await;
+    let engine = Engines::default().start(aggregated());
+    let gateway = api.gateway(&[]).await;
+    api.change(|cluster| _ = cluster.pods.insert("a".to_owned(), pod("a", "any", engine.address())));
+    for watches in 1..=3 {
+        until("the next watch is open", async || api.read(|it| it.watches.len() == watches)).await;
+        assert_eq!(api.read(|it| it.lists), 1);
+        api.change(|cluster| cluster.epoch += 1);
+    }
+    gateway.lists(&["a"]).await;
+    assert_eq!(api.read(|it| it.lists), 2);
+    gateway.ends().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn known_engines_serve_while_the_api_server_refuses_or_is_down() {
     let (api, engine) = (ApiServer::start().await, Engines::default().start(aggregated()));
     let dir = tempfile::tempdir().unwrap();

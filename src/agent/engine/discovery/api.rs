@@ -77,7 +77,7 @@ impl Error {
     }
 
     /// Whether a watch from the same resource version would fail again. After etcd has been restored from a backup,
-    /// that version is in the future, which gives 504.
+    /// that version is in the future, which may give 504.
     pub(super) fn needs_list(&self) -> bool {
         matches!(self, Self::Expired | Self::Invalid(_) | Self::Status(400 | 500 | 504, _))
     }
