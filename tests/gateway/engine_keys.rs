@@ -1,14 +1,16 @@
 //! Engines that need a key: from clients, or from `--api-key`.
 
 use hyper::Method;
+use seam::api::Status;
 use seam::unstable::ConfigSource;
 use seam::unstable::engines::Secret;
 use seam::unstable::routing::EngineRole;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::direct::{aggregated, serves};
 use crate::engines::{Engine, Kind, Options};
 use crate::mesh::{Host, plain, with};
+use crate::scripted::{self, Scripted};
 use crate::support::http::{call_with_key, get};
 
 const KEY: &str = "engine-key-0123456789";
@@ -79,4 +81,34 @@ async fn the_api_key_flag_is_sent_for_every_client_that_the_gateway_admits() {
         [200, 401]
     );
     closed.ends().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_engine_that_rejects_the_key_of_the_gateway_is_named_and_no_client_gets_its_401() {
+    // Its model list needs no key, so the gateway takes it for healthy.
+    let reject = async |_, body: Value| if body.is_null() { None } else { Some(scripted::json(401, &json!({}))) };
+    let with_another_key = Scripted::start(aggregated(), reject).await;
+    let url = &with_another_key.url;
+    let engine = locked(Kind::Vllm, "tiny");
+    let keys = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&keys, "ann client-key-0123456789").unwrap();
+    let requires_keys = format!("gateway.token_file={}", keys.path().display());
+    let round_robin = ["gateway.policy=round_robin", "gateway.output_check=off", "gateway.retries=0"];
+    for (urls, more, expected) in [
+        (vec![url.clone(), engine.url()], vec![&*requires_keys], 200),
+        (vec![url.clone(), engine.url()], vec![], 200),
+        (vec![url.clone()], vec![&*requires_keys], 502),
+    ] {
+        let mut source = ConfigSource::default();
+        urls.iter().for_each(|url| source.add_engine(&url.parse().unwrap(), EngineRole::Both, None, None));
+        source.set_engine_key(Secret(KEY.to_owned()));
+        let gateway = Host::from_flags(source, &[&round_robin[..], &more].concat()).await;
+        for _ in 0..2 {
+            assert_eq!(status(&gateway, "client-key-0123456789", "tiny").await, expected);
+        }
+        assert!(gateway.agent.metrics().render().contains(r#"seam_gateway_retries_total{reason="key_rejected"}"#));
+        let notes = gateway.client.get::<Status>("/v1/status").await.unwrap().notes.concat();
+        assert!(notes.contains("rejects the gateway's API key") && !notes.contains("restart"), "{notes}");
+        gateway.ends().await;
+    }
 }

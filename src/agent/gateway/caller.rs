@@ -27,6 +27,8 @@ pub(super) struct Caller {
     pub(super) line: Option<Arc<RequestLine>>,
     /// The name of the client's API key, if the gateway has keys. The key itself has been removed from `headers`.
     pub(super) name: Option<String>,
+    /// Engines get the gateway's key, if it has one for them, and never the client's.
+    pub(super) uses_gateway_key: bool,
     /// The client's name in logs and metrics: that of its key, then that of its tenant.
     pub(super) label: Option<String>,
     /// Tells clients apart, for fairness and sessions.
@@ -48,6 +50,11 @@ pub(super) struct Caller {
 }
 
 impl Caller {
+    /// Whether the gateway itself is the client.
+    pub(super) fn is_check(&self) -> bool {
+        self.definition.is_none()
+    }
+
     pub(super) fn traceparent(&self) -> Option<Arc<str>> {
         traceparent(&self.headers)
     }

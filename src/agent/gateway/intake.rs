@@ -119,6 +119,7 @@ async fn accept(
             headers,
             line,
             name,
+            uses_gateway_key: owner.is_some() || replaced.is_some(),
             label,
             client,
             id,

@@ -59,6 +59,9 @@ pub(crate) struct Health {
     pub(super) output: Verdicts,
     /// The time at which each engine has last aborted a request, if that was recently.
     pub(super) aborts: BTreeMap<EngineId, Mono>,
+    /// The time at which each engine has last rejected the gateway's key, unless it has served a request since.
+    #[serde(default)]
+    pub(super) key_rejections: BTreeMap<EngineId, Mono>,
     /// See [`Input::Unreachable`](crate::cores::routing::Input::Unreachable).
     #[serde(default)]
     pub(crate) unreachable: BTreeMap<NodeName, String>,
@@ -171,6 +174,7 @@ impl Health {
 
     pub(super) fn record_success(&mut self, target: &Target, source: Option<&Target>) {
         BreakerKey::of_leg(target, source).for_each(|key| self.breakers.close(key, target.choice));
+        self.key_rejections.remove(&target.endpoint.engine);
     }
 
     /// Records that the request with this fingerprint has failed on `engine`, for the detection of poison requests.
@@ -196,6 +200,7 @@ impl Health {
     pub(super) fn close_breakers(&mut self, engine: EngineId) {
         self.breakers.forget(engine);
         self.outliers.forget(engine);
+        self.key_rejections.remove(&engine);
     }
 
     pub(super) fn has_recent_aborts(&self) -> bool {

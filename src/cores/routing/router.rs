@@ -94,6 +94,8 @@ pub enum Input {
     Blamed(Vec<NodeName>),
     /// The engines that their agents report as up and to which this gateway cannot connect, each with the error.
     Unreachable(BTreeMap<NodeName, String>),
+    /// An engine has rejected the gateway's API key, in a client's request or in an output check.
+    KeyRejected(EngineId),
     /// Another gateway's newest prompts and current load. An empty update means that it is gone.
     Peer(NodeName, PeerUpdate),
     /// Another gateway's prefix index of one endpoint: the engine's name, the rank, and each block with its tokens.
@@ -403,6 +405,7 @@ impl Core for Router {
             Input::TokenTime(endpoint, ms) => fleet.record_token_time(endpoint, ms),
             Input::Blamed(hosts) => fleet.engines.set_blamed(&hosts),
             Input::Unreachable(engines) => fleet.health.unreachable = engines,
+            Input::KeyRejected(engine) => fleet.record_rejected_key(engine),
             Input::Peer(gateway, update) => fleet.apply_peer_update(&gateway, &update),
             Input::PeerPrefixes(engine, rank, blocks) => fleet.engines.inherit_prefixes(&engine, rank, &blocks),
             Input::Transfer { .. } => {}

@@ -262,7 +262,7 @@ pub const DEFINITIONS: &[Definition] = &[
         "seam_gateway_retries_total",
         None,
         &["reason"],
-        "Attempts that failed before a response began, by cause: broken (connection failed), unable (engine error), busy (engine overloaded), absent (no such route), lost (request accepted but never answered), no_kv (prefill returned no KV), hidden (KV offered at an address that other hosts cannot reach), field_rejected (the engine rejected a field that the gateway added), wrong_output (the output check excluded its endpoint).",
+        "Attempts that failed before a response began, by cause: broken (connection failed), unable (engine error), busy (engine overloaded), absent (no such route), lost (request accepted but never answered), no_kv (prefill returned no KV), hidden (KV offered at an address that other hosts cannot reach), field_rejected (the engine rejected a field that the gateway added), key_rejected (the engine rejected the gateway's API key), wrong_output (the output check excluded its endpoint).",
     ),
     counter(
         "seam_gateway_waits_total",

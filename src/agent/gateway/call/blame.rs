@@ -11,7 +11,7 @@ use super::super::anthropic_errors;
 use super::super::error::MAX_ERROR;
 use super::{Call, CallError, Outcome, collect, error_response};
 use crate::agent::http::ResponseBody;
-use crate::cores::routing::{Cause, Failure, Fleet, Route};
+use crate::cores::routing::{Cause, Failure, Fleet, Input, Route};
 use crate::engines::{Features, error_responses};
 
 impl Call<'_> {
@@ -34,6 +34,7 @@ impl Call<'_> {
         let is_small = || response.body().size_hint().lower() <= MAX_ERROR as u64;
         let may_be_wrapped = self.request.demand.route == Route::Responses;
         self.cause(response.status()).is_some()
+            || self.is_own_key_rejected(response.status())
             || response.status() == StatusCode::BAD_REQUEST
                 && is_small()
                 && (may_be_wrapped || self.fits_elsewhere(false))
@@ -43,6 +44,22 @@ impl Call<'_> {
         // Python's servers refuse a WebSocket on a route that they lack with 403.
         let lacks_route = status == StatusCode::FORBIDDEN && self.caller.handshake().is_some();
         if lacks_route { Some(Cause::Unsupported) } else { Cause::of_status(status.as_u16(), &self.request.demand) }
+    }
+
+    /// Whether the engine has rejected a key that the gateway is responsible for. A check without a key proves nothing,
+    /// because the clients may have their own.
+    fn is_own_key_rejected(&self, status: StatusCode) -> bool {
+        let is_keyless_check = self.caller.is_check() && self.target.engine.credentials.key.is_none();
+        status == StatusCode::UNAUTHORIZED && self.caller.uses_gateway_key && !is_keyless_check
+    }
+
+    /// The client's own key is fine, so it must not get the engine's 401.
+    fn key_error(&self) -> CallError {
+        let detail = "the engine rejected the gateway's API key with 401; check engine.token_file";
+        let message = format!("the request's own key is not at fault: {detail}");
+        let error = json!({"error": {"message": message, "type": "server_error", "code": 502}});
+        let response = Box::new(error_response(self.request.demand.route, &error));
+        CallError { failure: Cause::KeyRejected.because(detail), response: Some(response) }
     }
 
     /// Whether another engine or pair has a longer context than this engine, so that the request may fit there.
@@ -67,6 +84,12 @@ impl Call<'_> {
         }
         let (status, body) = (response.status(), response.body());
         self.keep_error(status, body);
+        if self.is_own_key_rejected(status) {
+            self.gateway.cores.router.step(Input::KeyRejected(self.target.endpoint.engine));
+            if !self.caller.is_check() {
+                return Err(self.key_error());
+            }
+        }
         let crash_message = self.target.engine.kind.and_then(|kind| kind.adapter().crash_message);
         let has_crashed = || crash_message.is_some_and(|text| error_responses::begins_with(body, text));
         let failure = match self.cause(status) {

@@ -92,6 +92,7 @@ impl<'a> Exchange<'a> {
             line: None,
             // A caller with a name is sent with the engine's own key.
             name: Some(name.clone()),
+            uses_gateway_key: true,
             label: None,
             client: 0,
             id: Some(name.clone()),

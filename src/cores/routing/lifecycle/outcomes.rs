@@ -129,7 +129,7 @@ impl Dispatcher<'_> {
         }
     }
 
-    /// Opens the breaker of an engine that could not be reached.
+    /// Opens the breaker of an engine that could not be reached, or has rejected the gateway's key.
     pub(crate) fn eject_engine(&mut self, target: &Target) {
         self.charge((target, None), Cause::Connect, true);
         self.fleet.engines.revoke_proof(self.fleet.now, target.endpoint.engine);
@@ -194,6 +194,12 @@ impl Fleet {
         if let Some(endpoint) = self.engines.endpoint_mut(id) {
             endpoint.silence.record_check(now, has_succeeded);
             endpoint.outside_traffic.record_check();
+        }
+    }
+
+    pub(crate) fn record_rejected_key(&mut self, engine: EngineId) {
+        if self.engines.by_id(engine).is_some() {
+            self.health.key_rejections.insert(engine, self.now);
         }
     }
 

@@ -47,7 +47,7 @@ impl Fleet {
             let is_leaving = view.draining && !self.engines.restrictions.drains(engine);
             let found = match view.state {
                 State::Up if is_leaving && !is_watching || view.ranks.iter().all(|rank| rank.wrong) => None,
-                State::Up => self.symptom(engine, &view, last_error(engine.id)),
+                State::Up => self.rejected_key(engine).or_else(|| self.symptom(engine, &view, last_error(engine.id))),
                 _ => self.outage(gateway, engine, &view),
             };
             if !engine.is_up() || is_leaving || found.as_ref().is_some_and(|it| it.topic != Topic::Speed) {
@@ -88,6 +88,16 @@ impl Fleet {
         }
         let found = Diagnosis::new(Topic::Host, format!("the engine {name} is {}", view.state_text()));
         Some(found.with_evidence(&view.detail).with_advice("check the engine's log").with_alert("SeamEngineDown"))
+    }
+
+    /// Neither a drain nor a restart would help an engine that has another key than the gateway.
+    fn rejected_key(&self, engine: &Engine) -> Option<Diagnosis> {
+        let rejected_at = *self.health.key_rejections.get(&engine.id)?;
+        if !self.is_recent(rejected_at) || self.checker().passed_at(engine) > Some(rejected_at) {
+            return None;
+        }
+        let found = Diagnosis::new(Topic::Errors, format!("{} rejects the gateway's API key", engine.contact.name));
+        Some(found.with_evidence("it returns 401").with_advice("put the engine's current key into engine.token_file"))
     }
 
     /// The worst symptom of an engine that passes its health check.

@@ -48,6 +48,8 @@ pub enum Cause {
     WrongOutput,
     /// The KV transfer is far later than a slow path explains.
     KvHangs,
+    /// The engine returned 401 for a request that had the gateway's key, and not the client's.
+    KeyRejected,
 }
 
 impl Cause {
@@ -79,6 +81,7 @@ impl Cause {
             Self::NoKv => "no_kv",
             Self::KvUnreachable => "hidden",
             Self::WrongOutput => "wrong_output",
+            Self::KeyRejected => "key_rejected",
         }
     }
 

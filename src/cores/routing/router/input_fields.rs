@@ -54,6 +54,7 @@ impl Input {
             | Self::TokenTime(..)
             | Self::Blamed(_)
             | Self::Unreachable(_)
+            | Self::KeyRejected(_)
             | Self::Transfer { .. }
             | Self::Test(..)
             | Self::Paused(_)
@@ -125,6 +126,7 @@ impl Input {
             | Self::TokenTime(..)
             | Self::Blamed(_)
             | Self::Unreachable(_)
+            | Self::KeyRejected(_)
             | Self::Peer(..)
             | Self::PeerPrefixes(..)
             | Self::Transfer { .. }

@@ -148,3 +148,35 @@ fn a_retry_returns_to_an_engine_that_has_restarted_during_its_attempt_on_another
     gateway.after(5_000).change("w0", |status| status.state = State::Up);
     assert_eq!(gateway.after(1_000).next(request, failed(Cause::Disconnected)), "aggregated w0");
 }
+
+fn key_findings(gateway: &Gateway) -> Vec<String> {
+    let all = gateway.fleet().diagnoses(&name("g0"), &[], |_| None, PathFinding::diagnosis);
+    all.iter().filter(|it| it.advice.contains("engine.token_file")).map(|it| it.line.clone()).collect()
+}
+
+/// The engine of an aggregated request rejects the gateway's key. Returns the request's next step.
+fn reject_key(gateway: &mut Gateway, request: u64) -> String {
+    gateway.send(Input::KeyRejected(gateway.target(request).endpoint.engine));
+    gateway.next(request, failed(Cause::KeyRejected))
+}
+
+#[test]
+fn a_rejected_key_uses_no_retry_until_only_such_engines_are_left() {
+    let mut gateway = pool_of_three().with_rules(Rules { retries: 0, ..Rules::default() });
+    let first = gateway.begin(&short(), "aggregated w0");
+    let steps = [(); 3].map(|()| reject_key(&mut gateway, first));
+    assert_eq!(steps, ["aggregated w1", "aggregated w2", "503 no_engine"]);
+    let second = gateway.begin(&short(), "aggregated w0");
+    assert_eq!(reject_key(&mut gateway, second), "502 engines_failed");
+}
+
+#[test]
+fn an_engine_that_rejects_the_key_is_named_until_it_serves_a_request() {
+    let mut gateway = pool();
+    let request = gateway.begin(&short(), "aggregated w0");
+    assert_eq!(reject_key(&mut gateway, request), "aggregated w1");
+    assert_eq!(key_findings(&gateway), ["w0 rejects the gateway's API key"]);
+    assert_eq!(gateway.route(&short()), "aggregated w1");
+    assert_eq!(gateway.at(1_000).serve(&short(), 10), "aggregated w0");
+    assert_eq!(key_findings(&gateway), [""; 0]);
+}

@@ -145,6 +145,11 @@ impl RequestState {
                 fleet.eject_engine(target);
                 (true, false)
             }
+            // The engine has done no work, so this uses a retry only once no better engine is left.
+            Cause::KeyRejected => {
+                fleet.eject_engine(target);
+                (target.is_failing, false)
+            }
             Cause::Aborted => {
                 self.mark_aborted(fleet, target);
                 (true, false)
