@@ -69,6 +69,7 @@ use ractor::concurrency::JoinHandle;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use crate::base::model::{Mover, NodeName, PAGE_BYTES, Role};
 use crate::cores::console::Kind;
@@ -311,7 +312,18 @@ impl Agent {
         let gateway = match &config.gateway {
             Some(gateway) => {
                 order_sync.await_drains(&config).await;
-                Some(start_gateway(gateway, current, &parts, engine_admin, generation).await?)
+                let knows_drains = CancellationToken::new();
+                if order_sync.may_lack_drains(&config) {
+                    let order_sync = order_sync.clone();
+                    let knows_drains = knows_drains.clone();
+                    tasks.spawn(async move {
+                        order_sync.await_slow_peers().await;
+                        knows_drains.cancel();
+                    });
+                } else {
+                    knows_drains.cancel();
+                }
+                Some(start_gateway(gateway, current, &parts, engine_admin, generation, knows_drains).await?)
             }
             None => None,
         };

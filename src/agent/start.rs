@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use ractor::ActorRef;
 use tokio::sync::{mpsc, watch};
+use tokio_util::sync::CancellationToken;
 
 use super::actors::handles::Cores;
 use super::actors::journal::{self, Prepared};
@@ -225,16 +226,17 @@ pub(super) async fn start_cores(
     Ok(())
 }
 
-/// Loads the clients' credentials, and starts the gateway.
+/// Loads the clients' credentials, and starts the gateway. It holds requests until `knows_drains` is cancelled.
 pub(super) async fn start_gateway(
     config: &GatewayConfig,
     current: watch::Receiver<Arc<AgentConfig>>,
     parts: &Parts,
     engines: EngineAdmin,
     generation: Generation,
+    knows_drains: CancellationToken,
 ) -> Result<ApiServer, ApiError> {
     let agent = current.borrow().clone();
-    let handle = Arc::new(GatewayHandle::new(ClientAccess::load(&agent)?));
+    let handle = Arc::new(GatewayHandle::new(ClientAccess::load(&agent)?, knows_drains));
     let _ = parts.gateway.set(handle.clone());
     let dependencies = Dependencies {
         cores: parts.cores.clone(),

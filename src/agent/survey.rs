@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
+use tokio_util::sync::CancellationToken;
 
 use super::engine::admin::EngineAdmin;
 use super::engine::{chat_ids, direct, discovery};
@@ -58,7 +59,7 @@ pub(crate) async fn run(
 ) -> Result<Survey, StartError> {
     let began = Instant::now();
     let parts = Parts::new(Arc::new(Metrics::new(config.policy.profile.as_str(), config.metrics.max_paths)));
-    let handle = Arc::new(GatewayHandle::new(ClientAccess::load(&config)?));
+    let handle = Arc::new(GatewayHandle::new(ClientAccess::load(&config)?, CancellationToken::new()));
     let router = &parts.cores.router;
     router.configure(&config);
     parts.direct.configure(direct::load(&config)?);

@@ -22,7 +22,7 @@ use crate::support::common::until;
 use crate::support::http::{get, post};
 
 /// Runs a command that must succeed, and returns all that it prints.
-async fn seamctl(host: &Host, words: &str) -> String {
+pub(crate) async fn seamctl(host: &Host, words: &str) -> String {
     let mut command = Command::new(env!("CARGO_BIN_EXE_seamctl"));
     command.args(words.split(' ')).arg("--agent").arg(format!("http://{}", host.agent.api_addr()));
     let done = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();

@@ -137,6 +137,11 @@ impl MeshHandle {
         self.inner.shared.joined.load(Ordering::Relaxed)
     }
 
+    /// Whether this node had no seeds other than itself when it started.
+    pub(crate) fn is_only_seed(&self) -> bool {
+        self.inner.shared.is_only_seed.load(Ordering::Relaxed)
+    }
+
     /// Publishes this node's record.
     pub fn publish_node(&self, record: NodeRecord) {
         self.publish(Input::PublishNode(record));

@@ -24,8 +24,12 @@ struct StoredOrder {
     until_ms: u64,
 }
 
-/// The file's directory, which is locked during a write.
-pub(crate) struct OrderFile(Mutex<PathBuf>);
+pub(crate) struct OrderFile {
+    /// The file's directory, which is locked during a write.
+    dir: Mutex<PathBuf>,
+    /// An earlier run had left the file, so this agent knows the orders from before its restart.
+    pub(super) was_found: bool,
+}
 
 impl OrderFile {
     /// Adds the stored orders to `orders`. An unreadable file does not stop the agent, since its peers have them too.
@@ -33,17 +37,18 @@ impl OrderFile {
         let (path, now_ms) = (dir.join(FILE), wall_ms());
         let contents = read(&path).unwrap_or_else(|error| {
             tracing::error!(path = %path.display(), %error, "reading the stored orders failed; starting without them");
-            Contents::default()
+            None
         });
-        for StoredOrder { order, until_ms } in contents.orders {
+        let was_found = contents.is_some();
+        for StoredOrder { order, until_ms } in contents.unwrap_or_default().orders {
             orders.insert(&order, until_ms.saturating_sub(now_ms));
         }
-        Self(Mutex::new(dir.to_owned()))
+        Self { dir: Mutex::new(dir.to_owned()), was_found }
     }
 
     /// Replaces the file atomically.
     pub(crate) async fn save(&self, orders: &Orders) -> io::Result<()> {
-        let locked = self.0.lock().await;
+        let locked = self.dir.lock().await;
         let (dir, now_ms) = (locked.clone(), wall_ms());
         let stored = |(order, left_ms)| StoredOrder { order, until_ms: now_ms.saturating_add(left_ms) };
         let json = serde_json::to_vec(&Contents { orders: orders.shared().into_iter().map(stored).collect() })?;
@@ -51,10 +56,10 @@ impl OrderFile {
     }
 }
 
-fn read(path: &Path) -> io::Result<Contents> {
+fn read(path: &Path) -> io::Result<Option<Contents>> {
     match std::fs::read(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Contents::default()),
-        json => Ok(serde_json::from_slice(&json?)?),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        json => Ok(Some(serde_json::from_slice(&json?)?)),
     }
 }
 

@@ -21,6 +21,8 @@ const FIRST_PEERS: usize = 4;
 const ANTI_ENTROPY_PACE: (usize, u64) = (5, 30);
 /// A new agent waits this long for its peers, which may not exist. They reconnect to a seed within 1.5 s.
 const START_TIMEOUT: Duration = Duration::from_secs(2);
+/// A gateway that has seeds and no stored orders holds its requests for this much longer while no peer has responded.
+const SLOW_PEERS_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) struct OrderSync {
     applier: Arc<OrderApplier>,
@@ -49,12 +51,29 @@ impl OrderSync {
 
     /// Delays the start of a gateway that could otherwise route to an engine before it knows of the engine's drain.
     pub(crate) async fn await_drains(&self, config: &AgentConfig) {
-        let polls_engines =
-            !config.engines.is_empty() || config.engine.is_some() || config.gateway_options.discovery.is_some();
-        if !polls_engines || !may_have_peers(config) {
-            return;
+        if polls_engines(config) && may_have_peers(config) {
+            self.await_orders().await;
+            self.await_drained_hosts().await;
         }
-        self.await_orders().await;
+    }
+
+    /// Whether a gateway may know of no drain only because its peers are slow to respond.
+    pub(crate) fn may_lack_drains(&self, config: &AgentConfig) -> bool {
+        let has_other_seeds = self.applier.cores.mesh.get().is_some_and(|mesh| !mesh.is_only_seed());
+        let has_stored_orders = self.file.as_ref().is_some_and(|file| file.was_found);
+        polls_engines(config) && has_other_seeds && !has_stored_orders && !*self.is_caught_up.borrow()
+    }
+
+    /// Like [`await_drains`](Self::await_drains), for such a gateway.
+    pub(crate) async fn await_slow_peers(&self) {
+        tracing::warn!("no member has sent the current drains yet; holding requests for up to {SLOW_PEERS_TIMEOUT:?}");
+        if timeout(SLOW_PEERS_TIMEOUT, self.is_caught_up.subscribe().wait_for(|is_so| *is_so)).await.is_err() {
+            tracing::warn!("no member has responded; routing to all engines, although some may be drained");
+        }
+        self.await_drained_hosts().await;
+    }
+
+    async fn await_drained_hosts(&self) {
         // Only a host's report shows which of the gateway's own engines run there.
         let OrderApplier { cores, console, .. } = &*self.applier;
         let mut hosts = cores.hosts(|record| record.has_role(Role::Prefill) || record.has_role(Role::Decode));
@@ -114,6 +133,10 @@ impl OrderSync {
             console.orders.fetch(node, next_peers(1)).await;
         }
     }
+}
+
+fn polls_engines(config: &AgentConfig) -> bool {
+    !config.engines.is_empty() || config.engine.is_some() || config.gateway_options.discovery.is_some()
 }
 
 /// A member without seeds can be the seed of others, if they can know its port and its credentials.

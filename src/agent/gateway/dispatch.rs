@@ -265,6 +265,10 @@ fn readiness(gateway: &Gateway, may_be_empty: bool) -> Response {
         let message = "this gateway is draining; send requests to another one";
         return GatewayError::new(StatusCode::SERVICE_UNAVAILABLE, "draining", message).into_response();
     }
+    if !gateway.handle.knows_drains() {
+        let message = "this gateway has just started, and waits for its mesh to say which engines are drained";
+        return GatewayError::new(StatusCode::SERVICE_UNAVAILABLE, "starting", message).into_response();
+    }
     if super::peers::is_joining(gateway) {
         let message = "this gateway has just started, and waits for the verdicts of the others";
         return GatewayError::new(StatusCode::SERVICE_UNAVAILABLE, "starting", message).into_response();

@@ -35,6 +35,8 @@ impl ClientAccess {
 pub(crate) struct GatewayHandle {
     access: RwLock<ClientAccess>,
     stopping: CancellationToken,
+    /// Cancelled once the gateway knows which engines are drained, or has given up waiting for its peers.
+    knows_drains: CancellationToken,
     /// The decode legs whose KV caches may be in flight, and the tasks that may still send one.
     pub(super) kv_legs: TaskTracker,
     /// The requests in each [`Phase`].
@@ -42,10 +44,11 @@ pub(crate) struct GatewayHandle {
 }
 
 impl GatewayHandle {
-    pub(crate) fn new(access: ClientAccess) -> Self {
+    pub(crate) fn new(access: ClientAccess, knows_drains: CancellationToken) -> Self {
         Self {
             access: RwLock::new(access),
             stopping: CancellationToken::new(),
+            knows_drains,
             kv_legs: TaskTracker::new(),
             phases: Default::default(),
         }
@@ -76,6 +79,15 @@ impl GatewayHandle {
             tracing::info!(legs = self.kv_legs.len(), "waiting for KV transfers in flight, within gateway.drain");
         }
         self.kv_legs.wait().await;
+    }
+
+    pub(super) fn knows_drains(&self) -> bool {
+        self.knows_drains.is_cancelled()
+    }
+
+    /// Waits until the gateway knows which engines are drained, or is stopping.
+    pub(super) async fn await_drains(&self) {
+        self.stopping.run_until_cancelled(self.knows_drains.cancelled()).await;
     }
 
     pub(super) fn is_stopping(&self) -> bool {

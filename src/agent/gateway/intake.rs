@@ -17,6 +17,7 @@ use super::request_line::RequestLine;
 use super::shares::Claim;
 use super::state::Gateway;
 use super::{body, broadcast, choices, forms, headers, respond, traces};
+use crate::base::core::Mono;
 use crate::base::model::Workload;
 use crate::cores::routing::{Class, Request, RequestProfile, Route};
 use crate::io::config::GatewayOptions;
@@ -38,6 +39,9 @@ pub(super) async fn serve(
         Ok(accepted) => accepted,
         Err(error) => return accounting::refuse(&gateway, id, (route.path(), client.map(|it| it.label)), error),
     };
+    if !gateway.handle.knows_drains() {
+        Box::pin(await_drains(&gateway, caller.deadline)).await;
+    }
     let span = traces::begin(&gateway, &mut caller.headers);
     request.demand.is_key_removed = caller.name.is_some();
     let is_known_model = gateway.cores.router.read_router(|router| router.fleet().prepare(&mut request.demand));
@@ -74,6 +78,15 @@ pub(super) async fn serve(
     match keep_alive {
         Some(keep_alive) => keep_alive.bridge(response).await,
         None => response.await,
+    }
+}
+
+/// Holds a request that could otherwise go to a drained engine. The router rejects one whose deadline has passed.
+async fn await_drains(gateway: &Gateway, deadline: Option<Mono>) {
+    let known = gateway.handle.await_drains();
+    match deadline {
+        Some(deadline) => _ = tokio::time::timeout_at(gateway.cores.clock.instant(deadline), known).await,
+        None => known.await,
     }
 }
 

@@ -30,6 +30,8 @@ pub type EventSink = Arc<dyn Fn(MeshEvent) + Send + Sync>;
 pub(super) struct Shared {
     pub(super) generation: AtomicU64,
     pub(super) joined: AtomicBool,
+    /// See [`Dependencies::is_only_seed`].
+    pub(super) is_only_seed: AtomicBool,
     /// The stop was requested.
     pub(super) left: AtomicBool,
     /// The cause of an unexpected stop, if known.
@@ -92,6 +94,7 @@ impl Actor for Gossip {
         let deadline = watch::Sender::new(None);
         tokio::spawn(send_ticks(deps.clock, deadline.subscribe(), myself.clone()));
         deps.shared.joined.store(deps.is_only_seed, Ordering::Relaxed);
+        deps.shared.is_only_seed.store(deps.is_only_seed, Ordering::Relaxed);
         Ok(State { deps, myself, deadline, last_exchange: 0, node: None })
     }
 
