@@ -54,8 +54,8 @@ pub use report::{
 };
 pub(crate) use report::{Avoidance, CacheView, Coverage, MatrixCell, Topic, summarize};
 pub use request::{
-    Additions, BadBody, Class, Extras, Leg, Lookup, Pieces, RejectReason, Rejection, Request, RequestProfile,
-    ResumePlan, Route, Unsplittable,
+    Additions, BadBody, Class, Extras, Leg, Lookup, Pieces, QueueTerms, RejectReason, Rejection, Request,
+    RequestProfile, ResumePlan, Route, Unsplittable,
 };
 pub(crate) use request::{Outline, Parts};
 pub use response::{

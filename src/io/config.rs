@@ -5,6 +5,7 @@ mod added_keys;
 mod address;
 pub(crate) mod agent;
 mod check;
+mod class_keys;
 pub(crate) mod discovery;
 mod engine;
 mod engine_defaults;
@@ -23,7 +24,6 @@ mod sections;
 pub(crate) mod source;
 mod suggest;
 mod thresholds;
-mod transfer_sla;
 mod units;
 
 use std::path::{Path, PathBuf};

@@ -13,7 +13,7 @@ use crate::agent::server::trace_context::traceparent;
 use crate::base::core::{Mono, Now};
 use crate::base::model::{Workload, WorkloadName};
 use crate::cores::policy::limits::Limits;
-use crate::cores::routing::Class;
+use crate::cores::routing::{Class, QueueTerms};
 
 /// The hash of the key that a client sent, where the gateway has put the engines' key in its place.
 #[derive(Clone, Copy)]
@@ -37,6 +37,7 @@ pub(super) struct Caller {
     pub(super) id: Option<String>,
     pub(super) workload: WorkloadName,
     pub(super) class: Class,
+    pub(super) terms: QueueTerms,
     /// The definition of that class; `None` for the gateway's own checks.
     pub(super) definition: Option<(Arc<Workload>, Limits)>,
     pub(super) arrived: Now,

@@ -19,7 +19,7 @@ use super::state::Gateway;
 use super::{body, broadcast, choices, forms, headers, respond, traces};
 use crate::base::core::Mono;
 use crate::base::model::Workload;
-use crate::cores::routing::{Class, Request, RequestProfile, Route};
+use crate::cores::routing::{Class, QueueTerms, Request, RequestProfile, Route};
 use crate::io::config::GatewayOptions;
 
 const WORKLOAD: &str = "x-seam-workload";
@@ -127,6 +127,7 @@ async fn accept(
     let deadline = headers.get(DEADLINE).map(deadline_ms).transpose()?.map(|ms| arrived.mono.plus_ms(ms));
     let id = headers::loggable_request_id(&headers);
     let limits = gateway.config.borrow().limits(&workload);
+    let terms = QueueTerms { wait_ms: gateway.config.borrow().class_wait_ms(&workload.name) };
     Ok((
         Caller {
             headers,
@@ -139,6 +140,7 @@ async fn accept(
             workload: workload.name.clone(),
             definition: Some((workload, limits)),
             class,
+            terms,
             arrived,
             deadline,
             calls: None,

@@ -129,7 +129,8 @@ impl Proxy {
         let demand = RequestProfile { body_bytes: request.len() as u64, ..request.demand.clone() };
         let (workload, limits) =
             proxy.caller.definition.as_ref().map(|(it, limits)| (it.name.clone(), *limits)).unzip();
-        let input = Input::Begin { request: proxy.id, name, demand, class, workload, limits, deadline };
+        let terms = proxy.caller.terms;
+        let input = Input::Begin { request: proxy.id, name, demand, class, workload, limits, terms, deadline };
         match proxy.route_with_copies(input, &request).await {
             Ok(started) => {
                 proxy.begin_client_response(&started);

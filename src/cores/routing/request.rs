@@ -28,7 +28,7 @@ use serde_json::value::RawValue;
 
 use super::BYTES_PER_TOKEN;
 use super::cache::{blocks, tokens_of};
-pub use class::Class;
+pub use class::{Class, QueueTerms};
 pub use extras::Extras;
 pub use legs::{Additions, Leg};
 use options::Options;

@@ -15,7 +15,7 @@ use super::fleet::{Fleet, PeerUpdate};
 use super::health::{CheckResult, CheckTarget};
 use super::lifecycle::{LegEnd, Progress, Remedy, RequestState, Step, StepResult, Trace, Verdict};
 use super::paths::{Ending, Owner, TestEvent};
-use super::request::{Class, RequestProfile};
+use super::request::{Class, QueueTerms, RequestProfile};
 use super::response::{Cause, Usage};
 use super::rules::{Rules, TestMode};
 use crate::base::model::{NodeName, WorkloadName};
@@ -142,6 +142,9 @@ pub enum Input {
         /// The class's limits on its KV path.
         #[serde(default)]
         limits: Option<Limits>,
+        /// Its terms in the queue.
+        #[serde(default, skip_serializing_if = "QueueTerms::is_default")]
+        terms: QueueTerms,
         /// The time by which the response must begin.
         deadline: Option<Mono>,
     },
@@ -425,9 +428,10 @@ impl Core for Router {
                 }
             }
             Input::LegEnded(leg, end) => fleet.dispatcher(None).end_abandoned_leg(leg, end),
-            Input::Begin { request, name, demand, class, limits, deadline, workload: _ } => {
+            Input::Begin { request, name, demand, class, limits, terms, deadline, workload: _ } => {
                 let mut state = RequestState::new(demand, self.rules, name, class, deadline);
                 limits.into_iter().for_each(|limits| state.set_limits(limits));
+                state.set_terms(terms);
                 out.extend(self.begin(request, Some(state)));
             }
             Input::Result(request, result) => {

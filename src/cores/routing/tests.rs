@@ -67,12 +67,13 @@ struct Gateway {
     traces: BTreeMap<u64, Trace>,
     /// Those of the next requests.
     limits: Option<crate::cores::policy::limits::Limits>,
+    terms: QueueTerms,
 }
 
 impl Gateway {
     fn empty() -> Self {
         let (reports, steps, traces) = Default::default();
-        Self { router: Router::new(1), now: NOW, reports, steps, traces, limits: None }
+        Self { router: Router::new(1), now: NOW, reports, steps, traces, limits: None, terms: QueueTerms::default() }
     }
 
     /// Each engine is reported by an agent with the same name.
@@ -161,6 +162,7 @@ impl Gateway {
                 class,
                 workload: None,
                 limits: self.limits,
+                terms: self.terms,
                 deadline,
             },
         )

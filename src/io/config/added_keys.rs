@@ -1,7 +1,7 @@
 //! The list of keys that were added after `Config` was released. They are parsed separately, into `AgentConfig`.
 
 /// The keys that [`Config`](super::Config) does not have.
-pub(super) const ADDED_KEYS: [&str; 34] = [
+pub(super) const ADDED_KEYS: [&str; 35] = [
     "engine.rack",
     "engines",
     "engine_tls",
@@ -34,6 +34,7 @@ pub(super) const ADDED_KEYS: [&str; 34] = [
     "gateway.discovery",
     "nics",
     "policy.workloads.transfer_sla",
+    "policy.workloads.wait",
     "tls.secret_file",
     "tls.renew_every",
 ];

@@ -3,17 +3,16 @@
 use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::path::Path;
-use std::time::Duration;
 
 use serde::Deserialize;
 
 use super::added_keys::ADDED_KEYS;
+use super::class_keys::{AddedToPolicy, ClassKeys};
 use super::engines::{EngineTls, derived_name};
 use super::gateway::GatewayOptions;
 use super::nics::NicsConfig;
 use super::secret::{SECRET_VARIABLE, TlsOptions};
 use super::source::Fallbacks;
-use super::transfer_sla::AddedToPolicy;
 use super::units::Span;
 use super::{
     Config, ConfigError, ConfigSource, EngineEntry, EngineSpec, LocalEngineConfig, LocalEngineKind, Rack, check, reader,
@@ -62,8 +61,8 @@ pub struct AgentConfig {
     pub(crate) gateway_options: GatewayOptions,
     pub(crate) tls_options: TlsOptions,
     pub(crate) nics: NicsConfig,
-    /// `policy.workloads.transfer_sla` of the classes that set it.
-    pub(crate) transfer_slas: BTreeMap<WorkloadName, Duration>,
+    /// The added keys of the classes that set any.
+    pub(crate) class_keys: BTreeMap<WorkloadName, ClassKeys>,
     /// The cluster secrets from `SEAM_SECRET`, unless `[tls]` names other credentials.
     pub(super) env_secrets: Option<Secrets>,
     /// `decode.max_sessions`, if the text sets it.
@@ -117,7 +116,7 @@ impl From<Config> for AgentConfig {
             gateway_options: GatewayOptions::default(),
             tls_options: TlsOptions::default(),
             nics: NicsConfig::default(),
-            transfer_slas: BTreeMap::new(),
+            class_keys: BTreeMap::new(),
             env_secrets: None,
             has_implied_engine: false,
             warnings: Vec::new(),
@@ -184,7 +183,7 @@ impl AgentConfig {
             engine_tls,
             added_kind,
             rack: engine.rack,
-            transfer_slas: policy.by_class(&base.policy),
+            class_keys: policy.by_class(&base.policy),
             gateway_options: gateway,
             tls_options: tls,
             nics,
@@ -253,7 +252,7 @@ impl AgentConfig {
             || self.nics != NicsConfig::default()
             || self.added_kind.is_some()
             || self.rack.is_some()
-            || !self.transfer_slas.is_empty()
+            || !self.class_keys.is_empty()
             || has_own_limit;
         let has_unset_keys = self.rules().splits_by_cost
             || (self.base.decode.is_some() && !self.has_pool)
@@ -302,7 +301,7 @@ impl AgentConfig {
             if let Some(limit) = self.max_sessions.filter(|_| has_own_limit) {
                 table.insert("decode".to_owned(), toml::toml! { max_sessions = limit }.into());
             }
-            self.write_transfer_slas(&mut table);
+            self.write_class_keys(&mut table);
             toml::to_string(&table).ok()
         };
         extended().unwrap_or(text)
@@ -422,7 +421,7 @@ impl AgentConfig {
     /// Applies the reloadable added keys from `new`: all except the set of engines that this agent hosts, and the
     /// timeouts with which the gateway's listener and client were built.
     pub(crate) fn reload_added(&mut self, new: &Self) {
-        self.transfer_slas.clone_from(&new.transfer_slas);
+        self.class_keys.clone_from(&new.class_keys);
         let identity =
             |entry: &EngineEntry| (entry.url.clone(), entry.role, entry.name.clone(), entry.advertise.clone());
         let hosted = |config: &Self| Vec::from_iter(config.engines.iter().filter(|it| self.hosts(it)).map(identity));

@@ -5,8 +5,9 @@ use std::path::Path;
 
 use serde::Deserialize;
 
+use super::class_keys::{AddedToPolicy, ClassKeys};
 use super::policy::PRS_LIMIT;
-use super::transfer_sla::AddedToPolicy;
+use super::units::Span;
 use super::{AgentConfig, ConfigError, PolicyConfig, ProbeConfig, Problem, WorkloadConfig, check, reader};
 use crate::base::model::{Profile, Workload};
 use crate::cores::health::score::ThresholdField;
@@ -69,13 +70,13 @@ impl PolicyConfig {
     pub fn from_toml(text: &str, origin: &str) -> Result<PolicyText, ConfigError> {
         match reader::tables(text).as_deref() {
             Some([table]) if table == "policy" => {
-                let mut document = reader::read_without::<PolicyFile>(text, origin, ["policy.workloads.transfer_sla"])?;
+                let mut document = reader::read_without::<PolicyFile>(text, origin, ClassKeys::NAMES)?;
                 let added = reader::read::<PolicyFile<AddedToPolicy>>(text, origin)?.value.policy;
-                let transfer_slas = added.by_class(&document.value.policy);
+                let class_keys = added.by_class(&document.value.policy);
                 let has_prs_limit = document.has_key(PRS_LIMIT);
                 document.value.policy.apply_defaults(has_prs_limit);
                 let mut problems = check::check_policy(&document.value.policy, ProbeConfig::default().interval);
-                problems.extend(check::added::transfer_slas(&document.value.policy, &transfer_slas));
+                problems.extend(check::added::class_keys(&document.value.policy, &class_keys));
                 if !problems.is_empty() {
                     return Err(document.refuse(problems));
                 }
@@ -86,7 +87,8 @@ impl PolicyConfig {
                     thresholds: fields.filter(|name| document.has_key(&format!("policy.thresholds.{name}"))).collect(),
                 };
                 let with_limits = |class: &WorkloadConfig| {
-                    let transfer_sla = transfer_slas.get(&class.name).unwrap_or(&class.latency_sla);
+                    let set = class_keys.get(&class.name).and_then(|keys| keys.transfer_sla);
+                    let transfer_sla = set.map_or(class.latency_sla, |Span(sla)| sla);
                     (class.workload(), Limits::of(&class.workload(), transfer_sla.as_secs_f64() * 1e3))
                 };
                 let classes = document.value.policy.workloads.iter().map(with_limits).collect();

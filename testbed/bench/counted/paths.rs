@@ -100,6 +100,7 @@ impl Fleet {
             class: Class::FIRST,
             workload: None,
             limits: None,
+            terms: Default::default(),
             deadline: None,
         });
     }

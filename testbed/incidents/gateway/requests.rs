@@ -124,8 +124,16 @@ impl Seam {
         let class = if body.is_batch { Class { urgency: 20, leaves: reserve } } else { Class::FIRST };
         let demand = self.flow(id).demand.clone();
         let limits = Limits::builtin(if body.is_batch { "batch" } else { "interactive" }).map(|(_, limits)| limits);
-        let begin =
-            Input::Begin { request: id, name: String::new(), demand, class, workload: None, limits, deadline: None };
+        let begin = Input::Begin {
+            request: id,
+            name: String::new(),
+            demand,
+            class,
+            workload: None,
+            limits,
+            terms: Default::default(),
+            deadline: None,
+        };
         self.report(world, id, begin);
     }
 

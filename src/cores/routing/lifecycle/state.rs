@@ -41,7 +41,7 @@ use crate::cores::routing::paths::Needs;
 use crate::cores::routing::placement::Exclusions;
 use crate::cores::routing::queue::{Ticket, WaitReason};
 use crate::cores::routing::report::{Attempt, NotSplit, PathChoice, ServingMode};
-use crate::cores::routing::request::{Class, RejectReason, Rejection, RequestProfile, Unsplittable};
+use crate::cores::routing::request::{Class, QueueTerms, RejectReason, Rejection, RequestProfile, Unsplittable};
 use crate::cores::routing::response::Usage;
 use crate::cores::routing::rules::{QueueMode, Rules};
 use moves::MoveHistory;
@@ -69,6 +69,7 @@ pub(crate) struct RequestState {
     class: Class,
     deadline: Option<Mono>,
     stage: Stage,
+    terms: QueueTerms,
     attempts: Vec<Attempt>,
     /// The choices of paths in those attempts, unless an agent has recorded all that mattered.
     choices: Vec<PathChoice>,
@@ -219,6 +220,7 @@ impl RequestState {
             class,
             deadline,
             stage: Stage::New,
+            terms: QueueTerms::default(),
             attempts: Vec::with_capacity(1),
             choices: Vec::new(),
             attempt_count: 0,
@@ -262,6 +264,11 @@ impl RequestState {
 
     pub(crate) fn set_limits(&mut self, limits: Limits) {
         (self.failed_prefill.limits, self.failed_decode.limits) = (limits, limits);
+    }
+
+    pub(crate) fn set_terms(&mut self, terms: QueueTerms) {
+        self.rules.wait_ms = terms.wait_ms.unwrap_or(self.rules.wait_ms);
+        self.terms = terms;
     }
 
     fn needs(&self) -> Needs {

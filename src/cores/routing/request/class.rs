@@ -39,6 +39,21 @@ impl Class {
     }
 }
 
+/// What else a request may expect of the queue. [`Class`] is a released type, and cannot hold this.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct QueueTerms {
+    /// The queue timeout of its class in milliseconds, in place of `gateway.wait`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub wait_ms: Option<u64>,
+}
+
+impl QueueTerms {
+    pub(crate) fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
 fn hundredths(criticality: f64) -> u8 {
     (criticality * 100.0).round() as u8
 }

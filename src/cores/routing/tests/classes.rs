@@ -88,3 +88,15 @@ fn a_request_waits_no_longer_than_its_deadline() {
     assert_eq!(gateway.step(request), &Step::Wait(NOW.plus_ms(700)));
     assert_eq!(gateway.at(700).next(request, StepResult::Waited), "504 deadline_exceeded");
 }
+
+#[test]
+fn a_class_waits_for_its_own_time_whether_that_is_shorter_or_longer() {
+    let mut gateway = mesh().with_rules(Rules { wait_ms: 30_000, ..Rules::default() });
+    fill(&mut gateway, INTERACTIVE, 8);
+    for (class, wait_ms) in [(INTERACTIVE, 2_000), (BATCH, 600_000)] {
+        gateway.terms.wait_ms = Some(wait_ms);
+        let request = enqueue(&mut gateway, class);
+        assert_eq!(gateway.step(request), &Step::Wait(gateway.now.plus_ms(wait_ms)));
+        assert_eq!(gateway.after(wait_ms).next(request, StepResult::Waited), "503 engines_full");
+    }
+}

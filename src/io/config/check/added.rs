@@ -8,6 +8,7 @@ use super::{Checks, HOUR, SECOND};
 use crate::base::model::WorkloadName;
 use crate::cores::kv_network::ports::MAX_PORTS;
 use crate::engines::open_routes::{ForwardEntry, administrative_word, is_valid_entry};
+use crate::io::config::class_keys::ClassKeys;
 use crate::io::config::discovery::{DiscoveryConfig, is_dns_label, is_label_key};
 use crate::io::config::units::{Size, Span};
 use crate::io::config::{AgentConfig, MAX_ENGINES, PolicyConfig, Problem};
@@ -28,25 +29,25 @@ pub(in crate::io::config) fn check(config: &AgentConfig) -> Vec<Problem> {
     engines(&mut checks, config);
     gateway(&mut checks, config);
     secret(&mut checks, config);
-    checks.0.extend(transfer_slas(&config.policy, &config.transfer_slas));
+    checks.0.extend(class_keys(&config.policy, &config.class_keys));
     checks.between("nics.probes_per_s", config.nics.probes_per_s, 0, 1_000);
     checks.at_most("nics.kv", config.nics.kv.len(), MAX_PORTS);
     checks.0
 }
 
-pub(in crate::io::config) fn transfer_slas(
+pub(in crate::io::config) fn class_keys(
     policy: &PolicyConfig,
-    set: &BTreeMap<WorkloadName, Duration>,
+    set: &BTreeMap<WorkloadName, ClassKeys>,
 ) -> Vec<Problem> {
     let mut checks = Checks::default();
     for (index, class) in policy.workloads.iter().enumerate() {
-        if let Some(sla) = set.get(&class.name) {
-            checks.duration_between(
-                &format!("policy.workloads[{index}].transfer_sla"),
-                *sla,
-                SECOND / 1_000,
-                24 * HOUR,
-            );
+        let keys = set.get(&class.name).copied().unwrap_or_default();
+        for (key, value, min) in
+            [("transfer_sla", keys.transfer_sla, SECOND / 1_000), ("wait", keys.wait, Duration::ZERO)]
+        {
+            if let Some(Span(duration)) = value {
+                checks.duration_between(&format!("policy.workloads[{index}].{key}"), duration, min, 24 * HOUR);
+            }
         }
     }
     checks.0
