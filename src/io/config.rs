@@ -131,17 +131,17 @@ impl Config {
     /// only once every key parses.
     pub fn from_toml(text: &str, origin: &str) -> Result<Self, ConfigError> {
         let document = reader::read::<Self>(text, origin)?;
-        let (config, problems) = Self::apply_defaults(&document, false);
+        let (config, problems) = Self::apply_defaults(&document, check::AddedFacts::default());
         if problems.is_empty() { Ok(config) } else { Err(document.refuse(problems)) }
     }
 
     /// Fills in the defaults that depend on other keys, and checks the result.
-    fn apply_defaults(document: &reader::Document<'_, Self>, has_secret: bool) -> (Self, Vec<Problem>) {
+    fn apply_defaults(document: &reader::Document<'_, Self>, added: check::AddedFacts) -> (Self, Vec<Problem>) {
         let mut config = document.value.clone();
         config.policy.apply_defaults(document.has_key(policy::PRS_LIMIT));
         let missing = config.apply_engine_defaults(|key| document.has_key(key));
         // Skip the range checks if a key is missing, or it would also be reported as out of range.
-        let problems = if missing.is_empty() { check::check(&config, has_secret) } else { missing };
+        let problems = if missing.is_empty() { check::check(&config, added) } else { missing };
         (config, problems)
     }
 
@@ -159,7 +159,7 @@ impl Config {
     /// # Errors
     /// Every problem found.
     pub fn validate(&self) -> Result<(), ConfigError> {
-        let problems = check::check(self, false);
+        let problems = check::check(self, check::AddedFacts::default());
         if problems.is_empty() { Ok(()) } else { Err(ConfigError { origin: "configuration".to_owned(), problems }) }
     }
 

@@ -1,9 +1,11 @@
 //! Request classification, and the effect of the class when engines are at capacity.
 
+use seam::api::Status;
 use seam::unstable::routing::EngineRole::{Decode, Prefill};
 use serde_json::json;
 
-use crate::engines::{Leg, Options, options};
+use crate::direct::aggregated;
+use crate::engines::{Engines, Leg, Options, options};
 use crate::mesh::{Host, Mesh, chat, end, plain, with};
 use crate::support::common::until;
 
@@ -102,4 +104,54 @@ async fn a_class_that_only_the_gateway_defines_is_split_and_recorded_with_and_wi
         .await;
     }
     end([alone, beside_agents, p0, d0]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn objectives_and_tenants_select_classes_and_whatever_has_no_effect_is_a_finding() {
+    let engine = Engines::default().start(aggregated());
+    let keys = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&keys, "proxy the-long-key-of-proxy").unwrap();
+    let rules = "gateway.classes=[{client='proxy/free', workload='batch'}, {client='gone', workload='batch'}]";
+    let token_file = format!("gateway.token_file={}", keys.path().display());
+    let settings = [rules, &token_file, "gateway.tenant_header=x-tenant", "nics.kv=['eth0']"];
+    let gateway = Host::pool_with(&[&engine.url()], &settings).await;
+    let objective = "x-llm-d-inference-objective";
+    let old_objective = "x-gateway-inference-objective";
+    for (headers, class) in [
+        (vec![(objective, "release")], "release"),
+        (vec![(old_objective, "batch")], "batch"),
+        (vec![(old_objective, "batch"), (objective, "release")], "release"),
+        (vec![(objective, "release"), ("x-seam-workload", "batch")], "batch"),
+        (vec![(objective, "gold"), ("x-llm-d-inference-ttl", "soon")], "interactive"),
+        (vec![("x-tenant", "paid")], "interactive"),
+        (vec![("x-tenant", "free")], "batch"),
+        (vec![("x-tenant", "free"), (objective, "release")], "batch"),
+    ] {
+        let headers = [&headers[..], &[("x-api-key", "the-long-key-of-proxy")]].concat();
+        let reply = gateway.ask_with(&headers, &plain(0)).await;
+        assert_eq!((reply.status, gateway.record(&reply).await.workload.as_str()), (200, class), "{headers:?}");
+    }
+    let notes = gateway.client.get::<Status>("/v1/status").await.unwrap().notes.concat();
+    for words in
+        [r#""gold""#, r#""soon""#, "gateway.classes[1] has no effect", "nics.kv (--kv-interface) has no effect"]
+    {
+        assert!(notes.contains(words) && !notes.contains("gateway.classes[0]"), "{notes}");
+    }
+    gateway.ends().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_request_leaves_the_queue_after_the_wait_of_its_class_or_its_time_to_live() {
+    let engine = Engines::default().start(aggregated());
+    let class = "name = 'hasty', criticality = 0.9, latency_sla = '1s', jitter_tolerance = 1.0, wait = '20ms'";
+    let settings = [&*format!("policy.workloads=[{{{class}}}]"), "decode.max_sessions=1"];
+    let gateway = Host::pool_with(&[&engine.url()], &settings).await;
+    engine.set_faults(|faults| faults.extra_running = 1);
+    for header in [("x-seam-workload", "hasty"), ("x-llm-d-inference-ttl", "20ms")] {
+        until("the request times out in the queue", async || {
+            gateway.ask_with(&[header], &plain(0)).await.text().contains("engines_full")
+        })
+        .await;
+    }
+    gateway.ends().await;
 }

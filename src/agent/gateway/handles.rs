@@ -7,15 +7,19 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use super::class_rules;
 use super::keys::Keys;
+use super::llm_d::IgnoredHeaders;
 use crate::agent::server::{Access, ApiError, Protocols, gateway_acceptor};
-use crate::cores::routing::Phase;
+use crate::cores::routing::{Diagnosis, Phase};
 use crate::io::config::AgentConfig;
 
 /// The credentials that admit clients to the gateway.
 pub(crate) struct ClientAccess {
     /// Without keys, clients are not authenticated.
     pub(super) keys: Option<Keys>,
+    /// The class rules that can have no effect with these keys.
+    rule_findings: Vec<Diagnosis>,
     /// The API's token also lets an operator change workers.
     pub(super) api: Access,
     tls: Option<TlsAcceptor>,
@@ -24,8 +28,12 @@ pub(crate) struct ClientAccess {
 impl ClientAccess {
     /// Reads the files that the configuration names.
     pub(crate) fn load(config: &AgentConfig) -> Result<Self, ApiError> {
+        let keys = config.gateway.as_ref().map_or(Ok(None), Keys::of)?;
+        let rule_findings = class_rules::without_effect(config, keys.as_ref());
+        rule_findings.iter().for_each(|finding| tracing::warn!("{finding}"));
         Ok(Self {
-            keys: config.gateway.as_ref().map_or(Ok(None), Keys::of)?,
+            keys,
+            rule_findings,
             api: Access::load(&config.api)?,
             tls: config.gateway_options.tls.as_ref().map(gateway_acceptor).transpose()?,
         })
@@ -37,6 +45,7 @@ pub(crate) struct GatewayHandle {
     stopping: CancellationToken,
     /// Cancelled once the gateway knows which engines are drained, or has given up waiting for its peers.
     knows_drains: CancellationToken,
+    pub(super) ignored_headers: IgnoredHeaders,
     /// The decode legs whose KV caches may be in flight, and the tasks that may still send one.
     pub(super) kv_legs: TaskTracker,
     /// The requests in each [`Phase`].
@@ -49,6 +58,7 @@ impl GatewayHandle {
             access: RwLock::new(access),
             stopping: CancellationToken::new(),
             knows_drains,
+            ignored_headers: IgnoredHeaders::default(),
             kv_legs: TaskTracker::new(),
             phases: Default::default(),
         }
@@ -60,6 +70,11 @@ impl GatewayHandle {
 
     pub(crate) fn set_access(&self, access: ClientAccess) {
         *self.access.write().unwrap_or_else(PoisonError::into_inner) = access;
+    }
+
+    /// The class rules and the clients' headers that have no effect.
+    pub(crate) fn diagnoses(&self) -> Vec<Diagnosis> {
+        self.access().rule_findings.iter().cloned().chain(self.ignored_headers.diagnoses()).collect()
     }
 
     pub(super) fn protocols(self: &Arc<Self>) -> Protocols {

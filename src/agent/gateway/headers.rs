@@ -76,9 +76,18 @@ pub(super) fn client(headers: &HeaderMap, name: Option<&str>) -> u64 {
 /// The tenant that this header names, as a label, and the hash that identifies it among the tenants of `client`.
 pub(super) fn tenant(headers: &HeaderMap, name: &str, client: u64) -> Option<(String, u64)> {
     let value = Some(headers.get(name)?.as_bytes().trim_ascii()).filter(|value| !value.is_empty())?;
-    let plain = |letter: char| if letter.is_alphanumeric() || "-_.:@/".contains(letter) { letter } else { '_' };
+    let plain = |letter: char| if is_allowed_in_tenant(letter) { letter } else { '_' };
     let label = String::from_utf8_lossy(value).chars().take(MAX_TENANT_CHARS).map(plain).collect();
     Some((label, twox_hash::XxHash64::oneshot(client, value)))
+}
+
+/// Whether [`tenant`] can return this label.
+pub(super) fn is_tenant_label(label: &str) -> bool {
+    (1..=MAX_TENANT_CHARS).contains(&label.chars().count()) && label.chars().all(is_allowed_in_tenant)
+}
+
+fn is_allowed_in_tenant(letter: char) -> bool {
+    letter.is_alphanumeric() || "-_.:@/".contains(letter)
 }
 
 /// Whether a request has passed this gateway already.

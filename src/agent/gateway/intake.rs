@@ -10,13 +10,14 @@ use bytes::Bytes;
 
 use super::accounting::{self, Accounting};
 use super::caller::{Caller, ReplacedKey};
+use super::class_rules::ClientNames;
 use super::error::GatewayError;
 use super::keep_alive::{KeepAlive, Pending};
 use super::keys::Owner;
 use super::request_line::RequestLine;
 use super::shares::Claim;
 use super::state::Gateway;
-use super::{body, broadcast, choices, forms, headers, respond, traces};
+use super::{body, broadcast, choices, forms, headers, llm_d, respond, traces};
 use crate::base::core::Mono;
 use crate::base::model::Workload;
 use crate::cores::routing::{Class, QueueTerms, Request, RequestProfile, Route};
@@ -123,11 +124,13 @@ async fn accept(
         Some(line) => auxiliary(route, line, &headers, body)?,
         None => Request::parse(route, body)?,
     };
-    let (workload, class) = class(gateway, headers.get(WORKLOAD), name_in_file, &request.demand)?;
+    let names = ClientNames { of_key: name_in_file, in_records: label.as_deref() };
+    let (workload, class) = class(gateway, &headers, names, &request.demand)?;
     let deadline = headers.get(DEADLINE).map(deadline_ms).transpose()?.map(|ms| arrived.mono.plus_ms(ms));
     let id = headers::loggable_request_id(&headers);
     let limits = gateway.config.borrow().limits(&workload);
-    let terms = QueueTerms { wait_ms: gateway.config.borrow().class_wait_ms(&workload.name) };
+    let wait_ms = gateway.config.borrow().class_wait_ms(&workload.name);
+    let terms = QueueTerms { wait_ms, ttl_ms: llm_d::ttl_ms(&headers, &gateway.handle.ignored_headers) };
     Ok((
         Caller {
             headers,
@@ -188,12 +191,12 @@ fn auxiliary(route: Route, line: &RequestLine, headers: &HeaderMap, body: Bytes)
     Ok(request)
 }
 
-/// Selects the request's class: the one that the client names, else that of the first matching rule, else the default.
-/// A rule for the client's key caps the criticality.
+/// Selects the request's class: the one that the client names, else its objective, else that of the first matching
+/// rule, else the default. A rule for the client caps the criticality.
 fn class(
     gateway: &Gateway,
-    named: Option<&HeaderValue>,
-    client: Option<&str>,
+    headers: &HeaderMap,
+    client: ClientNames<'_>,
     demand: &RequestProfile,
 ) -> Result<(Arc<Workload>, Class), GatewayError> {
     let all = gateway.classes();
@@ -205,11 +208,20 @@ fn class(
             bad_header(WORKLOAD, "unknown_workload", name, &format!("allowed one of {}", known.join(", ")))
         })
     };
+    let objective = || {
+        let name = llm_d::objective(headers)?;
+        if find(name).is_err() {
+            gateway.handle.ignored_headers.objective.record(name);
+            return None;
+        }
+        Some(name)
+    };
+    let named = headers.get(WORKLOAD).map(HeaderValue::as_bytes).or_else(objective);
     gateway.configured(|config| {
         let rules =
-            || config.classes.iter().filter(|rule| rule.meets(client, demand.model.as_deref(), demand.route.path()));
+            || config.classes.iter().filter(|rule| client.meet(rule, demand.model.as_deref(), demand.route.path()));
         let usual = rules().next().map_or(&config.workload, |rule| &rule.workload);
-        let mut class = find(named.map_or(usual.as_str().as_bytes(), HeaderValue::as_bytes))?;
+        let mut class = find(named.unwrap_or(usual.as_str().as_bytes()))?;
         if let Some(rule) = rules().find(|rule| rule.client.is_some()) {
             let ceiling = find(rule.workload.as_str().as_bytes())?;
             if class.effective_criticality() > ceiling.effective_criticality() {

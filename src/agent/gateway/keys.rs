@@ -35,6 +35,8 @@ pub(super) struct Owner {
 pub(crate) struct Keys {
     key: hmac::Key,
     owners: BTreeMap<Vec<u8>, Owner>,
+    /// The names and the labels of all owners.
+    names: BTreeSet<String>,
     warnings: Vec<String>,
 }
 
@@ -54,13 +56,13 @@ impl Keys {
         Self::read(&text).map(Some).map_err(unusable)
     }
 
-    fn read(text: &str) -> Result<Self, String> {
+    pub(super) fn read(text: &str) -> Result<Self, String> {
         // A CR ends a line. Releases up to 0.4 took it for a space, so a file that is only valid that way still loads.
         let with_lf = text.replace("\r\n", "\n").replace('\r', "\n");
         let entries = parse(&with_lf).or_else(|error| parse(text).map_err(|_| error))?;
         let key = hmac::Key::generate(hmac::HMAC_SHA256, &SystemRandom::new())
             .map_err(|_| "failed to get random numbers from the system".to_owned())?;
-        let mut keys = Self { key, owners: BTreeMap::new(), warnings: Vec::new() };
+        let mut keys = Self { key, owners: BTreeMap::new(), names: BTreeSet::new(), warnings: Vec::new() };
         let secrets: BTreeSet<&str> = entries.iter().map(|entry| entry.secret).collect();
         let mut first_lines = BTreeMap::new();
         for Entry { line, name, secret } in entries {
@@ -82,6 +84,7 @@ impl Keys {
                     "line {line}: the key contains a separator (check for a missing line break or an extra column)"
                 ));
             }
+            keys.names.extend([name.to_owned(), label.clone()]);
             keys.owners.insert(keys.tag(secret), Owner { name: name.to_owned(), label });
         }
         if keys.warnings.len() > MAX_WARNINGS {
@@ -96,7 +99,7 @@ impl Keys {
         &self.warnings
     }
 
-    /// Loads a gateway's keys. A class rule for an unknown name only warns, because revoking a key must always work.
+    /// Loads a gateway's keys, and logs their warnings.
     ///
     /// # Errors
     /// As [`load`](Self::load).
@@ -105,14 +108,17 @@ impl Keys {
         for warning in &keys.warnings {
             tracing::warn!("gateway.token_file: {warning}");
         }
-        let names: BTreeSet<&str> = keys.owners.values().map(|owner| owner.name.as_str()).collect();
-        for (index, rule) in gateway.classes.iter().enumerate() {
-            let Some(name) = rule.client.as_deref().filter(|name| !names.contains(name)) else { continue };
-            let is_secret = may_contain_key(name) || keys.owners.contains_key(&keys.tag(name));
-            let client = if is_secret { "(looks like a key)" } else { name };
-            tracing::warn!(index, client, "a rule in gateway.classes names a client that is not in gateway.token_file");
-        }
         Ok(Some(keys))
+    }
+
+    pub(super) fn has_name(&self, name: &str) -> bool {
+        self.names.contains(name)
+    }
+
+    /// Whether a name from the configuration must not be printed.
+    pub(super) fn may_be_secret(&self, name: &str) -> bool {
+        let is_key = |text: &str| self.owners.contains_key(&self.tag(text));
+        may_contain_key(name) || is_key(name) || name.split('/').any(is_key)
     }
 
     fn tag(&self, secret: &str) -> Vec<u8> {

@@ -111,6 +111,8 @@ impl ServiceInner {
         all.extend(self.parts.kv_network.diagnoses(&self.node, &nics));
         let wrong = router.findings();
         all.extend(self.router_diagnoses(&wrong));
+        all.extend(self.parts.gateway.get().into_iter().flat_map(|gateway| gateway.diagnoses()));
+        all.extend(self.config.borrow().keys_without_effect.iter().map(|text| Diagnosis::new(Topic::Other, text)));
         let drained = Drained::read(&self.cores, &self.parts.console.orders);
         all.iter_mut().for_each(|diagnosis| drained.mark(diagnosis, &wrong));
         all

@@ -7,6 +7,7 @@ use std::path::Path;
 use serde::Deserialize;
 
 use super::added_keys::ADDED_KEYS;
+use super::check::AddedFacts;
 use super::class_keys::{AddedToPolicy, ClassKeys};
 use super::engines::{EngineTls, derived_name};
 use super::gateway::GatewayOptions;
@@ -84,6 +85,8 @@ pub struct AgentConfig {
     pub(crate) has_implied_engine: bool,
     /// Settings that were dropped or ignored, with the reasons.
     pub warnings: Vec<String>,
+    /// Those of the warnings that are about a key without effect. They are findings too.
+    pub(crate) keys_without_effect: Vec<String>,
     /// The source to read again at a reload.
     pub(crate) source: ConfigSource,
     pub(crate) fallbacks: Fallbacks,
@@ -120,6 +123,7 @@ impl From<Config> for AgentConfig {
             env_secrets: None,
             has_implied_engine: false,
             warnings: Vec::new(),
+            keys_without_effect: Vec::new(),
             source: ConfigSource::default(),
             fallbacks: Fallbacks::default(),
         }
@@ -176,8 +180,11 @@ impl AgentConfig {
         let warning = || format!("ignoring {SECRET_VARIABLE}: the configuration names other credentials in [tls]");
         let warnings = Vec::from_iter(env_secrets.filter(|_| ignores_env).map(|_| warning()));
         let env_secrets = env_secrets.filter(|_| !ignores_env).cloned();
-        let (base, mut problems) =
-            Config::apply_defaults(&document, tls.secret_file.is_some() || env_secrets.is_some());
+        let facts = AddedFacts {
+            has_secret: tls.secret_file.is_some() || env_secrets.is_some(),
+            has_tenant_header: gateway.tenant_header.is_some(),
+        };
+        let (base, mut problems) = Config::apply_defaults(&document, facts);
         let mut config = Self {
             engines,
             engine_tls,
@@ -205,13 +212,16 @@ impl AgentConfig {
         }
         config.drop_duplicates();
         for EngineSpec { name, .. } in config.direct_engines().iter().filter(|engine| !engine.entry.nics.is_empty()) {
-            config.warnings.push(format!("engines.nics has no effect for {name}: set it for an agent on its host"));
+            config
+                .keys_without_effect
+                .push(format!("engines.nics has no effect for {name}: set it for an agent on its host"));
         }
         if !config.nics.kv.is_empty() && !config.engines_choose_rails() {
             config
-                .warnings
+                .keys_without_effect
                 .push("nics.kv (--kv-interface) has no effect: set it for an agent beside an engine".to_owned());
         }
+        config.warnings.extend_from_slice(&config.keys_without_effect);
         Ok(config)
     }
 
@@ -450,12 +460,14 @@ impl AgentConfig {
         }
         self.engine_tls.clone_from(&new.engine_tls);
         self.nics.clone_from(&new.nics);
+        self.keys_without_effect.clone_from(&new.keys_without_effect);
         (self.warnings, self.source) = (new.warnings.clone(), new.source.clone());
     }
 
     /// Validates a configuration that a reload has merged.
     pub(crate) fn validate(&self) -> Result<(), ConfigError> {
-        let mut problems = check::check(&self.base, self.uses_secret());
+        let has_tenant_header = self.gateway_options.tenant_header.is_some();
+        let mut problems = check::check(&self.base, AddedFacts { has_secret: self.uses_secret(), has_tenant_header });
         problems.extend(check::added::check(self));
         if problems.is_empty() { Ok(()) } else { Err(ConfigError { origin: "configuration".to_owned(), problems }) }
     }

@@ -31,16 +31,22 @@ const FILE_BYTES: (u64, u64) = (64 << 10, 4 << 30);
 /// 5 s more before it disconnects the peer.
 const MIN_UNREVOCABLE_FENCE: Duration = Duration::from_secs(10);
 
-/// Returns all problems of `config`. `has_secret` says whether the agent has a cluster secret, which `Config` does not
-/// record.
-pub(super) fn check(config: &Config, has_secret: bool) -> Vec<Problem> {
+/// What these checks need to know of the keys that `Config` lacks.
+#[derive(Clone, Copy, Default)]
+pub(super) struct AddedFacts {
+    pub(super) has_secret: bool,
+    pub(super) has_tenant_header: bool,
+}
+
+/// Returns all problems of `config`.
+pub(super) fn check(config: &Config, added: AddedFacts) -> Vec<Problem> {
     let mut checks = Checks::default();
     node(&mut checks, config);
     mesh(&mut checks, config);
-    tls(&mut checks, config, has_secret);
+    tls(&mut checks, config, added.has_secret);
     api(&mut checks, config);
     serving::engine(&mut checks, config);
-    serving::gateway(&mut checks, config);
+    serving::gateway(&mut checks, config, added.has_tenant_header);
     decode(&mut checks, config);
     rails(&mut checks, config);
     probe(&mut checks, config);

@@ -200,7 +200,8 @@ fn seconds_or(set: Option<Span>, default: u64) -> Duration {
 pub struct ClassRule {
     /// The class to assign.
     pub workload: WorkloadName,
-    /// The name of a key in `gateway.token_file`. That client cannot request a more critical class.
+    /// The name of a key in `gateway.token_file`, or of a tenant as records show it. That client cannot request a more
+    /// critical class.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client: Option<String>,
     /// A model or an adapter.

@@ -46,6 +46,9 @@ pub struct QueueTerms {
     /// The queue timeout of its class in milliseconds, in place of `gateway.wait`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub wait_ms: Option<u64>,
+    /// The client's limit on the wait before the first attempt, in milliseconds. It can only shorten the wait.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ttl_ms: Option<u64>,
 }
 
 impl QueueTerms {

@@ -100,3 +100,23 @@ fn a_class_waits_for_its_own_time_whether_that_is_shorter_or_longer() {
         assert_eq!(gateway.after(wait_ms).next(request, StepResult::Waited), "503 engines_full");
     }
 }
+
+#[test]
+fn a_time_to_live_only_shortens_the_wait() {
+    let mut gateway = mesh().with_rules(Rules { wait_ms: 30_000, ..Rules::default() });
+    fill(&mut gateway, INTERACTIVE, 8);
+    for (ttl_ms, wait_ms) in [(2_000, 2_000), (60_000, 30_000)] {
+        gateway.terms.ttl_ms = Some(ttl_ms);
+        let request = enqueue(&mut gateway, INTERACTIVE);
+        assert_eq!(gateway.step(request), &Step::Wait(NOW.plus_ms(wait_ms)));
+    }
+}
+
+#[test]
+fn a_time_to_live_does_not_limit_the_wait_of_a_retry() {
+    let mut gateway = mesh().with_rules(Rules { wait_ms: 30_000, ..Rules::default() });
+    gateway.terms.ttl_ms = Some(2_000);
+    let request = fill(&mut gateway, INTERACTIVE, 8)[0];
+    assert_eq!(gateway.next(request, failed(Cause::ServerError)), "wait");
+    assert_eq!(gateway.step(request), &Step::Wait(NOW.plus_ms(30_000)));
+}

@@ -52,9 +52,9 @@ pub(super) fn entry(checks: &mut Checks, section: &str, engine: &EngineEntry) {
     checks.size_between(&key("kv_bytes_per_token"), engine.kv_bytes_per_token, 1, 1 << 30);
 }
 
-pub(super) fn gateway(checks: &mut Checks, config: &Config) {
+pub(super) fn gateway(checks: &mut Checks, config: &Config, has_tenant_header: bool) {
     let Some(gateway) = &config.gateway else { return };
-    classes(checks, gateway, &config.workloads());
+    classes(checks, gateway, &config.workloads(), has_tenant_header);
     let others = [("api.bind", Some(config.api.bind)), ("metrics.bind", config.metrics.bind)];
     for (key, other) in others {
         checks.require(gateway.bind.port() == 0 || other != Some(gateway.bind), "gateway.bind", || {
@@ -67,7 +67,7 @@ pub(super) fn gateway(checks: &mut Checks, config: &Config) {
     checks.duration_between("gateway.drain", gateway.drain, Duration::ZERO, HOUR);
 }
 
-fn classes(checks: &mut Checks, gateway: &GatewayConfig, classes: &[Workload]) {
+fn classes(checks: &mut Checks, gateway: &GatewayConfig, classes: &[Workload], has_tenant_header: bool) {
     let known = |checks: &mut Checks, key: &str, name: &WorkloadName| {
         checks.require(classes.iter().any(|class| class.name == *name), key, || {
             let known: Vec<&str> = classes.iter().map(|class| class.name.as_str()).collect();
@@ -90,8 +90,9 @@ fn classes(checks: &mut Checks, gateway: &GatewayConfig, classes: &[Workload]) {
         checks.require(rule.client.is_some() || rule.model.is_some() || rule.route.is_some(), &key, || {
             "a rule must set client, model or route; to set the default class, use gateway.workload".to_owned()
         });
-        checks.require(rule.client.is_none() || gateway.token_file.is_some(), &format!("{key}.client"), || {
-            "requires gateway.token_file, because it names a key in that file".to_owned()
+        let has_clients = gateway.token_file.is_some() || has_tenant_header;
+        checks.require(rule.client.is_none() || has_clients, &format!("{key}.client"), || {
+            "requires gateway.token_file or gateway.tenant_header, because it names a key or a tenant".to_owned()
         });
         if let Some(route) = rule.route.as_ref().filter(|route| Route::of(route).is_none()) {
             let allowed = "a path that the gateway serves, such as /v1/completions or /v1/embeddings";

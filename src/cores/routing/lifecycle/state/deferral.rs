@@ -11,7 +11,7 @@ impl RequestState {
     /// The time until which the request may be deferred. That must not make it miss a limit, so it leaves half of each.
     pub(super) fn deferral_limit(&self) -> Mono {
         let until_deadline_ms = self.deadline.map_or(u64::MAX, |deadline| deadline.ms_since(self.arrived));
-        self.arrived.plus_ms(self.rules.new_conversation_wait_ms.min(self.rules.wait_ms.min(until_deadline_ms) / 2))
+        self.arrived.plus_ms(self.rules.new_conversation_wait_ms.min(self.wait_ms().min(until_deadline_ms) / 2))
     }
 
     /// The time at which a deferred request looks again, in case its prompt is not cold any more. The interval doubles.

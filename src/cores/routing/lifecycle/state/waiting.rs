@@ -38,14 +38,22 @@ impl RequestState {
                 || fleet.engines.expects_engine(fleet.now, &self.demand, &self.failed_decode, self.error_from)
                 || self.failures == 0 && fleet.engines.wanted_polls(self.arrived).is_some()
         };
-        let can_wait_for_right = || fleet.now.ms_since(self.arrived) < WAIT_FOR_RIGHT_MS.min(self.rules.wait_ms / 2);
+        let can_wait_for_right = || fleet.now.ms_since(self.arrived) < WAIT_FOR_RIGHT_MS.min(self.wait_ms() / 2);
         match best {
             Some(best) if self.is_copy() && best.verdict.is_failing() => Ok(None),
             Some(best) if best.is_held || is_reserved(&best) => Err(WaitReason::Capacity),
             Some(best) if best.is_wrong_overflow && can_wait_for_right() => Err(WaitReason::Capacity),
             Some(best) => self.find_room(fleet, best).map(Some).ok_or(WaitReason::Cache),
-            None if !self.is_model_missing && self.rules.wait_ms > 0 && is_engine_expected() => Err(WaitReason::Engine),
+            None if !self.is_model_missing && self.wait_ms() > 0 && is_engine_expected() => Err(WaitReason::Engine),
             None => Ok(None),
+        }
+    }
+
+    /// The limit on the request's wait. A client's time to live must not cut short a retry, or the move of a stream.
+    pub(super) fn wait_ms(&self) -> u64 {
+        match self.terms.ttl_ms {
+            Some(ttl_ms) if !self.was_admitted => ttl_ms.min(self.rules.wait_ms),
+            _ => self.rules.wait_ms,
         }
     }
 
@@ -216,7 +224,7 @@ impl RequestState {
             return self.reject(RejectReason::WaitTimeout, "no other engine has capacity".to_owned());
         }
         let since = *self.waiting_since.get_or_insert(now);
-        let limit = since.plus_ms(self.rules.wait_ms);
+        let limit = since.plus_ms(self.wait_ms());
         if limit <= now {
             let seconds = now.ms_since(since) / 1_000;
             let reserved = match self.class.leaves > 0.0 {
