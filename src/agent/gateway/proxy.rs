@@ -76,6 +76,8 @@ pub(super) struct Proxy {
     pub(super) output_tokens: u64,
     /// The router's count of exclusions when the request's endpoints were last known to be clear.
     exclusions: u64,
+    /// The request has been in the queue, which has charged its client for an estimate of the output.
+    has_waited: bool,
     is_broken: bool,
     is_over: bool,
 }
@@ -177,6 +179,7 @@ impl Proxy {
             prefill_counts: None,
             needs_new_connection: false,
             output_tokens: 0,
+            has_waited: false,
             is_broken: false,
             is_over: false,
         };
@@ -213,6 +216,7 @@ impl Proxy {
                 }
                 Step::Aggregated { target } => self.aggregated(attempt, &target).await,
                 Step::Wait(_) => {
+                    self.has_waited = true;
                     self.set_phase(Some(Phase::Waiting));
                     next_step = Box::pin(self.gateway.cores.router.next_step(self.id)).await;
                     continue;
@@ -470,6 +474,9 @@ impl Proxy {
         if self.output_tokens > 0 {
             self.accounting.add_output_tokens(self.output_tokens);
             self.gateway.cores.router.record_response(self.id, self.output_tokens);
+            if self.has_waited {
+                self.gateway.cores.router.step(Input::Generated(self.id, self.output_tokens));
+            }
         }
         self.record_trace(self.gateway.cores.router.step(last_input));
     }

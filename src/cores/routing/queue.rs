@@ -6,8 +6,9 @@
 //!
 //! Within a lane, clients take turns by tokens: this is self-clocked fair queueing (Golestani, 1994). A request is due
 //! when its client's earlier ones and itself would have been served at a rate equal for all clients. Each client's
-//! own requests go by their `priority`, and then in order of arrival.
+//! own requests go by their `priority`, and then in order of arrival. `account.rs` counts the tokens.
 
+mod account;
 mod demand_meter;
 mod scaling;
 
@@ -18,6 +19,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::request::RequestProfile;
+use account::{Account, OutputRatio, Size};
 use demand_meter::Backlog;
 pub(super) use demand_meter::{Backlogs, DemandMeter};
 
@@ -25,8 +27,6 @@ pub(super) use demand_meter::{Backlogs, DemandMeter};
 const MAX_WAITING_KIB: u64 = 2 << 20;
 /// Each request counts for at least this many KiB, so that at most 13,107 wait, which leaves connections for others.
 const MIN_REQUEST_KIB: u64 = 160;
-/// The limit on output tokens charged to a request. Clients set `max_tokens` far above the actual output.
-const MAX_CHARGED_OUTPUT: u64 = 1_024;
 
 /// Why a request waits in the gateway. One that has waited for several reasons is explained by the last in this list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -74,11 +74,19 @@ pub(crate) struct Ticket {
     position: Position,
 }
 
+/// What a request's client was charged when the request started. Pass it to [`Queue::settle`] when the request ends.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Charge {
+    ticket: Ticket,
+    size: Size,
+    estimate: u64,
+}
+
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Waiter {
     request: u64,
-    /// The tokens that its client is charged when it starts.
-    charge: u64,
+    /// What its client is charged for when it starts; `None` if it has had its turn.
+    size: Option<Size>,
     kib: u64,
     model: Arc<str>,
     tokens: u64,
@@ -88,14 +96,14 @@ struct Waiter {
 struct Client {
     waiting: BTreeMap<Position, Waiter>,
     kib: u64,
-    /// The time on the lane's clock at which its last request was due, or at which it began to wait.
-    clock: u64,
+    account: Account,
 }
 
 impl Client {
     /// The time at which its first request is due, in tokens, and that request's number in the order of arrival.
     fn due(&self) -> Option<(u64, u64)> {
-        self.waiting.first_key_value().map(|((_, number), waiter)| (self.clock + waiter.charge, *number))
+        let ((_, number), waiter) = self.waiting.first_key_value()?;
+        Some((waiter.size.map_or(self.account.clock, |size| self.account.due(size)), *number))
     }
 }
 
@@ -103,7 +111,11 @@ impl Client {
 struct Lane {
     /// The clients in the order of their turns.
     turns: BTreeMap<(u64, u64), u64>,
+    /// The clients that have waiting requests, or unsettled charges.
     clients: BTreeMap<u64, Client>,
+    /// The sequence number of its first request. Earlier charges belong to a lane that has emptied since.
+    opened: u64,
+    ratio: OutputRatio,
     /// The time at which the last served request was due.
     clock: u64,
     /// The sequence number of the last service. Lanes of one urgency take turns.
@@ -141,10 +153,9 @@ impl Queue {
     ) -> Ticket {
         self.sequence += 1;
         let ticket = Ticket { lane, client: demand.client, position: (priority, self.sequence) };
-        let output = demand.max_output_tokens.map_or(MAX_CHARGED_OUTPUT, |limit| limit.clamp(1, MAX_CHARGED_OUTPUT));
         let waiter = Waiter {
             request,
-            charge: if priority.is_some() { demand.tokens + output } else { 0 },
+            size: if priority.is_some() { Some(Size::of(demand)) } else { None },
             kib: (demand.body_bytes / 1_024).max(MIN_REQUEST_KIB),
             model: demand.model.clone().unwrap_or_default(),
             tokens: demand.tokens,
@@ -166,7 +177,7 @@ impl Queue {
     pub(crate) fn shed_one(&mut self) -> Option<u64> {
         let &(.., lane, client) = self.backlogs.last()?;
         let position = *self.lanes.get(&lane)?.clients.get(&client)?.waiting.last_key_value()?.0;
-        let request = self.remove(Ticket { lane, client, position }, false)?;
+        let (request, _) = self.remove(Ticket { lane, client, position }, false)?;
         self.shed.insert(request);
         Some(request)
     }
@@ -176,20 +187,36 @@ impl Queue {
     }
 
     /// Removes a request that starts, ends or goes to another lane.
-    pub(crate) fn leave(&mut self, ticket: Ticket, request: u64, is_served: bool) {
-        if self.remove(ticket, is_served).is_none() {
+    pub(crate) fn leave(&mut self, ticket: Ticket, request: u64, is_served: bool) -> Option<Charge> {
+        let Some((_, charge)) = self.remove(ticket, is_served) else {
             self.shed.remove(&request);
-        }
+            return None;
+        };
+        charge
     }
 
-    fn remove(&mut self, ticket: Ticket, is_served: bool) -> Option<u64> {
+    /// Corrects a charge by the request's real output, if that is known.
+    pub(crate) fn settle(&mut self, Charge { ticket, size, estimate }: Charge, output: Option<u64>) {
+        let Some(lane) = self.lanes.get_mut(&ticket.lane).filter(|lane| lane.opened <= ticket.position.1) else {
+            return;
+        };
+        if let Some(output) = output {
+            lane.ratio.record(size, output);
+        }
+        self.change_client(ticket, |own| own.account.settle(size, estimate, output));
+    }
+
+    /// Returns the request, and its charge if it is served.
+    fn remove(&mut self, ticket: Ticket, is_served: bool) -> Option<(u64, Option<Charge>)> {
         let lane = self.lanes.get_mut(&ticket.lane)?;
         let client = lane.clients.get(&ticket.client)?;
-        let Waiter { request, charge, kib, model, tokens } = client.waiting.get(&ticket.position)?.clone();
-        let clock = client.clock + if is_served { charge } else { 0 };
+        let Waiter { request, size, kib, model, tokens } = client.waiting.get(&ticket.position)?.clone();
+        let mut account = client.account;
+        let mut charge = None;
         if is_served {
+            charge = size.map(|size| Charge { ticket, size, estimate: account.charge(size) });
             self.sequence += 1;
-            lane.clock = lane.clock.max(clock);
+            lane.clock = lane.clock.max(account.clock);
             lane.served = self.sequence;
         }
         lane.is_blocked &= !lane.is_head(ticket);
@@ -199,19 +226,23 @@ impl Queue {
         }
         self.change_client(ticket, |own| {
             own.kib -= kib;
-            own.clock = clock;
+            own.account = account;
             own.waiting.remove(&ticket.position);
         });
-        Some(request)
+        Some((request, charge))
     }
 
-    /// Changes the requests of a ticket's client in its lane, and keeps the totals and the turns right.
-    fn change_client(&mut self, Ticket { lane: id, client, .. }: Ticket, change: impl FnOnce(&mut Client)) {
-        let lane = self.lanes.entry(id).or_default();
-        let mut own = lane.clients.remove(&client).unwrap_or(Client { clock: lane.clock, ..Client::default() });
+    /// Changes a ticket's client in its lane, and keeps the totals and the turns right.
+    fn change_client(&mut self, Ticket { lane: id, client, position }: Ticket, change: impl FnOnce(&mut Client)) {
+        let lane = self.lanes.entry(id).or_insert_with(|| Lane { opened: position.1, ..Lane::default() });
+        let newcomer = || Client { account: Account::new(lane.ratio), ..Client::default() };
+        let mut own = lane.clients.remove(&client).unwrap_or_else(newcomer);
         if let Some(due) = own.due() {
             lane.turns.remove(&due);
             self.backlogs.remove(&(id.urgency, own.kib, id, client));
+        } else {
+            // A client cannot save up turns while it has no request waiting.
+            own.account.clock = lane.clock;
         }
         self.kib -= own.kib;
         change(&mut own);
@@ -219,9 +250,11 @@ impl Queue {
         if let Some(due) = own.due() {
             lane.turns.insert(due, client);
             self.backlogs.insert((id.urgency, own.kib, id, client));
-            lane.clients.insert(client, own);
-        } else if lane.clients.is_empty() {
+        }
+        if lane.turns.is_empty() {
             self.lanes.remove(&id);
+        } else if !own.waiting.is_empty() || own.account.unsettled > 0 {
+            lane.clients.insert(client, own);
         }
     }
 

@@ -158,6 +158,8 @@ pub enum Input {
     FirstByte(u64),
     /// The engine of a request's current leg has reported the usage of its prompt.
     Usage(u64, Usage),
+    /// The response to a request that has waited in the queue had this many tokens. This precedes the request's end.
+    Generated(u64, u64),
     /// A request's response has an id with this hash, by which later requests may continue it.
     Stored(u64, u64),
     /// A request's response looks like garbage, which its client may have asked for.
@@ -365,7 +367,10 @@ impl Core for Router {
             fleet.expire(now);
             self.next_upkeep = now.plus_ms(UPKEEP_MS);
         }
-        if !matches!(input, Input::Begin { .. } | Input::Result(_, StepResult::Waited) | Input::Review(..)) {
+        if !matches!(
+            input,
+            Input::Begin { .. } | Input::Result(_, StepResult::Waited) | Input::Review(..) | Input::Generated(..)
+        ) {
             fleet.queue.unblock();
         }
         match input {
@@ -501,6 +506,11 @@ impl Core for Router {
             Input::Usage(request, usage) => {
                 if let Some(state) = self.requests.get(&request) {
                     state.record_usage(&mut fleet.dispatcher(None), usage);
+                }
+            }
+            Input::Generated(request, tokens) => {
+                if let Some(state) = self.requests.get_mut(&request) {
+                    state.settle_charge(&mut fleet.dispatcher(None), Some(tokens));
                 }
             }
             Input::Stored(request, key) => {

@@ -44,6 +44,7 @@ impl Seam {
             let ms = (last_token_at - first_token_at) as f64 / 1e3 / (body.output - 1) as f64;
             self.report(world, id, Input::TokenTime(endpoint, ms));
         }
+        self.report(world, id, Input::Generated(id, body.output));
         self.finish(world, id, Ending::Served);
     }
 

@@ -39,7 +39,7 @@ use crate::cores::routing::fleet::Fleet;
 use crate::cores::routing::health::{BreakerKey, BrokenStreams};
 use crate::cores::routing::paths::Needs;
 use crate::cores::routing::placement::Exclusions;
-use crate::cores::routing::queue::{Ticket, WaitReason};
+use crate::cores::routing::queue::{Charge, Ticket, WaitReason};
 use crate::cores::routing::report::{Attempt, NotSplit, PathChoice, ServingMode};
 use crate::cores::routing::request::{Class, QueueTerms, RejectReason, Rejection, RequestProfile, Unsplittable};
 use crate::cores::routing::response::Usage;
@@ -110,6 +110,8 @@ pub(crate) struct RequestState {
     aborted: Option<(Target, Mono)>,
     /// The request's place while it is in the queue.
     ticket: Option<Ticket>,
+    /// Set once it has left the queue to start.
+    charge: Option<Charge>,
     waiting_since: Option<Mono>,
     /// The reason for its present wait in the queue, and the start of that.
     waited_for: Option<WaitReason>,
@@ -244,6 +246,7 @@ impl RequestState {
             objections: None,
             aborted: None,
             ticket: None,
+            charge: None,
             waiting_since: None,
             waited_for: None,
             queued_at: Mono(0),
@@ -443,6 +446,7 @@ impl RequestState {
         self.release_claim(fleet);
         self.release_expectation(fleet);
         self.leave_queue(fleet, false);
+        self.settle_charge(fleet, None);
         fleet.unpin(self.pinned.take(), self.outcome == Outcome::Responding);
         match std::mem::replace(&mut self.stage, Stage::Done) {
             Stage::New | Stage::Waiting(_) | Stage::Done => {}

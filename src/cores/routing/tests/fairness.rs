@@ -113,3 +113,58 @@ fn a_stream_of_new_clients_does_not_starve_one_that_has_been_served() {
     }
     assert!(!waiting.contains(&2), "{waiting:?}");
 }
+
+/// Keeps each client's requests in flight for four sessions, each of which generates one token in a step. All requests
+/// have the same limit, and their real outputs are these. Returns the tokens that each client has got.
+fn generate(clients: [(usize, u64); 2], steps: u64) -> [u64; 2] {
+    let mut gateway = Gateway::direct([("w0", EngineStatus { is_pooled: true, ..worker() })]);
+    let mut tokens = [0; 2];
+    let mut in_flight = BTreeMap::<u64, (usize, u64)>::new();
+    for _ in 0..steps {
+        for (client, (requests, output)) in clients.into_iter().enumerate() {
+            while in_flight.values().filter(|(owner, _)| *owner == client).count() < requests {
+                let demand = RequestProfile { client: client as u64, max_output_tokens: Some(4_096), ..short() };
+                in_flight.insert(gateway.begin_as(&demand, Class::FIRST, None).0, (client, output));
+            }
+        }
+        gateway.hand_off();
+        in_flight.retain(|request, (client, left)| {
+            if matches!(gateway.step(*request), Step::Aggregated { .. }) {
+                tokens[*client] += 1;
+                *left -= 1;
+            }
+            if *left == 0 {
+                gateway.send(Input::Generated(*request, clients[*client].1));
+                gateway.end(*request);
+            }
+            *left > 0
+        });
+    }
+    tokens
+}
+
+#[test]
+fn clients_with_a_backlog_get_equal_output_whatever_its_length() {
+    // With four requests, a client has none waiting while it holds all sessions.
+    for long_requests in [8, 4] {
+        let [long, short] = generate([(long_requests, 200), (8, 20)], 6_000);
+        assert!(long.abs_diff(short) < (long + short) / 10, "{long} and {short} with {long_requests} requests");
+    }
+}
+
+#[test]
+fn a_newcomer_with_a_high_limit_is_expected_to_be_like_the_others() {
+    let (mut gateway, mut running) = full();
+    let unlimited = |client| RequestProfile { client, max_output_tokens: None, ..short() };
+    let mut waiting = Vec::from_iter((0..60).map(|_| gateway.begin(&unlimited(1), "wait")));
+    for _ in 0..55 {
+        running = next_served(&mut gateway, running, &mut waiting);
+        gateway.send(Input::Generated(running, 20));
+    }
+    let newcomer = gateway.begin(&unlimited(2), "wait");
+    let order = [(); 2].map(|()| {
+        running = next_served(&mut gateway, running, &mut waiting);
+        running
+    });
+    assert!(order.contains(&newcomer), "{order:?}");
+}

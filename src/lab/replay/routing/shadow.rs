@@ -61,7 +61,7 @@ impl<'a> Shadow<'a> {
             }
             // What the recorded engine had cached says nothing about the shadow's.
             Input::Usage(_, usage) => _ = run.step(Input::Usage(request, Usage { cached_tokens: None, ..usage })),
-            Input::Stored(..) | Input::Invalid(_) => _ = run.step(input),
+            Input::Stored(..) | Input::Generated(..) | Input::Invalid(_) => _ = run.step(input),
             Input::End(_) | Input::Cancel(_) => {
                 run.step(Input::End(request));
                 self.diverged.remove(&request);

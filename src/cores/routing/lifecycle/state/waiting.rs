@@ -137,7 +137,17 @@ impl RequestState {
     }
 
     pub(super) fn leave_queue(&mut self, fleet: &mut Dispatcher<'_>, is_served: bool) {
-        self.ticket.take().into_iter().for_each(|ticket| fleet.queue_mut().leave(ticket, self.number, is_served));
+        let Some(ticket) = self.ticket.take() else { return };
+        if let Some(charge) = fleet.queue_mut().leave(ticket, self.number, is_served) {
+            self.charge = Some(charge);
+        }
+    }
+
+    /// Corrects what the request's client was charged in the queue. Later calls have no effect.
+    pub(crate) fn settle_charge(&mut self, fleet: &mut Dispatcher<'_>, output_tokens: Option<u64>) {
+        if let Some(charge) = self.charge.take() {
+            fleet.queue_mut().settle(charge, output_tokens);
+        }
     }
 
     pub(super) fn on_waited(&mut self, fleet: &mut Dispatcher<'_>, next: NextAttempt) -> Step {
