@@ -129,8 +129,7 @@ async fn accept(
     let deadline = headers.get(DEADLINE).map(deadline_ms).transpose()?.map(|ms| arrived.mono.plus_ms(ms));
     let id = headers::loggable_request_id(&headers);
     let limits = gateway.config.borrow().limits(&workload);
-    let wait_ms = gateway.config.borrow().class_wait_ms(&workload.name);
-    let terms = QueueTerms { wait_ms, ttl_ms: llm_d::ttl_ms(&headers, &gateway.handle.ignored_headers) };
+    let terms = queue_terms(gateway, &headers, &workload, class);
     Ok((
         Caller {
             headers,
@@ -230,6 +229,16 @@ fn class(
         }
         Ok((Arc::new(class.clone()), Class::of(class, &all, &config.reserve)))
     })
+}
+
+fn queue_terms(gateway: &Gateway, headers: &HeaderMap, workload: &Workload, class: Class) -> QueueTerms {
+    let config = gateway.config.borrow().clone();
+    let share = match &config.gateway {
+        Some(section) if config.has_reserve => Some(QueueTerms::share_of(class, &gateway.classes(), &section.reserve)),
+        _ => None,
+    };
+    let ttl_ms = llm_d::ttl_ms(headers, &gateway.handle.ignored_headers);
+    QueueTerms { wait_ms: config.class_wait_ms(&workload.name), ttl_ms, share }
 }
 
 fn deadline_ms(declared: &HeaderValue) -> Result<u64, GatewayError> {

@@ -2,7 +2,8 @@
 //!
 //! Requests of one urgency that need the same engines share a *lane*. After anything that may have freed capacity, the
 //! head of each lane tries to start, the most urgent first. A head that fails blocks its lane until the next such event,
-//! so the work for an event does not grow with the queue.
+//! so the work for an event does not grow with the queue. A class that is below its least share goes before more urgent
+//! ones (`shares.rs`).
 //!
 //! Within a lane, clients take turns by tokens: this is self-clocked fair queueing (Golestani, 1994). A request is due
 //! when its client's earlier ones and itself would have been served at a rate equal for all clients. Each client's
@@ -11,6 +12,7 @@
 mod account;
 mod demand_meter;
 mod scaling;
+mod shares;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,6 +24,8 @@ use super::request::RequestProfile;
 use account::{Account, OutputRatio, Size};
 use demand_meter::Backlog;
 pub(super) use demand_meter::{Backlogs, DemandMeter};
+pub(super) use shares::ShareClaim;
+use shares::Shares;
 
 /// The limit on the bodies of all waiting requests, in KiB: half of the gateway's memory for bodies.
 const MAX_WAITING_KIB: u64 = 2 << 20;
@@ -61,6 +65,13 @@ pub(crate) struct LaneId {
     pub(crate) needs: u64,
     /// The requests wait for room in a cache.
     pub(crate) is_deferred: bool,
+}
+
+/// The order in which lanes try to start a request, lowest first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Precedence {
+    has_its_share: bool,
+    urgency: Reverse<u8>,
 }
 
 /// A request's priority, lowest first, and its number in the order of arrival. One that has had its turn has no priority.
@@ -120,6 +131,10 @@ struct Lane {
     clock: u64,
     /// The sequence number of the last service. Lanes of one urgency take turns.
     served: u64,
+    /// Set if the operator has set reserves.
+    claim: Option<ShareClaim>,
+    /// The more urgent requests for its pool that have started since its last service.
+    passed_over: u32,
     /// Its head has failed to start since capacity was last freed.
     is_blocked: bool,
 }
@@ -136,6 +151,7 @@ pub(crate) struct Queue {
     sequence: u64,
     /// The totals for each model; the empty name stands for none.
     pub(super) by_model: BTreeMap<Arc<str>, Backlog>,
+    pub(crate) shares: Shares,
     /// The gateway is stopping, so a request that cannot start is rejected.
     pub(crate) is_closed: bool,
     /// The waits since startup.
@@ -150,6 +166,7 @@ impl Queue {
         request: u64,
         demand: &RequestProfile,
         priority: Option<i64>,
+        claim: Option<ShareClaim>,
     ) -> Ticket {
         self.sequence += 1;
         let ticket = Ticket { lane, client: demand.client, position: (priority, self.sequence) };
@@ -169,6 +186,9 @@ impl Queue {
             own.kib += waiter.kib;
             own.waiting.insert(ticket.position, waiter);
         });
+        if let Some(lane) = self.lanes.get_mut(&lane) {
+            lane.claim = claim;
+        }
         while self.kib > MAX_WAITING_KIB && self.shed_one().is_some() {}
         ticket
     }
@@ -218,6 +238,7 @@ impl Queue {
             self.sequence += 1;
             lane.clock = lane.clock.max(account.clock);
             lane.served = self.sequence;
+            lane.passed_over = 0;
         }
         lane.is_blocked &= !lane.is_head(ticket);
         if let Some(all) = self.by_model.remove(&model).filter(|all| all.requests > 1) {
@@ -276,17 +297,42 @@ impl Queue {
         self.lanes.values_mut().for_each(|lane| lane.is_blocked = false);
     }
 
+    /// Counts a request that starts, whether or not it has waited, until [`Shares::end`].
+    pub(crate) fn record_start(&mut self, claim: ShareClaim) {
+        self.shares.start(claim);
+        for lane in self.lanes.values_mut() {
+            if lane.claim.is_some_and(|own| own.pool == claim.pool && own.urgency < claim.urgency) {
+                lane.passed_over = lane.passed_over.saturating_add(1);
+            }
+        }
+    }
+
+    /// Whether the requests of a lane are below their least share. `claim` applies if the lane has none yet.
+    pub(crate) fn is_owed(&self, id: LaneId, claim: Option<ShareClaim>) -> bool {
+        let (claim, passed_over) = self.lanes.get(&id).map_or((claim, 0), |lane| (lane.claim, lane.passed_over));
+        claim.is_some_and(|claim| self.shares.is_owed(claim, passed_over))
+    }
+
+    fn precedence(&self, id: LaneId, claim: Option<ShareClaim>) -> Precedence {
+        Precedence { has_its_share: !self.is_owed(id, claim), urgency: id.urgency }
+    }
+
     /// The request that is to try next.
     pub(crate) fn next(&self) -> Option<u64> {
         let open = self.lanes.iter().filter(|(_, lane)| !lane.is_blocked);
-        let head = || open.min_by_key(|(id, lane)| (id.urgency, lane.served))?.1.head();
+        let head = || open.min_by_key(|(id, lane)| (self.precedence(**id, None), lane.served))?.1.head();
         self.shed.first().copied().or_else(|| Some(head()?.1.request))
     }
 
     /// Whether a request that needs the same engines is ahead of this one, and has yet to try.
-    pub(crate) fn is_behind(&self, own: LaneId, ticket: Option<Ticket>) -> bool {
-        let ahead = self.lanes.range(..=own).filter(|(id, lane)| id.needs == own.needs && !lane.is_blocked);
-        ahead.into_iter().any(|(id, lane)| ticket.is_none_or(|it| it.lane == own && !(*id == own && lane.is_head(it))))
+    pub(crate) fn is_behind(&self, own: LaneId, ticket: Option<Ticket>, claim: Option<ShareClaim>) -> bool {
+        if ticket.is_some_and(|it| it.lane != own) {
+            return false;
+        }
+        let precedence = self.precedence(own, claim);
+        self.lanes.iter().filter(|(id, lane)| id.needs == own.needs && !lane.is_blocked).any(|(id, lane)| {
+            if *id == own { ticket.is_none_or(|it| !lane.is_head(it)) } else { self.precedence(*id, None) < precedence }
+        })
     }
 
     pub(crate) fn has_other_head(&self, lane: LaneId, ticket: Option<Ticket>) -> bool {

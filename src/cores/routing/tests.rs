@@ -13,6 +13,7 @@ mod costs;
 mod fairness;
 mod fullness;
 mod last_resorts;
+mod least_shares;
 mod membership;
 mod memory;
 mod models;

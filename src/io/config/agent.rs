@@ -16,7 +16,8 @@ use super::secret::{SECRET_VARIABLE, TlsOptions};
 use super::source::Fallbacks;
 use super::units::Span;
 use super::{
-    Config, ConfigError, ConfigSource, EngineEntry, EngineSpec, LocalEngineConfig, LocalEngineKind, Rack, check, reader,
+    Config, ConfigError, ConfigSource, EngineEntry, EngineSpec, GatewayConfig, LocalEngineConfig, LocalEngineKind,
+    Rack, check, reader,
 };
 use crate::base::model::{RailName, Role, WorkloadName};
 use crate::cores::routing::{QueueMode, Rules};
@@ -73,6 +74,8 @@ pub struct AgentConfig {
     pub(super) has_split_threshold: bool,
     /// Whether `gateway.wait` is set.
     pub(super) has_wait: bool,
+    /// Whether `gateway.reserve` is set. Only then is a reserve also its class's least share.
+    pub(crate) has_reserve: bool,
     /// Whether `stuck_after` of `[engine]` is set.
     pub(crate) has_stuck_after: bool,
     /// Whether `decode.pool` is set. If it is not, the host's pool is named after its engine's model.
@@ -107,6 +110,7 @@ impl From<Config> for AgentConfig {
             // A `Config` does not know which keys were set, so all keep their released meaning.
             has_split_threshold: true,
             has_wait: true,
+            has_reserve: base.gateway.as_ref().is_some_and(|it| it.reserve != GatewayConfig::default().reserve),
             has_stuck_after: true,
             has_pool: true,
             has_listed_rails: true,
@@ -198,6 +202,7 @@ impl AgentConfig {
             warnings,
             max_sessions: decode.max_sessions,
             has_wait: document.has_key("gateway.wait"),
+            has_reserve: document.has_key("gateway.reserve"),
             has_split_threshold: document.has_key("gateway.local_below_tokens"),
             has_stuck_after: document.has_key("engine.stuck_after"),
             has_pool: document.has_key("decode.pool"),
@@ -249,8 +254,8 @@ impl AgentConfig {
         &self.base
     }
 
-    /// The effective configuration. Keys added since 0.2, `gateway.local_below_tokens`, `engine.stuck_after` and
-    /// `decode.pool` are written only if they are set.
+    /// The effective configuration. Keys added since 0.2, `gateway.local_below_tokens`, `gateway.reserve`,
+    /// `engine.stuck_after` and `decode.pool` are written only if they are set.
     #[must_use]
     pub fn to_toml(&self) -> String {
         let text = self.base.to_toml();
@@ -291,6 +296,9 @@ impl AgentConfig {
                 gateway.extend(toml::Table::try_from(&self.gateway_options).ok()?);
                 if !self.has_split_threshold {
                     gateway.remove("local_below_tokens");
+                }
+                if !self.has_reserve {
+                    gateway.remove("reserve");
                 }
                 if !self.has_wait && !self.gateway_options.models.is_empty() {
                     gateway.remove("wait");
@@ -450,6 +458,7 @@ impl AgentConfig {
             self.gateway_options = GatewayOptions { connect_timeout, idle_timeout, ..new.gateway_options.clone() };
             self.has_split_threshold = new.has_split_threshold;
             self.has_wait = new.has_wait;
+            self.has_reserve = new.has_reserve;
         }
         if self.has_role(Role::Decode) == new.has_role(Role::Decode) {
             self.max_sessions = new.max_sessions;

@@ -18,6 +18,7 @@ mod choices;
 mod deferral;
 mod handover;
 mod hanging;
+mod least_share;
 mod moves;
 mod placed;
 mod rejections;
@@ -39,7 +40,7 @@ use crate::cores::routing::fleet::Fleet;
 use crate::cores::routing::health::{BreakerKey, BrokenStreams};
 use crate::cores::routing::paths::Needs;
 use crate::cores::routing::placement::Exclusions;
-use crate::cores::routing::queue::{Charge, Ticket, WaitReason};
+use crate::cores::routing::queue::{Charge, ShareClaim, Ticket, WaitReason};
 use crate::cores::routing::report::{Attempt, NotSplit, PathChoice, ServingMode};
 use crate::cores::routing::request::{Class, QueueTerms, RejectReason, Rejection, RequestProfile, Unsplittable};
 use crate::cores::routing::response::Usage;
@@ -70,6 +71,10 @@ pub(crate) struct RequestState {
     deadline: Option<Mono>,
     stage: Stage,
     terms: QueueTerms,
+    /// The share of the capacity that its next attempt must leave free. It is its class's, unless that is owed a turn.
+    leaves: f64,
+    /// Set while it counts toward the least share of its class.
+    counted_as: Option<ShareClaim>,
     attempts: Vec<Attempt>,
     /// The choices of paths in those attempts, unless an agent has recorded all that mattered.
     choices: Vec<PathChoice>,
@@ -223,6 +228,8 @@ impl RequestState {
             deadline,
             stage: Stage::New,
             terms: QueueTerms::default(),
+            leaves: class.leaves,
+            counted_as: None,
             attempts: Vec::with_capacity(1),
             choices: Vec::new(),
             attempt_count: 0,
@@ -447,6 +454,7 @@ impl RequestState {
         self.release_expectation(fleet);
         self.leave_queue(fleet, false);
         self.settle_charge(fleet, None);
+        self.release_share(fleet);
         fleet.unpin(self.pinned.take(), self.outcome == Outcome::Responding);
         match std::mem::replace(&mut self.stage, Stage::Done) {
             Stage::New | Stage::Waiting(_) | Stage::Done => {}

@@ -49,9 +49,18 @@ pub struct QueueTerms {
     /// The client's limit on the wait before the first attempt, in milliseconds. It can only shorten the wait.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<u64>,
+    /// The least share of its class among the running requests; `None` unless the operator has set reserves.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub share: Option<f64>,
 }
 
 impl QueueTerms {
+    /// The least share of `class`. The queue tells classes apart by their urgency, so equally urgent ones pool theirs.
+    pub(crate) fn share_of(class: Class, all: &[Workload], reserve: &BTreeMap<WorkloadName, f64>) -> f64 {
+        let equal = all.iter().filter(|other| hundredths(other.effective_criticality()) == class.urgency);
+        equal.filter_map(|other| reserve.get(&other.name)).sum()
+    }
+
     pub(crate) fn is_default(&self) -> bool {
         *self == Self::default()
     }

@@ -210,3 +210,13 @@ fn a_rack_is_validated_written_and_reloaded() {
         }
     }
 }
+
+#[test]
+fn a_reserve_counts_as_set_only_if_the_text_sets_it() {
+    for (line, is_set) in [("", false), ("reserve = {interactive = 0.2}", true), ("reserve.batch = 0.1", true)] {
+        let text = format!("node.name = 'g0'\nnode.roles = ['router']\ntls.dev = true\n[gateway]\n{line}");
+        let config = AgentConfig::from_toml(&text, "test").unwrap();
+        let written = AgentConfig::from_toml(&config.to_toml(), "test").unwrap();
+        assert_eq!([config.has_reserve, written.has_reserve], [is_set; 2], "{line}");
+    }
+}

@@ -273,6 +273,7 @@ impl RequestState {
             failed_prefill: excluded.clone(),
             failed_decode: excluded,
             was_admitted: true,
+            terms: self.terms,
             history,
             ..Self::new(demand, self.rules, name, self.class, None)
         })

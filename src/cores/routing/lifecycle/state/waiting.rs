@@ -30,8 +30,8 @@ impl RequestState {
     pub(super) fn admit<'a>(&self, fleet: &'a Fleet, best: Option<Pick<'a>>) -> Result<Option<Pick<'a>>, WaitReason> {
         let is_reserved = |best: &Pick<'_>| {
             self.failed_decode.admission != Admission::Exempt
-                && self.class.leaves > 0.0
-                && fleet.placer().is_reserved(&self.demand, self.class.leaves, best.is_prefill())
+                && self.leaves > 0.0
+                && fleet.placer().is_reserved(&self.demand, self.leaves, best.is_prefill())
         };
         let is_engine_expected = || {
             self.awaits_model(fleet)
@@ -94,9 +94,11 @@ impl RequestState {
             self.deferral = Deferral::Over;
         }
         let lane = (!fleet.queue.is_empty() && !self.history.is_optional).then(|| self.lane(fleet, next));
-        if lane.is_some_and(|lane| fleet.queue.is_behind(lane, self.ticket)) {
+        let claim = self.share_claim(fleet);
+        if lane.is_some_and(|lane| fleet.queue.is_behind(lane, self.ticket, claim)) {
             return self.enqueue(fleet, next, self.waited_for.unwrap_or(WaitReason::Capacity));
         }
+        self.claim_share(fleet, lane, claim);
         if matches!(self.failed_decode.admission, Admission::Normal | Admission::Backlog) {
             let has_backlog = self.ticket.is_some() || lane.is_some_and(|lane| fleet.queue.has(lane));
             self.failed_decode.admission = if has_backlog { Admission::Backlog } else { Admission::Normal };
@@ -120,6 +122,7 @@ impl RequestState {
                 self.sent_at = fleet.now;
                 self.confined_to = None;
                 self.explain_wait(fleet.now);
+                self.count_in_share(fleet);
             }
         }
         self.leave_queue(fleet, !matches!(step, Step::Reject(_)));
@@ -215,7 +218,8 @@ impl RequestState {
                 Deferral::Over => Some(i64::MIN),
                 Deferral::None | Deferral::Waiting => Some(fleet.engines.ascending_priority(&self.demand)),
             };
-            self.ticket = Some(fleet.queue_mut().enter(lane, self.number, &self.demand, priority));
+            let claim = self.share_claim(fleet);
+            self.ticket = Some(fleet.queue_mut().enter(lane, self.number, &self.demand, priority, claim));
         }
         step
     }
