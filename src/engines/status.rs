@@ -101,6 +101,10 @@ pub struct EngineStatus {
     pub pairing: Pairing,
     /// The order in which the engine serves requests that have a `priority`.
     pub priority: Priority,
+    /// In a full batch, a request preempts a running one whose priority it beats by more than this. `None` if the
+    /// engine does not preempt for waiting requests.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub preemption_threshold: Option<u8>,
     /// The engine is being drained, and gets no new requests.
     pub draining: bool,
     /// The engine's models and LoRA adapters.

@@ -323,6 +323,7 @@ impl Poller {
         status.takes_global_ranks = settings.takes_global_ranks;
         status.refuses_chat_ids_flag = settings.refuses_chat_ids_flag;
         status.priority = settings.priority.unwrap_or(if entry.priority { Priority::LowFirst } else { Priority::None });
+        status.preemption_threshold = settings.preemption_threshold;
         status.hides_models = self.fetcher.hides_models && status.models.is_empty();
         status.lacks_model_list = self.fetcher.lacks_model_list && status.models.is_empty();
         let is_up = status.state == State::Up;

@@ -25,6 +25,7 @@ mod paths;
 mod peers;
 mod poison;
 mod policies;
+mod preemption;
 mod properties;
 mod protection;
 mod ranks;

@@ -169,6 +169,8 @@ pub(crate) struct Settings {
     pub(crate) facts: Facts,
     pub(crate) mode: Mode,
     pub(crate) priority: Option<Priority>,
+    /// See [`EngineStatus::preemption_threshold`](crate::engines::EngineStatus::preemption_threshold).
+    pub(crate) preemption_threshold: Option<u8>,
     pub(crate) bootstrap_port: Option<u16>,
     pub(crate) max_prompt_tokens: Option<u64>,
     pub(crate) lacks_prefix_cache: bool,

@@ -64,6 +64,8 @@ pub(super) const ADAPTER: Adapter = Adapter {
 
 /// The limit on the path of the weights, which is sent with every status.
 const MAX_PATH_CHARS: usize = 1_024;
+/// The default of `--priority-scheduling-preemption-threshold`.
+const PREEMPTION_THRESHOLD: i64 = 10;
 const NOT_SGLANG: &str = "unexpected response; expected SGLang 0.5 or later";
 
 /// The properties that paired engines must share, each with its field in `/server_info`.
@@ -106,17 +108,26 @@ pub(crate) fn parse_server_info(body: &[u8]) -> Option<Settings> {
     };
     let rejected_from = number("max_req_input_len").filter(|_| !is_on("allow_auto_truncate"));
     let adapter_slots = number("max_device_loras").or_else(|| number("max_loras_per_batch"));
+    let mode = match info.get("disaggregation_mode")?.as_str() {
+        Some("prefill") => Mode::Only(Role::Prefill),
+        Some("decode") => Mode::Only(Role::Decode),
+        _ => Mode::Aggregated,
+    };
+    // A decode engine admits requests elsewhere in the scheduler, and a prefill engine has no running batch.
+    let preempts = mode == Mode::Aggregated
+        && is_on("enable_priority_scheduling")
+        && !is_on("disable_priority_preemption")
+        && !is_on("enable_unified_memory");
+    let threshold = info.get("priority_scheduling_preemption_threshold").and_then(Value::as_i64);
+    let threshold = threshold.unwrap_or(PREEMPTION_THRESHOLD).clamp(0, u8::MAX.into()) as u8;
     Some(Settings {
         adapter_slots: adapter_slots.and_then(|count| count.try_into().ok()).map(|count| AdapterSlots {
             count,
             includes_base: true,
             in_use: Vec::new(),
         }),
-        mode: match info.get("disaggregation_mode")?.as_str() {
-            Some("prefill") => Mode::Only(Role::Prefill),
-            Some("decode") => Mode::Only(Role::Decode),
-            _ => Mode::Aggregated,
-        },
+        mode,
+        preemption_threshold: if preempts { Some(threshold) } else { None },
         bootstrap_port: number("disaggregation_bootstrap_port").and_then(|port| port.try_into().ok()),
         max_prompt_tokens: rejected_from.and_then(|tokens| tokens.checked_sub(1)),
         priority: Some(match (is_on("enable_priority_scheduling"), is_on("schedule_low_priority_values_first")) {
@@ -263,6 +274,26 @@ mod tests {
             Settings { facts, mode: Mode::Aggregated, priority: Some(Priority::None), ..Settings::default() };
         assert_eq!(parse_server_info(body), Some(expected));
         assert_eq!(parse_server_info(b"{}"), None);
+    }
+
+    #[test]
+    fn only_an_aggregated_engine_with_priority_scheduling_preempts() {
+        for (field, value, expected) in [
+            ("enable_priority_scheduling", Value::Bool(true), Some(10)),
+            ("priority_scheduling_preemption_threshold", 60.into(), Some(60)),
+            ("enable_priority_scheduling", false.into(), None),
+            ("disable_priority_preemption", true.into(), None),
+            ("enable_unified_memory", true.into(), None),
+            ("disaggregation_mode", "decode".into(), None),
+        ] {
+            let mut info = serde_json::json!({"disaggregation_mode": "null", "enable_priority_scheduling": true});
+            info[field] = value;
+            assert_eq!(
+                parse_server_info(info.to_string().as_bytes()).unwrap().preemption_threshold,
+                expected,
+                "{field}"
+            );
+        }
     }
 
     #[test]

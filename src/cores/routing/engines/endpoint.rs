@@ -10,6 +10,7 @@ use super::engine_queue::EngineQueue;
 use super::lockstep::SharedStep;
 use super::outside_traffic::OutsideTraffic;
 use super::pace::Pace;
+use super::preemption::Preemption;
 use super::prompts::Prompts;
 use super::target::EngineId;
 use crate::base::model::NodeName;
@@ -95,6 +96,8 @@ pub(crate) struct Endpoint {
     full_at: Option<u32>,
     #[serde(default)]
     pub(crate) adapters: Adapters,
+    #[serde(default)]
+    pub(crate) preemption: Preemption,
     pub(crate) silence: Silence,
     pub(crate) error_rate: ErrorRate,
     /// The load that its recent errors count as.
@@ -268,6 +271,17 @@ impl Endpoint {
 
             Admission::BelowReserve | Admission::Granted | Admission::InEngine | Admission::Exempt => u32::MAX,
         }
+    }
+
+    /// Whether a request of this urgency would start at once, by preempting another. A limit that the operator has set
+    /// counts preempted requests too.
+    pub(crate) fn would_preempt_for(&self, now: Mono, urgency: u8) -> bool {
+        let outranked = self.preemption.outranked_by(urgency);
+        let Work { responses, cancelled, .. } = self.work();
+        let staying = responses.saturating_add(cancelled).saturating_sub(outranked);
+        let has_session = self.free_sessions() > 0 || self.has_default_limit && staying < self.load.max_sessions;
+        // If more requests wait there than can give way, the engine is short of something that preemption does not free.
+        self.queue.waiting(self.silence.unanswered()) < outranked && has_session && !self.is_backed_off(now)
     }
 
     /// Whether the endpoint generates tokens or has nothing to do, as far as it shows.

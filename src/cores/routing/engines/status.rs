@@ -96,6 +96,7 @@ impl Engine {
                 is_generating: true,
                 ..RankStatus::default()
             };
+            endpoint.preemption.threshold = status.preemption_threshold;
             endpoint.adapters.report(now, &status);
             endpoint.report(now, reported.unwrap_or_else(whole), !status.aggregated_only);
             let has_no_prefill = counts_prefills || endpoint.load.kv_tokens_free == endpoint.load.kv_tokens;

@@ -1,7 +1,7 @@
 //! Counts each request on its endpoints from the moment that they are chosen, long before a poll would show it.
 
 use super::dispatcher::Dispatcher;
-use crate::cores::routing::engines::{EndpointId, Prompt, Purpose, Target};
+use crate::cores::routing::engines::{EndpointId, EnginePriority, Prompt, Purpose, Target};
 use crate::cores::routing::placement::{Choice, PrefixUse};
 use crate::cores::routing::request::RequestProfile;
 
@@ -54,6 +54,13 @@ impl Dispatcher<'_> {
             let is_observed = *purpose == Purpose::Prefill || demand.is_streamed && !lacks_slot;
             let prompt = Prompt { id, sent_at: now, tokens, is_observed, index_uses, new_blocks };
             endpoint.prompts.push(now, prompt, endpoint.peer_tokens());
+        }
+    }
+
+    /// Records how an aggregated request ranks in its engine, until its response is released.
+    pub(crate) fn record_priority(&mut self, target: &Target, priority: EnginePriority) {
+        if let Some(endpoint) = self.fleet.engines.endpoint_mut(target.endpoint) {
+            endpoint.preemption.add(target.choice, priority);
         }
     }
 
@@ -131,6 +138,7 @@ impl Dispatcher<'_> {
         if let Some(endpoint) = self.fleet.engines.endpoint_mut(target.endpoint) {
             endpoint.silence.release(target.choice);
             endpoint.adapters.release(target.choice);
+            endpoint.preemption.release(target.choice);
             endpoint.responses = endpoint.responses.saturating_sub(1);
             endpoint.queue.record_ended();
             endpoint.record_ended(1);

@@ -21,6 +21,7 @@ mod hanging;
 mod least_share;
 mod moves;
 mod placed;
+mod preemption;
 mod rejections;
 mod retry;
 mod split;
@@ -210,14 +211,13 @@ impl RequestState {
         class: Class,
         deadline: Option<Mono>,
     ) -> Self {
-        let mut excluded = Exclusions::default();
-        excluded.limits = class.default_limits();
-        excluded.admission = match rules.queue {
+        let admission = match rules.queue {
             _ if demand.route.only_tokenizes() => Admission::Exempt,
             _ if class.leaves > 0.0 => Admission::BelowReserve,
             QueueMode::Gateway => Admission::Normal,
             QueueMode::Engine => Admission::InEngine,
         };
+        let excluded = Exclusions { limits: class.default_limits(), admission, ..Exclusions::default() };
         Self {
             number: 0,
             arrived: Mono(0),
@@ -549,7 +549,7 @@ impl RequestState {
                 _ => self.reject_aggregated(fleet, reason),
             };
         }
-        let best = fleet.placer().choose_aggregated(&self.demand, self.rules.policy, &self.failed_decode);
+        let best = self.choose_aggregated(fleet);
         let (choice, why) = match self.admit(fleet, best) {
             Ok(Some(pick)) => (pick.choice(&self.demand), pick.explain(&self.demand)),
             // Engines that serve only in pairs may still have capacity.
@@ -568,6 +568,7 @@ impl RequestState {
         self.pinned = fleet.pin(&self.demand, self.class.urgency, &choice);
         fleet.reserve(&self.demand, &choice, None);
         let target = choice.target;
+        fleet.record_priority(&target, self.engine_priority());
         let not_split = match reason {
             _ if self.is_pooled => "",
             NotSplit::Short => "the prompt is short",

@@ -22,6 +22,8 @@ pub(crate) struct Exclusions {
     pub(crate) permit: Option<Part>,
     /// An endpoint counts as full if the prompt would evict young tokens of a class that is this urgent.
     pub(crate) needs_room_for: Option<u8>,
+    /// A full endpoint counts as open if it would preempt another request for one that is this urgent.
+    pub(crate) preempts_as: Option<u8>,
 }
 
 impl Exclusions {

@@ -191,11 +191,16 @@ impl<'a> Placer<'a> {
                     EndpointHealth::Out(_) => continue,
                     verdict => verdict,
                 };
+                let preempts =
+                    excluded.preempts_as.is_some_and(|urgency| endpoint.would_preempt_for(self.now, urgency));
                 let has_slot = !candidate.is_stranded
                     && (!excluded.is_copy || endpoint.makes_progress())
-                    && endpoint.has_slot(self.now, excluded.admission)
+                    && (preempts || endpoint.has_slot(self.now, excluded.admission))
                     && excluded.needs_room_for.is_none_or(|urgency| endpoint.has_room(demand, urgency));
-                let openings = if has_slot { endpoint.openings(excluded.admission) } else { 0 };
+                let mut openings = if has_slot { endpoint.openings(excluded.admission) } else { 0 };
+                if preempts && has_slot {
+                    openings = openings.max(1);
+                }
                 if !has_slot && !self.health.is_wrong_in_service(id, purpose) {
                     best_right_without_slot = best_right_without_slot.min(verdict);
                 }

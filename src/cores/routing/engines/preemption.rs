@@ -1,0 +1,47 @@
+//! This gateway's requests on an endpoint that preempts by priority, and those that a more urgent one could displace.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+/// The engine preempts in this order, lowest first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct EnginePriority {
+    pub(crate) urgency: u8,
+    /// Its class has a least share, which a preemption would take away.
+    pub(crate) is_protected: bool,
+}
+
+/// Bounded by the requests in flight, and empty unless the engine preempts.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Preemption {
+    /// See [`EngineStatus::preemption_threshold`](crate::engines::EngineStatus::preemption_threshold).
+    pub(crate) threshold: Option<u8>,
+    /// By the sequence number of the choice that has sent each.
+    requests: BTreeMap<u64, EnginePriority>,
+    counts: BTreeMap<EnginePriority, u32>,
+}
+
+impl Preemption {
+    pub(crate) fn add(&mut self, choice: u64, priority: EnginePriority) {
+        if self.threshold.is_some() {
+            self.requests.insert(choice, priority);
+            *self.counts.entry(priority).or_default() += 1;
+        }
+    }
+
+    pub(crate) fn release(&mut self, choice: u64) {
+        if let Some(priority) = self.requests.remove(&choice)
+            && let Some(count @ 2..) = self.counts.remove(&priority)
+        {
+            self.counts.insert(priority, count - 1);
+        }
+    }
+
+    /// The requests that give way to this urgency, including those that have done so already.
+    pub(crate) fn outranked_by(&self, urgency: u8) -> u32 {
+        let Some(threshold) = self.threshold else { return 0 };
+        let gives_way = |it: &EnginePriority| !it.is_protected && urgency.saturating_sub(it.urgency) > threshold;
+        self.counts.iter().take_while(|(priority, _)| gives_way(priority)).map(|(_, count)| count).sum()
+    }
+}

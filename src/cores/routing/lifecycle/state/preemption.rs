@@ -1,0 +1,32 @@
+//! Sends a request to a full engine that would preempt a less urgent one for it.
+
+use super::RequestState;
+use crate::cores::routing::engines::EnginePriority;
+use crate::cores::routing::fleet::Fleet;
+use crate::cores::routing::placement::{Exclusions, Pick};
+use crate::cores::routing::request::Route;
+
+impl RequestState {
+    /// The best endpoint for an aggregated attempt. Preempted work is computed again, so any open endpoint comes first.
+    pub(super) fn choose_aggregated<'a>(&self, fleet: &'a Fleet) -> Option<Pick<'a>> {
+        let choose = |excluded| fleet.placer().choose_aggregated(&self.demand, self.rules.policy, excluded);
+        let best = choose(&self.failed_decode)?;
+        if !best.is_held || !self.may_preempt(fleet) {
+            return Some(best);
+        }
+        let excluded = Exclusions { preempts_as: Some(self.class.urgency), ..self.failed_decode.clone() };
+        Some(choose(&excluded).filter(|pick| !pick.is_held).unwrap_or(best))
+    }
+
+    fn may_preempt(&self, fleet: &Fleet) -> bool {
+        let has_priority = self.demand.route != Route::Messages && !self.demand.route.is_auxiliary();
+        has_priority
+            && !self.history.is_optional
+            && !self.is_copy()
+            && fleet.engines.iter().any(|engine| engine.status.preemption_threshold.is_some())
+    }
+
+    pub(super) fn engine_priority(&self) -> EnginePriority {
+        EnginePriority { urgency: self.class.urgency, is_protected: self.terms.share.is_some_and(|share| share > 0.0) }
+    }
+}
