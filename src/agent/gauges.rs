@@ -42,7 +42,7 @@ pub(crate) async fn run(parts: Arc<Parts>, node: NodeName) {
         leases(cores).await;
         mesh::update(cores, &mut totals).await;
         mesh::update_members(cores, &node, &drained).await;
-        engines::update(&parts, &drained, INTERVAL, &mut previous);
+        engines::update(&parts, &node, &drained, INTERVAL, &mut previous);
         if let Some(gateway) = parts.gateway.get() {
             for (phase, requests) in gateway.requests_by_phase() {
                 cores.metrics.set("seam_gateway_requests", &[phase.as_str()], requests as f64);

@@ -300,3 +300,22 @@ async fn pods_are_examined_without_a_gateway() {
     assert_eq!((&report["engines"][0]["name"], &report["engines"][0]["output"]), (&json!("a"), &json!("right")));
     assert_eq!(report["gateway_command"], format!("seam-agent {flags} --service-discovery"));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_dead_engine_and_a_model_without_a_ready_pod_are_named() {
+    let api = ApiServer::start().await;
+    let engines = Engines::default();
+    let large = engines.start(aggregated());
+    let small = engines.start(Options { models: vec!["small".to_owned()], ..aggregated() });
+    api.put(&pod("large-0", "any", large.address()));
+    api.put(&pod("small-0", "any", small.address()));
+    let gateway = api.gateway(&[]).await;
+    gateway.shows(r#"seam_gateway_model_up{model="small"} 1"#).await;
+    small.kill().await;
+    gateway.shows(r#"seam_engine_fault{engine="small-0",fault="down"} 1"#).await;
+    api.put(&unready(pod("small-0", "any", small.address())));
+    gateway.notes("the model small has no engine that can serve it (not ready: small-0)").await;
+    gateway.shows(r#"seam_gateway_model_up{model="small"} 0"#).await;
+    gateway.shows(r#"seam_gateway_model_up{model="tiny"} 1"#).await;
+    gateway.ends().await;
+}

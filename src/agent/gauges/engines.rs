@@ -27,10 +27,11 @@ pub(super) struct Previous {
 }
 
 /// Updates the engine gauges and the drain timers. `interval` is the time between two calls.
-pub(super) fn update(parts: &Parts, drained: &Drained, interval: Duration, previous: &mut Previous) {
+pub(super) fn update(parts: &Parts, node: &NodeName, drained: &Drained, interval: Duration, previous: &mut Previous) {
     let (cores, hosted) = (&parts.cores, parts.hosted.get().map(Arc::as_ref));
     let (engines, unreported) = cores.router.read(|fleet, now| (fleet.views(now), fleet.unreported_hosts()));
     set_engine_up(cores, hosted, &engines, drained);
+    set_engine_faults(cores, node, hosted, &engines, drained);
     parts.drain_timers.update(cores, hosted, &engines);
     if parts.gateway.get().is_none() {
         return;
@@ -100,6 +101,10 @@ fn update_models(parts: &Parts, interval: Duration) {
     let waiting = waiting.into_iter().map(|(model, count)| (vec![model], count as f64));
     cores.metrics.replace("seam_gateway_model_waiting", waiting);
     cores.metrics.replace("seam_gateway_demand", demand);
+    let availability = cores.router.read(|fleet, _| fleet.model_availability()).into_iter();
+    cores
+        .metrics
+        .replace("seam_gateway_model_up", availability.map(|(model, is_up)| (vec![model], u8::from(is_up).into())));
     let caches = cores.router.read(|fleet, _| fleet.cache_views());
     let set = |name, value: fn(&CacheView) -> Option<f64>| {
         cores.metrics.replace(name, caches.iter().filter_map(|it| Some((vec![it.model.clone()], value(it)?))));
@@ -114,11 +119,8 @@ fn update_models(parts: &Parts, interval: Duration) {
 fn set_engine_up(cores: &Cores, hosted: Option<&HostedEngines>, engines: &[EngineView], drained: &Drained) {
     let report = hosted.map(HostedEngines::report);
     let hosted = report.iter().flat_map(|report| report.engines()).map(|it| (&it.status.kind, it.status.state));
-    let direct = engines.iter().filter(|it| it.agent.is_none() && !drained.contains(&it.name)).map(|engine| {
-        // An engine that passes its health check and answers no prompt is stuck, even if it counts no request.
-        let is_stuck = engine.ranks.iter().all(|rank| rank.failing);
-        (&engine.kind, if is_stuck { State::Stuck } else { engine.state })
-    });
+    let direct = engines.iter().filter(|it| it.agent.is_none() && !drained.contains(&it.name));
+    let direct = direct.map(|engine| (&engine.kind, state_of_direct(engine)));
     let mut kinds = BTreeMap::<&str, bool>::new();
     for (kind, state) in hosted.chain(direct).filter(|(_, state)| *state != State::Unknown) {
         *kinds.entry(if kind.is_empty() { "unknown" } else { kind }).or_insert(true) &= state == State::Up;
@@ -126,6 +128,45 @@ fn set_engine_up(cores: &Cores, hosted: Option<&HostedEngines>, engines: &[Engin
     cores.metrics.clear("seam_engine_up");
     for (kind, is_up) in kinds {
         cores.metrics.set("seam_engine_up", &[kind], u8::from(is_up).into());
+    }
+}
+
+/// An engine that passes its health check and answers no prompt is stuck, even if it counts no request.
+fn state_of_direct(engine: &EngineView) -> State {
+    if engine.ranks.iter().all(|rank| rank.failing) { State::Stuck } else { engine.state }
+}
+
+/// Sets `seam_engine_fault`. Only the member that watches an engine reports it as down.
+fn set_engine_faults(
+    cores: &Cores,
+    node: &NodeName,
+    hosted: Option<&HostedEngines>,
+    engines: &[EngineView],
+    drained: &Drained,
+) {
+    let series = |name: &NodeName, fault: &str, is_drained: bool| {
+        (vec![name.to_string(), if is_drained { "drained" } else { fault }.to_owned()], 1.0)
+    };
+    let report = hosted.map(HostedEngines::report);
+    let hosted = report.iter().flat_map(|report| report.engines()).filter(|it| it.status.state.is_down()).map(|it| {
+        let name = it.name.as_ref().unwrap_or(node);
+        series(name, "down", drained.contains(node) || drained.contains(name))
+    });
+    let routed = engines.iter().filter_map(|it| Some(series(&it.name, fault_of(it)?, drained.contains(&it.name))));
+    cores.metrics.replace("seam_engine_fault", hosted.chain(routed));
+}
+
+/// The worst fault that routing knows of. Wrong output has a gauge of its own.
+fn fault_of(engine: &EngineView) -> Option<&'static str> {
+    let has_rank = |is_so: fn(&RankView) -> bool| engine.state == State::Up && engine.ranks.iter().any(is_so);
+    if engine.agent.is_none() && state_of_direct(engine).is_down() {
+        Some("down")
+    } else if has_rank(|rank| rank.state.is_down() || !rank.wrong && (rank.ejected || rank.failing)) {
+        Some("failing")
+    } else if has_rank(|rank| rank.condition() == "slow") {
+        Some("slow")
+    } else {
+        None
     }
 }
 

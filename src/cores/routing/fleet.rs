@@ -124,7 +124,7 @@ impl Fleet {
     }
 
     pub(crate) fn can_serve(&self, is_local_allowed: bool) -> bool {
-        self.health.can_serve(self.now, &self.engines, is_local_allowed)
+        self.health.can_serve(self.now, self.engines.iter(), is_local_allowed)
     }
 
     pub(crate) fn may_meet_session_limit(&self, demand: &RequestProfile) -> bool {

@@ -7,6 +7,7 @@ mod decision;
 mod diagnoses;
 mod diagnosis;
 mod explain;
+mod model_outages;
 mod path_choice;
 mod path_findings;
 mod path_matrix;

@@ -205,6 +205,12 @@ pub const DEFINITIONS: &[Definition] = &[
         "1 while every engine of this kind that the agent watches accepts requests; 0 while any is dead, asleep or stuck.",
     ),
     gauge(
+        "seam_engine_fault",
+        None,
+        &["engine", "fault"],
+        "1 for each engine that has a fault: down (dead, asleep or stuck), failing (a rank is down, ejected or answers no check), slow, or drained (any of these on a drained engine).",
+    ),
+    gauge(
         "seam_discovery_up",
         None,
         &[],
@@ -379,6 +385,12 @@ pub const DEFINITIONS: &[Definition] = &[
         None,
         &["model"],
         "Those prompt tokens that were cached, by the engine's count or else by the gateway's estimate.",
+    ),
+    gauge(
+        "seam_gateway_model_up",
+        None,
+        &["model"],
+        "1 while the gateway can serve a base model, else 0. Absent if its engines are drained or removed, and none of its requests was rejected in the last ten minutes.",
     ),
     gauge("seam_gateway_model_waiting", None, &["model"], "Requests for each model that wait in the gateway's queue."),
     gauge(

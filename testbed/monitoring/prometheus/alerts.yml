@@ -1,5 +1,8 @@
 # Each alert's `runbook` annotation points to its section in docs/alerts.md.
-# A drained host raises no alert about itself. The alerts about failed requests and lack of capacity always apply.
+# An alert is about the smallest thing that is broken, whatever its share of the traffic, and only that thing's own
+# drain silences it. The alerts about failed requests and lack of capacity always apply.
+# A gateway's series about engines have the label `source` or `engine`. `seam:drained:group` has neither, so matching on
+# that label keeps the gateway's drain from silencing them.
 groups:
   - name: seam-alerts
     rules:
@@ -24,19 +27,24 @@ groups:
           summary: "no {{ with $labels.role }}{{ . }} {{ end }}agent is among the scrape targets"
           runbook: docs/alerts.md#seamagentsgone
       - alert: SeamNoPool
-        # Require at least three, so that one refusal at low traffic does not fire the alert.
+        # Require at least three, so that one refusal at low traffic does not fire the alert. Here and below, `or on`
+        # adds the single classes of a node only while the node as a whole raises no alert.
         expr: >-
-          seam:no_pool:ratio5m > 0.05
-          and sum by (cluster, namespace, node) (seam:decisions:increase5m{outcome="no_admissible_pool"}) >= 3
+          (seam:no_pool:ratio5m > 0.05
+          and sum by (cluster, namespace, node) (seam:decisions:increase5m{outcome="no_admissible_pool"}) >= 3)
+          or on (cluster, namespace, node)
+          (sum by (cluster, namespace, node, workload) (seam:decisions:increase5m{outcome="no_admissible_pool"}) >= 3)
+          / sum by (cluster, namespace, node, workload) (seam:decisions:increase5m) > 0.05
         for: 15s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.node }}: {{ $value | humanizePercentage }} of routing decisions find no admissible decode pool"
+          summary: "{{ $labels.node }}: {{ $value | humanizePercentage }} of routing decisions{{ with $labels.workload }} for the class {{ . }}{{ end }} find no admissible decode pool"
           runbook: docs/alerts.md#seamnopool
       - alert: SeamPathGray
         expr: >-
           seam:path_severity:max >= 0.2 < 0.8
-          unless on (cluster, namespace, node) seam:drained:group
+          unless on (cluster, namespace, node, source) seam:drained:group
+          unless on (cluster, namespace, source) label_replace(seam_drained, "source", "$1", "host", "(.+)")
           unless on (cluster, namespace, peer) label_replace(seam_drained, "peer", "$1", "host", "(.+)")
         for: 30s
         labels: {severity: warning}
@@ -46,7 +54,8 @@ groups:
       - alert: SeamPathQuarantined
         expr: >-
           seam:path_severity:max >= 0.8
-          unless on (cluster, namespace, node) seam:drained:group
+          unless on (cluster, namespace, node, source) seam:drained:group
+          unless on (cluster, namespace, source) label_replace(seam_drained, "source", "$1", "host", "(.+)")
           unless on (cluster, namespace, peer) label_replace(seam_drained, "peer", "$1", "host", "(.+)")
         for: 15s
         labels: {severity: critical}
@@ -56,7 +65,8 @@ groups:
       - alert: SeamNodeGfsHigh
         expr: >-
           max by (cluster, namespace, node, engine, perspective) (seam_node_gfs) >= 0.4
-          unless on (cluster, namespace, node) seam:drained:group
+          unless on (cluster, namespace, node, engine) seam:drained:group
+          unless on (cluster, namespace, engine) label_replace(seam_drained, "engine", "$1", "host", "(.+)")
         for: 30s
         labels: {severity: warning}
         annotations:
@@ -176,21 +186,40 @@ groups:
         annotations:
           summary: "{{ $labels.node }} is recovering from a crash and grants no leases"
           runbook: docs/alerts.md#seamrecovering
+      # Members before Seam 0.8 name no engine. A gateway itself leaves out the engines on its own drained host.
       - alert: SeamEngineDown
         expr: >-
-          min by (cluster, namespace, node, kind) (seam_engine_up) == 0
-          unless on (cluster, namespace, node) seam:drained:group
+          (max by (cluster, namespace, node, engine) (seam_engine_fault{fault="down"})
+          or (min by (cluster, namespace, node, kind) (seam_engine_up) == 0
+          unless on (cluster, namespace, node) seam_engine_fault))
+          unless on (cluster, namespace, engine) label_replace(seam_drained, "engine", "$1", "host", "(.+)")
+          unless on (cluster, namespace, node)
+          (seam:drained:group unless on (cluster, namespace, node) seam_gateway_engines)
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.node }}: {{ $labels.kind }} engine is dead, asleep or stuck"
+          summary: "{{ $labels.node }}: {{ with $labels.engine }}engine {{ . }}{{ else }}{{ $labels.kind }} engine{{ end }} is dead, asleep or stuck"
           runbook: docs/alerts.md#seamenginedown
+      # A circuit breaker closes for each trial request, so look back for a minute.
+      - alert: SeamEngineFailing
+        expr: >-
+          max by (cluster, namespace, node, engine) (max_over_time(seam_engine_fault{fault="failing"}[1m]))
+          unless on (cluster, namespace, engine) label_replace(seam_drained, "engine", "$1", "host", "(.+)")
+          unless on (cluster, namespace, engine) seam_engine_fault{fault=~"down|drained"}
+        for: 3m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.node }}: engine {{ $labels.engine }} is up, but it or one of its ranks fails requests"
+          runbook: docs/alerts.md#seamenginefailing
       - alert: SeamEngineSlow
-        expr: max by (cluster, namespace, node) (seam_gateway_endpoints{state="slow"}) > 0
+        expr: >-
+          max by (cluster, namespace, node, engine) (seam_engine_fault{fault="slow"})
+          or (max by (cluster, namespace, node) (seam_gateway_endpoints{state="slow"}) > 0
+          unless on (cluster, namespace, node) seam_engine_fault)
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.node }}: engines or ranks are far slower than their peers (slow: {{ $value }})"
+          summary: "{{ $labels.node }}: {{ with $labels.engine }}engine {{ . }} is far slower than its peers{{ else }}engines or ranks are far slower than their peers (slow: {{ $value }}){{ end }}"
           runbook: docs/alerts.md#seamengineslow
       - alert: SeamEngineSilent
         expr: >-
@@ -210,6 +239,32 @@ groups:
         annotations:
           summary: "{{ $labels.node }}: gateway has no available engine"
           runbook: docs/alerts.md#seamgatewaynoengine
+      - alert: SeamModelDown
+        expr: min by (cluster, namespace, node, model) (seam_gateway_model_up) == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.node }}: model {{ $labels.model }} has no engine that can serve it"
+          runbook: docs/alerts.md#seammodeldown
+      - alert: SeamModelFailures
+        expr: >-
+          seam:model_errors:increase5m / seam:model_requests:increase5m > 0.02
+          and seam:model_errors:increase5m >= 3
+          unless on (cluster, namespace, node, model) seam_gateway_model_up == 0
+        for: 15s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.node }}: {{ $value | humanizePercentage }} of the requests for {{ $labels.model }} failed or were cut off"
+          runbook: docs/alerts.md#seammodelfailures
+      - alert: SeamDiscoveryDown
+        expr: >-
+          min by (cluster, namespace, node) (seam_discovery_up) == 0
+          unless on (cluster, namespace, node) seam:drained:group
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.node }}: gateway cannot watch its pods, and serves from the last known ones"
+          runbook: docs/alerts.md#seamdiscoverydown
       - alert: SeamWrongOutput
         expr: max by (cluster, namespace, node, action) (seam_gateway_wrong_output{action!="drained"}) > 0
         labels: {severity: critical}
@@ -218,12 +273,15 @@ groups:
           runbook: docs/alerts.md#seamwrongoutput
       - alert: SeamGatewayFailures
         expr: >-
-          seam:gateway_failures:ratio5m > 0.02
-          and sum by (cluster, namespace, node) (seam:gateway_requests:increase5m{code=~"5.."}) >= 3
+          (seam:gateway_failures:ratio5m > 0.02
+          and sum by (cluster, namespace, node) (seam:gateway_requests:increase5m{code=~"5.."}) >= 3)
+          or on (cluster, namespace, node)
+          (sum by (cluster, namespace, node, workload) (seam:gateway_requests:increase5m{code=~"5.."}) >= 3)
+          / sum by (cluster, namespace, node, workload) (seam:gateway_requests:increase5m) > 0.02
         for: 15s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.node }}: {{ $value | humanizePercentage }} of gateway requests failed with a 5xx"
+          summary: "{{ $labels.node }}: {{ $value | humanizePercentage }} of gateway requests{{ with $labels.workload }} of the class {{ . }}{{ end }} failed with a 5xx"
           runbook: docs/alerts.md#seamgatewayfailures
       - alert: SeamGatewayBroken
         expr: >-
@@ -238,11 +296,15 @@ groups:
       - alert: SeamGatewaySilent
         # `unless` instead of `>`: a gateway that has never responded has no series of responses.
         expr: >-
-          sum by (cluster, namespace, node) (seam:gateway_unfinished:increase5m{reason="left"}) >= 3
+          (sum by (cluster, namespace, node) (seam:gateway_unfinished:increase5m{reason="left"}) >= 3
           unless sum by (cluster, namespace, node) (seam:gateway_unfinished:increase5m{reason="left"})
-          <= sum by (cluster, namespace, node) (seam:gateway_requests:increase5m)
+          <= sum by (cluster, namespace, node) (seam:gateway_requests:increase5m))
+          or on (cluster, namespace, node)
+          (sum by (cluster, namespace, node, workload) (seam:gateway_unfinished:increase5m{reason="left"}) >= 3
+          unless sum by (cluster, namespace, node, workload) (seam:gateway_unfinished:increase5m{reason="left"})
+          <= sum by (cluster, namespace, node, workload) (seam:gateway_requests:increase5m))
         for: 15s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.node }}: more clients disconnect before a response starts than receive one"
+          summary: "{{ $labels.node }}: more clients{{ with $labels.workload }} of the class {{ . }}{{ end }} disconnect before a response starts than receive one"
           runbook: docs/alerts.md#seamgatewaysilent

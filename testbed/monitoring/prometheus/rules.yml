@@ -25,7 +25,7 @@ groups:
       # `no_admissible_pool`.
       - record: seam:decisions:increase5m
         expr: >-
-          sum by (cluster, namespace, node, outcome) (
+          sum by (cluster, namespace, node, workload, outcome) (
           (seam_decisions_total unless last_over_time(seam_decisions_total[5m] offset 5m))
           or increase(seam_decisions_total[5m]))
       - record: seam:no_pool:ratio5m
@@ -75,18 +75,28 @@ groups:
           / (sum by (cluster, namespace, node) (seam:gateway_requests:increase1m) > 0)
       - record: seam:gateway_requests:increase5m
         expr: >-
-          sum by (cluster, namespace, node, code) (
+          sum by (cluster, namespace, node, workload, code) (
           (seam_gateway_requests_total unless last_over_time(seam_gateway_requests_total[5m] offset 5m))
           or increase(seam_gateway_requests_total[5m]))
       - record: seam:gateway_unfinished:increase5m
         expr: >-
-          sum by (cluster, namespace, node, reason) (
+          sum by (cluster, namespace, node, workload, reason) (
           (seam_gateway_unfinished_total unless last_over_time(seam_gateway_unfinished_total[5m] offset 5m))
           or increase(seam_gateway_unfinished_total[5m]))
       - record: seam:gateway_failures:ratio5m
         expr: >-
           sum by (cluster, namespace, node) (seam:gateway_requests:increase5m{code=~"5.."})
           / (sum by (cluster, namespace, node) (seam:gateway_requests:increase5m) > 0)
+      - record: seam:model_requests:increase5m
+        expr: >-
+          sum by (cluster, namespace, node, model) (
+          (seam_gateway_model_requests_total unless last_over_time(seam_gateway_model_requests_total[5m] offset 5m))
+          or increase(seam_gateway_model_requests_total[5m]))
+      - record: seam:model_errors:increase5m
+        expr: >-
+          sum by (cluster, namespace, node, model) (
+          (seam_gateway_model_errors_total unless last_over_time(seam_gateway_model_errors_total[5m] offset 5m))
+          or increase(seam_gateway_model_errors_total[5m]))
       - record: seam:transfer_seconds:p99
         expr: histogram_quantile(0.99, sum by (cluster, namespace, node, le) (rate(seam_transfer_seconds_bucket[1m])))
       - record: seam:route_seconds:p99

@@ -683,3 +683,153 @@ tests:
           - {labels: '{alertname="SeamAgentDown", cluster="west", node="d1"}', value: 1}
           - {labels: '{alertname="SeamMembersLost", cluster="east", node="p0"}', value: 1}
           - {labels: '{alertname="SeamPathQuarantined", cluster="east", node="p0"}', value: 1}
+
+  - name: a drained gateway still alerts about the engines and paths that it watches, unless those are drained
+    interval: 1m
+    input_series:
+      - {series: 'up{job="seam", node="g0"}', values: "1x5"}
+      - {series: 'seam_drained{node="g0", host="g0", state="self"}', values: "1x5"}
+      - {series: 'seam_drained{node="g1", host="spare", state="absent"}', values: "1x5"}
+      - {series: 'seam_gateway_engines{node="g0", state="up"}', values: "3x5"}
+      - {series: 'seam_engine_up{node="g0", kind="vllm"}', values: "0x5"}
+      - {series: 'seam_engine_fault{node="g0", engine="d1", fault="down"}', values: "1x5"}
+      - {series: 'seam_engine_fault{node="g0", engine="d2", fault="down"}', values: "1x5"}
+      - {series: 'seam_engine_fault{node="g0", engine="spare", fault="down"}', values: "1x5"}
+      - {series: 'seam_path_severity{node="g0", source="p0", peer="d0"}', values: "0.55x5"}
+      - {series: 'seam_path_severity{node="g0", source="p1", peer="d0"}', values: "1x5"}
+      - {series: 'seam_path_severity{node="g0", source="spare", peer="d0"}', values: "1x5"}
+      - {series: 'seam_node_gfs{node="g0", engine="p1", perspective="source"}', values: "1x5"}
+      - {series: 'seam_node_gfs{node="g0", engine="spare", perspective="source"}', values: "1x5"}
+    promql_expr_test:
+      - expr: count by (alertname, engine, source) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="SeamEngineDown", engine="d1"}', value: 1}
+          - {labels: '{alertname="SeamEngineDown", engine="d2"}', value: 1}
+          - {labels: '{alertname="SeamPathGray", source="p0"}', value: 1}
+          - {labels: '{alertname="SeamPathQuarantined", source="p1"}', value: 1}
+          - {labels: '{alertname="SeamNodeGfsHigh", engine="p1"}', value: 1}
+
+  - name: a drained gateway of 0.7 still alerts about a dead engine, and none alerts about the engine on its own host
+    interval: 1m
+    input_series:
+      - {series: 'seam_drained{node="old", host="old", state="self"}', values: "1x5"}
+      - {series: 'seam_gateway_engines{node="old", state="up"}', values: "3x5"}
+      - {series: 'seam_engine_up{node="old", kind="vllm"}', values: "0x5"}
+      - {series: 'seam_drained{node="new", host="new", state="self"}', values: "1x5"}
+      - {series: 'seam_gateway_engines{node="new", state="up"}', values: "3x5"}
+      - {series: 'seam_engine_up{node="new", kind="vllm"}', values: "0x5"}
+      - {series: 'seam_engine_fault{node="new", engine="new-8000", fault="drained"}', values: "1x5"}
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: SeamEngineDown
+        exp_alerts:
+          - exp_labels: {severity: warning, node: old, kind: vllm}
+            exp_annotations:
+              summary: "old: vllm engine is dead, asleep or stuck"
+              runbook: docs/alerts.md#seamenginedown
+
+  - name: the alerts about engines name them, and a brief ejection raises none
+    interval: 15s
+    input_series:
+      - {series: 'seam_engine_fault{node="g0", engine="a", fault="down"}', values: "1x20"}
+      - {series: 'seam_engine_fault{node="g0", engine="b", fault="slow"}', values: "1x20"}
+      - {series: 'seam_gateway_endpoints{node="g0", state="slow"}', values: "1x20"}
+      - {series: 'seam_engine_fault{node="g0", engine="c", fault="failing"}', values: "1x5 stale 1x5 stale 1x8"}
+      - {series: 'seam_engine_fault{node="g0", engine="d", fault="failing"}', values: "1x3 stale"}
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: SeamEngineDown
+        exp_alerts:
+          - exp_labels: {severity: warning, node: g0, engine: a}
+            exp_annotations:
+              summary: "g0: engine a is dead, asleep or stuck"
+              runbook: docs/alerts.md#seamenginedown
+      - eval_time: 4m
+        alertname: SeamEngineSlow
+        exp_alerts:
+          - exp_labels: {severity: warning, node: g0, engine: b}
+            exp_annotations:
+              summary: "g0: engine b is far slower than its peers"
+              runbook: docs/alerts.md#seamengineslow
+      - eval_time: 4m
+        alertname: SeamEngineFailing
+        exp_alerts:
+          - exp_labels: {severity: warning, node: g0, engine: c}
+            exp_annotations:
+              summary: "g0: engine c is up, but it or one of its ranks fails requests"
+              runbook: docs/alerts.md#seamenginefailing
+
+  - name: a model with a hundredth of the traffic raises one alert that names it
+    interval: 1m
+    input_series:
+      - {series: 'seam_gateway_model_up{node="g0", model="large"}', values: "1x10"}
+      - {series: 'seam_gateway_model_requests_total{node="g0", model="large", code="200"}', values: "0+1000x10"}
+      - {series: 'seam_gateway_model_errors_total{node="g0", model="large"}', values: "0+1x10"}
+      - {series: 'seam_gateway_model_up{node="g0", model="small"}', values: "1 0x9"}
+      - {series: 'seam_gateway_model_requests_total{node="g0", model="small", code="503"}', values: "0+10x10"}
+      - {series: 'seam_gateway_model_errors_total{node="g0", model="small"}', values: "0+10x10"}
+      - {series: 'seam_gateway_model_up{node="g0", model="flaky"}', values: "1x10"}
+      - {series: 'seam_gateway_model_requests_total{node="g0", model="flaky", code="200"}', values: "0+10x10"}
+      - {series: 'seam_gateway_model_errors_total{node="g0", model="flaky"}', values: "0+5x10"}
+    alert_rule_test:
+      - {eval_time: 2m, alertname: SeamModelDown, exp_alerts: []}
+      - eval_time: 8m
+        alertname: SeamModelDown
+        exp_alerts:
+          - exp_labels: {severity: critical, node: g0, model: small}
+            exp_annotations:
+              summary: "g0: model small has no engine that can serve it"
+              runbook: docs/alerts.md#seammodeldown
+      - eval_time: 8m
+        alertname: SeamModelFailures
+        exp_alerts:
+          - exp_labels: {severity: critical, node: g0, model: flaky}
+            exp_annotations:
+              summary: "g0: 50% of the requests for flaky failed or were cut off"
+              runbook: docs/alerts.md#seammodelfailures
+
+  - name: a class with a hundredth of the traffic raises alerts that name it
+    interval: 1m
+    input_series:
+      - {series: 'seam_gateway_requests_total{node="g0", workload="interactive", code="200"}', values: "0+1000x10"}
+      - {series: 'seam_gateway_requests_total{node="g0", workload="batch", code="503"}', values: "0+5x10"}
+      - {series: 'seam_gateway_unfinished_total{node="g0", workload="batch", reason="left"}', values: "0+10x10"}
+      - {series: 'seam_decisions_total{node="p0", workload="interactive", outcome="admitted"}', values: "0+1000x10"}
+      - {series: 'seam_decisions_total{node="p0", workload="release", outcome="no_admissible_pool"}', values: "0+10x10"}
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: SeamGatewayFailures
+        exp_alerts:
+          - exp_labels: {severity: critical, node: g0, workload: batch}
+            exp_annotations:
+              summary: "g0: 100% of gateway requests of the class batch failed with a 5xx"
+              runbook: docs/alerts.md#seamgatewayfailures
+      - eval_time: 8m
+        alertname: SeamGatewaySilent
+        exp_alerts:
+          - exp_labels: {severity: critical, node: g0, workload: batch}
+            exp_annotations:
+              summary: "g0: more clients of the class batch disconnect before a response starts than receive one"
+              runbook: docs/alerts.md#seamgatewaysilent
+      - eval_time: 8m
+        alertname: SeamNoPool
+        exp_alerts:
+          - exp_labels: {severity: critical, node: p0, workload: release}
+            exp_annotations:
+              summary: "p0: 100% of routing decisions for the class release find no admissible decode pool"
+              runbook: docs/alerts.md#seamnopool
+
+  - name: SeamDiscoveryDown
+    interval: 1m
+    input_series:
+      - {series: 'seam_discovery_up{node="g0"}', values: "1 0x9"}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: SeamDiscoveryDown, exp_alerts: []}
+      - eval_time: 7m
+        alertname: SeamDiscoveryDown
+        exp_alerts:
+          - exp_labels: {severity: warning, node: g0}
+            exp_annotations:
+              summary: "g0: gateway cannot watch its pods, and serves from the last known ones"
+              runbook: docs/alerts.md#seamdiscoverydown

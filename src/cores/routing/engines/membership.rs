@@ -214,7 +214,11 @@ impl Engines {
         let id = self.by_direct_name.remove(name);
         if let Some(engine) = self.all.iter_mut().find(|engine| Some(engine.id) == id) {
             (engine.direct_name, engine.direct_rack) = (None, None);
-            engine.may_return = engine.address.sockets().any(|socket| self.unready_pods.contains(&socket));
+            let unready = engine.address.sockets().find(|socket| self.unready_pods.contains(socket));
+            engine.may_return = unready.is_some();
+            if let Some((socket, model)) = unready.zip(engine.base_model()) {
+                self.unready_engines.insert(socket, (name.clone(), model.to_owned()));
+            }
         }
         self.drop_engines(now, Engine::is_finished);
     }

@@ -16,6 +16,7 @@ impl Engines {
             engine.reports_draining |= engine.address.sockets().any(|socket| sockets.contains(&socket));
             engine.status.draining |= engine.reports_draining;
         }
+        self.unready_engines.retain(|socket, _| sockets.contains(socket));
         self.unready_pods = sockets;
     }
 

@@ -39,6 +39,9 @@ pub(crate) struct Engines {
     pub(crate) first_status_at: Option<Mono>,
     /// The engines at these addresses count as draining, because their pods are not ready or are terminating.
     pub(super) unready_pods: BTreeSet<SocketAddr>,
+    /// The name and the base model of the engine that has last served at each of those addresses.
+    #[serde(default)]
+    pub(crate) unready_engines: BTreeMap<SocketAddr, (NodeName, String)>,
     /// For each model, the ratio of the engines' token count to the gateway's estimate.
     pub(super) token_ratios: BTreeMap<String, f64>,
     pub(crate) catalog: Catalog,

@@ -48,19 +48,24 @@ impl Engines {
 }
 
 impl Health {
-    /// Whether some request would be routed, now or after waiting. `is_local_allowed` is `gateway.local`.
+    /// Whether some request would be routed to these engines, now or after waiting. `is_local_allowed` is `gateway.local`.
     ///
     /// Engines that are full, ejected, paused or asleep count as able to serve. Otherwise all gateways would fail their
     /// readiness checks at once, and clients would lose what only has to wait. Other last resorts count for their
     /// `stuck_after`, so that a balancer can fail over after that.
-    pub(crate) fn can_serve(&self, now: Mono, engines: &Engines, is_local_allowed: bool) -> bool {
+    pub(crate) fn can_serve<'a>(
+        &self,
+        now: Mono,
+        engines: impl Iterator<Item = &'a Engine> + Clone,
+        is_local_allowed: bool,
+    ) -> bool {
         let is_recent = |it: &Engine| it.down_since.is_none_or(|since| now.ms_since(since) < it.status.patience_ms());
         let counts =
             |it: &&Engine| it.is_resting() || it.is_available() && is_recent(it) && self.connect_error(it).is_none();
-        let serving = || engines.iter().filter(counts).filter(|engine| engine.has_any_model());
+        let serving = || engines.clone().filter(counts).filter(|engine| engine.has_any_model());
         let can_aggregate = |engine: &Engine| {
             let model = engine.base_model();
-            let is_pool = || engines.iter().all(|other| other.status.is_pooled || !other.has_model(model));
+            let is_pool = || engines.clone().all(|other| other.status.is_pooled || !other.has_model(model));
             engine.status.serves_aggregated() && (is_local_allowed || is_pool())
         };
         let has_partner = |prefill: &Engine| {

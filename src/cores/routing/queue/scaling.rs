@@ -17,6 +17,8 @@ const BACKLOG_HORIZON_US: f64 = 5e6;
 const FIRST_ENGINE: f64 = 0.5;
 /// The time for which a rejected request counts as demand, in milliseconds.
 const REJECTED_MS: u64 = 30_000;
+/// The time for which a rejected request shows that clients want its model, in milliseconds.
+const WANTED_MS: u64 = 600_000;
 /// A batch that keeps its size for this many milliseconds while requests wait is at the engine's limit.
 const PLATEAU_MS: u64 = 2_000;
 /// The smallest batch that can count as a plateau. Smaller ones often keep their size by chance.
@@ -178,6 +180,11 @@ impl DemandMeter {
         }
     }
 
+    /// The base models whose requests have been rejected lately.
+    pub(crate) fn rejected_models(&self) -> impl Iterator<Item = &str> {
+        self.rejected.keys().map(String::as_str)
+    }
+
     /// The smoothed demand for each base model and role, in engines.
     pub(crate) fn gauges(&self) -> impl Iterator<Item = (&str, EngineRole, f64)> {
         self.averages.iter().map(|((model, role), engines)| (model.as_str(), *role, *engines))
@@ -189,8 +196,8 @@ impl DemandMeter {
         for Endpoint { prompts, pace, .. } in engines.endpoints_mut() {
             prompts.expire(now, pace.own_us);
         }
-        self.rejected.retain(|_, at| now.ms_since(*at) < REJECTED_MS);
-        self.backlogs = self.own_backlogs(engines, queue);
+        self.rejected.retain(|_, at| now.ms_since(*at) < WANTED_MS);
+        self.backlogs = self.own_backlogs(now, engines, queue);
         self.plateaus = self.find_plateaus(now, engines);
         let mut models = BTreeMap::<&str, Deployment<'_>>::new();
         for engine in engines.iter().filter(|engine| engine.is_listed() || !engine.is_idle()) {
@@ -212,8 +219,9 @@ impl DemandMeter {
         self.smooth(now, samples);
     }
 
-    fn own_backlogs(&self, engines: &Engines, queue: &Queue) -> Backlogs {
-        let mut backlogs: Backlogs = self.rejected.keys().map(|it| (it.clone(), Backlog::default())).collect();
+    fn own_backlogs(&self, now: Mono, engines: &Engines, queue: &Queue) -> Backlogs {
+        let recent = self.rejected.iter().filter(|(_, at)| now.ms_since(**at) < REJECTED_MS);
+        let mut backlogs: Backlogs = recent.map(|(model, _)| (model.clone(), Backlog::default())).collect();
         for (model, backlog) in queue.backlogs(engines) {
             if let Some(model) = engines.base_model_of(model).or(model) {
                 backlogs.entry(model.to_owned()).or_default().add(backlog);

@@ -65,6 +65,7 @@ impl Fleet {
         }
         all.extend(self.unsplit_runs.diagnoses(self.now, &self.engines));
         all.extend(self.unused_connectors());
+        all.extend(self.model_outages());
         all.extend(self.model_doubts());
         all.extend(self.engines.mismatches().into_iter().map(|text| Diagnosis::new(Topic::Other, text)));
         all.extend(self.cache_views().into_iter().filter_map(memory_limit));

@@ -95,3 +95,52 @@ fn lora_path_selects_the_engines_that_have_the_adapter() {
         assert_eq!(steps, [(); 3].map(|()| format!("aggregated {expected}")), "{model}, {lora_path}");
     }
 }
+
+/// The model `m` on w0, and `small` on w1, whose pod has this address.
+fn two_models() -> (Gateway, std::net::SocketAddr) {
+    let mut gateway = Gateway::direct([("w0", worker())]);
+    let socket = std::net::SocketAddr::from(([10, 0, 0, 1], 8000));
+    gateway.poll("w1", EngineStatus { models: vec![model("small")], ..worker() });
+    let mut update = gateway.reports[&name("w1")].clone();
+    update.address.ips = vec![socket.ip()];
+    gateway.send(Input::Status(Box::new(update)));
+    (gateway, socket)
+}
+
+fn is_small_up(gateway: &Gateway) -> Option<bool> {
+    gateway.fleet().model_availability().into_iter().find(|(model, _)| model == "small").map(|(_, is_up)| is_up)
+}
+
+#[test]
+fn a_model_is_down_without_any_request_while_its_engine_is_dead_and_not_drained() {
+    let (mut gateway, _) = two_models();
+    assert_eq!(is_small_up(&gateway), Some(true));
+    gateway.change("w1", |status| status.state = State::Dead);
+    assert_eq!(is_small_up(&gateway), Some(false));
+    gateway.send(Input::Restrictions(Restrictions { drained: [name("w1")].into(), ..Restrictions::default() }));
+    assert_eq!(is_small_up(&gateway), None);
+}
+
+#[test]
+fn a_model_is_down_and_names_its_pod_for_as_long_as_that_crashes() {
+    let (mut gateway, socket) = two_models();
+    for input in [Input::UnreadyPods([socket].into()), Input::EngineRemoved(name("w1")), Input::PodGone(socket)] {
+        gateway.send(input);
+    }
+    assert_eq!(is_small_up(gateway.at(3_600_000)), Some(false));
+    let findings = gateway.fleet().diagnoses(&name("g0"), &[], |_| None, PathFinding::diagnosis);
+    let text = findings[0].to_string();
+    assert!(text.contains("the model small has no engine that can serve it (not ready: w1)"), "{text}");
+    gateway.send(Input::UnreadyPods([].into()));
+    assert_eq!(is_small_up(&gateway), None);
+}
+
+#[test]
+fn a_model_that_was_removed_is_down_only_while_clients_ask_for_it() {
+    let (mut gateway, _) = two_models();
+    gateway.send(Input::EngineRemoved(name("w1")));
+    assert_eq!(is_small_up(gateway.at(20_000)), None);
+    assert_eq!(gateway.route(&RequestProfile { model: Some("small".into()), ..short() }), "503 model_unavailable");
+    assert_eq!(is_small_up(gateway.after(599_000)), Some(false));
+    assert_eq!(is_small_up(gateway.after(1_000)), None);
+}
