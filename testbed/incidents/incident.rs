@@ -9,6 +9,7 @@ use crate::world::{SECOND, Time};
 
 /// Requests arrive for this many seconds.
 pub(crate) const TRAFFIC_S: u64 = 120;
+pub(crate) const CLASS_WAIT: Time = 5 * SECOND;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -51,6 +52,14 @@ pub(crate) enum Setting {
     AlwaysSplit,
     /// `gateway.queue = "engine"`.
     EngineQueue,
+    /// The strict class has a `wait` of [`CLASS_WAIT`]. No seed draws this, or the settings below.
+    ClassWait,
+    /// `gateway.reserve = {interactive = 0.2, batch = 0.2}`.
+    BatchShare,
+    /// No client limits its output, and the answers of the first are five times as long as the others'.
+    LongAnswers,
+    /// Aggregated SGLang engines run with `--enable-priority-scheduling`.
+    Preemption,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -294,6 +303,11 @@ impl FaultKind {
 }
 
 impl Incident {
+    /// Whether the engines of a pool preempt batch requests for strict ones.
+    pub(crate) fn preempts(&self, pool: usize) -> bool {
+        self.has(Setting::Preemption) && self.pools[pool].server == Server::Sglang && self.pools[pool].prefills == 0
+    }
+
     pub(crate) fn has(&self, setting: Setting) -> bool {
         self.settings.contains(&setting)
     }

@@ -4,6 +4,7 @@
 mod agents;
 mod detail;
 mod paths;
+mod queue;
 mod repairs;
 
 use std::collections::BTreeMap;
@@ -60,6 +61,11 @@ pub(crate) enum Loss {
     GrayPath,
     FalseGray,
     HangingTransfer,
+    /// These are the rules of the queue.
+    Overstayed,
+    Starved,
+    UnfairShare,
+    NotPreempted,
     /// These are judged after a repair, with and without agents.
     NoReturn,
     StaleFinding,
@@ -159,6 +165,7 @@ fn play_both(incident: &Incident, is_tracing: bool) -> Judgement {
         let mut earlier = std::mem::take(&mut judgement.losses);
         comparison.judge_outcomes(&mut judgement);
         comparison.judge_waits(&seam, &mut judgement.losses);
+        comparison.judge_queue(&mut judgement.losses);
         comparison.judge_checks(&seam, &mut judgement.losses);
         comparison.judge_paths(&mut judgement.losses);
         comparison.judge_hanging_transfers(&mut judgement.losses);
@@ -222,6 +229,7 @@ impl Comparison<'_> {
             match ending {
                 _ if relayed.iter().any(|call| play.world.calls[*call].is_wrong) => tally.wrong += 1,
                 None | Some(Ending::Left | Ending::Served) => {}
+                Some(_) if self.has_timed_out(play, request) => {}
                 Some(_) if !relayed.is_empty() && !can_move(self.incident, self.pool) => tally.cut += 1,
                 Some(Ending::Failed(_) | Ending::Unanswered) => tally.failed += 1,
             }

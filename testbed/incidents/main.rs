@@ -16,6 +16,7 @@ mod mesh;
 mod observer;
 mod play;
 mod proxy;
+mod queue_observer;
 mod scheduler;
 mod shrink;
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use crate::engine::Engine;
 use crate::incident::{FaultKind, Incident, Server, Setting};
 use crate::play::{Outcome, SAMPLE_INTERVAL};
+use crate::queue_observer::QueueObserver;
 use crate::scheduler::Scheduler;
 use crate::traffic::{Request, batch_size};
 use crate::world::{SECOND, Time, World};
@@ -19,7 +20,7 @@ pub(crate) struct Streak {
 }
 
 impl Streak {
-    fn sample(&mut self, now: Time, holds: bool) {
+    pub(crate) fn sample(&mut self, now: Time, holds: bool) {
         self.current = if holds { self.current + SAMPLE_INTERVAL } else { 0 };
         if self.current > self.longest {
             self.longest = self.current;
@@ -33,6 +34,8 @@ pub(crate) struct Observer {
     pub(crate) held: Vec<Streak>,
     /// For each pool: a healthy rank has nothing to do, while two batches wait in another.
     pub(crate) lopsided: Vec<Streak>,
+    /// For each pool: its classes and clients.
+    pub(crate) queues: Vec<QueueObserver>,
     /// For each request: it is only on ranks that have stopped, although healthy ones exist.
     pub(crate) stranded: Vec<Streak>,
     /// For each pool: the longest such time, of the requests that were on hosts without power.
@@ -54,6 +57,7 @@ impl Observer {
         Self {
             held: streaks(incident.pools.len()),
             lopsided: streaks(incident.pools.len()),
+            queues: vec![QueueObserver::default(); incident.pools.len()],
             stranded: streaks(requests),
             without_power: vec![0; incident.pools.len()],
             has_met_limit: vec![false; requests],
@@ -83,7 +87,8 @@ impl Observer {
                 let outcome = &outcomes[at];
                 let open = || outcome.calls.iter().map(|id| &world.calls[*id]).filter(|call| call.is_open);
                 let is_in_engine = open().next().is_some();
-                let is_kept_back = requests[at].is_batch && incident.has(Setting::Reserve);
+                let is_kept_back =
+                    requests[at].is_batch && (incident.has(Setting::Reserve) || incident.has(Setting::BatchShare));
                 is_holding |= !is_in_engine && !is_kept_back;
                 self.has_met_limit[at] |= !is_in_engine && is_at_limit;
                 let has_stopped = is_in_engine
@@ -94,6 +99,7 @@ impl Observer {
                     self.without_power[number] = self.without_power[number].max(self.stranded[at].current);
                 }
             }
+            self.queues[number].sample(world, number, self.in_flight.iter().map(|at| (&requests[*at], &outcomes[*at])));
             self.held[number].sample(now, is_holding && has_route(Scheduler::is_half_idle));
             let has_backlog = healthy(false).any(|rank| rank.waiting.len() as f64 >= 2.0 * batch_size(pool));
             self.lopsided[number].sample(now, has_backlog && healthy(false).any(|rank| rank.len() == 0));

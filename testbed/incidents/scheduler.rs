@@ -31,6 +31,7 @@ pub(crate) struct Job {
     pub(crate) system: u64,
     pub(crate) output: u64,
     pub(crate) adapter: Option<u64>,
+    pub(crate) is_batch: bool,
     /// The tokens of the prompt that came from the cache or from another engine.
     pub(crate) cached: u64,
     pub(crate) computed: u64,
@@ -41,9 +42,9 @@ pub(crate) struct Job {
 
 impl Job {
     pub(crate) fn new(call: CallId, request: Request) -> Self {
-        let Request { conversation, parent, prompt, system, output, .. } = request;
+        let Request { conversation, parent, prompt, system, output, is_batch, .. } = request;
         let adapter = request.is_for_adapter.then_some(request.adapter);
-        Self { call, conversation, parent, prompt, system, output, adapter, ..Self::default() }
+        Self { call, conversation, parent, prompt, system, output, adapter, is_batch, ..Self::default() }
     }
 
     fn kv_tokens(&self) -> u64 {
@@ -152,6 +153,19 @@ impl Scheduler {
     /// The time of the current step if it computes a prompt, and otherwise 0.
     pub(crate) fn prompt_step_us(&self) -> Time {
         self.pass.filter(|_| self.running.iter().any(|job| job.scheduled > 1)).map_or(0, |pass| pass.own_step_us)
+    }
+
+    /// Puts strict requests first, and takes a slot from a batch request for each that has none. The preempted request
+    /// later goes on without computing its prompt again.
+    pub(crate) fn preempt(&mut self) {
+        self.waiting.make_contiguous().sort_by_key(|job| job.is_batch);
+        let strict = self.waiting.iter().filter(|job| !job.is_batch).count();
+        while self.running.len() + strict > self.slots
+            && let Some(at) = self.running.iter().rposition(|job| job.is_batch)
+        {
+            let job = self.running.remove(at);
+            self.waiting.insert(strict, Job { cached: job.computed, ..job });
+        }
     }
 
     /// Begins the next pass, if there is work.

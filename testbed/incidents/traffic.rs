@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use crate::dice::Dice;
-use crate::incident::{Arrivals, Incident, Pool, TRAFFIC_S};
+use crate::incident::{Arrivals, Incident, Pool, Setting, TRAFFIC_S};
 use crate::scheduler::{CONTEXT_TOKEN_US, STEP_US, TOKEN_US};
 use crate::world::{SECOND, Time};
 
@@ -94,6 +94,9 @@ pub(crate) fn requests(incident: &Incident) -> Vec<Request> {
         if let Some(at_s) = pool.long_prompt_s {
             all.push(Request { prompt: 40_000, ..first(&all, at_s * SECOND) });
         }
+    }
+    if incident.has(Setting::LongAnswers) {
+        all.iter_mut().filter(|request| request.client == 0).for_each(|request| request.output *= 5);
     }
     all
 }

@@ -232,6 +232,7 @@ impl<'a> World<'a> {
         let (is_frozen, slowness) = (engine.is_frozen(rank), engine.slowness(rank));
         let in_lockstep = engine.ranks.iter().filter(|_| self.incident.pools[engine.pool].lockstep);
         let least_step_us = in_lockstep.map(Scheduler::prompt_step_us).max().unwrap_or(0);
+        let preempts = self.incident.preempts(engine.pool);
         let scheduler = &mut engine.ranks[rank];
         if is_frozen {
             scheduler.pass = None;
@@ -240,6 +241,9 @@ impl<'a> World<'a> {
                 return;
             }
         } else {
+            if preempts {
+                scheduler.preempt();
+            }
             scheduler.begin_pass(self.now, slowness, least_step_us);
         }
         if let Some(pass) = scheduler.pass {

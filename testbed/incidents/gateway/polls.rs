@@ -55,6 +55,9 @@ impl Watcher {
             has_default_timeout: !world.incident.has(Setting::StuckAfter),
             ..EngineStatus::default()
         };
+        if world.incident.preempts(engine.pool) {
+            status.preemption_threshold = Some(10);
+        }
         status.pairing.connector = connector;
         status.adapter_slots =
             (engine.server != Server::Plain).then(|| AdapterSlots { count: 1, ..AdapterSlots::default() });

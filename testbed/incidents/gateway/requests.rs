@@ -6,16 +6,16 @@ use std::iter::successors;
 use seam::core::Mono;
 use seam::unstable::policy::Limits;
 use seam::unstable::routing::{
-    Cause, Class, Decision, Failure, Input, Output, Remedy, RequestProfile, Route, Step, StepResult, Target,
+    Cause, Class, Decision, Failure, Input, Output, QueueTerms, Remedy, RequestProfile, Route, Step, StepResult, Target,
 };
 
 use super::leases::Holdings;
 use super::polls::model_name;
 use super::{Owner, Seam, Timer, call_to, mono, time_of};
-use crate::incident::Setting;
+use crate::incident::{CLASS_WAIT, Setting};
 use crate::play::{Ending, Response};
 use crate::traffic::Request;
-use crate::world::{Call, CallId, Reply, Time, World};
+use crate::world::{Call, CallId, MS, Reply, Time, World};
 
 /// The router's first blocks have this many tokens, and later ones twice as many after each 64.
 const BLOCK_TOKENS: u64 = 64;
@@ -120,7 +120,18 @@ impl Seam {
     pub(super) fn begin(&mut self, world: &World<'_>, gateway: usize, request: usize, body: Request) {
         let id = self.add_flow(gateway, request, body);
         self.flow_of.insert(request, id);
-        let reserve = if world.incident.has(Setting::Reserve) { 0.3 } else { 0.0 };
+        let mut terms = QueueTerms::default();
+        let mut reserve = if world.incident.has(Setting::Reserve) { 0.3 } else { 0.0 };
+        if world.incident.has(Setting::BatchShare) {
+            reserve = 0.2;
+            terms.share = Some(0.2);
+        }
+        if world.incident.has(Setting::ClassWait) && !body.is_batch {
+            terms.wait_ms = Some(CLASS_WAIT / MS);
+        }
+        if world.incident.has(Setting::LongAnswers) {
+            self.flow(id).demand.max_output_tokens = None;
+        }
         let class = if body.is_batch { Class { urgency: 20, leaves: reserve } } else { Class::FIRST };
         let demand = self.flow(id).demand.clone();
         let limits = Limits::builtin(if body.is_batch { "batch" } else { "interactive" }).map(|(_, limits)| limits);
@@ -131,7 +142,7 @@ impl Seam {
             class,
             workload: None,
             limits,
-            terms: Default::default(),
+            terms,
             deadline: None,
         };
         self.report(world, id, begin);
