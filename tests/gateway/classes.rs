@@ -155,3 +155,16 @@ async fn a_request_leaves_the_queue_after_the_wait_of_its_class_or_its_time_to_l
     }
     gateway.ends().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn seamctl_rejects_a_filter_for_a_class_that_does_not_exist() {
+    let gateway = Host::pool(&[]).await;
+    for (class, code, words) in [("batch", 0, ""), ("btach", 2, "--class: found btach, allowed one of batch, ")] {
+        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_seamctl"));
+        command.args(["decisions", "--class", class, "--agent", &format!("http://{}", gateway.agent.api_addr())]);
+        let output = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();
+        let errors = String::from_utf8(output.stderr).unwrap();
+        assert!(output.status.code() == Some(code) && errors.contains(words), "{class}: {errors}");
+    }
+    gateway.ends().await;
+}

@@ -172,6 +172,10 @@ pub(super) async fn members(State(api): Api) -> JsonResult<impl Serialize> {
     Ok(Json(api.service.members().await?))
 }
 
+pub(super) async fn classes(State(api): Api) -> JsonResult<impl Serialize> {
+    Ok(Json(api.service.classes()?))
+}
+
 pub(super) async fn engines(State(api): Api) -> JsonResult<impl Serialize> {
     Ok(Json(api.service.engines()?))
 }

@@ -106,6 +106,7 @@ fn guarded() -> Vec<Route> {
         ("get", "/v1/overrides", get(handlers::overrides)),
         ("get", "/v1/status", get(handlers::status)),
         ("get", "/v1/members", get(handlers::members)),
+        ("get", "/v1/classes", get(handlers::classes)),
         ("get", "/v1/engines", get(handlers::engines)),
         ("post", "/v1/engines", post(handlers::add_engine)),
         ("delete", "/v1/engines/{name}", delete(handlers::remove_engine)),

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use super::{DecisionFilter, Service, ServiceError, ServiceInner, json, millis};
 use crate::agent::engine::drain::{EngineWork, Pending};
 use crate::base::api::{EngineLine, LeaseLine, MemberLine, PathLine, Status};
-use crate::base::model::{DecisionId, NodeName, PathState};
+use crate::base::model::{DecisionId, NodeName, PathState, WorkloadName};
 use crate::cores::console::failures::Failures;
 use crate::cores::console::pairs::EnginePair;
 use crate::cores::console::unknown::known_kv_bytes;
@@ -159,6 +159,12 @@ impl Service {
     /// The agent is shutting down.
     pub async fn decisions(&self, filter: DecisionFilter) -> Result<Vec<String>, ServiceError> {
         self.inner()?.parts.store.find(&filter).iter().map(|record| json(record)).collect()
+    }
+
+    /// The names of the classes that this member defines.
+    pub(crate) fn classes(&self) -> Result<Vec<WorkloadName>, ServiceError> {
+        let config = self.inner()?.config.borrow().clone();
+        Ok(config.workloads().into_iter().map(|class| class.name).collect())
     }
 
     /// One decision record as JSON.

@@ -1,11 +1,11 @@
 //! `seamctl decisions`, `why`, `explain` and `route`: list, explain and request routing decisions.
 
 use clap::Args;
-use seam::api::{Found, RouteRequest};
+use seam::api::{Found, RouteRequest, Status};
 use seam::client::{Client, segment};
 use seam::config::parse_size;
 use seam::console::Why;
-use seam::model::{DecisionId, ModelName, NodeName, Outcome, RequestId, WorkloadName};
+use seam::model::{DecisionId, ModelName, NodeName, Outcome, RequestId, Role, WorkloadName};
 use seam::policy::explain::explain;
 use seam::policy::record::DecisionRecord;
 use serde_json::Value;
@@ -93,9 +93,32 @@ fn outcome(text: &str) -> Result<Outcome, String> {
         .ok_or_else(|| format!("allowed: {}", allowed()))
 }
 
+/// Rejects a class that neither the agent nor any decision has, so that a typo does not look like an idle class.
+async fn check_class(client: &Client, class: &WorkloadName) -> Result<(), Failure> {
+    // Agents before 0.8 do not list their classes.
+    let Ok(known) = client.get::<Vec<String>>("/v1/classes").await else { return Ok(()) };
+    if known.iter().any(|name| name == class.as_str()) {
+        return Ok(());
+    }
+    let found: Value = client.get(&format!("/v1/mesh/decisions?limit=1&class={}", segment(class.as_str()))).await?;
+    if found.pointer("/decisions/0").is_some() {
+        return Ok(());
+    }
+    let status: Status = client.get("/v1/status").await?;
+    let known = known.join(", ");
+    if status.roles.contains(&Role::Router) || status.members_alive <= 1 {
+        return Err(Failure::usage(anyhow::anyhow!("--class: found {class}, allowed one of {known}")));
+    }
+    eprintln!("seamctl: no decision has the class {class}; a gateway may define it, but this agent has only {known}");
+    Ok(())
+}
+
 impl Decisions {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         let client = self.agent.client()?;
+        if let Some(class) = &self.class {
+            check_class(&client, class).await?;
+        }
         if self.follow {
             return self.follow(&client).await;
         }
