@@ -13,7 +13,7 @@ use crate::agent::server::trace_context::traceparent;
 use crate::base::core::{Mono, Now};
 use crate::base::model::{Workload, WorkloadName};
 use crate::cores::policy::limits::Limits;
-use crate::cores::routing::Class;
+use crate::cores::routing::{Class, QueueTerms};
 
 /// The hash of the key that a client sent, where the gateway has put the engines' key in its place.
 #[derive(Clone, Copy)]
@@ -27,6 +27,8 @@ pub(super) struct Caller {
     pub(super) line: Option<Arc<RequestLine>>,
     /// The name of the client's API key, if the gateway has keys. The key itself has been removed from `headers`.
     pub(super) name: Option<String>,
+    /// Engines get the gateway's key, if it has one for them, and never the client's.
+    pub(super) uses_gateway_key: bool,
     /// The client's name in logs and metrics: that of its key, then that of its tenant.
     pub(super) label: Option<String>,
     /// Tells clients apart, for fairness and sessions.
@@ -35,6 +37,7 @@ pub(super) struct Caller {
     pub(super) id: Option<String>,
     pub(super) workload: WorkloadName,
     pub(super) class: Class,
+    pub(super) terms: QueueTerms,
     /// The definition of that class; `None` for the gateway's own checks.
     pub(super) definition: Option<(Arc<Workload>, Limits)>,
     pub(super) arrived: Now,
@@ -48,6 +51,11 @@ pub(super) struct Caller {
 }
 
 impl Caller {
+    /// Whether the gateway itself is the client.
+    pub(super) fn is_check(&self) -> bool {
+        self.definition.is_none()
+    }
+
     pub(super) fn traceparent(&self) -> Option<Arc<str>> {
         traceparent(&self.headers)
     }

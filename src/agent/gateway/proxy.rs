@@ -76,6 +76,8 @@ pub(super) struct Proxy {
     pub(super) output_tokens: u64,
     /// The router's count of exclusions when the request's endpoints were last known to be clear.
     exclusions: u64,
+    /// The request has been in the queue, which has charged its client for an estimate of the output.
+    has_waited: bool,
     is_broken: bool,
     is_over: bool,
 }
@@ -129,7 +131,8 @@ impl Proxy {
         let demand = RequestProfile { body_bytes: request.len() as u64, ..request.demand.clone() };
         let (workload, limits) =
             proxy.caller.definition.as_ref().map(|(it, limits)| (it.name.clone(), *limits)).unzip();
-        let input = Input::Begin { request: proxy.id, name, demand, class, workload, limits, deadline };
+        let terms = proxy.caller.terms;
+        let input = Input::Begin { request: proxy.id, name, demand, class, workload, limits, terms, deadline };
         match proxy.route_with_copies(input, &request).await {
             Ok(started) => {
                 proxy.begin_client_response(&started);
@@ -176,6 +179,7 @@ impl Proxy {
             prefill_counts: None,
             needs_new_connection: false,
             output_tokens: 0,
+            has_waited: false,
             is_broken: false,
             is_over: false,
         };
@@ -212,6 +216,7 @@ impl Proxy {
                 }
                 Step::Aggregated { target } => self.aggregated(attempt, &target).await,
                 Step::Wait(_) => {
+                    self.has_waited = true;
                     self.set_phase(Some(Phase::Waiting));
                     next_step = Box::pin(self.gateway.cores.router.next_step(self.id)).await;
                     continue;
@@ -469,6 +474,9 @@ impl Proxy {
         if self.output_tokens > 0 {
             self.accounting.add_output_tokens(self.output_tokens);
             self.gateway.cores.router.record_response(self.id, self.output_tokens);
+            if self.has_waited {
+                self.gateway.cores.router.step(Input::Generated(self.id, self.output_tokens));
+            }
         }
         self.record_trace(self.gateway.cores.router.step(last_input));
     }

@@ -2,14 +2,17 @@
 //!
 //! Requests of one urgency that need the same engines share a *lane*. After anything that may have freed capacity, the
 //! head of each lane tries to start, the most urgent first. A head that fails blocks its lane until the next such event,
-//! so the work for an event does not grow with the queue.
+//! so the work for an event does not grow with the queue. A class that is below its least share goes before more urgent
+//! ones (`shares.rs`).
 //!
 //! Within a lane, clients take turns by tokens: this is self-clocked fair queueing (Golestani, 1994). A request is due
 //! when its client's earlier ones and itself would have been served at a rate equal for all clients. Each client's
-//! own requests go by their `priority`, and then in order of arrival.
+//! own requests go by their `priority`, and then in order of arrival. `account.rs` counts the tokens.
 
+mod account;
 mod demand_meter;
 mod scaling;
+mod shares;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,15 +21,16 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::request::RequestProfile;
+use account::{Account, OutputRatio, Size};
 use demand_meter::Backlog;
 pub(super) use demand_meter::{Backlogs, DemandMeter};
+pub(super) use shares::ShareClaim;
+use shares::Shares;
 
 /// The limit on the bodies of all waiting requests, in KiB: half of the gateway's memory for bodies.
 const MAX_WAITING_KIB: u64 = 2 << 20;
 /// Each request counts for at least this many KiB, so that at most 13,107 wait, which leaves connections for others.
 const MIN_REQUEST_KIB: u64 = 160;
-/// The limit on output tokens charged to a request. Clients set `max_tokens` far above the actual output.
-const MAX_CHARGED_OUTPUT: u64 = 1_024;
 
 /// Why a request waits in the gateway. One that has waited for several reasons is explained by the last in this list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -63,6 +67,13 @@ pub(crate) struct LaneId {
     pub(crate) is_deferred: bool,
 }
 
+/// The order in which lanes try to start a request, lowest first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Precedence {
+    has_its_share: bool,
+    urgency: Reverse<u8>,
+}
+
 /// A request's priority, lowest first, and its number in the order of arrival. One that has had its turn has no priority.
 type Position = (Option<i64>, u64);
 
@@ -74,11 +85,19 @@ pub(crate) struct Ticket {
     position: Position,
 }
 
+/// What a request's client was charged when the request started. Pass it to [`Queue::settle`] when the request ends.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Charge {
+    ticket: Ticket,
+    size: Size,
+    estimate: u64,
+}
+
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Waiter {
     request: u64,
-    /// The tokens that its client is charged when it starts.
-    charge: u64,
+    /// What its client is charged for when it starts; `None` if it has had its turn.
+    size: Option<Size>,
     kib: u64,
     model: Arc<str>,
     tokens: u64,
@@ -88,14 +107,14 @@ struct Waiter {
 struct Client {
     waiting: BTreeMap<Position, Waiter>,
     kib: u64,
-    /// The time on the lane's clock at which its last request was due, or at which it began to wait.
-    clock: u64,
+    account: Account,
 }
 
 impl Client {
     /// The time at which its first request is due, in tokens, and that request's number in the order of arrival.
     fn due(&self) -> Option<(u64, u64)> {
-        self.waiting.first_key_value().map(|((_, number), waiter)| (self.clock + waiter.charge, *number))
+        let ((_, number), waiter) = self.waiting.first_key_value()?;
+        Some((waiter.size.map_or(self.account.clock, |size| self.account.due(size)), *number))
     }
 }
 
@@ -103,11 +122,19 @@ impl Client {
 struct Lane {
     /// The clients in the order of their turns.
     turns: BTreeMap<(u64, u64), u64>,
+    /// The clients that have waiting requests, or unsettled charges.
     clients: BTreeMap<u64, Client>,
+    /// The sequence number of its first request. Earlier charges belong to a lane that has emptied since.
+    opened: u64,
+    ratio: OutputRatio,
     /// The time at which the last served request was due.
     clock: u64,
     /// The sequence number of the last service. Lanes of one urgency take turns.
     served: u64,
+    /// Set if the operator has set reserves.
+    claim: Option<ShareClaim>,
+    /// The more urgent requests for its pool that have started since its last service.
+    passed_over: u32,
     /// Its head has failed to start since capacity was last freed.
     is_blocked: bool,
 }
@@ -124,6 +151,7 @@ pub(crate) struct Queue {
     sequence: u64,
     /// The totals for each model; the empty name stands for none.
     pub(super) by_model: BTreeMap<Arc<str>, Backlog>,
+    pub(crate) shares: Shares,
     /// The gateway is stopping, so a request that cannot start is rejected.
     pub(crate) is_closed: bool,
     /// The waits since startup.
@@ -138,13 +166,13 @@ impl Queue {
         request: u64,
         demand: &RequestProfile,
         priority: Option<i64>,
+        claim: Option<ShareClaim>,
     ) -> Ticket {
         self.sequence += 1;
         let ticket = Ticket { lane, client: demand.client, position: (priority, self.sequence) };
-        let output = demand.max_output_tokens.map_or(MAX_CHARGED_OUTPUT, |limit| limit.clamp(1, MAX_CHARGED_OUTPUT));
         let waiter = Waiter {
             request,
-            charge: if priority.is_some() { demand.tokens + output } else { 0 },
+            size: if priority.is_some() { Some(Size::of(demand)) } else { None },
             kib: (demand.body_bytes / 1_024).max(MIN_REQUEST_KIB),
             model: demand.model.clone().unwrap_or_default(),
             tokens: demand.tokens,
@@ -158,6 +186,9 @@ impl Queue {
             own.kib += waiter.kib;
             own.waiting.insert(ticket.position, waiter);
         });
+        if let Some(lane) = self.lanes.get_mut(&lane) {
+            lane.claim = claim;
+        }
         while self.kib > MAX_WAITING_KIB && self.shed_one().is_some() {}
         ticket
     }
@@ -166,7 +197,7 @@ impl Queue {
     pub(crate) fn shed_one(&mut self) -> Option<u64> {
         let &(.., lane, client) = self.backlogs.last()?;
         let position = *self.lanes.get(&lane)?.clients.get(&client)?.waiting.last_key_value()?.0;
-        let request = self.remove(Ticket { lane, client, position }, false)?;
+        let (request, _) = self.remove(Ticket { lane, client, position }, false)?;
         self.shed.insert(request);
         Some(request)
     }
@@ -176,21 +207,38 @@ impl Queue {
     }
 
     /// Removes a request that starts, ends or goes to another lane.
-    pub(crate) fn leave(&mut self, ticket: Ticket, request: u64, is_served: bool) {
-        if self.remove(ticket, is_served).is_none() {
+    pub(crate) fn leave(&mut self, ticket: Ticket, request: u64, is_served: bool) -> Option<Charge> {
+        let Some((_, charge)) = self.remove(ticket, is_served) else {
             self.shed.remove(&request);
-        }
+            return None;
+        };
+        charge
     }
 
-    fn remove(&mut self, ticket: Ticket, is_served: bool) -> Option<u64> {
+    /// Corrects a charge by the request's real output, if that is known.
+    pub(crate) fn settle(&mut self, Charge { ticket, size, estimate }: Charge, output: Option<u64>) {
+        let Some(lane) = self.lanes.get_mut(&ticket.lane).filter(|lane| lane.opened <= ticket.position.1) else {
+            return;
+        };
+        if let Some(output) = output {
+            lane.ratio.record(size, output);
+        }
+        self.change_client(ticket, |own| own.account.settle(size, estimate, output));
+    }
+
+    /// Returns the request, and its charge if it is served.
+    fn remove(&mut self, ticket: Ticket, is_served: bool) -> Option<(u64, Option<Charge>)> {
         let lane = self.lanes.get_mut(&ticket.lane)?;
         let client = lane.clients.get(&ticket.client)?;
-        let Waiter { request, charge, kib, model, tokens } = client.waiting.get(&ticket.position)?.clone();
-        let clock = client.clock + if is_served { charge } else { 0 };
+        let Waiter { request, size, kib, model, tokens } = client.waiting.get(&ticket.position)?.clone();
+        let mut account = client.account;
+        let mut charge = None;
         if is_served {
+            charge = size.map(|size| Charge { ticket, size, estimate: account.charge(size) });
             self.sequence += 1;
-            lane.clock = lane.clock.max(clock);
+            lane.clock = lane.clock.max(account.clock);
             lane.served = self.sequence;
+            lane.passed_over = 0;
         }
         lane.is_blocked &= !lane.is_head(ticket);
         if let Some(all) = self.by_model.remove(&model).filter(|all| all.requests > 1) {
@@ -199,19 +247,23 @@ impl Queue {
         }
         self.change_client(ticket, |own| {
             own.kib -= kib;
-            own.clock = clock;
+            own.account = account;
             own.waiting.remove(&ticket.position);
         });
-        Some(request)
+        Some((request, charge))
     }
 
-    /// Changes the requests of a ticket's client in its lane, and keeps the totals and the turns right.
-    fn change_client(&mut self, Ticket { lane: id, client, .. }: Ticket, change: impl FnOnce(&mut Client)) {
-        let lane = self.lanes.entry(id).or_default();
-        let mut own = lane.clients.remove(&client).unwrap_or(Client { clock: lane.clock, ..Client::default() });
+    /// Changes a ticket's client in its lane, and keeps the totals and the turns right.
+    fn change_client(&mut self, Ticket { lane: id, client, position }: Ticket, change: impl FnOnce(&mut Client)) {
+        let lane = self.lanes.entry(id).or_insert_with(|| Lane { opened: position.1, ..Lane::default() });
+        let newcomer = || Client { account: Account::new(lane.ratio), ..Client::default() };
+        let mut own = lane.clients.remove(&client).unwrap_or_else(newcomer);
         if let Some(due) = own.due() {
             lane.turns.remove(&due);
             self.backlogs.remove(&(id.urgency, own.kib, id, client));
+        } else {
+            // A client cannot save up turns while it has no request waiting.
+            own.account.clock = lane.clock;
         }
         self.kib -= own.kib;
         change(&mut own);
@@ -219,9 +271,11 @@ impl Queue {
         if let Some(due) = own.due() {
             lane.turns.insert(due, client);
             self.backlogs.insert((id.urgency, own.kib, id, client));
-            lane.clients.insert(client, own);
-        } else if lane.clients.is_empty() {
+        }
+        if lane.turns.is_empty() {
             self.lanes.remove(&id);
+        } else if !own.waiting.is_empty() || own.account.unsettled > 0 {
+            lane.clients.insert(client, own);
         }
     }
 
@@ -243,17 +297,42 @@ impl Queue {
         self.lanes.values_mut().for_each(|lane| lane.is_blocked = false);
     }
 
+    /// Counts a request that starts, whether or not it has waited, until [`Shares::end`].
+    pub(crate) fn record_start(&mut self, claim: ShareClaim) {
+        self.shares.start(claim);
+        for lane in self.lanes.values_mut() {
+            if lane.claim.is_some_and(|own| own.pool == claim.pool && own.urgency < claim.urgency) {
+                lane.passed_over = lane.passed_over.saturating_add(1);
+            }
+        }
+    }
+
+    /// Whether the requests of a lane are below their least share. `claim` applies if the lane has none yet.
+    pub(crate) fn is_owed(&self, id: LaneId, claim: Option<ShareClaim>) -> bool {
+        let (claim, passed_over) = self.lanes.get(&id).map_or((claim, 0), |lane| (lane.claim, lane.passed_over));
+        claim.is_some_and(|claim| self.shares.is_owed(claim, passed_over))
+    }
+
+    fn precedence(&self, id: LaneId, claim: Option<ShareClaim>) -> Precedence {
+        Precedence { has_its_share: !self.is_owed(id, claim), urgency: id.urgency }
+    }
+
     /// The request that is to try next.
     pub(crate) fn next(&self) -> Option<u64> {
         let open = self.lanes.iter().filter(|(_, lane)| !lane.is_blocked);
-        let head = || open.min_by_key(|(id, lane)| (id.urgency, lane.served))?.1.head();
+        let head = || open.min_by_key(|(id, lane)| (self.precedence(**id, None), lane.served))?.1.head();
         self.shed.first().copied().or_else(|| Some(head()?.1.request))
     }
 
     /// Whether a request that needs the same engines is ahead of this one, and has yet to try.
-    pub(crate) fn is_behind(&self, own: LaneId, ticket: Option<Ticket>) -> bool {
-        let ahead = self.lanes.range(..=own).filter(|(id, lane)| id.needs == own.needs && !lane.is_blocked);
-        ahead.into_iter().any(|(id, lane)| ticket.is_none_or(|it| it.lane == own && !(*id == own && lane.is_head(it))))
+    pub(crate) fn is_behind(&self, own: LaneId, ticket: Option<Ticket>, claim: Option<ShareClaim>) -> bool {
+        if ticket.is_some_and(|it| it.lane != own) {
+            return false;
+        }
+        let precedence = self.precedence(own, claim);
+        self.lanes.iter().filter(|(id, lane)| id.needs == own.needs && !lane.is_blocked).any(|(id, lane)| {
+            if *id == own { ticket.is_none_or(|it| !lane.is_head(it)) } else { self.precedence(*id, None) < precedence }
+        })
     }
 
     pub(crate) fn has_other_head(&self, lane: LaneId, ticket: Option<Ticket>) -> bool {

@@ -15,7 +15,7 @@ use super::fleet::{Fleet, PeerUpdate};
 use super::health::{CheckResult, CheckTarget};
 use super::lifecycle::{LegEnd, Progress, Remedy, RequestState, Step, StepResult, Trace, Verdict};
 use super::paths::{Ending, Owner, TestEvent};
-use super::request::{Class, RequestProfile};
+use super::request::{Class, QueueTerms, RequestProfile};
 use super::response::{Cause, Usage};
 use super::rules::{Rules, TestMode};
 use crate::base::model::{NodeName, WorkloadName};
@@ -94,6 +94,8 @@ pub enum Input {
     Blamed(Vec<NodeName>),
     /// The engines that their agents report as up and to which this gateway cannot connect, each with the error.
     Unreachable(BTreeMap<NodeName, String>),
+    /// An engine has rejected the gateway's API key, in a client's request or in an output check.
+    KeyRejected(EngineId),
     /// Another gateway's newest prompts and current load. An empty update means that it is gone.
     Peer(NodeName, PeerUpdate),
     /// Another gateway's prefix index of one endpoint: the engine's name, the rank, and each block with its tokens.
@@ -140,6 +142,9 @@ pub enum Input {
         /// The class's limits on its KV path.
         #[serde(default)]
         limits: Option<Limits>,
+        /// Its terms in the queue.
+        #[serde(default, skip_serializing_if = "QueueTerms::is_default")]
+        terms: QueueTerms,
         /// The time by which the response must begin.
         deadline: Option<Mono>,
     },
@@ -153,6 +158,8 @@ pub enum Input {
     FirstByte(u64),
     /// The engine of a request's current leg has reported the usage of its prompt.
     Usage(u64, Usage),
+    /// The response to a request that has waited in the queue had this many tokens. This precedes the request's end.
+    Generated(u64, u64),
     /// A request's response has an id with this hash, by which later requests may continue it.
     Stored(u64, u64),
     /// A request's response looks like garbage, which its client may have asked for.
@@ -360,7 +367,10 @@ impl Core for Router {
             fleet.expire(now);
             self.next_upkeep = now.plus_ms(UPKEEP_MS);
         }
-        if !matches!(input, Input::Begin { .. } | Input::Result(_, StepResult::Waited) | Input::Review(..)) {
+        if !matches!(
+            input,
+            Input::Begin { .. } | Input::Result(_, StepResult::Waited) | Input::Review(..) | Input::Generated(..)
+        ) {
             fleet.queue.unblock();
         }
         match input {
@@ -403,6 +413,7 @@ impl Core for Router {
             Input::TokenTime(endpoint, ms) => fleet.record_token_time(endpoint, ms),
             Input::Blamed(hosts) => fleet.engines.set_blamed(&hosts),
             Input::Unreachable(engines) => fleet.health.unreachable = engines,
+            Input::KeyRejected(engine) => fleet.record_rejected_key(engine),
             Input::Peer(gateway, update) => fleet.apply_peer_update(&gateway, &update),
             Input::PeerPrefixes(engine, rank, blocks) => fleet.engines.inherit_prefixes(&engine, rank, &blocks),
             Input::Transfer { .. } => {}
@@ -422,9 +433,10 @@ impl Core for Router {
                 }
             }
             Input::LegEnded(leg, end) => fleet.dispatcher(None).end_abandoned_leg(leg, end),
-            Input::Begin { request, name, demand, class, limits, deadline, workload: _ } => {
+            Input::Begin { request, name, demand, class, limits, terms, deadline, workload: _ } => {
                 let mut state = RequestState::new(demand, self.rules, name, class, deadline);
                 limits.into_iter().for_each(|limits| state.set_limits(limits));
+                state.set_terms(terms);
                 out.extend(self.begin(request, Some(state)));
             }
             Input::Result(request, result) => {
@@ -494,6 +506,11 @@ impl Core for Router {
             Input::Usage(request, usage) => {
                 if let Some(state) = self.requests.get(&request) {
                     state.record_usage(&mut fleet.dispatcher(None), usage);
+                }
+            }
+            Input::Generated(request, tokens) => {
+                if let Some(state) = self.requests.get_mut(&request) {
+                    state.settle_charge(&mut fleet.dispatcher(None), Some(tokens));
                 }
             }
             Input::Stored(request, key) => {

@@ -3,20 +3,21 @@
 use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::path::Path;
-use std::time::Duration;
 
 use serde::Deserialize;
 
 use super::added_keys::ADDED_KEYS;
+use super::check::AddedFacts;
+use super::class_keys::{AddedToPolicy, ClassKeys};
 use super::engines::{EngineTls, derived_name};
 use super::gateway::GatewayOptions;
 use super::nics::NicsConfig;
 use super::secret::{SECRET_VARIABLE, TlsOptions};
 use super::source::Fallbacks;
-use super::transfer_sla::AddedToPolicy;
 use super::units::Span;
 use super::{
-    Config, ConfigError, ConfigSource, EngineEntry, EngineSpec, LocalEngineConfig, LocalEngineKind, Rack, check, reader,
+    Config, ConfigError, ConfigSource, EngineEntry, EngineSpec, GatewayConfig, LocalEngineConfig, LocalEngineKind,
+    Rack, check, reader,
 };
 use crate::base::model::{RailName, Role, WorkloadName};
 use crate::cores::routing::{QueueMode, Rules};
@@ -62,8 +63,8 @@ pub struct AgentConfig {
     pub(crate) gateway_options: GatewayOptions,
     pub(crate) tls_options: TlsOptions,
     pub(crate) nics: NicsConfig,
-    /// `policy.workloads.transfer_sla` of the classes that set it.
-    pub(crate) transfer_slas: BTreeMap<WorkloadName, Duration>,
+    /// The added keys of the classes that set any.
+    pub(crate) class_keys: BTreeMap<WorkloadName, ClassKeys>,
     /// The cluster secrets from `SEAM_SECRET`, unless `[tls]` names other credentials.
     pub(super) env_secrets: Option<Secrets>,
     /// `decode.max_sessions`, if the text sets it.
@@ -73,6 +74,8 @@ pub struct AgentConfig {
     pub(super) has_split_threshold: bool,
     /// Whether `gateway.wait` is set.
     pub(super) has_wait: bool,
+    /// Whether `gateway.reserve` is set. Only then is a reserve also its class's least share.
+    pub(crate) has_reserve: bool,
     /// Whether `stuck_after` of `[engine]` is set.
     pub(crate) has_stuck_after: bool,
     /// Whether `decode.pool` is set. If it is not, the host's pool is named after its engine's model.
@@ -85,6 +88,8 @@ pub struct AgentConfig {
     pub(crate) has_implied_engine: bool,
     /// Settings that were dropped or ignored, with the reasons.
     pub warnings: Vec<String>,
+    /// Those of the warnings that are about a key without effect. They are findings too.
+    pub(crate) keys_without_effect: Vec<String>,
     /// The source to read again at a reload.
     pub(crate) source: ConfigSource,
     pub(crate) fallbacks: Fallbacks,
@@ -105,6 +110,7 @@ impl From<Config> for AgentConfig {
             // A `Config` does not know which keys were set, so all keep their released meaning.
             has_split_threshold: true,
             has_wait: true,
+            has_reserve: base.gateway.as_ref().is_some_and(|it| it.reserve != GatewayConfig::default().reserve),
             has_stuck_after: true,
             has_pool: true,
             has_listed_rails: true,
@@ -117,10 +123,11 @@ impl From<Config> for AgentConfig {
             gateway_options: GatewayOptions::default(),
             tls_options: TlsOptions::default(),
             nics: NicsConfig::default(),
-            transfer_slas: BTreeMap::new(),
+            class_keys: BTreeMap::new(),
             env_secrets: None,
             has_implied_engine: false,
             warnings: Vec::new(),
+            keys_without_effect: Vec::new(),
             source: ConfigSource::default(),
             fallbacks: Fallbacks::default(),
         }
@@ -177,14 +184,17 @@ impl AgentConfig {
         let warning = || format!("ignoring {SECRET_VARIABLE}: the configuration names other credentials in [tls]");
         let warnings = Vec::from_iter(env_secrets.filter(|_| ignores_env).map(|_| warning()));
         let env_secrets = env_secrets.filter(|_| !ignores_env).cloned();
-        let (base, mut problems) =
-            Config::apply_defaults(&document, tls.secret_file.is_some() || env_secrets.is_some());
+        let facts = AddedFacts {
+            has_secret: tls.secret_file.is_some() || env_secrets.is_some(),
+            has_tenant_header: gateway.tenant_header.is_some(),
+        };
+        let (base, mut problems) = Config::apply_defaults(&document, facts);
         let mut config = Self {
             engines,
             engine_tls,
             added_kind,
             rack: engine.rack,
-            transfer_slas: policy.by_class(&base.policy),
+            class_keys: policy.by_class(&base.policy),
             gateway_options: gateway,
             tls_options: tls,
             nics,
@@ -192,6 +202,7 @@ impl AgentConfig {
             warnings,
             max_sessions: decode.max_sessions,
             has_wait: document.has_key("gateway.wait"),
+            has_reserve: document.has_key("gateway.reserve"),
             has_split_threshold: document.has_key("gateway.local_below_tokens"),
             has_stuck_after: document.has_key("engine.stuck_after"),
             has_pool: document.has_key("decode.pool"),
@@ -206,13 +217,16 @@ impl AgentConfig {
         }
         config.drop_duplicates();
         for EngineSpec { name, .. } in config.direct_engines().iter().filter(|engine| !engine.entry.nics.is_empty()) {
-            config.warnings.push(format!("engines.nics has no effect for {name}: set it for an agent on its host"));
+            config
+                .keys_without_effect
+                .push(format!("engines.nics has no effect for {name}: set it for an agent on its host"));
         }
         if !config.nics.kv.is_empty() && !config.engines_choose_rails() {
             config
-                .warnings
+                .keys_without_effect
                 .push("nics.kv (--kv-interface) has no effect: set it for an agent beside an engine".to_owned());
         }
+        config.warnings.extend_from_slice(&config.keys_without_effect);
         Ok(config)
     }
 
@@ -240,8 +254,8 @@ impl AgentConfig {
         &self.base
     }
 
-    /// The effective configuration. Keys added since 0.2, `gateway.local_below_tokens`, `engine.stuck_after` and
-    /// `decode.pool` are written only if they are set.
+    /// The effective configuration. Keys added since 0.2, `gateway.local_below_tokens`, `gateway.reserve`,
+    /// `engine.stuck_after` and `decode.pool` are written only if they are set.
     #[must_use]
     pub fn to_toml(&self) -> String {
         let text = self.base.to_toml();
@@ -253,7 +267,7 @@ impl AgentConfig {
             || self.nics != NicsConfig::default()
             || self.added_kind.is_some()
             || self.rack.is_some()
-            || !self.transfer_slas.is_empty()
+            || !self.class_keys.is_empty()
             || has_own_limit;
         let has_unset_keys = self.rules().splits_by_cost
             || (self.base.decode.is_some() && !self.has_pool)
@@ -283,6 +297,9 @@ impl AgentConfig {
                 if !self.has_split_threshold {
                     gateway.remove("local_below_tokens");
                 }
+                if !self.has_reserve {
+                    gateway.remove("reserve");
+                }
                 if !self.has_wait && !self.gateway_options.models.is_empty() {
                     gateway.remove("wait");
                 }
@@ -302,7 +319,7 @@ impl AgentConfig {
             if let Some(limit) = self.max_sessions.filter(|_| has_own_limit) {
                 table.insert("decode".to_owned(), toml::toml! { max_sessions = limit }.into());
             }
-            self.write_transfer_slas(&mut table);
+            self.write_class_keys(&mut table);
             toml::to_string(&table).ok()
         };
         extended().unwrap_or(text)
@@ -422,7 +439,7 @@ impl AgentConfig {
     /// Applies the reloadable added keys from `new`: all except the set of engines that this agent hosts, and the
     /// timeouts with which the gateway's listener and client were built.
     pub(crate) fn reload_added(&mut self, new: &Self) {
-        self.transfer_slas.clone_from(&new.transfer_slas);
+        self.class_keys.clone_from(&new.class_keys);
         let identity =
             |entry: &EngineEntry| (entry.url.clone(), entry.role, entry.name.clone(), entry.advertise.clone());
         let hosted = |config: &Self| Vec::from_iter(config.engines.iter().filter(|it| self.hosts(it)).map(identity));
@@ -441,6 +458,7 @@ impl AgentConfig {
             self.gateway_options = GatewayOptions { connect_timeout, idle_timeout, ..new.gateway_options.clone() };
             self.has_split_threshold = new.has_split_threshold;
             self.has_wait = new.has_wait;
+            self.has_reserve = new.has_reserve;
         }
         if self.has_role(Role::Decode) == new.has_role(Role::Decode) {
             self.max_sessions = new.max_sessions;
@@ -451,12 +469,14 @@ impl AgentConfig {
         }
         self.engine_tls.clone_from(&new.engine_tls);
         self.nics.clone_from(&new.nics);
+        self.keys_without_effect.clone_from(&new.keys_without_effect);
         (self.warnings, self.source) = (new.warnings.clone(), new.source.clone());
     }
 
     /// Validates a configuration that a reload has merged.
     pub(crate) fn validate(&self) -> Result<(), ConfigError> {
-        let mut problems = check::check(&self.base, self.uses_secret());
+        let has_tenant_header = self.gateway_options.tenant_header.is_some();
+        let mut problems = check::check(&self.base, AddedFacts { has_secret: self.uses_secret(), has_tenant_header });
         problems.extend(check::added::check(self));
         if problems.is_empty() { Ok(()) } else { Err(ConfigError { origin: "configuration".to_owned(), problems }) }
     }

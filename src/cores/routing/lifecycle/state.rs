@@ -18,8 +18,10 @@ mod choices;
 mod deferral;
 mod handover;
 mod hanging;
+mod least_share;
 mod moves;
 mod placed;
+mod preemption;
 mod rejections;
 mod retry;
 mod split;
@@ -39,9 +41,9 @@ use crate::cores::routing::fleet::Fleet;
 use crate::cores::routing::health::{BreakerKey, BrokenStreams};
 use crate::cores::routing::paths::Needs;
 use crate::cores::routing::placement::Exclusions;
-use crate::cores::routing::queue::{Ticket, WaitReason};
+use crate::cores::routing::queue::{Charge, ShareClaim, Ticket, WaitReason};
 use crate::cores::routing::report::{Attempt, NotSplit, PathChoice, ServingMode};
-use crate::cores::routing::request::{Class, RejectReason, Rejection, RequestProfile, Unsplittable};
+use crate::cores::routing::request::{Class, QueueTerms, RejectReason, Rejection, RequestProfile, Unsplittable};
 use crate::cores::routing::response::Usage;
 use crate::cores::routing::rules::{QueueMode, Rules};
 use moves::MoveHistory;
@@ -69,6 +71,11 @@ pub(crate) struct RequestState {
     class: Class,
     deadline: Option<Mono>,
     stage: Stage,
+    terms: QueueTerms,
+    /// The share of the capacity that its next attempt must leave free. It is its class's, unless that is owed a turn.
+    leaves: f64,
+    /// Set while it counts toward the least share of its class.
+    counted_as: Option<ShareClaim>,
     attempts: Vec<Attempt>,
     /// The choices of paths in those attempts, unless an agent has recorded all that mattered.
     choices: Vec<PathChoice>,
@@ -109,6 +116,8 @@ pub(crate) struct RequestState {
     aborted: Option<(Target, Mono)>,
     /// The request's place while it is in the queue.
     ticket: Option<Ticket>,
+    /// Set once it has left the queue to start.
+    charge: Option<Charge>,
     waiting_since: Option<Mono>,
     /// The reason for its present wait in the queue, and the start of that.
     waited_for: Option<WaitReason>,
@@ -202,14 +211,13 @@ impl RequestState {
         class: Class,
         deadline: Option<Mono>,
     ) -> Self {
-        let mut excluded = Exclusions::default();
-        excluded.limits = class.default_limits();
-        excluded.admission = match rules.queue {
+        let admission = match rules.queue {
             _ if demand.route.only_tokenizes() => Admission::Exempt,
             _ if class.leaves > 0.0 => Admission::BelowReserve,
             QueueMode::Gateway => Admission::Normal,
             QueueMode::Engine => Admission::InEngine,
         };
+        let excluded = Exclusions { limits: class.default_limits(), admission, ..Exclusions::default() };
         Self {
             number: 0,
             arrived: Mono(0),
@@ -219,6 +227,9 @@ impl RequestState {
             class,
             deadline,
             stage: Stage::New,
+            terms: QueueTerms::default(),
+            leaves: class.leaves,
+            counted_as: None,
             attempts: Vec::with_capacity(1),
             choices: Vec::new(),
             attempt_count: 0,
@@ -242,6 +253,7 @@ impl RequestState {
             objections: None,
             aborted: None,
             ticket: None,
+            charge: None,
             waiting_since: None,
             waited_for: None,
             queued_at: Mono(0),
@@ -262,6 +274,11 @@ impl RequestState {
 
     pub(crate) fn set_limits(&mut self, limits: Limits) {
         (self.failed_prefill.limits, self.failed_decode.limits) = (limits, limits);
+    }
+
+    pub(crate) fn set_terms(&mut self, terms: QueueTerms) {
+        self.rules.wait_ms = terms.wait_ms.unwrap_or(self.rules.wait_ms);
+        self.terms = terms;
     }
 
     fn needs(&self) -> Needs {
@@ -436,6 +453,8 @@ impl RequestState {
         self.release_claim(fleet);
         self.release_expectation(fleet);
         self.leave_queue(fleet, false);
+        self.settle_charge(fleet, None);
+        self.release_share(fleet);
         fleet.unpin(self.pinned.take(), self.outcome == Outcome::Responding);
         match std::mem::replace(&mut self.stage, Stage::Done) {
             Stage::New | Stage::Waiting(_) | Stage::Done => {}
@@ -530,7 +549,7 @@ impl RequestState {
                 _ => self.reject_aggregated(fleet, reason),
             };
         }
-        let best = fleet.placer().choose_aggregated(&self.demand, self.rules.policy, &self.failed_decode);
+        let best = self.choose_aggregated(fleet);
         let (choice, why) = match self.admit(fleet, best) {
             Ok(Some(pick)) => (pick.choice(&self.demand), pick.explain(&self.demand)),
             // Engines that serve only in pairs may still have capacity.
@@ -549,6 +568,7 @@ impl RequestState {
         self.pinned = fleet.pin(&self.demand, self.class.urgency, &choice);
         fleet.reserve(&self.demand, &choice, None);
         let target = choice.target;
+        fleet.record_priority(&target, self.engine_priority());
         let not_split = match reason {
             _ if self.is_pooled => "",
             NotSplit::Short => "the prompt is short",

@@ -54,6 +54,7 @@ impl Input {
             | Self::TokenTime(..)
             | Self::Blamed(_)
             | Self::Unreachable(_)
+            | Self::KeyRejected(_)
             | Self::Transfer { .. }
             | Self::Test(..)
             | Self::Paused(_)
@@ -61,6 +62,7 @@ impl Input {
             | Self::Invalid(_)
             | Self::FirstByte(_)
             | Self::Usage(..)
+            | Self::Generated(..)
             | Self::Garbled(_)
             | Self::Broken(..)
             | Self::Review(..)
@@ -93,6 +95,7 @@ impl Input {
             | Self::Invalid(request)
             | Self::FirstByte(request)
             | Self::Usage(request, _)
+            | Self::Generated(request, _)
             | Self::Stored(request, _)
             | Self::Garbled(request)
             | Self::Broken(request, _)
@@ -125,6 +128,7 @@ impl Input {
             | Self::TokenTime(..)
             | Self::Blamed(_)
             | Self::Unreachable(_)
+            | Self::KeyRejected(_)
             | Self::Peer(..)
             | Self::PeerPrefixes(..)
             | Self::Transfer { .. }

@@ -30,22 +30,30 @@ impl RequestState {
     pub(super) fn admit<'a>(&self, fleet: &'a Fleet, best: Option<Pick<'a>>) -> Result<Option<Pick<'a>>, WaitReason> {
         let is_reserved = |best: &Pick<'_>| {
             self.failed_decode.admission != Admission::Exempt
-                && self.class.leaves > 0.0
-                && fleet.placer().is_reserved(&self.demand, self.class.leaves, best.is_prefill())
+                && self.leaves > 0.0
+                && fleet.placer().is_reserved(&self.demand, self.leaves, best.is_prefill())
         };
         let is_engine_expected = || {
             self.awaits_model(fleet)
                 || fleet.engines.expects_engine(fleet.now, &self.demand, &self.failed_decode, self.error_from)
                 || self.failures == 0 && fleet.engines.wanted_polls(self.arrived).is_some()
         };
-        let can_wait_for_right = || fleet.now.ms_since(self.arrived) < WAIT_FOR_RIGHT_MS.min(self.rules.wait_ms / 2);
+        let can_wait_for_right = || fleet.now.ms_since(self.arrived) < WAIT_FOR_RIGHT_MS.min(self.wait_ms() / 2);
         match best {
             Some(best) if self.is_copy() && best.verdict.is_failing() => Ok(None),
             Some(best) if best.is_held || is_reserved(&best) => Err(WaitReason::Capacity),
             Some(best) if best.is_wrong_overflow && can_wait_for_right() => Err(WaitReason::Capacity),
             Some(best) => self.find_room(fleet, best).map(Some).ok_or(WaitReason::Cache),
-            None if !self.is_model_missing && self.rules.wait_ms > 0 && is_engine_expected() => Err(WaitReason::Engine),
+            None if !self.is_model_missing && self.wait_ms() > 0 && is_engine_expected() => Err(WaitReason::Engine),
             None => Ok(None),
+        }
+    }
+
+    /// The limit on the request's wait. A client's time to live must not cut short a retry, or the move of a stream.
+    pub(super) fn wait_ms(&self) -> u64 {
+        match self.terms.ttl_ms {
+            Some(ttl_ms) if !self.was_admitted => ttl_ms.min(self.rules.wait_ms),
+            _ => self.rules.wait_ms,
         }
     }
 
@@ -86,9 +94,11 @@ impl RequestState {
             self.deferral = Deferral::Over;
         }
         let lane = (!fleet.queue.is_empty() && !self.history.is_optional).then(|| self.lane(fleet, next));
-        if lane.is_some_and(|lane| fleet.queue.is_behind(lane, self.ticket)) {
+        let claim = self.share_claim(fleet);
+        if lane.is_some_and(|lane| fleet.queue.is_behind(lane, self.ticket, claim)) {
             return self.enqueue(fleet, next, self.waited_for.unwrap_or(WaitReason::Capacity));
         }
+        self.claim_share(fleet, lane, claim);
         if matches!(self.failed_decode.admission, Admission::Normal | Admission::Backlog) {
             let has_backlog = self.ticket.is_some() || lane.is_some_and(|lane| fleet.queue.has(lane));
             self.failed_decode.admission = if has_backlog { Admission::Backlog } else { Admission::Normal };
@@ -112,6 +122,7 @@ impl RequestState {
                 self.sent_at = fleet.now;
                 self.confined_to = None;
                 self.explain_wait(fleet.now);
+                self.count_in_share(fleet);
             }
         }
         self.leave_queue(fleet, !matches!(step, Step::Reject(_)));
@@ -129,7 +140,17 @@ impl RequestState {
     }
 
     pub(super) fn leave_queue(&mut self, fleet: &mut Dispatcher<'_>, is_served: bool) {
-        self.ticket.take().into_iter().for_each(|ticket| fleet.queue_mut().leave(ticket, self.number, is_served));
+        let Some(ticket) = self.ticket.take() else { return };
+        if let Some(charge) = fleet.queue_mut().leave(ticket, self.number, is_served) {
+            self.charge = Some(charge);
+        }
+    }
+
+    /// Corrects what the request's client was charged in the queue. Later calls have no effect.
+    pub(crate) fn settle_charge(&mut self, fleet: &mut Dispatcher<'_>, output_tokens: Option<u64>) {
+        if let Some(charge) = self.charge.take() {
+            fleet.queue_mut().settle(charge, output_tokens);
+        }
     }
 
     pub(super) fn on_waited(&mut self, fleet: &mut Dispatcher<'_>, next: NextAttempt) -> Step {
@@ -197,7 +218,8 @@ impl RequestState {
                 Deferral::Over => Some(i64::MIN),
                 Deferral::None | Deferral::Waiting => Some(fleet.engines.ascending_priority(&self.demand)),
             };
-            self.ticket = Some(fleet.queue_mut().enter(lane, self.number, &self.demand, priority));
+            let claim = self.share_claim(fleet);
+            self.ticket = Some(fleet.queue_mut().enter(lane, self.number, &self.demand, priority, claim));
         }
         step
     }
@@ -216,7 +238,7 @@ impl RequestState {
             return self.reject(RejectReason::WaitTimeout, "no other engine has capacity".to_owned());
         }
         let since = *self.waiting_since.get_or_insert(now);
-        let limit = since.plus_ms(self.rules.wait_ms);
+        let limit = since.plus_ms(self.wait_ms());
         if limit <= now {
             let seconds = now.ms_since(since) / 1_000;
             let reserved = match self.class.leaves > 0.0 {
