@@ -162,7 +162,8 @@ impl Agent {
         supervisor: ActorRef<supervisor::Message>,
         supervisor_ended: JoinHandle<()>,
     ) -> Result<Self, StartError> {
-        let (node, cores) = (config.node.name.clone(), parts.cores.clone());
+        let node = config.node.name.clone();
+        let cores = parts.cores.clone();
         config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         let hold = || Folder::hold("node.data_dir", &config.node.data_dir, &node);
         let data_dir = (!config.fallbacks.no_data_dir).then(hold).transpose()?;
@@ -281,10 +282,14 @@ impl Agent {
         let service = Service::new(inner);
         cores.router.configure(&config);
         if let Some(hosted) = hosted.clone() {
-            let (cores, history) = (cores.clone(), parts.console.history.clone());
-            let (config, nics) = (current.clone(), parts.nics.subscribe());
+            let cores = cores.clone();
+            let history = parts.console.history.clone();
+            let config = current.clone();
+            let nics = parts.nics.subscribe();
             tasks.spawn(supervisor::restarting("engine", move || {
-                let (cores, hosted, history) = (cores.clone(), hosted.clone(), history.clone());
+                let cores = cores.clone();
+                let hosted = hosted.clone();
+                let history = history.clone();
                 engine::hosted::watch(cores, hosted, history, generation, config.clone(), nics.clone())
             }));
         }

@@ -72,7 +72,8 @@ impl Addresses {
     /// # Errors
     /// A name still does not resolve after `STARTUP_TIMEOUT`.
     pub(crate) async fn resolve(config: &Config, resolver: &impl Resolver) -> Result<Self, NoAddress> {
-        let (started, mut warned) = (Instant::now(), false);
+        let started = Instant::now();
+        let mut warned = false;
         loop {
             match Self::look_up(config, &Self::default(), resolver).await {
                 Err(error) if started.elapsed() < STARTUP_TIMEOUT => {
@@ -96,7 +97,8 @@ impl Addresses {
             let Some(advertised) = config.rail_advertise(rail) else { continue };
             // If a rail has no `advertise` of its own, prefer the IP address that was chosen for the mesh.
             let before = if rail.advertise.is_some() { before.rails.get(&rail.name) } else { found.mesh.as_ref() };
-            let (key, before) = (format!("rails[{index}].advertise"), before.map(SocketAddr::ip));
+            let key = format!("rails[{index}].advertise");
+            let before = before.map(SocketAddr::ip);
             found.rails.insert(rail.name.clone(), address(&key, &advertised, rail.bind.ip(), before, resolver).await?);
         }
         Ok(found)

@@ -76,11 +76,14 @@ fn is_worth_logging(old: &EngineStatus, new: &EngineStatus) -> bool {
 }
 
 fn log_status(engine: &NodeName, status: &EngineStatus) {
-    let (url, detail) = (&status.url, &status.detail);
+    let url = &status.url;
+    let detail = &status.detail;
     match status.state {
         State::Up if detail.is_empty() => {
             let models: Vec<&str> = status.models.iter().take(5).map(|model| model.id.as_str()).collect();
-            let (kind, ranks, kv_tokens) = (&status.kind, status.ranks.len().max(1), status.load.kv_tokens);
+            let kind = &status.kind;
+            let ranks = status.ranks.len().max(1);
+            let kv_tokens = status.load.kv_tokens;
             tracing::info!(%engine, %url, %kind, ?models, ranks, kv_tokens, "engine is up");
         }
         State::Up => tracing::warn!(%engine, %url, %detail, "engine is up, with a problem"),

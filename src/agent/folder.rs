@@ -235,7 +235,8 @@ mod tests {
     #[test]
     fn arena_lock_follows_symlinks() {
         let root = tempfile::tempdir().unwrap();
-        let (path, link) = (root.path().join("arena"), root.path().join("link"));
+        let path = root.path().join("arena");
+        let link = root.path().join("link");
         std::fs::write(&path, "").unwrap();
         std::os::unix::fs::symlink(&path, &link).unwrap();
         assert_eq!(HeldFile::holder(&path), None);

@@ -30,7 +30,8 @@ pub(crate) async fn run(parts: Arc<Parts>, node: NodeName) {
     let cores = &parts.cores;
     let mut interval = tokio::time::interval(INTERVAL);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let (mut totals, mut exported) = (Totals::default(), rails::Exported::default());
+    let mut totals = Totals::default();
+    let mut exported = rails::Exported::default();
     let mut refused_paths = 0;
     let mut previous = engines::Previous::default();
     let mut over_limit = BTreeSet::new();
@@ -76,7 +77,8 @@ async fn paths_and_pools(
     over_limit: &mut BTreeSet<String>,
 ) {
     let Some(policy) = cores.policy.get() else { return };
-    let (own, excused) = (node.clone(), drained.clone());
+    let own = node.clone();
+    let excused = drained.clone();
     let read = policy.read(move |core, now| {
         let lines: Vec<PathGauges> = core
             .view()

@@ -21,12 +21,15 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until it is dropped.
 pub(super) async fn watch(parts: Arc<Parts>, executor: Arc<Executor>, current: watch::Receiver<Arc<AgentConfig>>) {
-    let (mut host, mut reported) = (HostNics::default(), Vec::new());
-    let (mut unknown, mut has_warned) = (Vec::new(), false);
+    let mut host = HostNics::default();
+    let mut reported = Vec::new();
+    let mut unknown = Vec::new();
+    let mut has_warned = false;
     let own_functions = own_functions(Path::new("/sys"));
     loop {
         let config = current.borrow().clone();
-        let (sysfs, node) = (config.nics.sysfs.clone(), &config.node.name);
+        let sysfs = config.nics.sysfs.clone();
+        let node = &config.node.name;
         let listed = BTreeSet::from_iter(config.hosted_engines().into_iter().flat_map(|engine| engine.entry.nics));
         let listed = Vec::from_iter(listed.into_iter().filter(|name| !config.nics.ignore.contains(name)));
         let of_rails = config.rails.iter().filter_map(|rail| parts.traffic.rails.get()?.get(&rail.name)?.nic.clone());
@@ -34,7 +37,8 @@ pub(super) async fn watch(parts: Arc<Parts>, executor: Arc<Executor>, current: w
             ignored: config.nics.ignore.clone(),
             listed: listed.iter().chain(&config.nics.kv).chain(&own_functions).cloned().chain(of_rails).collect(),
         };
-        let (time, required) = (parts.cores.clock.now(), [&listed[..], &config.nics.kv].concat());
+        let time = parts.cores.clock.now();
+        let required = [&listed[..], &config.nics.kv].concat();
         let update = move || (host.update(time, &sysfs, &selection, &required), host);
         let mut now: Vec<Nic>;
         (now, host) = spawn_blocking(update).await.unwrap_or_default();

@@ -48,7 +48,8 @@ pub(super) fn by_destination(parts: &Parts, config: &AgentConfig) -> BTreeMap<No
 
 /// Runs until it is dropped.
 pub(super) async fn apply(parts: Arc<Parts>, executor: Arc<Executor>, config: watch::Receiver<Arc<AgentConfig>>) {
-    let (mut changes, mut applied) = (parts.pair_reports.subscribe(), Vec::new());
+    let mut changes = parts.pair_reports.subscribe();
+    let mut applied = Vec::new();
     let mut probed = parts.kv_network.gray_pairs.subscribe();
     loop {
         tokio::select! {

@@ -87,7 +87,8 @@ impl Agent {
 
     async fn apply(&self, source: ConfigSource) -> Result<Reloaded, ReloadError> {
         let old = self.config.borrow().clone();
-        let (was, presented) = (old.clone(), self.identity());
+        let was = old.clone();
+        let presented = self.identity();
         let read = read_files(move || {
             let new = source.load()?;
             let config = running(&was, &new);
@@ -201,7 +202,8 @@ fn running(old: &AgentConfig, new: &AgentConfig) -> AgentConfig {
 
 /// The keys in which two configurations differ.
 fn differences(one: &AgentConfig, other: &AgentConfig) -> Vec<String> {
-    let (one, other) = (leaves(one), leaves(other));
+    let one = leaves(one);
+    let other = leaves(other);
     let keys: std::collections::BTreeSet<_> = one.keys().chain(other.keys()).collect();
     keys.into_iter().filter(|key| one.get(*key) != other.get(*key)).cloned().collect()
 }
@@ -256,7 +258,8 @@ mod tests {
     "#;
 
     fn read(from: &str, to: &str) -> (AgentConfig, AgentConfig) {
-        let (old, new) = (OLD.to_owned(), OLD.replace(from, to));
+        let old = OLD.to_owned();
+        let new = OLD.replace(from, to);
         assert_ne!(old, new);
         (AgentConfig::from_toml(&old, "old").unwrap(), AgentConfig::from_toml(&new, "new").unwrap())
     }

@@ -84,7 +84,8 @@ pub(super) fn identity(config: &AgentConfig) -> Result<NodeIdentity, TlsError> {
 /// Reads the credentials that `config` names. A certificate issued from the cluster secret reuses the key of
 /// `previous`.
 pub(super) fn load_identity(config: &AgentConfig, previous: Option<&NodeIdentity>) -> Result<NodeIdentity, TlsError> {
-    let (cluster, node) = (config.node.cluster.as_str(), &config.node.name);
+    let cluster = config.node.cluster.as_str();
+    let node = &config.node.name;
     if let Some(secrets) = config.secrets()? {
         return NodeIdentity::from_secrets(cluster, node, &secrets, previous);
     }
@@ -185,7 +186,8 @@ pub(super) async fn start_cores(
     supervisor: &ActorRef<supervisor::Message>,
 ) -> Result<(), StartError> {
     let cores = &parts.cores;
-    let (clock, cell) = (cores.clock, supervisor.get_cell());
+    let clock = cores.clock;
+    let cell = supervisor.get_cell();
     let policy = Policy::new(generation, settings::own(config, &own.rails), settings::policy(config));
     let tape = cores.journal.get().and_then(journal::Journal::policy_input_log);
     let policy = Owner::spawn(

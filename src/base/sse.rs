@@ -95,9 +95,12 @@ mod tests {
             assert!(lines(stream).eq(text.split_inclusive('\n').map(str::as_bytes)), "{text:?}");
             assert_eq!(end_of_first_event(stream), first, "{text:?}");
             for (take, marks) in [take_events, take_lines].into_iter().zip([EVENT_ENDS, &["\n"]]) {
-                let (mut buffer, mut taken, mut read) = (Vec::new(), Vec::new(), 0);
+                let mut buffer = Vec::new();
+                let mut taken = Vec::new();
+                let mut read = 0;
                 for chunk in stream.chunks(rng.random_range(1..12)) {
-                    let (start, known) = (taken.len(), buffer.len());
+                    let start = taken.len();
+                    let known = buffer.len();
                     buffer.extend_from_slice(chunk);
                     read += chunk.len();
                     taken.extend(take(&mut buffer, known).unwrap_or_default());

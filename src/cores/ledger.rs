@@ -199,7 +199,8 @@ impl Core for Ledger {
     }
 
     fn restore(snapshot: Self) -> Self {
-        let (held, arena_bytes) = (&snapshot.held, snapshot.settings.arena_bytes.unwrap_or(0));
+        let held = &snapshot.held;
+        let arena_bytes = snapshot.settings.arena_bytes.unwrap_or(0);
         let extents = held.values().flat_map(|held| &held.lease.extents);
         let unabsorbed = || held.values().filter(|held| !held.absorbed);
         let granted = held.values().filter(|held| held.stage == Stage::Granted);

@@ -271,8 +271,8 @@ impl Port {
         let seconds = now.mono.ms_since(std::mem::replace(&mut self.read_at, now.mono)).max(1) as f64 / 1e3;
         // A counter that is lower than before has wrapped or was reset. Either way its increase is unknown.
         let increases = |kind| {
-            let (counters, before) =
-                (reading.counters.iter().filter(move |(_, counter)| counter.kind == kind), &before);
+            let counters = reading.counters.iter().filter(move |(_, counter)| counter.kind == kind);
+            let before = &before;
             counters.filter_map(move |(name, counter)| counter.value.checked_sub(before.get(name)?.value))
         };
         let per_s = |kind| {
@@ -383,8 +383,10 @@ impl Port {
 fn loss(per_s: &dyn Fn(CounterKind) -> f64) -> Option<Problem> {
     let outgoing = Traffic { packets: per_s(CounterKind::SentPackets), notices: per_s(CounterKind::CongestionNotices) };
     let incoming = Traffic { packets: per_s(CounterKind::ReceivedPackets), notices: per_s(CounterKind::SentNotices) };
-    let (broken, timeouts) = (per_s(CounterKind::BrokenConnections), per_s(CounterKind::Timeouts));
-    let (resent, early) = (per_s(CounterKind::Retransmissions), per_s(CounterKind::EarlyRetransmissions));
+    let broken = per_s(CounterKind::BrokenConnections);
+    let timeouts = per_s(CounterKind::Timeouts);
+    let resent = per_s(CounterKind::Retransmissions);
+    let early = per_s(CounterKind::EarlyRetransmissions);
     let reread = per_s(CounterKind::ReadRetries);
     // Reads and writes share the counter of adaptive retransmissions.
     let are_early_explained = outgoing.explains(early, MAX_EARLY_RETRANSMISSIONS)

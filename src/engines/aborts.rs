@@ -116,7 +116,8 @@ pub(crate) fn read_response(json: &[u8], has_raw_output: bool) -> (End, Option<V
     let mut raw: Vec<Range<usize>> = input_messages.into_iter().chain(output_messages).map(position).collect();
     raw.sort_unstable_by_key(|range| range.start);
     let without_raw = (has_raw_output && !raw.is_empty()).then(|| {
-        let (mut kept, mut from) = (Vec::new(), 0);
+        let mut kept = Vec::new();
+        let mut from = 0;
         for range in raw {
             kept.extend_from_slice(json.get(std::mem::replace(&mut from, range.end)..range.start).unwrap_or_default());
             kept.extend_from_slice(b"null");
@@ -180,8 +181,8 @@ mod tests {
             ("completed", &json!([{"role": "assistant"}]), End::Whole),
             ("cancelled", &json!([{"role": "assistant"}]), End::Aborted),
         ] {
-            let (sent, seen) =
-                (response(status, raw.clone(), output.clone()), response(status, Value::Null, Value::Null));
+            let sent = response(status, raw.clone(), output.clone());
+            let seen = response(status, Value::Null, Value::Null);
             for (sent, seen) in [(json!({"response": sent}), json!({"response": seen})), (sent, seen)] {
                 let found = read_response(sent.to_string().as_bytes(), true);
                 assert_eq!(found, (expected.clone(), Some(seen.to_string().into_bytes())), "{sent}");

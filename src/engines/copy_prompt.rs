@@ -124,13 +124,15 @@ impl CopyPrompt {
         let (list, others) = others.split_at(LIST_WORDS);
         let (given, expected) =
             list.split_at(MIN_GIVEN_WORDS + draw(0, LIST_WORDS - OUTPUT_TOKENS - MIN_GIVEN_WORDS + 1));
-        let (example, list) = (example.join(" "), list.join(" "));
+        let example = example.join(" ");
+        let list = list.join(" ");
         let mut list = format!("{LIST}{example}\nCopy: {example}\n\n{LIST}{list}\n\n");
         let sentences =
             (kind.max_tokens().min(context_tokens / 2).saturating_sub(SHORT_TOKENS) / FILLER_TOKENS) as usize;
         if sentences > 0 {
             // The first line keeps the filler of earlier prompts from being a cached prefix.
-            let (first, before) = (others.split_at(EXAMPLE_WORDS).0.join(" "), draw(1, sentences));
+            let first = others.split_at(EXAMPLE_WORDS).0.join(" ");
+            let before = draw(1, sentences);
             let padding = padding_tokens.min((context_tokens / 2).saturating_sub(kind.max_tokens())) / FILLER_TOKENS;
             let early = if kind == PromptKind::Long { padding as usize } else { 0 };
             let late = padding as usize - early;

@@ -53,8 +53,10 @@ impl Histogram {
 
     /// A lower and an upper bound for all observations since `earlier`; `None` if there were none.
     pub(super) fn span_since(&self, earlier: &Self) -> Option<(f64, f64)> {
-        let (count, sum) = (self.count - earlier.count, self.sum - earlier.sum);
-        let (mut lower, mut upper) = (if count == 1.0 { sum } else { 0.0 }, sum);
+        let count = self.count - earlier.count;
+        let sum = self.sum - earlier.sum;
+        let mut lower = if count == 1.0 { sum } else { 0.0 };
+        let mut upper = sum;
         for ((bound, now), (_, before)) in self.buckets.iter().flatten().zip(earlier.buckets.iter().flatten()) {
             if now - before >= count {
                 upper = upper.min(*bound);

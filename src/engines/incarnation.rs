@@ -66,7 +66,8 @@ mod tests {
     fn sglang_is_known_by_the_duration_of_its_startup() {
         let phase =
             |name, seconds| format!("sglang:startup_time_seconds{{model_name=\"m\",phase=\"{name}\"}} {seconds}\n");
-        let (weights, total) = (phase("load_weight", "3.2512"), phase("scheduler_e2e", "41.0983"));
+        let weights = phase("load_weight", "3.2512");
+        let total = phase("scheduler_e2e", "41.0983");
         let first = format!("{weights}{total}");
         assert!(is_same(EngineKind::Sglang, &first, &format!("{total}{weights}")));
         assert!(!is_same(EngineKind::Sglang, &first, &(weights + &phase("scheduler_e2e", "41.0984"))));

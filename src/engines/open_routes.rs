@@ -117,7 +117,8 @@ mod tests {
 
     #[test]
     fn voices_go_to_all_engines_unless_their_entry_says_otherwise() {
-        let (voices, all) = ("/v1/audio/voices", [ForwardEntry::Path("/v1/*".to_owned())]);
+        let voices = "/v1/audio/voices";
+        let all = [ForwardEntry::Path("/v1/*".to_owned())];
         assert!(goes_to_all(&all, voices) && !goes_to_all(&all, "/v1/videos"));
         assert!(!goes_to_all(&[ForwardEntry::Table { path: voices.to_owned(), all_engines: false }], voices));
     }

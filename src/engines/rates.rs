@@ -183,7 +183,8 @@ impl RecentRates {
     /// with unchanged request counts also qualifies.
     pub(super) fn is_generating(&self) -> bool {
         self.samples.front().zip(self.samples.get(1)).is_some_and(|(new, old)| {
-            let (new, old) = (&new.metrics, &old.metrics);
+            let new = &new.metrics;
+            let old = &old.metrics;
             new.token_count > old.token_count
                 || new.work != old.work && (new.running, new.waiting) == (old.running, old.waiting)
         })
@@ -197,7 +198,8 @@ impl RecentRates {
 
     /// Bounds on the KV transfers in the window, in milliseconds; `None` if there were none.
     pub(super) fn fetch_ms(&self) -> Option<(f64, f64)> {
-        let (new, old) = (&self.samples.front()?.metrics, &self.samples.back()?.metrics);
+        let new = &self.samples.front()?.metrics;
+        let old = &self.samples.back()?.metrics;
         let (min, max) = new.fetch_seconds.span_since(&old.fetch_seconds)?;
         Some((min * 1e3, max * 1e3))
     }

@@ -109,7 +109,8 @@ fn filter_members(name: &str, value: &str, depth: u8) -> Option<String> {
     let Some(members) = members else {
         return Some("{}".to_owned());
     };
-    let (mut kept, mut is_changed) = (Vec::new(), false);
+    let mut kept = Vec::new();
+    let mut is_changed = false;
     for (name, value) in &members {
         if is_reserved_field(name) {
             is_changed = true;

@@ -214,9 +214,10 @@ impl StatusTracker {
             let problem = tracker.problem(now, limits, metrics).or_else(unanswered);
             let state = problem.as_ref().map_or(State::Up, |(state, _)| *state);
             let load = load(now, metrics, &tracker.rates, self.status.load.bytes_per_token);
-            let (queued, is_generating) = (metrics.queued, tracker.rates.is_generating());
-            let (offload_tokens, prefills) =
-                (metrics.offload_tokens, Some(metrics.prefills).filter(|it| it.prompts > 0));
+            let queued = metrics.queued;
+            let is_generating = tracker.rates.is_generating();
+            let offload_tokens = metrics.offload_tokens;
+            let prefills = Some(metrics.prefills).filter(|it| it.prompts > 0);
             self.status.ranks.push(RankStatus {
                 id: *id,
                 state,
@@ -285,7 +286,8 @@ impl RankTracker {
             self.progress = None;
             return Some((State::Asleep, "it is in sleep mode".to_owned()));
         }
-        let (requests, is_running) = (metrics.running.saturating_add(metrics.waiting), metrics.running > 0);
+        let requests = metrics.running.saturating_add(metrics.waiting);
+        let is_running = metrics.running > 0;
         // Starting a request that had only waited is progress too.
         let is_stalled =
             |last: &Progress| last.work == metrics.work && requests > 0 && (last.was_running || !is_running);

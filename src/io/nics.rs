@@ -98,7 +98,8 @@ impl Reader {
 
 /// A network device that belongs to an RDMA port only adds its counters to that, and is removed from `devices`.
 fn rdma_ports(root: &Path, selection: &Selection, devices: &mut Vec<String>) -> Vec<Found> {
-    let (rdma, net) = (root.join("class/infiniband"), root.join("class/net"));
+    let rdma = root.join("class/infiniband");
+    let net = root.join("class/net");
     let all = names(&rdma);
     let with_rdma = Vec::from_iter(all.iter().flat_map(|device| names(&rdma.join(device).join("device/net"))));
     devices.retain(|name| !with_rdma.contains(name));
@@ -109,7 +110,8 @@ fn rdma_ports(root: &Path, selection: &Selection, devices: &mut Vec<String>) -> 
         let folder = rdma.join(device);
         let own_devices = names(&folder.join("device/net"));
         for port in numbers(&folder.join("ports")) {
-            let (name, port_folder) = (port_name(device, port), folder.join("ports").join(port.to_string()));
+            let name = port_name(device, port);
+            let port_folder = folder.join("ports").join(port.to_string());
             let serves_others = || is_host && is_virtual_function(&folder) || !sysfs::carries_data(root, device, port);
             if !selection.includes(&name, serves_others) {
                 continue;

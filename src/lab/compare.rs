@@ -96,7 +96,9 @@ fn in_parallel<P: Sync, T: Send + Sync>(
     work: impl Fn(&P) -> Result<T, CompareError> + Sync,
 ) -> Result<Vec<T>, CompareError> {
     let slots: Vec<_> = parts.iter().map(|part| (part, OnceLock::new())).collect();
-    let (next, done, failed) = (AtomicUsize::new(0), AtomicUsize::new(0), AtomicBool::new(false));
+    let next = AtomicUsize::new(0);
+    let done = AtomicUsize::new(0);
+    let failed = AtomicBool::new(false);
     std::thread::scope(|scope| {
         for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
             scope.spawn(|| {

@@ -75,7 +75,8 @@ impl Settings {
     /// replay.
     #[must_use]
     pub fn of(profile: Profile) -> Self {
-        let (policies, rivals_see) = (Vec::new(), Choosable::AdmissibleOnly);
+        let policies = Vec::new();
+        let rivals_see = Choosable::AdmissibleOnly;
         Self { profile, thresholds: Thresholds::of(profile), policies, rivals_see, seed: 1 }
     }
 }

@@ -160,7 +160,8 @@ impl Prepared {
         });
         let (sender, queue) = queue::queue(Arc::new(Control::default()));
         let missed: Arc<AtomicU64> = Arc::default();
-        let (has_input_logs, has_records) = (journal.is_some(), records.is_some());
+        let has_input_logs = journal.is_some();
+        let has_records = records.is_some();
         let incarnation = segments::Incarnation { node: node.clone(), generation, config_hash, clock };
         let segments = journal.zip(folder).map(|(journal, folder)| {
             let epoch = sender.epoch.clone();

@@ -110,7 +110,8 @@ impl Landing for LedgerLanding {
         bytes: u64,
     ) -> BoxFuture<'a, Result<Vec<Extent>, String>> {
         Box::pin(async move {
-            let (id, sender) = (lease.clone(), sender.clone());
+            let id = lease.clone();
+            let sender = sender.clone();
             match self.request(move |key| Input::Open { key, lease: id, sender, bytes }).await? {
                 LedgerResponse::Opened(result) => result.map_err(|refusal| refusal.to_string()),
                 LedgerResponse::Call(_) | LedgerResponse::Accepted(_) => {

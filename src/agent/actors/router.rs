@@ -124,7 +124,8 @@ impl RouterHandle {
 
     /// `copy` is the input again, if it is to be recorded.
     fn apply(&self, state: &mut State, input: Input, copy: Option<Input>) -> Option<Output> {
-        let (State { router, outputs, recorder, waiters, .. }, now) = (state, self.clock.now());
+        let State { router, outputs, recorder, waiters, .. } = state;
+        let now = self.clock.now();
         if let Some(recorder) = recorder {
             recorder.snapshot_if_due(router, now.mono);
         }

@@ -81,7 +81,8 @@ async fn peers_are_notified_of_a_new_address_but_not_of_a_failed_lookup() {
     let zone = Zone::new(&[&["10.0.0.7"], &["10.0.0.7"], &[], &["10.0.0.7", "10.0.0.8"], &["10.0.0.8"]]);
     let config = Arc::new(AgentConfig::from(config(EVERYWHERE, "bind = \"10.0.0.5:7982\"")));
     let advertised = Addresses::resolve(&config, &zone).await.unwrap();
-    let (started, notifications) = (Instant::now(), Mutex::new(Vec::new()));
+    let started = Instant::now();
+    let notifications = Mutex::new(Vec::new());
     let notify = |advertised: &Addresses| {
         notifications.lock().unwrap().push((started.elapsed(), advertised.mesh.unwrap().to_string()))
     };
@@ -92,7 +93,8 @@ async fn peers_are_notified_of_a_new_address_but_not_of_a_failed_lookup() {
 #[test]
 fn advertised_address_is_kept_while_the_name_resolves_to_it() {
     let ips = |list: &[&str]| list.iter().map(|ip| ip.parse().unwrap()).collect::<Vec<IpAddr>>();
-    let (both, found) = ("::".parse().unwrap(), ips(&["2001:db8::1", "10.0.0.1", "10.0.0.2"]));
+    let both = "::".parse().unwrap();
+    let found = ips(&["2001:db8::1", "10.0.0.1", "10.0.0.2"]);
     assert_eq!(choose(&found, both, None), Some(found[0]));
     assert_eq!(choose(&found, both, Some(found[2])), Some(found[2]));
     assert_eq!(choose(&found[..2], both, Some(found[2])), Some(found[0]));
@@ -110,7 +112,8 @@ async fn only_an_address_that_was_found_follows_the_host() {
         config.fallbacks.found_address = is_found;
         let zone = Zone::new(&[&[], &["10.0.0.99"]]);
         let advertised = Addresses::resolve(&config, &zone).await.unwrap();
-        let (latest, running) = (Mutex::new(advertised.clone()), watch::Sender::new(Arc::new(config)));
+        let latest = Mutex::new(advertised.clone());
+        let running = watch::Sender::new(Arc::new(config));
         let notify = |new: &Addresses| latest.lock().unwrap().clone_from(new);
         let _ = timeout(REFRESH_INTERVAL, follow(running.clone(), advertised, zone, notify)).await;
         let Addresses { mesh, rails } = latest.into_inner().unwrap();

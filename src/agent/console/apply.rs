@@ -104,7 +104,8 @@ impl OrderApplier {
     /// against earlier inputs: a path may have appeared, or an override been withdrawn by hand. Returns `None` if the
     /// policy did not accept every change.
     async fn reconcile_policy(&self, Applied { taken_out, .. }: &mut Applied) -> Option<()> {
-        let (console, config) = (self.console.clone(), self.config.borrow().clone());
+        let console = self.console.clone();
+        let config = self.config.borrow().clone();
         let policy = self.cores.policy.get()?;
         let read = policy.read(move |core: &CostedPolicy, now| {
             let wanted =

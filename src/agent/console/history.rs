@@ -51,7 +51,8 @@ impl History {
         if !(from.is_degraded() && to.is_degraded() && events.since_ms.contains_key(path)) {
             events.since_ms.insert(path.clone(), ts);
         }
-        let (node, text) = (path.source.clone(), format!("{path} is {to}"));
+        let node = path.source.clone();
+        let text = format!("{path} is {to}");
         push(
             &mut events.paths,
             Happening { ts, node, kind: Kind::Path, text, path: Some((path.to_string(), from, to)) },
@@ -114,7 +115,8 @@ mod tests {
 
     #[test]
     fn a_flapping_path_keeps_its_start_time_and_evicts_no_other_events() {
-        let (history, path) = (History::default(), "p0>d0/r0/mock".parse::<PathId>().unwrap());
+        let history = History::default();
+        let path = "p0>d0/r0/mock".parse::<PathId>().unwrap();
         history.record(&path.source, Kind::Start, "p0 started".to_owned());
         let now = wall_ms();
         history.record_transition(now, &path, PathState::Healthy, PathState::DegradedUsable);
@@ -130,7 +132,8 @@ mod tests {
 
     #[test]
     fn traffic_older_than_a_minute_is_not_counted() {
-        let (history, totals) = (History::default(), |requests| Traffic { requests, ..Traffic::default() });
+        let history = History::default();
+        let totals = |requests| Traffic { requests, ..Traffic::default() };
         (0..=100).for_each(|second| history.sample_traffic(totals(second * 7)));
         assert_eq!(history.last_minute(totals(707)).requests, 60 * 7);
     }

@@ -34,7 +34,8 @@ pub(crate) struct OrderFile {
 impl OrderFile {
     /// Adds the stored orders to `orders`. An unreadable file does not stop the agent, since its peers have them too.
     pub(crate) fn load(dir: &Path, orders: &Orders) -> Self {
-        let (path, now_ms) = (dir.join(FILE), wall_ms());
+        let path = dir.join(FILE);
+        let now_ms = wall_ms();
         let contents = read(&path).unwrap_or_else(|error| {
             tracing::error!(path = %path.display(), %error, "reading the stored orders failed; starting without them");
             None
@@ -49,7 +50,8 @@ impl OrderFile {
     /// Replaces the file atomically.
     pub(crate) async fn save(&self, orders: &Orders) -> io::Result<()> {
         let locked = self.dir.lock().await;
-        let (dir, now_ms) = (locked.clone(), wall_ms());
+        let dir = locked.clone();
+        let now_ms = wall_ms();
         let stored = |(order, left_ms)| StoredOrder { order, until_ms: now_ms.saturating_add(left_ms) };
         let json = serde_json::to_vec(&Contents { orders: orders.shared().into_iter().map(stored).collect() })?;
         tokio::task::spawn_blocking(move || write(&dir, &json)).await?

@@ -101,7 +101,8 @@ impl Orders {
     /// Passes the orders to the router, which then obeys them whether or not their hosts do.
     pub(crate) fn restrict_router(&self) {
         // The lock keeps a concurrent call from overwriting newer restrictions.
-        let (cores, book) = (&self.cores, self.book());
+        let cores = &self.cores;
+        let book = self.book();
         let tag = |record: &NodeRecord| Some((record.node.clone(), record.compat.as_ref()?.to_string()));
         let mut tags: BTreeMap<_, _> =
             cores.read_directory(|directory| directory.peers().values().filter_map(|peer| tag(&peer.record)).collect());
@@ -178,7 +179,8 @@ impl Orders {
 
     /// The policy's settings: the configuration, with ordered modes applied.
     pub(crate) fn policy_settings(&self, config: &AgentConfig) -> policy::Settings {
-        let (mut settings, now) = (settings::policy(config), self.cores.clock.now().mono);
+        let mut settings = settings::policy(config);
+        let now = self.cores.clock.now().mono;
         let book = self.book();
         for class in &mut settings.workloads {
             if let Some(mode) = book.mode(now, &config.node.name, &class.name) {

@@ -58,7 +58,8 @@ impl EngineAdmin {
 
     /// The engine with this name or URL. As on the command line, `HOST:PORT` means HTTP.
     pub(crate) fn find(&self, name_or_url: &str) -> Result<EngineView, ServiceError> {
-        let (cores, as_http) = (&self.direct.cores, format!("http://{name_or_url}"));
+        let cores = &self.direct.cores;
+        let as_http = format!("http://{name_or_url}");
         let name_or_url =
             if name_or_url.contains(':') && !name_or_url.contains("://") { &as_http } else { name_or_url };
         // If an agent has taken over a direct engine, the router knows the engine by the name that the agent reports.

@@ -131,7 +131,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         crate::io::net::certs::init_ca(dir.path(), "c").unwrap();
         let read = |name: &str| std::fs::read_to_string(dir.path().join(name)).unwrap();
-        let (certificate, key) = (read(crate::io::net::certs::CA_CERT), read("ca-key.pem"));
+        let certificate = read(crate::io::net::certs::CA_CERT);
+        let key = read("ca-key.pem");
         let path = dir.path().join("engine.pem");
         std::fs::write(&path, format!("a note\n{key}{certificate}{certificate}")).unwrap();
         let Secret(shared) = read_ca("engine.ca", &path).unwrap();

@@ -13,8 +13,11 @@ const HEALTH_ROUTE: &str = "/health";
 
 /// Finds out which kind of engine a server is, and its mode.
 pub(crate) async fn detect(client: &StatusClient<'_>) -> Result<(EngineKind, Mode), Health> {
-    let (mut responses, mut errors) = (client.responses(&[], Vec::new()), Vec::new());
-    let (mut is_late, mut needs_key, mut lacks_list) = (false, false, false);
+    let mut responses = client.responses(&[], Vec::new());
+    let mut errors = Vec::new();
+    let mut is_late = false;
+    let mut needs_key = false;
+    let mut lacks_list = false;
     for kind in EngineKind::ALL {
         // The route that timed out may be the one that would have shown a busy engine's real kind.
         if *kind == EngineKind::FALLBACK && is_late {

@@ -102,7 +102,9 @@ impl DirectEngine {
     }
 
     fn update(&self, status: EngineStatus, poll_began: Mono) -> Input {
-        let (name, address, credentials) = (self.spec.name.clone(), self.address(), self.credentials.clone());
+        let name = self.spec.name.clone();
+        let address = self.address();
+        let credentials = self.credentials.clone();
         let poll_began = Some(poll_began);
         Input::Status(Box::new(StatusUpdate { name, agent: None, address, status, poll_began, age_ms: 0, credentials }))
     }
@@ -261,7 +263,8 @@ impl DirectEngines {
             });
             let listed = Vec::from_iter(engines.values().filter(|it| it.pod().is_none()).map(|it| it.address()));
             for (pod, spec, credentials) in found {
-                let (current, address) = (engines.get(&spec.name), unresolved(&spec.entry.url));
+                let current = engines.get(&spec.name);
+                let address = unresolved(&spec.entry.url);
                 let is_outdated = |it: &Arc<DirectEngine>| {
                     it.pod() == Some(&pod) && (it.spec != spec || it.credentials != credentials)
                 };
@@ -273,7 +276,8 @@ impl DirectEngines {
                         self.cores.metrics.dropped("gateway_engines");
                         continue;
                     }
-                    let (name, role) = (&spec.name, spec.entry.role);
+                    let name = &spec.name;
+                    let role = spec.entry.role;
                     tracing::info!(engine = %name, url = %spec.address, %role, "engine discovered");
                     self.console.history.record_shared(name, Kind::Engine, format!("{name}: engine discovered"));
                 }
@@ -405,7 +409,8 @@ pub(crate) fn load(config: &AgentConfig) -> Result<Loaded, ApiError> {
 /// Runs one task for each direct engine; never returns.
 pub(crate) async fn watch(direct: Arc<DirectEngines>) {
     let mut wanted = direct.engines.subscribe();
-    let (mut tasks, mut started) = (JoinSet::new(), BTreeSet::new());
+    let mut tasks = JoinSet::new();
+    let mut started = BTreeSet::new();
     loop {
         let engines: BTreeMap<_, _> = wanted.borrow_and_update().values().map(|it| (it.number, it.clone())).collect();
         started.retain(|number| engines.contains_key(number));

@@ -41,8 +41,10 @@ const MAX_LIST_AGE: Duration = Duration::from_secs(300);
 
 /// Keeps the discovered engines current; never returns.
 pub(crate) async fn run(direct: Arc<DirectEngines>) {
-    let (cores, discovery) = (&direct.cores, &direct.discovery);
-    let (mut changes, mut served) = (discovery.settings.subscribe(), Served::default());
+    let cores = &direct.cores;
+    let discovery = &direct.discovery;
+    let mut changes = discovery.settings.subscribe();
+    let mut served = Served::default();
     loop {
         let settings = changes.borrow_and_update().clone();
         if let Some(settings) = &settings {
@@ -88,7 +90,8 @@ impl Watcher<'_> {
     async fn run(mut self) {
         let Settings { api, config, .. } = self.settings;
         tracing::info!(api_server = api.url, namespace = api.namespace, "watching pods");
-        let (mut backoff, mut must_list) = (FIRST_BACKOFF, true);
+        let mut backoff = FIRST_BACKOFF;
+        let mut must_list = true;
         loop {
             let started = Instant::now();
             let result = self.list_and_watch(&mut must_list).await;
@@ -112,8 +115,10 @@ impl Watcher<'_> {
 
     /// Lists the pods if `must_list` is set, then applies watch events until the API server ends the watch.
     async fn list_and_watch(&mut self, must_list: &mut bool) -> Result<(), Error> {
-        let (Settings { api, config, .. }, cores) = (self.settings, &self.direct.cores);
-        let (http, selector) = (&self.direct.discovery.http, config.common_selector());
+        let Settings { api, config, .. } = self.settings;
+        let cores = &self.direct.cores;
+        let http = &self.direct.discovery.http;
+        let selector = config.common_selector();
         if *must_list {
             let mut pods = Pods::default();
             api.list(http, &selector, |page| pods.add_page(config, page)).await?;
@@ -153,7 +158,8 @@ impl Watcher<'_> {
 
     /// Replaces the gateway's discovered engines with those of the ready pods, and updates the metrics.
     fn publish(&mut self) {
-        let (Settings { config, template, credentials, .. }, cores) = (self.settings, &self.direct.cores);
+        let Settings { config, template, credentials, .. } = self.settings;
+        let cores = &self.direct.cores;
         let Some(pods) = &mut self.pods else { return };
         for _ in 0..pods.take_overflow() {
             cores.metrics.dropped("gateway_engines");

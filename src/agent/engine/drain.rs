@@ -38,7 +38,8 @@ pub(crate) struct EngineWork {
 
 impl EngineWork {
     pub(crate) fn of_hosted(status: &EngineStatus, is_draining: bool) -> Self {
-        let (is_up, had_metrics) = (status.state == State::Up, !status.ranks.is_empty());
+        let is_up = status.state == State::Up;
+        let had_metrics = !status.ranks.is_empty();
         // An engine that is down gets no requests anyway, so starting a drain must not restart its timer.
         let idle = Self { is_draining: is_draining && is_up, ..Self::default() };
         if !is_up || !status.load.is_read {
@@ -109,7 +110,8 @@ impl DrainTimers {
     /// Restarts the timer of each engine whose work has changed. Called once a second. `views` are the router's
     /// engines.
     pub(crate) fn update(&self, cores: &Cores, hosted: Option<&HostedEngines>, views: &[EngineView]) {
-        let (report, is_draining) = (hosted.map(HostedEngines::report), cores.drain.is_draining());
+        let report = hosted.map(HostedEngines::report);
+        let is_draining = cores.drain.is_draining();
         let hosted = report.iter().flat_map(|report| report.engines());
         let hosted = hosted.filter_map(|it| Some((it.name.clone()?, EngineWork::of_hosted(&it.status, is_draining))));
         let direct = views.iter().filter(|engine| engine.agent.is_none() && engine.draining);
@@ -160,7 +162,8 @@ mod tests {
             let load = Load { running, kv_tokens: 1_000, kv_tokens_free: 1_000 - used, ..Load::default() };
             RankStatus { state, load, ..RankStatus::default() }
         };
-        let (load, ranks) = (Load { is_read: true, ..Load::default() }, ranks.iter().map(rank).collect());
+        let load = Load { is_read: true, ..Load::default() };
+        let ranks = ranks.iter().map(rank).collect();
         EngineStatus { state: State::Up, roles: vec![Role::Prefill], load, ranks, ..EngineStatus::default() }
     }
 
@@ -173,7 +176,8 @@ mod tests {
 
     #[test]
     fn kv_counts_until_it_has_not_changed_for_a_minute_of_the_drain() {
-        let (timers, held) = (DrainTimers::default(), |tokens| engine(&[(State::Up, 0, tokens)]));
+        let timers = DrainTimers::default();
+        let held = |tokens| engine(&[(State::Up, 0, tokens)]);
         assert!(is_busy(&timers, 0, &held(200), false));
         assert!(is_busy(&timers, 500, &held(200), true), "a new prompt may have the size of the last");
         assert!(is_busy(&timers, 550, &held(100), true));
@@ -185,7 +189,8 @@ mod tests {
 
     #[test]
     fn requests_count_without_a_limit_unless_their_rank_is_stuck() {
-        let (timers, busy) = (DrainTimers::default(), engine(&[(State::Up, 1, 0)]));
+        let timers = DrainTimers::default();
+        let busy = engine(&[(State::Up, 1, 0)]);
         assert!(is_busy(&timers, 0, &busy, true) && is_busy(&timers, 3_600, &busy, true));
         assert!(!is_busy(&timers, 3_601, &engine(&[(State::Up, 0, 0), (State::Stuck, 1, 50)]), true));
     }

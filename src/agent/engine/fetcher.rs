@@ -81,7 +81,8 @@ impl Fetcher {
         credentials: &Credentials,
         effort: Effort,
     ) -> Result<Poll, Health> {
-        let (pool, base_url) = (self.pool.clone(), spec.entry.url.to_string());
+        let pool = self.pool.clone();
+        let base_url = spec.entry.url.to_string();
         let client = StatusClient { pool: &pool, credentials, base_url, timeout: effort.timeout };
         let trusted_kind = if effort.detects { None } else { self.kind };
         let kind = match (spec.entry.kind.or(trusted_kind), self.kind) {
@@ -105,7 +106,8 @@ impl Fetcher {
         if self.kind.replace(kind) != Some(kind) {
             self.settings = Settings::default();
         }
-        let (adapter, began) = (kind.adapter(), Instant::now());
+        let adapter = kind.adapter();
+        let began = Instant::now();
         let (results, models) = tokio::join!(client.get_all(adapter.load_routes), list_models(&client));
         self.has_late_load = results.iter().any(|result| result.as_ref().is_err_and(StatusError::is_late));
         if !self.has_late_load && !models.as_ref().is_err_and(StatusError::is_late) {

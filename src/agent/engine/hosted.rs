@@ -300,7 +300,8 @@ pub(crate) async fn watch(
     loop {
         let tick = interval.tick().await;
         let config = config.borrow().clone();
-        let (specs, previous) = (config.hosted_engines(), hosted.report());
+        let specs = config.hosted_engines();
+        let previous = hosted.report();
         let credentials = hosted.shared().credentials.clone();
         let link_faults = hosted.shared().link_faults.clone();
         let faults = (Vec::from_iter(nics.borrow().iter().map(|nic| nic.fault.is_some())), link_faults.clone());
@@ -327,7 +328,8 @@ pub(crate) async fn watch(
             }
             // The NICs of an engine that transfers no KV caches do not matter.
             if !status.aggregated_only {
-                let (listed, ranks) = (&spec.entry.nics, status.ranks.len().max(1));
+                let listed = &spec.entry.nics;
+                let ranks = status.ranks.len().max(1);
                 let layout = EngineLayout { listed, ranks, is_only_engine: specs.len() == 1 };
                 status.nic_faults = ranks::faults(&nics.borrow(), layout);
                 status.rank_nics = ranks::names(&nics.borrow(), layout);

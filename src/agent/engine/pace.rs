@@ -74,7 +74,8 @@ mod tests {
 
     /// The interval after polls and a health check of these durations, all in milliseconds.
     fn interval(polls: &[u64], check: u64, ranks: usize) -> u128 {
-        let (mut pace, began) = (Pace::default(), Instant::now());
+        let mut pace = Pace::default();
+        let began = Instant::now();
         pace.record_check(Duration::from_millis(check));
         polls.iter().for_each(|ms| pace.record_poll(began, began + Duration::from_millis(*ms), ranks));
         (pace.due_at() - began + Duration::from_micros(500)).as_millis()

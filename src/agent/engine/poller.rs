@@ -105,7 +105,8 @@ impl Poller {
 
     /// Checks the health between two polls. Returns false if the engine has to be polled now.
     pub(super) async fn is_unchanged(&mut self, spec: &EngineSpec, credentials: &Credentials) -> bool {
-        let (began, was_dead) = (Instant::now(), self.tracker.status().state == State::Dead);
+        let began = Instant::now();
+        let was_dead = self.tracker.status().state == State::Dead;
         self.checks_models = !self.checks_models;
         let responds = self.fetcher.responds(spec, credentials, !self.checks_models && !was_dead).await;
         if responds {
@@ -128,7 +129,8 @@ impl Poller {
         credentials: &Credentials,
         clock: impl Fn() -> Now,
     ) -> Polled {
-        let (began, process) = (Instant::now(), self.fetcher.incarnation);
+        let began = Instant::now();
+        let process = self.fetcher.incarnation;
         let mut poll = self.fetch(spec, credentials, clock().mono).await;
         // An engine also renders metrics that arrive too late to be read.
         let has_late_metrics = poll.health == Health::Well && began.elapsed() >= TIMEOUT;
@@ -219,7 +221,9 @@ impl Poller {
             let selector = self.fetcher.kind.map(|kind| kind.adapter().rank_selector);
             let global = status.ranks.get(rank).filter(|_| status.takes_global_ranks).map(|rank| rank.id);
             let rank = selector.zip((status.ranks.len() > 1).then_some(global.unwrap_or(rank as u32)));
-            let (url, credentials, model) = (spec.entry.url.to_string(), credentials.clone(), model.id.clone());
+            let url = spec.entry.url.to_string();
+            let credentials = credentials.clone();
+            let model = model.id.clone();
             let trial = Trial { url, credentials, kind: self.fetcher.kind, model, rank }
                 .until_response(self.fetcher.pool.clone());
             self.trial = Some(AbortOnDropHandle::new(tokio::spawn(trial)));
@@ -284,7 +288,8 @@ impl Poller {
                 if self.fetcher.incarnation.is_replaced_by(fetcher.incarnation) {
                     self.processes.observe(now, fetcher.incarnation);
                 }
-                let (pool, pause) = (self.fetcher.pool.clone(), self.fetcher.pause);
+                let pool = self.fetcher.pool.clone();
+                let pause = self.fetcher.pause;
                 (self.fetcher, self.has_settings) = (Fetcher { pool, pause, ..fetcher }, true);
                 return Some((began.elapsed(), poll));
             }
@@ -298,7 +303,8 @@ impl Poller {
 
     /// Adds the engine's launch settings to its status, both those that it reported and those that are configured.
     fn add_settings(&self, spec: &EngineSpec, status: &mut EngineStatus) {
-        let (entry, Fetcher { kind, settings, listed_ranks, .. }) = (&spec.entry, &self.fetcher);
+        let entry = &spec.entry;
+        let Fetcher { kind, settings, listed_ranks, .. } = &self.fetcher;
         let mut facts = settings.facts.clone();
         facts.extend(entry.facts.clone());
         facts.retain(|_, value| !value.is_empty());
@@ -366,7 +372,8 @@ impl Poller {
     fn problem(&self, status: &EngineStatus) -> Option<String> {
         let Fetcher { kind, settings, models_error, load_error, .. } = &self.fetcher;
         let too_old = kind.zip(settings.version()).and_then(|(kind, version)| {
-            let (name, oldest) = (kind.as_str(), kind.adapter().oldest_version);
+            let name = kind.as_str();
+            let oldest = kind.adapter().oldest_version;
             (version < oldest).then(|| {
                 format!(
                     "{name} {version} is older than {oldest}, the oldest supported version; Seam may not see its load \

@@ -179,7 +179,8 @@ impl Accounting {
 
     /// Records a stage that ends now.
     pub(super) fn add_stage(&self, kind: StageKind, attempt: &str, began: Instant) {
-        let (start_ms, end_ms) = (millis(began - self.arrived), millis(self.arrived.elapsed()));
+        let start_ms = millis(began - self.arrived);
+        let end_ms = millis(self.arrived.elapsed());
         let stages = &mut self.record().stages;
         if stages.len() < MAX_STAGES {
             stages.push(Stage { kind, attempt: attempt.to_owned(), start_ms, end_ms });
@@ -230,7 +231,8 @@ impl Accounting {
             request.per_token_ms.into_iter().for_each(|ms| counts.per_token.record(ms));
         });
         if usage != [0; 3] {
-            let (client, model) = (request.client.as_deref(), self.model.as_deref());
+            let client = request.client.as_deref();
+            let model = self.model.as_deref();
             self.gateway.cores.metrics.count_usage(client.unwrap_or(""), model.unwrap_or(""), usage);
         }
         if let Some(model) = &self.model {
@@ -240,7 +242,8 @@ impl Accounting {
     }
 
     fn subordinate(&self, choice: Option<usize>, is_continuation: bool) -> Self {
-        let (gateway, entry) = (self.gateway.clone(), self.entry.clone());
+        let gateway = self.gateway.clone();
+        let entry = self.entry.clone();
         Self {
             gateway,
             entry,
@@ -280,7 +283,8 @@ impl Accounting {
         if self.is_subordinate() {
             return;
         }
-        let (elapsed, mut record) = (self.arrived.elapsed(), self.record());
+        let elapsed = self.arrived.elapsed();
+        let mut record = self.record();
         (record.status, record.first_byte_ms) = (status.as_u16(), Some(millis(elapsed)));
         let metrics = &self.gateway.cores.metrics;
         metrics.gateway_answered(&record.workload, record.status, record.way, record.why);
@@ -299,7 +303,8 @@ impl Accounting {
         if self.is_subordinate() || record.ended.is_some() {
             return;
         }
-        let (elapsed, metrics) = (self.arrived.elapsed(), &self.gateway.cores.metrics);
+        let elapsed = self.arrived.elapsed();
+        let metrics = &self.gateway.cores.metrics;
         metrics.gateway_took(&record.workload, elapsed);
         if ending.is_broken() {
             metrics.gateway_unfinished(&record.workload, "broken");
@@ -315,7 +320,8 @@ impl Accounting {
         if let Some(span) = self.span {
             traces::end(&self.gateway, span.ended(record.status >= 500 || ending.is_broken()), &record);
         }
-        let (last, usage) = (record.responder(), usage(&record));
+        let last = record.responder();
+        let usage = usage(&record);
         tracing::info!(
             target: REQUEST_LOG,
             request_id = %record.request_id,

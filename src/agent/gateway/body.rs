@@ -150,7 +150,8 @@ async fn collect(
     allowance: &mut Allowance,
     uploads: &Uploads,
 ) -> Result<Bytes, BodyError> {
-    let (mut all, upload) = (Vec::new(), uploads.begin());
+    let mut all = Vec::new();
+    let upload = uploads.begin();
     while let Some(frame) = upload.unless_shed(body.frame()).await.ok_or(BodyError::Shed)? {
         let frame = frame.map_err(|error| BodyError::Broken(format!("reading the body failed: {error}")))?;
         let Ok(piece) = frame.into_data() else { continue };
@@ -250,7 +251,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_stalled_upload_is_charged_what_it_sent_and_is_shed_for_a_new_request() {
-        let (memory, uploads) = (Pool::new(1_024), Uploads::new(1_024, 100));
+        let memory = Pool::new(1_024);
+        let uploads = Uploads::new(1_024, 100);
         let [mut first, mut second] = [(); 2].map(|()| Allowance { kib: memory.claim(0), max_bytes: MAX });
         let sent = stream::iter([Ok::<_, Infallible>(Bytes::from(vec![0; 800 << 10]))]);
         let mut stalled =

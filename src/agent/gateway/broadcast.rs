@@ -45,7 +45,8 @@ pub(super) async fn serve(
     accounting: Accounting,
 ) -> Response {
     let engines = gateway.cores.router.read(|fleet, _| fleet.engines.engines_for(&request.demand));
-    let (method, is_authenticated) = (line.method.clone(), caller.name.is_some());
+    let method = line.method.clone();
+    let is_authenticated = caller.name.is_some();
     let sender = &PassThrough { gateway, method, headers: &caller.headers, is_authenticated, timeout: TIMEOUT };
     let target = &format!("{}{}", line.path, line.query);
     let calls = Vec::from_iter(engines.into_iter().map(|engine| async move {

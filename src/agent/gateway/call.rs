@@ -258,7 +258,8 @@ impl<'a> Call<'a> {
     /// must then not be compressed.
     async fn send(&self, leg: Leg<'_>, is_read_here: bool) -> Result<Response<ResponseBody>, CallError> {
         identity::confirm(self.gateway, &self.target.engine).await?;
-        let (pool, credentials) = (&self.gateway.pool, &self.target.engine.credentials);
+        let pool = &self.gateway.pool;
+        let credentials = &self.target.engine.credentials;
         let error = match pool.send(self.build(leg, is_read_here, self.needs_new_connection)?, credentials).await {
             Ok(response) => return Ok(response),
             Err(error) => error,
@@ -288,7 +289,8 @@ impl<'a> Call<'a> {
         is_read_here: bool,
         needs_new_connection: bool,
     ) -> Result<hyper::Request<Full<Pieces>>, CallError> {
-        let (engine, route) = (&self.target.engine, self.request.demand.route);
+        let engine = &self.target.engine;
+        let route = self.request.demand.route;
         let mut headers = headers::to_engine(&self.caller.headers, self.attempt, &self.gateway.node, is_read_here);
         headers::authorize(&mut headers, &engine.credentials, self.caller.name.is_some());
         let optional = self.optional_fields(leg);

@@ -23,7 +23,8 @@ const MAX_RECEIVED_CHARS: usize = 120;
 
 /// Runs until the gateway stops.
 pub(super) async fn run(gateway: Weak<Gateway>) {
-    let (mut tasks, mut running) = (JoinSet::new(), HashMap::new());
+    let mut tasks = JoinSet::new();
+    let mut running = HashMap::new();
     loop {
         let finished = tokio::select! {
             Some(finished) = tasks.join_next_with_id() => {
@@ -45,12 +46,15 @@ pub(super) async fn run(gateway: Weak<Gateway>) {
 }
 
 async fn perform(gateway: Arc<Gateway>, check: Check) {
-    let (began, seed) = (Instant::now(), getrandom::u64().unwrap_or_default());
+    let began = Instant::now();
+    let seed = getrandom::u64().unwrap_or_default();
     let prompt = prompt_for(&check, seed);
     let ask_control = |is_needed: bool| {
         let find = |fleet: &Fleet, _| fleet.checker().control_for((check.legs.ids(), check.kind), seed);
         let legs = is_needed.then(|| gateway.cores.router.read(find)).flatten();
-        let (gateway, check, prompt) = (&gateway, &check, &prompt);
+        let gateway = &gateway;
+        let check = &check;
+        let prompt = &prompt;
         async move {
             let (grade, _) = ask(gateway, check, legs.as_ref()?, prompt).await;
             Some((legs?, grade))
@@ -97,7 +101,8 @@ async fn ask(
     legs: &CheckTarget<Target>,
     prompt: &CopyPrompt,
 ) -> (Grade, Output) {
-    let (model, engine) = (&check.model, legs.target.engine.kind);
+    let model = &check.model;
+    let engine = legs.target.engine.kind;
     let route = if check.is_chat { Route::Chat } else { Route::Completions };
     let output = async {
         if check.kind == PromptKind::Cached {

@@ -80,7 +80,8 @@ pub(super) async fn serve(
     accounting: Accounting,
     permit: Claim,
 ) -> Response {
-    let ((sender, receiver), tasks) = (mpsc::channel(MAX_IN_FLIGHT), JoinSet::new());
+    let (sender, receiver) = mpsc::channel(MAX_IN_FLIGHT);
+    let tasks = JoinSet::new();
     let mut choices = Choices {
         gateway,
         caller,
@@ -173,12 +174,13 @@ impl Choices {
     }
 
     fn begin(&mut self, index: usize) -> Result<(), GatewayError> {
-        let (mut request, sender) = (self.parts.part(index)?, self.sender.clone());
+        let mut request = self.parts.part(index)?;
+        let sender = self.sender.clone();
         self.gateway.cores.router.read(|fleet, _| fleet.prepare(&mut request.demand));
         // Each part has its own copy of the prompt, so limit their total size.
         self.may_begin = self.in_flight * request.len() < MAX_BYTES_IN_FLIGHT;
-        let (permit, accounting) =
-            (body::reserve(&self.gateway, self.caller.client, request.len())?, self.accounting.for_choice(index));
+        let permit = body::reserve(&self.gateway, self.caller.client, request.len())?;
+        let accounting = self.accounting.for_choice(index);
         let response = respond::serve(self.gateway.clone(), self.caller.clone(), request, accounting, permit);
         self.tasks.spawn(async move { _ = sender.send(forward(response.await, index, &sender).await).await });
         self.in_flight += 1;

@@ -60,7 +60,8 @@ impl Pair {
     /// Sends both legs at once, and calls `on_prefilled` with the prefill response. The KV cache may move at any time,
     /// so both legs stay open if the request gives them up.
     pub(super) async fn exchange(self, on_prefilled: impl FnOnce(&Bytes)) -> Result<Started, Stopped> {
-        let (pair, (prefilled, response)) = (Arc::new(self), oneshot::channel());
+        let pair = Arc::new(self);
+        let (prefilled, response) = oneshot::channel();
         let legs = KvLeg::new(pair.decode.clone(), pair.clone().run(prefilled));
         let decode = pair.decode.call().with_handover();
         let prefilling = async {
@@ -175,7 +176,9 @@ struct PrefillLeg {
 
 impl Drop for PrefillLeg {
     fn drop(&mut self) {
-        let (pair, running, cleanup) = (self.pair.clone(), self.running.take(), self.cleanup);
+        let pair = self.pair.clone();
+        let running = self.running.take();
+        let cleanup = self.cleanup;
         if cleanup == Cleanup::FinishAndDiscard || cleanup == Cleanup::Finish && running.is_some() {
             let gateway = &self.pair.prefill.gateway;
             gateway.cores.runtime.spawn(gateway.handle.kv_legs.track_future(async move {
@@ -204,7 +207,8 @@ async fn add_prompt_logprobs(
         false => call.read_rest(started).await.map_err(Stopped::Decode)?,
     };
     let merged = || {
-        let ((_, from, _), (before, mut into, after)) = (first_document(prefilled)?, first_document(&start)?);
+        let (_, from, _) = first_document(prefilled)?;
+        let (before, mut into, after) = first_document(&start)?;
         add(&from, &mut into).map(|()| [before, into.to_string().as_bytes(), after].concat())
     };
     let missing = || Cause::Unsupported.because("the prefill response does not have the logprobs of the prompt");

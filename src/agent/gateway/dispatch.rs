@@ -72,7 +72,8 @@ impl<'a> Resource<'a> {
 
     /// Like [`of`](Self::of), with the routes of `gateway.forward`. They also add methods to an auxiliary route.
     fn of_request(gateway: &Gateway, request: &Request, path: &'a str) -> Option<Self> {
-        let (known, method) = (Self::of(path), request.method());
+        let known = Self::of(path);
+        let method = request.method();
         let may_be_listed = match known {
             Some(Self::Forwarded(route)) => route.is_auxiliary() && method != route.method(),
             known => known.is_none(),
@@ -128,7 +129,8 @@ impl<'a> Resource<'a> {
 /// The entry point for every HTTP request: authenticates the client, and dispatches by method and path.
 pub(super) async fn handle(gateway: Arc<Gateway>, mut request: Request) -> Result<Response, Infallible> {
     let id = headers::request_id(request.headers()).unwrap_or_else(|| gateway.next_request().1);
-    let (method, uri) = (request.method().clone(), request.uri().clone());
+    let method = request.method().clone();
+    let uri = request.uri().clone();
     let is_http1 = request.version() < Version::HTTP_2;
     let path = without_trailing_slash(uri.path());
     let resource = Resource::of_request(&gateway, &request, path);

@@ -53,7 +53,8 @@ fn event(name: &str, data: impl std::fmt::Display) -> String {
 fn assert_relayed(route: Route, stream: &str, size: usize) {
     for kind in EngineKind::ALL {
         let mut guard = EndGuard::new(route, kind.adapter().abort_signs, Extras::default());
-        let (mut filter, mut sent) = (StreamFilter::default(), Vec::new());
+        let mut filter = StreamFilter::default();
+        let mut sent = Vec::new();
         for frame in stream.as_bytes().chunks(size) {
             sent.extend(guard.push(&filter.push(frame.to_vec().into(), false)));
             assert!(guard.doubt().is_none() && !is_error_event(frame));

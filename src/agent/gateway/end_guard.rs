@@ -47,7 +47,8 @@ pub(super) struct EndGuard {
 
 impl EndGuard {
     pub(super) fn new(route: Route, signs: Option<AbortSigns>, extras: Extras) -> Self {
-        let (unread, held) = (Vec::new(), Vec::new());
+        let unread = Vec::new();
+        let held = Vec::new();
         Self {
             route,
             signs,
@@ -70,7 +71,8 @@ impl EndGuard {
             return self.finish();
         }
         let Some(events) = sse::take_events(&mut self.unread, known) else { return Vec::new() };
-        let (mut out, mut rest) = (Vec::with_capacity(events.len()), events.as_slice());
+        let mut out = Vec::with_capacity(events.len());
+        let mut rest = events.as_slice();
         while !rest.is_empty() {
             let (event, after) = rest.split_at(sse::end_of_first_event(rest).unwrap_or(rest.len()));
             let (action, edited) = self.examine(event);
@@ -153,7 +155,8 @@ impl EndGuard {
                     None => Action::Pass,
                 };
                 let start = data.as_ptr().addr() - event.as_ptr().addr();
-                let (before, after) = (event.split_at(start).0, event.split_at(start + data.len()).1);
+                let before = event.split_at(start).0;
+                let after = event.split_at(start + data.len()).1;
                 return (action, json.map(|json| [before, &json, after].concat()));
             }
             (_, "ping", _) => Action::Overtake,
@@ -233,7 +236,9 @@ mod tests {
     #[track_caller]
     fn assert_guarded(new: impl Fn() -> EndGuard, stream: &str, before_doubt: Option<&str>, whole: &str) {
         for size in 1..=stream.len() {
-            let (mut guard, mut sent, mut doubted) = (new(), Vec::new(), None);
+            let mut guard = new();
+            let mut sent = Vec::new();
+            let mut doubted = None;
             for frame in stream.as_bytes().chunks(size) {
                 sent.extend(guard.push(frame));
                 if guard.doubt().is_some() {
@@ -270,7 +275,8 @@ mod tests {
 
     #[test]
     fn an_error_takes_the_place_of_the_events_that_close_a_call() {
-        let (ping, empty) = (named("ping", &json!({})), json!({}));
+        let ping = named("ping", &json!({}));
+        let empty = json!({});
         for (route, closing, error) in [
             (Route::Messages, "content_block_stop", "error"),
             (Route::Responses, "response.output_item.done", "response.failed"),
@@ -300,10 +306,12 @@ mod tests {
         let new = || guard(Route::Chat, EngineKind::Vllm, Extras { final_usage: true, ..Extras::default() });
         let chunk =
             |reason: &str, more: &str| format!("data: {{\"choices\":[{{\"finish_reason\":{reason}}}]{more}}}\n\n");
-        let (text, fingerprint) = (chunk("null", ""), r#","system_fingerprint":"v""#);
+        let text = chunk("null", "");
+        let fingerprint = r#","system_fingerprint":"v""#;
         let usage = format!("data: {{\"choices\":[],\"usage\":{{}}{fingerprint}}}\n\n");
         for (reason, before_doubt) in [("\"stop\"", None), ("\"abort\"", Some(text.as_str()))] {
-            let (sent, seen) = ([&text, &chunk(reason, ""), &usage, DONE], [&text, &chunk(reason, fingerprint), DONE]);
+            let sent = [&text, &chunk(reason, ""), &usage, DONE];
+            let seen = [&text, &chunk(reason, fingerprint), DONE];
             assert_guarded(new, &sent.concat(), before_doubt, &seen.concat());
         }
         let forced = [&chunk("\"stop\"", r#","usage":{}"#), &usage, DONE].concat();

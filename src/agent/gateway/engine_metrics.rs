@@ -44,7 +44,8 @@ struct Page {
 impl Page {
     /// Adds an engine's samples with the label `worker_addr`, and with underscores for the colons in their names.
     fn add(&mut self, url: &str, text: &str) -> Result<(), GatewayError> {
-        let (mut family, mut is_new) = (String::new(), false);
+        let mut family = String::new();
+        let mut is_new = false;
         for line in text.lines() {
             let comment = ["# HELP ", "# TYPE "].into_iter().find(|start| line.starts_with(start));
             let Some((name, rest)) = split_name(line.trim_start_matches(comment.unwrap_or(" "))) else { continue };

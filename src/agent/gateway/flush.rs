@@ -35,12 +35,15 @@ pub(super) async fn flush_all(
         return Err(no_engine());
     }
     // The operator's token must not reach the engines.
-    let (no_headers, is_authenticated) = (HeaderMap::new(), is_operator || gateway.handle.access().keys.is_some());
+    let no_headers = HeaderMap::new();
+    let is_authenticated = is_operator || gateway.handle.access().keys.is_some();
     let headers = if is_authenticated { &no_headers } else { headers };
     let request = PassThrough { gateway, method: Method::POST, headers, is_authenticated, timeout: TIMEOUT };
     let results = join_all(engines.iter().map(|(_, engine)| flush(&request, engine))).await;
 
-    let (mut flushed, mut unsupported, mut failed) = (Vec::new(), Vec::new(), Vec::new());
+    let mut flushed = Vec::new();
+    let mut unsupported = Vec::new();
+    let mut failed = Vec::new();
     for ((id, engine), result) in engines.iter().zip(results) {
         match result {
             Flush::Done => {

@@ -159,7 +159,8 @@ fn take_place(gateway: &Gateway, client: u64) -> Result<Claim, GatewayError> {
     let mut place = gateway.in_flight.claim(client);
     place.grow_to(1).map(|()| place).map_err(|_| {
         gateway.cores.metrics.dropped("gateway_requests");
-        let (limit, free) = (gateway.in_flight.capacity(), gateway.in_flight.free());
+        let limit = gateway.in_flight.capacity();
+        let free = gateway.in_flight.free();
         let message = format!(
             "{} requests are in flight, of at most {limit}; the last eighth is kept for clients that have few; retry later",
             limit - free

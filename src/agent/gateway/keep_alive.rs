@@ -114,7 +114,8 @@ impl KeepAlive {
     pub(super) async fn bridge(self, mut response: Pending) -> Response {
         let Self { route, interval, text, calls, has_begun } = self;
         let is_due = async {
-            let (mut checks_in_engine, mut waited) = (0, Duration::ZERO);
+            let mut checks_in_engine = 0;
+            let mut waited = Duration::ZERO;
             while checks_in_engine < 2 && waited <= MAX_SILENT_WAIT {
                 waited += interval / 2;
                 sleep(interval / 2).await;

@@ -92,7 +92,8 @@ impl KvOffer {
             let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
             host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback() || ip.is_unspecified())
         };
-        let (prefill, decode) = (host(prefill)?, host(decode)?);
+        let prefill = host(prefill)?;
+        let decode = host(decode)?;
         if prefill == decode || (is_local(prefill) && is_local(decode)) {
             return None;
         }
@@ -149,7 +150,8 @@ mod tests {
             let parameters = format!(r#"{{"remote_host": "{remote}"}}"#);
             KvOffer { parameters, tokens: None, counts: None }.unreachable_address(prefill, decode)
         };
-        let (one, other) = ("http://10.0.0.1:8000", "http://10.0.0.2:8000");
+        let one = "http://10.0.0.1:8000";
+        let other = "http://10.0.0.2:8000";
         assert_eq!(at("127.0.0.1", one, other).as_deref(), Some("127.0.0.1"));
         assert_eq!(at("localhost", one, other).as_deref(), Some("localhost"));
         for (remote, prefill, decode) in [

@@ -113,7 +113,8 @@ impl Leases {
 
     /// Asks the agent on `prefill` for a decode host.
     pub(super) fn place(self: &Arc<Self>, prefill: NodeName, rpc: RouteRpc) -> AgentCall<Placed> {
-        let (leases, host) = (self.clone(), prefill.clone());
+        let leases = self.clone();
+        let host = prefill.clone();
         let call = async move {
             let mut response = leases.route(&host, rpc).await;
             let objections = response.as_mut().and_then(|response| response.objections.take());
@@ -160,7 +161,8 @@ impl Leases {
 
     /// Sends an RPC without waiting for the response. If the RPC is lost, the lease expires by itself.
     fn notify(&self, node: NodeName, rpc: Rpc) {
-        let (cores, own) = (self.cores.clone(), self.node.clone());
+        let cores = self.cores.clone();
+        let own = self.node.clone();
         self.cores.runtime.spawn(async move { call_one::<Ack>(&cores, &own, &node, &rpc).await });
     }
 
@@ -172,7 +174,8 @@ impl Leases {
         attempt: &str,
     ) -> Result<Option<ActiveLease>, String> {
         let Ok(request_id) = RequestId::new(attempt) else { return Ok(None) };
-        let (leases, host) = (self.clone(), terms.host.clone());
+        let leases = self.clone();
+        let host = terms.host.clone();
         let call = Box::pin(async move { leases.request_lease(terms, request_id).await });
         AgentCall::new(self.cores.clone(), host, call).finish().await.unwrap_or(Ok(None))
     }
@@ -224,7 +227,8 @@ type ByHost = BTreeMap<NodeName, BTreeSet<LeaseId>>;
 async fn send_notices(cores: Arc<Cores>, own: NodeName, mut unsent: mpsc::Receiver<Notice>) {
     let mut notices = Vec::with_capacity(MAX_BATCH);
     while unsent.recv_many(&mut notices, MAX_BATCH).await > 0 {
-        let (mut sent, mut ended) = (ByHost::new(), ByHost::new());
+        let mut sent = ByHost::new();
+        let mut ended = ByHost::new();
         for notice in notices.drain(..) {
             match notice {
                 Notice::Sent(lease) => _ = sent.entry(lease.node.clone()).or_default().insert(lease),
@@ -240,7 +244,8 @@ async fn send_notices(cores: Arc<Cores>, own: NodeName, mut unsent: mpsc::Receiv
         let sent = sent.into_iter().map(|(host, leases)| (host, Rpc::Begun { leases: Vec::from_iter(leases) }));
         let ended = ended.into_iter().map(|(host, leases)| (host, Rpc::Release { leases: Vec::from_iter(leases) }));
         for (host, rpc) in sent.chain(ended) {
-            let (cores, own) = (cores.clone(), own.clone());
+            let cores = cores.clone();
+            let own = own.clone();
             // A host that does not respond must not delay the others.
             tokio::spawn(async move { call_one::<Ack>(&cores, &own, &host, &rpc).await });
         }

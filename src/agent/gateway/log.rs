@@ -79,7 +79,8 @@ impl Log {
 
     /// The traffic and the notable requests for the console.
     pub(crate) fn traffic(&self, query: &TrafficQuery) -> GatewayTraffic {
-        let (now_ms, entries) = (wall_ms(), self.newest_first());
+        let now_ms = wall_ms();
+        let entries = self.newest_first();
         let mut traffic =
             GatewayTraffic::of(&self.series.lock().unwrap_or_else(PoisonError::into_inner), query, now_ms);
         let ranked = entries.iter().filter_map(|entry| Some((query.rank(&lock(entry), now_ms)?, entry)));
@@ -124,7 +125,8 @@ pub(super) fn lock(entry: &Entry) -> MutexGuard<'_, TimedRequest> {
 
 /// Why a request failed; `None` if it succeeded, if it was a client error, or if the client left.
 fn error_of(record: &RequestRecord) -> Option<String> {
-    let (status, ended) = (record.status, record.ended.as_deref()?);
+    let status = record.status;
+    let ended = record.ended.as_deref()?;
     let is_broken = status < 400 && !matches!(ended, "answered" | "the client left");
     if status < 500 && !is_broken {
         return None;
@@ -218,7 +220,8 @@ mod tests {
 
     #[test]
     fn failures_clear_a_minute_after_the_last_with_or_without_traffic() {
-        let (mut window, start) = (Window::default(), Instant::now());
+        let mut window = Window::default();
+        let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         window.add(at(0), Some(failure("first", Some("a"))));
         window.add(at(0), None);

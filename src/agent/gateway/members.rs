@@ -45,10 +45,11 @@ pub(crate) async fn follow(
     common: watch::Receiver<Credentials>,
 ) {
     let mut tasks = JoinSet::new();
-    let (mut engine_hosts, mut gateways) = (Subscriptions::default(), Subscriptions::default());
+    let mut engine_hosts = Subscriptions::default();
+    let mut gateways = Subscriptions::default();
     if let Some(hosted) = hosted {
-        let (mut reports, mut forwarder) =
-            (hosted.subscribe(), Forwarder::new(cores.clone(), node.clone(), common.clone()));
+        let mut reports = hosted.subscribe();
+        let mut forwarder = Forwarder::new(cores.clone(), node.clone(), common.clone());
         tasks.spawn(vital("engine reports", async move {
             loop {
                 reports.mark_unchanged();
@@ -62,8 +63,10 @@ pub(crate) async fn follow(
     if has_gateway {
         tasks.spawn(vital("connections to engines", reach::watch(cores.clone())));
     }
-    let (mut decode_hosts, mut blamed) = (BTreeSet::new(), Vec::new());
-    let (mut checks, mut last_records) = (orphans::Checks::default(), LastRecords::default());
+    let mut decode_hosts = BTreeSet::new();
+    let mut blamed = Vec::new();
+    let mut checks = orphans::Checks::default();
+    let mut last_records = LastRecords::default();
     let mut rounds = interval(RECONCILE_INTERVAL);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     for round in (1..=ROUNDS_PER_BLAME).cycle() {
@@ -97,7 +100,10 @@ pub(crate) async fn follow(
         }
         cores.router.step(Input::Tick);
         engine_hosts.add_missing(hosts, |host| {
-            let (cores, common, console, node) = (cores.clone(), common.clone(), console.clone(), node.clone());
+            let cores = cores.clone();
+            let common = common.clone();
+            let console = console.clone();
+            let node = node.clone();
             tasks.spawn(restarting("engine subscription", move || {
                 subscribe(Forwarder::new(cores.clone(), host.clone(), common.clone()), console.clone(), node.clone())
             }))
@@ -107,7 +113,8 @@ pub(crate) async fn follow(
             let members = cores.hosts(|_| true);
             gateways.keep_only(&members);
             gateways.add_missing(members, |member| {
-                let (cores, node) = (cores.clone(), node.clone());
+                let cores = cores.clone();
+                let node = node.clone();
                 let subscribe = move || peers::subscribe(cores.clone(), node.clone(), member.clone());
                 tasks.spawn(restarting("gateway subscription", subscribe))
             });
@@ -182,8 +189,10 @@ impl Forwarder {
                 (None, Err(_)) => Address::default(),
             };
             self.addresses.push((status.url.clone(), address.clone()));
-            let (name, agent) = (name.as_ref().unwrap_or(&self.host).clone(), Some(self.host.clone()));
-            let (status, credentials) = (status.clone(), with_common(credentials.clone(), &self.common.borrow()));
+            let name = name.as_ref().unwrap_or(&self.host).clone();
+            let agent = Some(self.host.clone());
+            let status = status.clone();
+            let credentials = with_common(credentials.clone(), &self.common.borrow());
             let age_ms = report.age_ms.unwrap_or(0);
             let update = StatusUpdate { name, agent, address, status, poll_began: None, age_ms, credentials };
             self.cores.router.report(Input::Status(Box::new(update)));
@@ -193,9 +202,12 @@ impl Forwarder {
 
 /// Subscribes again whenever the stream ends, with exponential backoff.
 async fn subscribe(mut forwarder: Forwarder, console: Arc<Console>, own: NodeName) {
-    let (cores, host) = (forwarder.cores.clone(), forwarder.host.clone());
+    let cores = forwarder.cores.clone();
+    let host = forwarder.host.clone();
     let (Ok(rpc), Some(mesh)) = (serde_json::to_vec(&Rpc::Engine), cores.mesh.get()) else { return };
-    let (mut backoff, mut failures, mut has_engine) = (FIRST_BACKOFF, 0_u32, false);
+    let mut backoff = FIRST_BACKOFF;
+    let mut failures = 0_u32;
+    let mut has_engine = false;
     // This gateway may have just started, so it learns what the host knows before it routes there.
     console.orders.fetch(&own, vec![host.clone()]).await;
     console.orders.restrict_router();

@@ -40,9 +40,11 @@ impl Checks {
 }
 
 async fn keep_checking(cores: Arc<Cores>, pool: Arc<EngineClient>, id: EngineId) {
-    let (mut has_served, mut poller) = (false, None);
+    let mut has_served = false;
+    let mut poller = None;
     while let Some((contact, expected)) = cores.router.read(|fleet, _| fleet.expected_process(id)) {
-        let (engine, url) = (&contact.name, &contact.url);
+        let engine = &contact.name;
+        let url = &contact.url;
         let proof = check(&cores, &pool, &mut poller, &contact, expected).await;
         match &proof {
             Proof::Shown { .. } if !std::mem::replace(&mut has_served, true) => {

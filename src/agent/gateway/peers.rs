@@ -36,8 +36,10 @@ pub(super) fn is_joining(gateway: &Gateway) -> bool {
 
 /// Sends updates to another gateway for as long as it listens.
 pub(crate) async fn stream_updates(cores: &Cores, hash_version: u32, stream: mpsc::Sender<Vec<u8>>) {
-    let (mut cursor, mut last) = (None, None::<(PeerUpdate, Instant)>);
-    let (mut checks, mut last_sample) = (cores.router.checks.subscribe(), 0);
+    let mut cursor = None;
+    let mut last = None::<(PeerUpdate, Instant)>;
+    let mut checks = cores.router.checks.subscribe();
+    let mut last_sample = 0;
     loop {
         let (mut update, mut missed) = cores.router.peer_update(&mut cursor);
         update.keep_hashes_of(hash_version);
@@ -82,8 +84,8 @@ pub(super) async fn subscribe(cores: Arc<Cores>, own: NodeName, member: NodeName
         {
             let Ok(Some(first)) = serde_json::from_slice::<Option<PeerUpdate>>(&first) else { return };
             backoff = FIRST_BACKOFF;
-            let (peer, has_same_hashes) =
-                (Peer { cores: &cores, gateway: &member }, first.hash_version == PREFIX_HASH_VERSION);
+            let peer = Peer { cores: &cores, gateway: &member };
+            let has_same_hashes = first.hash_version == PREFIX_HASH_VERSION;
             peer.apply(first);
             _ = cores.router.has_heard_peer.set(());
             let rest = async {

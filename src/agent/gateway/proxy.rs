@@ -121,7 +121,9 @@ impl Proxy {
         accounting: Accounting,
         body_memory: Claim,
     ) -> Result<(Box<Self>, Started), Response> {
-        let (request, class, deadline) = (Arc::new(request), caller.class, caller.deadline);
+        let request = Arc::new(request);
+        let class = caller.class;
+        let deadline = caller.deadline;
         let (mut proxy, name) = Self::new(gateway, caller, &request.demand, accounting, body_memory);
         let limit =
             proxy.gateway.cores.router.read_router(|router| router.fleet().engines.max_prompt_tokens(&request.demand));

@@ -55,8 +55,11 @@ impl Relay {
         guard: Option<EndGuard>,
         keep_alive: &'static str,
     ) -> Body {
-        let (is_between_events, guard) = (guard.is_some(), guard.map(Box::new));
-        let (inquiry, has_ended, cut_off) = (None, false, None);
+        let is_between_events = guard.is_some();
+        let guard = guard.map(Box::new);
+        let inquiry = None;
+        let has_ended = false;
+        let cut_off = None;
         upstream.counts_output = true;
         Body::new(Self {
             upstream,
@@ -84,7 +87,8 @@ impl Relay {
             data = filter.push(data, is_last);
         }
         let Some(guard) = &mut self.guard else { return data };
-        let (was_overflowed, mut events) = (guard.is_overflowed(), guard.push(&data));
+        let was_overflowed = guard.is_overflowed();
+        let mut events = guard.push(&data);
         if guard.is_overflowed() && !was_overflowed {
             proxy.gateway.cores.metrics.dropped("gateway_held_events");
         }

@@ -50,7 +50,8 @@ pub(super) async fn serve(
     if let Some((handshake, engine)) = handshake.zip(socket) {
         return handshake.complete(parts, *engine, proxy);
     }
-    let (kind, is_stream) = (proxy.responder_kind(), headers::is_stream(&parts.headers));
+    let kind = proxy.responder_kind();
+    let is_stream = headers::is_stream(&parts.headers);
     let plan = if parts.status.is_success() && is_stream { plan } else { None };
     let plan = plan.map(|plan| plan.and_then(|plan| Ok((plan.transcript(kind)?.with(extras, holds_calls), plan))));
     let keep_alive = if is_stream { keep_alive::text(route, &proxy.caller.headers) } else { "" };

@@ -235,7 +235,8 @@ impl ResumableStream {
 
     /// Lets the events that are held back flow, if they exceed a limit.
     fn limit_held_events(&mut self) {
-        let (proxy, bytes) = (&self.upstream.proxy, self.transcript.buffered_bytes());
+        let proxy = &self.upstream.proxy;
+        let bytes = self.transcript.buffered_bytes();
         let why = if bytes > MAX_HELD_EVENT_BYTES {
             proxy.gateway.cores.metrics.dropped("gateway_held_events");
             "its events were too long to be held back"
@@ -295,7 +296,8 @@ impl ResumableStream {
     }
 
     fn ask_router(&self, silent_ms: u64) -> Verdict {
-        let (proxy, output_tokens) = (&self.upstream.proxy, self.transcript.output_tokens());
+        let proxy = &self.upstream.proxy;
+        let output_tokens = self.transcript.output_tokens();
         let progress = Progress {
             tokens: (self.transcript.prompt_tokens() + output_tokens) as u64,
             output_tokens: output_tokens as u64,
@@ -319,7 +321,9 @@ impl ResumableStream {
     fn switch_to(&mut self, continuation: Continuation, cause: MoveCause, why: &str) {
         let Continuation { upstream, transcript, events, cut_tokens, .. } = continuation;
         let old = &self.upstream.proxy;
-        let (request_id, from, to) = (old.attempt(), old.responder_name(), upstream.proxy.responder_name());
+        let request_id = old.attempt();
+        let from = old.responder_name();
+        let to = upstream.proxy.responder_name();
         tracing::info!(request_id, %from, %to, after_tokens = cut_tokens, why, "stream moved to another engine");
         old.record_moved(cause, cut_tokens, why);
         self.replace_upstream(upstream);

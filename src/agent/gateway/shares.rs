@@ -71,7 +71,8 @@ impl Claim {
     /// As [`grow_to`](Self::grow_to), under a lower limit that a reload may change.
     pub(super) fn grow_within(&mut self, amount: usize, limit: usize) -> Result<(), Exhausted> {
         let Some(more @ 1..) = amount.checked_sub(self.amount) else { return Ok(()) };
-        let (mut state, reserve) = (self.pool.state(), limit / 8);
+        let mut state = self.pool.state();
+        let reserve = limit / 8;
         let left = limit.saturating_sub(state.used).checked_sub(more).ok_or(Exhausted)?;
         if left < reserve && state.by_client.get(&self.client).unwrap_or(&0) + more > reserve {
             return Err(Exhausted);

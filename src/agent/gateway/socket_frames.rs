@@ -115,7 +115,8 @@ mod tests {
 
     #[test]
     fn a_payload_is_never_taken_for_a_close_frame() {
-        let (masked, long) = ([0x82, 0xfe, 0, 126, 0x88, 0, 0x88, 0], [0x82, 127, 0, 0, 0, 0, 0, 0, 0, 2]);
+        let masked = [0x82, 0xfe, 0, 126, 0x88, 0, 0x88, 0];
+        let long = [0x82, 127, 0, 0, 0, 0, 0, 0, 0, 2];
         let bytes = [&masked[..], &[0x88; 126], &long, &[0x88, 0], &[0x89, 0]].concat();
         for size in 1..=bytes.len() {
             let mut frames = Frames::default();
@@ -129,7 +130,8 @@ mod tests {
     #[test]
     fn only_a_close_after_nothing_but_errors_is_a_refusal() {
         let frame = |first, payload: &[u8]| [&[first, payload.len() as u8], payload].concat();
-        let (error, mut deflated) = (br#"{"type":"error"}"#, Vec::with_capacity(100));
+        let error = br#"{"type":"error"}"#;
+        let mut deflated = Vec::with_capacity(100);
         Compress::new(Compression::fast(), false).compress_vec(error, &mut deflated, FlushCompress::Sync).unwrap();
         for (start, expected) in [
             (Vec::new(), [Greeting::Incomplete, Greeting::Refused]),

@@ -96,7 +96,8 @@ impl Gateway {
     }
 
     pub(super) fn classes(&self) -> Arc<[Workload]> {
-        let (config, mut cached) = (self.config.borrow(), self.classes.lock().unwrap_or_else(PoisonError::into_inner));
+        let config = self.config.borrow();
+        let mut cached = self.classes.lock().unwrap_or_else(PoisonError::into_inner);
         if !std::ptr::eq(cached.0.as_ptr(), Arc::as_ptr(&config)) {
             *cached = (Arc::downgrade(&config), config.workloads().into());
         }

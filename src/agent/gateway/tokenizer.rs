@@ -64,7 +64,8 @@ impl Tokenizer<'_> {
     }
 
     async fn post<T: DeserializeOwned>(&self, engine: &Contact, path: &str, body: Value) -> Result<T, String> {
-        let (gateway, caller) = (self.gateway, self.caller);
+        let gateway = self.gateway;
+        let caller = self.caller;
         let failed = |why: &dyn std::fmt::Display| format!("POST {path} on {} failed: {why}", engine.name);
         identity::confirm(gateway, engine).await.map_err(|failure| failed(&failure))?;
         let call = async |is_second: bool| {

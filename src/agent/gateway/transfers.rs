@@ -31,7 +31,8 @@ const WORDS: &str = "act add age air all and any arm art ask bad bag bar bed big
 
 /// Runs until the gateway stops.
 pub(super) async fn test(gateway: Weak<Gateway>) {
-    let (mut tasks, mut running) = (JoinSet::new(), HashMap::new());
+    let mut tasks = JoinSet::new();
+    let mut running = HashMap::new();
     loop {
         while let Some(finished) = tasks.try_join_next_with_id() {
             running.remove(&finished.map_or_else(|error| error.id(), |(id, ())| id));
@@ -69,7 +70,8 @@ async fn perform(gateway: Arc<Gateway>, TransferTest { legs, model, tokens, .. }
         Ok(Err(_)) => "failed",
         Err(_) => "timeout",
     };
-    let (prefill, ms) = (legs.prefill.as_ref().map(tracing::field::display), began.elapsed().as_millis() as u64);
+    let prefill = legs.prefill.as_ref().map(tracing::field::display);
+    let ms = began.elapsed().as_millis() as u64;
     tracing::debug!(prefill, decode = %legs.target, tokens, ms, result, "tested a KV path");
     gateway.cores.metrics.gateway_tested(result);
 }
@@ -127,7 +129,8 @@ pub(super) async fn report(gateway: Weak<Gateway>) {
         let news =
             gray.iter().filter(|(host, pairs)| is_repeated || reported.get(*host).map(states) != Some(states(pairs)));
         for (host, pairs) in news.map(|(host, pairs)| (host, &pairs[..])).chain(recovered) {
-            let (gateway, host) = (gateway.clone(), host.clone());
+            let gateway = gateway.clone();
+            let host = host.clone();
             let rpc = Rpc::GrayPairs { gateway: gateway.node.clone(), pairs: pairs.to_vec() };
             // An agent that does not respond must not delay the others.
             tokio::spawn(async move { call_one::<Ack>(&gateway.cores, &gateway.node, &host, &rpc).await });

@@ -41,7 +41,8 @@ impl Uploads {
     }
 
     pub(super) fn begin(&self) -> Upload<'_> {
-        let (mut state, shed) = (self.state(), CancellationToken::new());
+        let mut state = self.state();
+        let shed = CancellationToken::new();
         if state.by_age.len() >= self.max_count {
             state.shed_oldest();
         }

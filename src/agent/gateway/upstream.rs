@@ -135,7 +135,8 @@ impl Upstream {
         let check = self.stall_check.get_or_insert_with(|| Box::pin(sleep(STALL)));
         loop {
             ready!(check.as_mut().poll(context));
-            let (now, due) = (Instant::now(), self.last_frame_at + STALL);
+            let now = Instant::now();
+            let due = self.last_frame_at + STALL;
             check.as_mut().reset(if due > now { due } else { now + STALL });
             if due <= now {
                 let death = self.proxy.responder_death(now - self.last_frame_at);

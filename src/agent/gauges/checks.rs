@@ -17,7 +17,8 @@ pub(super) struct Logged {
 
 /// Logs and events leave out the received text, because they are stored.
 pub(super) fn update(parts: &Parts, drained: &Drained, logged: &mut Logged) {
-    let (cores, history) = (&parts.cores, &parts.console.history);
+    let cores = &parts.cores;
+    let history = &parts.console.history;
     let (findings, models) =
         cores.router.read(|fleet, _| (fleet.checker().findings().to_vec(), fleet.checker().model_results()));
     let action_of = |finding: &Finding| match finding.not_excluded {

@@ -28,7 +28,8 @@ pub(super) struct Previous {
 
 /// Updates the engine gauges and the drain timers. `interval` is the time between two calls.
 pub(super) fn update(parts: &Parts, node: &NodeName, drained: &Drained, interval: Duration, previous: &mut Previous) {
-    let (cores, hosted) = (&parts.cores, parts.hosted.get().map(Arc::as_ref));
+    let cores = &parts.cores;
+    let hosted = parts.hosted.get().map(Arc::as_ref);
     let (engines, unreported) = cores.router.read(|fleet, now| (fleet.views(now), fleet.unreported_hosts()));
     set_engine_up(cores, hosted, &engines, drained);
     set_engine_faults(cores, node, hosted, &engines, drained);
@@ -54,8 +55,10 @@ pub(super) fn update(parts: &Parts, node: &NodeName, drained: &Drained, interval
     super::checks::update(parts, drained, &mut previous.checks);
     super::pairs::update(parts, &mut previous.pairs);
     let (forgotten, waits) = cores.router.read(|fleet, _| {
-        let (sessions, blocks) = (fleet.forgotten_sessions(), fleet.forgotten_blocks());
-        let (crashes, models) = (fleet.forgotten_crashes(), fleet.forgotten_models());
+        let sessions = fleet.forgotten_sessions();
+        let blocks = fleet.forgotten_blocks();
+        let crashes = fleet.forgotten_crashes();
+        let models = fleet.forgotten_models();
         (
             [sessions, blocks, crashes, models, fleet.checks.dropped, fleet.paths.dropped()],
             WaitReason::ALL.map(|(reason, _)| fleet.waits(reason)),
@@ -173,7 +176,8 @@ fn fault_of(engine: &EngineView) -> Option<&'static str> {
 fn report_changes(history: &History, engines: &[EngineView], avoided: &mut Avoided) {
     let before = std::mem::take(avoided);
     for (engine, view) in engines.iter().flat_map(|engine| engine.ranks.iter().map(|rank| (&engine.name, rank))) {
-        let (rank, condition) = (view.rank, view.condition());
+        let rank = view.rank;
+        let condition = view.condition();
         let previous = before.get(&(engine.clone(), rank));
         if view.wrong {
             continue;

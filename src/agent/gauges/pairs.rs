@@ -12,7 +12,8 @@ pub(super) struct Previous {
 }
 
 pub(super) fn update(parts: &Parts, previous: &mut Previous) {
-    let (cores, history) = (&parts.cores, &parts.console.history);
+    let cores = &parts.cores;
+    let history = &parts.console.history;
     let (views, findings, hedges) =
         cores.router.read(|fleet, _| (fleet.pair_views(), fleet.path_findings(), fleet.paths.remedies.hedges.count));
     cores.metrics.gateway_hedged(hedges - std::mem::replace(&mut previous.hedges, hedges));

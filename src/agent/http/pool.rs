@@ -98,7 +98,8 @@ impl Pool {
     }
 
     fn origin(&self, uri: &Uri) -> Option<Arc<Origin>> {
-        let (authority, mut origins) = (uri.authority()?, lock(&self.origins));
+        let authority = uri.authority()?;
+        let mut origins = lock(&self.origins);
         if let Some(origin) = origins.get(authority.as_str()) {
             return Some(Arc::clone(origin));
         }

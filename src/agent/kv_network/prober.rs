@@ -100,14 +100,16 @@ impl Prober {
 
     /// Probes one link, and returns the time until the next turn.
     fn take_turn(&mut self) -> Duration {
-        let (parts, now) = (self.parts.clone(), self.parts.cores.clock.now().mono);
+        let parts = self.parts.clone();
+        let now = self.parts.cores.clock.now().mono;
         let State { links, ports, .. } = &mut *parts.kv_network.lock();
         let pause = Duration::from_millis(links.turn_interval_ms(self.config.nics.probes_per_s));
         let Some(Turn { link: id, train, writes }) = links.next_turn(now) else { return pause };
         let Some(link) = links.get(id) else { return pause };
         let port = ports.get_mut(&link.own.name);
         if writes && let Some(fabric) = port.as_ref().and_then(|port| port.fabric.clone()) {
-            let (from_port, to_port) = (link.own.name.clone(), link.theirs.name.clone());
+            let from_port = link.own.name.clone();
+            let to_port = link.theirs.name.clone();
             let request =
                 ConnectRequest { from: self.config.node.name.clone(), from_port, to_port, greeting: Vec::new() };
             let addresses = [link.own.address(), link.theirs.address()];
@@ -131,7 +133,8 @@ impl Prober {
 
     /// Judges the links, publishes the verdicts, and sends the requests that are due.
     fn review(&mut self) {
-        let (parts, now) = (self.parts.clone(), self.parts.cores.clock.now().mono);
+        let parts = self.parts.clone();
+        let now = self.parts.cores.clock.now().mono;
         let mut members = parts.cores.hosts(|record| record.has_role(Role::Decode));
         let state = &mut *parts.kv_network.lock();
         if !state.is_enabled || !self.config.has_role(Role::Prefill) {

@@ -221,7 +221,8 @@ impl State {
         if self.callers.is_empty() {
             return None;
         }
-        let (carrier, socket_error) = (self.carrier.as_ref(), self.socket_error.as_deref());
+        let carrier = self.carrier.as_ref();
+        let socket_error = self.socket_error.as_deref();
         Some(HostView { node, basis: self.basis, ports: &self.chosen, carrier, nics, socket_error })
     }
 }

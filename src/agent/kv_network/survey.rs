@@ -35,13 +35,15 @@ const MAX_FRAME_BYTES: u32 = 9_216;
 pub(crate) async fn run(parts: Arc<Parts>, config: watch::Receiver<Arc<AgentConfig>>) {
     // Without the first reading of the NICs, a host would seem to have no RDMA port.
     _ = parts.nics.subscribe().changed().await;
-    let (mut survey, mut due) = (Survey::default(), Instant::now());
+    let mut survey = Survey::default();
+    let mut due = Instant::now();
     loop {
         let is_due = timeout_at(due, parts.kv_network.needs_survey.notified()).await.is_err();
         if is_due {
             due = Instant::now() + INTERVAL;
         }
-        let (parts, config) = (parts.clone(), config.borrow().clone());
+        let parts = parts.clone();
+        let config = config.borrow().clone();
         if !config.probes_kv_network() {
             let mut state = parts.kv_network.lock();
             *state = State { links: std::mem::take(&mut state.links), ..State::default() };
@@ -248,7 +250,8 @@ impl Survey {
             return false;
         };
         let specs = config.hosted_engines();
-        let (mut users, mut all) = (0, 0);
+        let mut users = 0;
+        let mut all = 0;
         for (spec, engine) in specs.iter().zip(hosted.report().engines()) {
             let layout = EngineLayout {
                 listed: &spec.entry.nics,

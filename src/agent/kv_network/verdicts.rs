@@ -84,7 +84,8 @@ impl Verdicts {
         let bad_rails = self.bad_rails(config, state);
         let under_bad_rails = BTreeSet::from_iter(bad_rails.iter().filter_map(|(.., link)| link.map(Link::key)));
         let has_bad_rail = |link: &Link| under_bad_rails.contains(&link.key());
-        let (mut own_faults, mut remote_faults) = (Vec::new(), Vec::new());
+        let mut own_faults = Vec::new();
+        let mut remote_faults = Vec::new();
         // Returns whether the fault counts against single ranks.
         let mut blame_ranks = |link: &Link, text: String, is_severe: bool| {
             let scope = state.links.scope(link, &|link| link.kv_fault().is_some() || has_bad_rail(link));
@@ -141,7 +142,8 @@ impl Verdicts {
             return Vec::new();
         }
         let with_link = |(path, health): &'a (PathSpec, Option<PathHealth>)| {
-            let (health, rail) = ((*health)?, config.kv_rails().find(|rail| rail.name == path.id.rail)?);
+            let health = (*health)?;
+            let rail = config.kv_rails().find(|rail| rail.name == path.id.rail)?;
             let links = state.links.iter().filter(|link| link.peer == path.id.destination);
             let link = links.clone().find(|link| link.theirs.address() == address_of(path));
             let is_used = link.is_some_and(|link| !link.theirs.is_bypassed)

@@ -39,7 +39,8 @@ impl Group {
     }
 
     fn paths(self, config: &AgentConfig) -> Vec<PathBuf> {
-        let (tls, listeners) = (&config.tls, [&config.api.tls, &config.gateway_options.tls]);
+        let tls = &config.tls;
+        let listeners = [&config.api.tls, &config.gateway_options.tls];
         match self {
             Self::Mesh => {
                 [&config.tls_options.secret_file, &tls.ca, &tls.cert, &tls.key].into_iter().flatten().cloned().collect()
@@ -59,7 +60,8 @@ impl Group {
             }
             Self::Listeners => {
                 let (api, clients) = read_files(move || (Access::load(&config.api), ClientAccess::load(&config))).await;
-                let (api, clients) = (api?, clients?);
+                let api = api?;
+                let clients = clients?;
                 agent.api.set_access(api);
                 if let Some(gateway) = agent.parts.gateway.get() {
                     gateway.set_access(clients);
@@ -130,7 +132,8 @@ impl FileWatcher {
             if !versions.observe(digest) {
                 continue;
             }
-            let (node, what) = (&agent.node, group.name());
+            let node = &agent.node;
+            let what = group.name();
             match group.reload(agent, config.clone()).await {
                 Ok(()) => {
                     versions.loaded = digest;

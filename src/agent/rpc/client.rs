@@ -35,7 +35,8 @@ pub(crate) async fn call_one<T: DeserializeOwned>(
     node: &NodeName,
     rpc: &Rpc,
 ) -> Option<T> {
-    let (is_brief, rpc) = (rpc.is_brief(), serde_json::to_vec(rpc).ok()?);
+    let is_brief = rpc.is_brief();
+    let rpc = serde_json::to_vec(rpc).ok()?;
     let response = async {
         if node == own {
             let (sender, mut receiver) = mpsc::channel(1);
@@ -60,7 +61,8 @@ pub(crate) async fn call_all<T: DeserializeOwned>(
     hosts: impl IntoIterator<Item = NodeName>,
     rpc: &Rpc,
 ) -> Vec<(NodeName, RpcResult<T>)> {
-    let (deadline, bytes) = (Instant::now() + FAN_OUT_TIMEOUT, serde_json::to_vec(rpc).unwrap_or_default());
+    let deadline = Instant::now() + FAN_OUT_TIMEOUT;
+    let bytes = serde_json::to_vec(rpc).unwrap_or_default();
     let one = async |host: &NodeName| {
         if host == own {
             return call_one(cores, own, host, rpc).await.map(RpcResult::Response);

@@ -129,7 +129,8 @@ impl<S: HttpService> Connections<S> {
     }
 
     async fn serve_http1(self, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, place: Place) {
-        let (is_used, handoff) = (AtomicBool::new(false), OnceLock::<handoff::Receiver>::new());
+        let is_used = AtomicBool::new(false);
+        let handoff = OnceLock::<handoff::Receiver>::new();
         let service = service_fn(|mut request: Request<Incoming>| {
             is_used.store(true, Ordering::Relaxed);
             if request.headers().contains_key(UPGRADE) {

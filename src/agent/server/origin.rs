@@ -9,7 +9,8 @@ use axum::http::header::{ACCEPT_LANGUAGE, HOST, ORIGIN};
 /// open page can neither read the mesh nor drain a host.
 pub(in crate::agent) fn refuse_foreign_pages(headers: &HeaderMap, has_token: bool) -> Result<(), &'static str> {
     let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or_default());
-    let (origin, site) = (text(ORIGIN.as_str()), text("sec-fetch-site"));
+    let origin = text(ORIGIN.as_str());
+    let site = text("sec-fetch-site");
     // Over plain HTTP to a host name, browsers send no Sec-Fetch-* headers and a page cannot add them, so only
     // Accept-Language identifies a browser. Node.js's fetch sends that header too, but together with Sec-Fetch-Mode.
     let is_browser = headers.contains_key(ACCEPT_LANGUAGE) && !headers.contains_key("sec-fetch-mode");

@@ -48,7 +48,8 @@ impl ServiceInner {
 
     /// The direct engines, each presented as a mesh member with a report, as if it had an agent.
     pub(super) fn direct_members(&self) -> Vec<(MemberLine, Report)> {
-        let (now_ms, orders) = (self.cores.clock.now().wall_ms, self.parts.console.orders.shared());
+        let now_ms = self.cores.clock.now().wall_ms;
+        let orders = self.parts.console.orders.shared();
         let direct = self.engine_views().into_iter().filter(|engine| engine.agent.is_none());
         let member = |engine: EngineView| {
             let (member, mut report) = as_member(&engine, now_ms);
@@ -89,7 +90,8 @@ impl ServiceInner {
     /// What a drain of an engine without an agent still waits for.
     fn direct_busy(&self, engine: &EngineView) -> Vec<String> {
         let Some(stuck_after) = self.parts.direct.stuck_after(&engine.name) else { return Vec::new() };
-        let (work, now) = (EngineWork::of_direct(engine), self.cores.clock.now().mono);
+        let work = EngineWork::of_direct(engine);
+        let now = self.cores.clock.now().mono;
         let pending = self.parts.drain_timers.pending(&engine.name, work, now, stuck_after);
         pending.describe().filter(|(count, _)| *count > 0).map(|(count, what)| format!("{what}: {count}")).collect()
     }
@@ -100,7 +102,8 @@ impl ServiceInner {
 
     /// The problems that this member knows of, and that its host's condition does not show.
     pub(super) fn diagnoses(&self) -> Vec<Diagnosis> {
-        let (router, mut all) = (&self.cores.router, Vec::new());
+        let router = &self.cores.router;
+        let mut all = Vec::new();
         if let Some(mesh) = self.cores.mesh.get().filter(|mesh| !mesh.joined()) {
             let found = Diagnosis::new(Topic::Membership, format!("{} has not joined its mesh", self.node));
             let (evidence, advice) =

@@ -24,14 +24,17 @@ impl Service {
     /// Evacuates a drained host or engine, by default this host. Does not wait for the streams to move.
     pub(crate) async fn evacuate(&self, host: Option<NodeName>) -> Result<Evacuation, ServiceError> {
         let inner = self.inner()?;
-        let (cores, own) = (&inner.cores, &inner.node);
+        let cores = &inner.cores;
+        let own = &inner.node;
         let host = host.unwrap_or_else(|| own.clone());
         let members = self.members().await?;
         inner.check_evacuation(&host, &members)?;
         // A member's record does not show whether it runs a gateway, so every member is asked.
         let nodes: Vec<NodeName> = cores.hosts(|_| true).into_keys().chain([own.clone()]).collect();
         let rpc = Rpc::Evacuate { host: host.clone() };
-        let (mut gateways, mut unconfirmed, mut older) = (Vec::new(), Vec::new(), Vec::new());
+        let mut gateways = Vec::new();
+        let mut unconfirmed = Vec::new();
+        let mut older = Vec::new();
         for (node, result) in call_all::<Ack>(cores, own, nodes, &rpc).await {
             match result {
                 RpcResult::Response(Ack { changed: 0 }) => {}
@@ -56,7 +59,8 @@ impl Service {
 impl ServiceInner {
     /// Rejects an evacuation that would appear to succeed but move nothing.
     fn check_evacuation(&self, host: &NodeName, members: &[MemberLine]) -> Result<(), ServiceError> {
-        let (member, is_own) = (members.iter().find(|member| member.node == *host), *host == self.node);
+        let member = members.iter().find(|member| member.node == *host);
+        let is_own = *host == self.node;
         let mut engines = self.engine_views();
         engines.retain(|engine| engine.name == *host || engine.agent.as_ref() == Some(host));
         if member.is_none() && engines.is_empty() {
@@ -72,7 +76,8 @@ impl ServiceInner {
             )));
         }
         // A new drain is in the local state or the orders before any status shows it. An engine's generation is 0.
-        let (now, generation) = (self.cores.clock.now().mono, member.map_or(0, |member| member.generation));
+        let now = self.cores.clock.now().mono;
+        let generation = member.map_or(0, |member| member.generation);
         let is_drained = (is_own && self.cores.drain.is_operator_drained())
             || self.parts.console.orders.book().drains(now, host, generation)
             || member.is_some_and(|member| member.draining)

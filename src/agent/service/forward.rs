@@ -73,7 +73,8 @@ impl ServiceInner {
     /// Asks the holder to renew a lease that this host granted.
     pub(super) async fn renew_by_holder(&self, lease: &LeaseId, rpc: Rpc) -> Result<(), ServiceError> {
         let cannot = |why: &str| Err(ServiceError::Conflict(format!("lease {lease} cannot be renewed: {why}")));
-        let (ledger, id) = (self.cores.ledger.get().ok_or_else(not_decode)?, lease.clone());
+        let ledger = self.cores.ledger.get().ok_or_else(not_decode)?;
+        let id = lease.clone();
         let holder = ledger.read(move |ledger, _| ledger.holder_of(&id).cloned()).await;
         let Some(holder) = holder.map_err(|full| overloaded("ledger", full))?.flatten() else {
             return cannot("it is not known here, or is no longer waiting for its transfer");

@@ -70,7 +70,8 @@ impl Service {
     async fn seen(&self, max_age: fn(&Seen) -> Duration) -> Result<Seen, ServiceError> {
         let (inner, cores) = self.inner().map(|inner| (inner, &inner.cores))?;
         let mut newest = inner.parts.console.seen.lock().await;
-        let (begun, given) = (Instant::now(), *inner.parts.console.given.borrow());
+        let begun = Instant::now();
+        let given = *inner.parts.console.given.borrow();
         if let Some(seen) =
             newest.as_ref().filter(|seen| seen.at.elapsed() < max_age(seen) && given <= Some(seen.begun))
         {
@@ -80,7 +81,8 @@ impl Service {
         let alive: Vec<_> = members.iter().filter(|it| it.state != "down").map(|it| it.node.clone()).collect();
         let mut results =
             BTreeMap::from_iter(call_all::<Box<HostReport>>(cores, &inner.node, alive, &Rpc::Report).await);
-        let (mut evidence, mut assumed_gbps) = (Evidence::default(), AssumedGbps::new());
+        let mut evidence = Evidence::default();
+        let mut assumed_gbps = AssumedGbps::new();
         evidence.drained = inner.parts.console.orders.drained_hosts();
         let mut kv_network = BTreeMap::new();
         let members = members.into_iter().map(|member| {
@@ -134,7 +136,8 @@ impl Service {
     /// The agent is shutting down.
     pub async fn all_paths(&self, from: Option<NodeName>, to: Option<NodeName>) -> Result<Paths, ServiceError> {
         let is_match = |node: &NodeRecord| node.sends() && from.as_ref().is_none_or(|from| *from == node.node);
-        let (inner, rpc) = (self.inner()?, Rpc::Paths { to: to.clone() });
+        let inner = self.inner()?;
+        let rpc = Rpc::Paths { to: to.clone() };
         let ((mut paths, not_asked), of_engines) =
             tokio::join!(inner.collect::<PathDetail>(is_match, &rpc), inner.engine_paths(from.as_ref(), to.as_ref()));
         paths.extend(of_engines);
@@ -165,7 +168,8 @@ impl ServiceInner {
     ) -> (Vec<T>, Vec<NodeName>) {
         let own = filter(&self.record).then(|| self.node.clone());
         let hosts: Vec<_> = self.cores.hosts(filter).into_keys().chain(own).collect();
-        let (mut all, mut not_asked) = (Vec::new(), Vec::new());
+        let mut all = Vec::new();
+        let mut not_asked = Vec::new();
         for (host, result) in call_all::<Vec<T>>(&self.cores, &self.node, hosts, rpc).await {
             match result {
                 RpcResult::Response(list) => all.extend(list),

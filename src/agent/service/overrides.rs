@@ -46,7 +46,8 @@ impl Service {
             inner.cores.metrics.dropped("overrides");
             return Err(ServiceError::Overloaded { what: "the table of overrides", limit: MAX_OVERRIDES });
         }
-        let (ts, state) = (wall_ms(), Some(request.state));
+        let ts = wall_ms();
+        let state = Some(request.state);
         inner.parts.store.publish(&Event::Override { ts, target: &target, state, reason: Some(&reason) });
         let text = format!(
             "{target} counts as {} on {}: {}",

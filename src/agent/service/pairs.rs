@@ -25,7 +25,8 @@ impl Service {
 impl ServiceInner {
     /// Queries every member, because any may have a gateway.
     async fn all_pairs(&self, ranks_of: Option<(NodeName, NodeName)>) -> Pairs {
-        let (mut responses, mut not_asked) = (vec![self.own_pairs(ranks_of.as_ref())], Vec::new());
+        let mut responses = vec![self.own_pairs(ranks_of.as_ref())];
+        let mut not_asked = Vec::new();
         let hosts = Vec::from_iter(self.cores.hosts(|_| true).into_keys());
         for (host, result) in call_all(&self.cores, &self.node, hosts, &Rpc::Pairs { ranks_of }).await {
             match result {
@@ -82,9 +83,11 @@ impl ServiceInner {
 
     /// The problems that the router knows of. `wrong` are the output check's findings.
     pub(super) fn router_diagnoses(&self, wrong: &[Finding]) -> Vec<Diagnosis> {
-        let (reporter, last_errors) = (self.path_reporter(), &self.cores.router.last_errors);
+        let reporter = self.path_reporter();
+        let last_errors = &self.cores.router.last_errors;
         self.cores.router.read_router(|router| {
-            let (fleet, rules) = (router.fleet(), router.rules());
+            let fleet = router.fleet();
+            let rules = router.rules();
             let of_path = |finding: &PathFinding| reporter.diagnose(fleet, rules, finding);
             let mut all = fleet.diagnoses(&self.node, wrong, |engine| last_errors.get(engine), of_path);
             all.extend(fleet.ignored_faults(&self.node, rules));

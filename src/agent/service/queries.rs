@@ -293,7 +293,8 @@ impl ServiceInner {
             "transfers in flight",
         );
         if let Some(hosted) = self.parts.hosted.get() {
-            let (report, now) = (hosted.report(), self.cores.clock.now().mono);
+            let report = hosted.report();
+            let now = self.cores.clock.now().mono;
             let specs = self.config.borrow().hosted_engines();
             let pending = specs.iter().zip(report.engines()).map(|(spec, engine)| {
                 let work = EngineWork::of_hosted(&engine.status, self.cores.drain.is_draining());

@@ -51,7 +51,8 @@ pub(crate) struct HostReport {
 impl Service {
     pub(crate) async fn report(&self) -> Result<HostReport, ServiceError> {
         let (inner, cores) = self.inner().map(|inner| (inner, &inner.cores))?;
-        let (now_ms, history) = (cores.clock.now().wall_ms, &inner.parts.console.history);
+        let now_ms = cores.clock.now().wall_ms;
+        let history = &inner.parts.console.history;
         let wrong_output = inner.wrong_output();
         let paths = inner.path_details(None).await?;
         let mut diagnoses = inner.diagnoses();

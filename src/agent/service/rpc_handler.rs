@@ -39,7 +39,9 @@ impl RpcHandler for ServiceInner {
 async fn serve(inner: Arc<ServiceInner>, rpc: &[u8], responses: mpsc::Sender<Vec<u8>>) {
     let Ok(rpc) = serde_json::from_slice::<Rpc>(rpc) else { return };
     let has_gateway = inner.config.borrow().gateway.is_some();
-    let (parts, cores, service) = (&inner.parts, &inner.cores, Service::new(inner.clone()));
+    let parts = &inner.parts;
+    let cores = &inner.cores;
+    let service = Service::new(inner.clone());
     match rpc {
         Rpc::Engine => {
             // The first report brings requests, to which the orders must already apply.
@@ -184,7 +186,8 @@ fn with_forecast(inner: &ServiceInner, mut rpc: RouteRpc) -> RouteRpc {
 }
 
 async fn route(service: &Service, cores: &Cores, rpc: RouteRpc) -> RouteResponse {
-    let (with_record, costs) = (rpc.with_record, rpc.costs.clone());
+    let with_record = rpc.with_record;
+    let costs = rpc.costs.clone();
     match decide(service, rpc).await {
         Ok(record) => RouteResponse {
             decision: Some(record.id.clone()),

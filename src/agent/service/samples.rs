@@ -142,7 +142,8 @@ impl ServiceInner {
 
     /// Submits one sample to the health core; the error is the reason it was discarded.
     async fn take(&self, path: &PathSpec, sample: Sample) -> Result<(), String> {
-        let (duration_ms, bytes) = (sample.elapsed_ms, sample.attempted_bytes);
+        let duration_ms = sample.elapsed_ms;
+        let bytes = sample.attempted_bytes;
         self.offer(path, Input::Sample(sample), duration_ms, bytes).await
     }
 

@@ -15,7 +15,8 @@ impl Service {
         let (inner, cores) = self.inner().map(|inner| (inner, &inner.cores))?;
         // This agent comes first, so that its own view of an engine is the one shown.
         let hosts: Vec<_> = [inner.node.clone()].into_iter().chain(cores.hosts(|_| true).into_keys()).collect();
-        let (mut responses, mut not_asked) = (Vec::new(), Vec::new());
+        let mut responses = Vec::new();
+        let mut not_asked = Vec::new();
         for (host, result) in call_all(cores, &inner.node, hosts, &Rpc::Traffic(query.clone())).await {
             match result {
                 RpcResult::Response(Some(traffic)) => responses.push((host, traffic)),

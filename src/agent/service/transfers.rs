@@ -75,7 +75,8 @@ impl Service {
 impl ServiceInner {
     /// Checks that a single-chunk transfer covers the lease's whole size, as multi-chunk transfers must.
     async fn check_covers_lease(&self, lease: &LeaseId, bytes: u64) -> Result<(), ServiceError> {
-        let (policy, id) = (self.cores.policy.get().ok_or(ServiceError::ShuttingDown)?, lease.clone());
+        let policy = self.cores.policy.get().ok_or(ServiceError::ShuttingDown)?;
+        let id = lease.clone();
         let kv_bytes = policy.read(move |core, _| {
             core.leases().find(|(_, lease, _)| lease.id == id).map(|(_, lease, _)| lease.kv_bytes)
         });

@@ -141,7 +141,8 @@ async fn failed_actor_start_is_retried_with_backoff() {
     let (attempted, mut attempts) = tokio::sync::mpsc::unbounded_channel();
     let count = Arc::new(AtomicU32::new(0));
     let starter: Starter = Arc::new(move |supervisor| {
-        let (attempted, attempt) = (attempted.clone(), count.fetch_add(1, Ordering::Relaxed));
+        let attempted = attempted.clone();
+        let attempt = count.fetch_add(1, Ordering::Relaxed);
         Box::pin(async move {
             let started = match attempt {
                 0 | 1 => Err(SpawnErr::StartupFailed("refused".into())),

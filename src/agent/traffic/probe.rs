@@ -140,7 +140,8 @@ impl State {
                 match self.prober.conclude(probe, *measured, Interference { is_receiving, ..*remote }) {
                     Verdict::Report(probed) => Some(probed),
                     Verdict::Repeat { probe, at } => {
-                        let (traffic, pause) = (self.traffic.clone(), Duration::from_nanos(at.0.saturating_sub(now.0)));
+                        let traffic = self.traffic.clone();
+                        let pause = Duration::from_nanos(at.0.saturating_sub(now.0));
                         let has_hosted_engines = self.settings.has_hosted_engines;
                         tokio::spawn(async move {
                             tokio::time::sleep(pause).await;
@@ -165,7 +166,8 @@ impl State {
 
 /// Sends a probe, and reports its result to the actor even after a panic.
 async fn send(traffic: Arc<TrafficState>, probe: Probe, has_hosted_engines: bool, actor: ActorRef<Message>) {
-    let (task, sent) = (traffic.clone(), probe.clone());
+    let task = traffic.clone();
+    let sent = probe.clone();
     // A separate task catches a panic, which would otherwise leave the path waiting for ever.
     let observation =
         tokio::spawn(async move { measure(&task, &sent, has_hosted_engines).await }).await.unwrap_or_else(|_| {

@@ -38,7 +38,8 @@ impl Rail {
         faults: Option<FaultSwitch>,
         endpoint: Option<Endpoint>,
     ) -> Self {
-        let (in_flight_bytes, landed_bytes) = (AtomicU64::new(0), AtomicU64::new(0));
+        let in_flight_bytes = AtomicU64::new(0);
+        let landed_bytes = AtomicU64::new(0);
         Self {
             kind,
             backend,

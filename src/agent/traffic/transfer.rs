@@ -30,7 +30,9 @@ const MAX_REPORTS: usize = 10_000;
 /// Returns the supervisor's function for starting and restarting the actor.
 pub(crate) fn starter(handle: Transfers, traffic: Arc<TrafficState>, store: Arc<Store>) -> Starter {
     Arc::new(move |supervisor: ActorCell| {
-        let (traffic, store, handle) = (traffic.clone(), store.clone(), handle.clone());
+        let traffic = traffic.clone();
+        let store = store.clone();
+        let handle = handle.clone();
         Box::pin(async move {
             let arguments = (traffic, store, handle.clone());
             let (actor, _) = Actor::spawn_linked(None, TransferActor, arguments, supervisor).await?;
@@ -69,7 +71,9 @@ impl Actor for TransferActor {
         _: ActorRef<Message>,
         (traffic, store, handle): Self::Arguments,
     ) -> Result<State, ActorProcessingErr> {
-        let (running, chunks, reports) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let running = BTreeMap::new();
+        let chunks = BTreeMap::new();
+        let reports = BTreeMap::new();
         Ok(State { traffic, store, handle, running, chunks, sequence: 0, reports, oldest_first: VecDeque::new() })
     }
 
@@ -111,7 +115,8 @@ impl State {
         let job = Job { sequence: self.sequence, ..job };
         let (control, stop) = watch::channel(None);
         self.running.insert(id.clone(), (control, Some(reply)));
-        let (traffic, handle) = (self.traffic.clone(), self.handle.clone());
+        let traffic = self.traffic.clone();
+        let handle = self.handle.clone();
         tokio::spawn(async move {
             // A separate task, so that the caller gets a response even after a panic.
             let run = tokio::spawn(async move { run::run(&traffic, job, stop).await });

@@ -21,7 +21,8 @@ pub(crate) fn normalize_integers(json: &[u8]) -> Cow<'_, [u8]> {
     let mut plain = Vec::new();
     // Input before this offset has been copied to `plain`.
     let mut taken = 0;
-    let (mut at, mut in_text) = (0, false);
+    let mut at = 0;
+    let mut in_text = false;
     while let Some(byte) = json.get(at) {
         match byte {
             b'"' => in_text = !in_text,

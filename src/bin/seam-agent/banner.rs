@@ -51,7 +51,8 @@ impl Banner {
         if !self.is_from_flags && engines.iter().all(|engine| engine.agent.is_some()) {
             return;
         }
-        let (gateway, mesh) = (agent.gateway_addr(), if self.uses_secret { agent.mesh_addr() } else { None });
+        let gateway = agent.gateway_addr();
+        let mesh = if self.uses_secret { agent.mesh_addr() } else { None };
         let addresses = Addresses { gateway, mesh, api: agent.api_addr(), metrics: agent.metrics_addr() };
         let status = agent.service().status().await.ok();
         let discovery_notes = Vec::from_iter(status.iter().flat_map(Status::discovery_notes));
@@ -105,10 +106,14 @@ fn reachable(address: SocketAddr) -> SocketAddr {
 
 fn engine_lines(engines: &[EngineView]) -> impl Iterator<Item = String> {
     let width = |column: fn(&EngineView) -> &str| engines.iter().map(|it| column(it).len()).max().unwrap_or(0);
-    let (names, urls) = (width(|it| it.name.as_str()), width(|it| &it.url));
-    let (roles, states) = (width(|it| it.role.as_str()), width(|it| it.state.as_str()));
+    let names = width(|it| it.name.as_str());
+    let urls = width(|it| &it.url);
+    let roles = width(|it| it.role.as_str());
+    let states = width(|it| it.state.as_str());
     engines.iter().map(move |engine| {
-        let (name, role, state) = (engine.name.as_str(), engine.role.as_str(), engine.state.as_str());
+        let name = engine.name.as_str();
+        let role = engine.role.as_str();
+        let state = engine.state.as_str();
         let line =
             format!("  {name:names$}  {:urls$}  {role:roles$}  {state:states$}  {}", engine.url, describe(engine));
         // Model names and error details come from the engine.

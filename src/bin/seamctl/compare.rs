@@ -78,7 +78,9 @@ impl Compare {
         let output = self.output(&names, files)?;
 
         let results = compare(plan, &traces, progress).map_err(Failure::usage)?;
-        let (mut texts, mut page, mut shown) = (Vec::new(), String::new(), String::new());
+        let mut texts = Vec::new();
+        let mut page = String::new();
+        let mut shown = String::new();
         for (part, chart) in results.parts().zip(&names) {
             texts.push(part.chart().map_err(Failure::failed)?);
             page += &format!("# {}\n\n![Late first tokens by fault]({chart})\n\n", part.title());

@@ -75,7 +75,8 @@ struct Add {
 
 impl Engines {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let (client, json) = (self.flags.agent.client()?, self.flags.json);
+        let client = self.flags.agent.client()?;
+        let json = self.flags.json;
         match self.change {
             None if json => print_json(&client.get::<Value>(PATH).await.map_err(failure)?),
             None => {

@@ -33,7 +33,8 @@ pub(crate) struct Shown {
 impl Diagnosed {
     /// The finding of the headline, if it has one, and the text of all others.
     pub(crate) fn findings(&self) -> (Option<Shown>, String) {
-        let (mut first, mut others) = (None, String::new());
+        let mut first = None;
+        let mut others = String::new();
         for (at, finding) in self.mesh.findings.iter().enumerate() {
             let shown = Shown::of(finding, self.diagnoses.get(at));
             if finding.text == self.mesh.headline {

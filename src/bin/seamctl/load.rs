@@ -79,7 +79,10 @@ impl Load {
         let stop = stop_on_signals()?;
         let clients = self.agents.iter().map(|url| self.access.client(url));
         let hosts = Hosts::discover(clients.collect::<Result<_, _>>()?).await?;
-        let (model, kv_scale, mix, seed) = (self.model, self.kv_scale, self.mix, self.seed);
+        let model = self.model;
+        let kv_scale = self.kv_scale;
+        let mix = self.mix;
+        let seed = self.seed;
         let traffic = Traffic { model, speedup: self.speedup, kv_scale, mix, seed };
         let arrivals = arrivals::read(self.trace, traffic).await?;
         let schedule =

@@ -66,7 +66,8 @@ pub(crate) async fn status(flags: QueryFlags) -> Result<(), Failure> {
 /// Formats the overview, with `traffic` under its headline. Sentences are not wrapped, so that `grep` finds each one;
 /// terminals wrap them anyway.
 fn overview(diagnosed: &Diagnosed, traffic: &str) -> String {
-    let (mesh, (first, others)) = (&diagnosed.mesh, diagnosed.findings());
+    let mesh = &diagnosed.mesh;
+    let (first, others) = diagnosed.findings();
     let mut text = first.map_or_else(|| format!("{}\n", mesh.headline), |it| format!("{}\n{}", it.line, it.details));
     text.push('\n');
     text.push_str(traffic);
@@ -119,7 +120,8 @@ fn kv_network(lines: &BTreeMap<NodeName, String>) -> String {
 
 /// Redraws the overview at each update from the agent.
 pub(crate) async fn top(agent: Agent) -> Result<(), Failure> {
-    let (client, stop) = (agent.client()?, signals::stop_on_signals()?);
+    let client = agent.client()?;
+    let stop = signals::stop_on_signals()?;
     let mut events = with_timeout(client.events("/v1/mesh/stream")).await?;
     let mut event_timeout = REQUEST_TIMEOUT;
     loop {
@@ -172,7 +174,8 @@ pub(crate) async fn paths(flags: QueryFlags) -> Result<(), Failure> {
     let assumed = assumed.unwrap_or_default().assumed_gbps;
     paths.sort_by_key(|path| std::cmp::Reverse((path.health.state, path.overridden.is_some())));
     let rows = paths.iter().map(|detail| {
-        let (path, state) = (&detail.path, detail.health.state);
+        let path = &detail.path;
+        let state = detail.health.state;
         let doubt = detail.doubt.map(|doubt| format!(", {doubt}")).unwrap_or_default();
         let is_assumed = detail.gbps == 0.0
             || assumed.get(&path.source).and_then(|rails| rails.get(&path.rail)) == Some(&detail.gbps);

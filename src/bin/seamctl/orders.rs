@@ -219,7 +219,8 @@ struct Drained<'a, T> {
 
 impl Drain {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let (client, json) = (self.flags.agent.client()?, self.flags.json);
+        let client = self.flags.agent.client()?;
+        let json = self.flags.json;
         let Some(host) = self.host else {
             let done: Done = client.post_empty("/v1/drain").await?;
             if !json {

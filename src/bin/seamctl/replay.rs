@@ -142,7 +142,8 @@ impl Replay {
             None => Settings::of(self.profile.unwrap_or_default()),
             Some(rules) => Settings { thresholds: rules.policy.thresholds, ..Settings::of(rules.profile) },
         };
-        let (rivals_see, seed) = (self.rivals_see(), self.seed());
+        let rivals_see = self.rivals_see();
+        let seed = self.seed();
         Settings { policies: self.policies.clone(), rivals_see, seed, ..decided }
     }
 
@@ -243,7 +244,8 @@ fn result(summary: &Summary) -> Option<String> {
         let rows = summary.policy_metrics.iter().filter(move |(policy, _)| (*policy == Policy::Seam) == is_seam);
         rows.filter_map(|(_, metrics)| metrics.strict_healthy_pct)
     };
-    let (seam, strict) = (shares(true).next()?, count(summary.strict_requests as usize, "strict request"));
+    let seam = shares(true).next()?;
+    let strict = count(summary.strict_requests as usize, "strict request");
     let baselines = match shares(false).reduce(f64::min).zip(shares(false).reduce(f64::max)) {
         Some((least, most)) if least < most => format!(", against {least:.1} to {most:.1} % without it"),
         Some((all, _)) => format!(", against {all:.1} % without it"),

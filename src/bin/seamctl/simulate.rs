@@ -154,7 +154,8 @@ fn decisions(summary: &Summary) -> String {
 
 /// Formats a number with at least 2 decimals.
 fn number(value: f64) -> String {
-    let (short, long) = (format!("{value:.2}"), format!("{value:.4}"));
+    let short = format!("{value:.2}");
+    let long = format!("{value:.4}");
     if long.trim_end_matches('0') == short.trim_end_matches('0') { short } else { long }
 }
 

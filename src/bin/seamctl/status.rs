@@ -73,7 +73,8 @@ async fn show(flags: QueryFlags) -> Result<(), Failure> {
     let (mesh, traffic) = tokio::join!(with_timeout(client.get::<Diagnosed>("/v1/mesh")), traffic(&client));
     let mesh = mesh.ok();
     let (first, mut problems) = mesh.as_ref().map(Diagnosed::findings).unwrap_or_default();
-    let (mut cause, mut below) = (String::new(), String::new());
+    let mut cause = String::new();
+    let mut below = String::new();
     match first {
         Some(first) if first.level != Level::Notice && engines.iter().any(takes_requests) => {
             cause = format!(" {}.", first.line);

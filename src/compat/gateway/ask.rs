@@ -103,7 +103,8 @@ impl Ask {
     fn of(route: Route, request: Request) -> Self {
         let RequestProfile { model, tokens, unsplittable, features, blocks, .. } = request.demand.clone();
         let unsplittable = unsplittable.or(features.intersection(NEVER_SPLIT).first().map(Unsplittable::Feature));
-        let (model, whole) = (model.as_deref().map(str::to_owned), unsplittable.map(Unsplittable::as_str));
+        let model = model.as_deref().map(str::to_owned);
+        let whole = unsplittable.map(Unsplittable::as_str);
         Self { route, model, tokens, whole, blocks, fetches: request.demand.fetches_media, request }
     }
 

@@ -49,8 +49,10 @@ impl Fleet {
     }
 
     pub fn card(&mut self, now: Mono, node: &NodeName, mut card: Card) {
-        let (status, credentials) = (card.status(), card.credentials());
-        let (name, agent) = (node.clone(), Some(node.clone()));
+        let status = card.status();
+        let credentials = card.credentials();
+        let name = node.clone();
+        let agent = Some(node.clone());
         self.real.update(
             now,
             StatusUpdate { name, agent, address: Address::default(), status, poll_began: None, age_ms: 0, credentials },

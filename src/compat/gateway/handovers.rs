@@ -123,8 +123,8 @@ impl Finished {
             (fetch_ms - step_ms).max(0.0)
         };
         let step_ms = load.token_time_ms.unwrap_or(0.0);
-        let (least_ms, most_ms) =
-            (without(step_ms * TOKEN_TIME_UNCERTAINTY), without(step_ms / TOKEN_TIME_UNCERTAINTY));
+        let least_ms = without(step_ms * TOKEN_TIME_UNCERTAINTY);
+        let most_ms = without(step_ms / TOKEN_TIME_UNCERTAINTY);
         Some(Handover { least_ms, most_ms, bytes, new_bytes, beside_bytes })
     }
 }

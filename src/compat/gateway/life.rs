@@ -25,7 +25,8 @@ impl Rules {
 
     fn real(self) -> routing::Rules {
         let Self { local, local_below_tokens, wait_ms } = self;
-        let (poison_ttl_ms, new_conversation_wait_ms) = (0, 0);
+        let poison_ttl_ms = 0;
+        let new_conversation_wait_ms = 0;
         routing::Rules {
             local,
             local_below_tokens,

@@ -41,7 +41,8 @@ fn member(node: &NodeName, role: Role, state: &str) -> MemberLine {
 /// An engine with the report that an agent would give of it, apart from the progress of a drain.
 pub(crate) fn as_member(engine: &EngineView, now_ms: u64) -> (MemberLine, Report) {
     let sum = |of: fn(&RankView) -> u64| engine.ranks.iter().map(of).fold(0, u64::saturating_add);
-    let (kv_tokens, max_sessions) = (sum(|rank| rank.kv_tokens), sum(|rank| rank.max_sessions.into()) as u32);
+    let kv_tokens = sum(|rank| rank.kv_tokens);
+    let max_sessions = sum(|rank| rank.max_sessions.into()) as u32;
     let report = Report {
         now_ms,
         engine: Some(engine.into()),

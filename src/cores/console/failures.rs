@@ -59,7 +59,8 @@ impl Failures {
     pub(crate) fn diagnose<'a>(gateways: impl IntoIterator<Item = (&'a NodeName, &'a Failures)>) -> Option<Diagnosis> {
         let failing: Vec<_> = gateways.into_iter().filter(|(_, it)| it.failed > 0).collect();
         let sum = |of: fn(&Failures) -> u64| failing.iter().map(|(_, it)| of(it)).fold(0, u64::saturating_add);
-        let (failed, requests) = (sum(|it| it.failed), sum(|it| it.requests));
+        let failed = sum(|it| it.failed);
+        let requests = sum(|it| it.requests);
         let last = failing.iter().filter_map(|(_, it)| it.last.as_ref()).min_by_key(|last| last.age_ms);
         let error = last.map(|last| format!("last error: {}", last.error)).unwrap_or_default();
         let next = match last.map(|last| &last.request_id) {
@@ -67,7 +68,8 @@ impl Failures {
             Some(None) => "see the gateway's log".to_owned(),
             None => "run seamctl explain with the x-request-id of a failed request".to_owned(),
         };
-        let (all, gateways) = (counted(requests, "request"), names(failing.iter().map(|(node, _)| node)));
+        let all = counted(requests, "request");
+        let gateways = names(failing.iter().map(|(node, _)| node));
         if failed == 0 {
             return None;
         }

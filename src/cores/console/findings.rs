@@ -230,7 +230,8 @@ impl<'a> Findings<'a> {
 
     /// Adds what the members have diagnosed themselves, unless another member or a host's condition says the same.
     fn diagnoses(&mut self) {
-        let (evidence, mut seen) = (self.evidence, BTreeSet::new());
+        let evidence = self.evidence;
+        let mut seen = BTreeSet::new();
         let known = self.all.len();
         // Of several members' diagnoses with the same line, a critical one is kept.
         let mut diagnoses = Vec::from_iter(&evidence.diagnoses);
@@ -274,8 +275,8 @@ impl<'a> Findings<'a> {
     fn host(&mut self, host: &Host) {
         let Host { node, words, .. } = host;
         let about = |topic, line: String| Diagnosis::new(topic, line).blaming([node]);
-        let (of_engine, of_host) =
-            (about(Topic::Host, format!("{node}: {words}")), about(Topic::Host, format!("{node} is {words}")));
+        let of_engine = about(Topic::Host, format!("{node}: {words}"));
+        let of_host = about(Topic::Host, format!("{node} is {words}"));
 
         match host.condition {
             Condition::Ready | Condition::Full => {}
@@ -337,7 +338,8 @@ impl<'a> Findings<'a> {
     fn agents(&mut self, reports: &BTreeMap<&NodeName, &Report>) {
         let which =
             |is: fn(&Report) -> bool| Vec::from_iter(reports.iter().filter(|(_, it)| is(it)).map(|(node, _)| *node));
-        let (frozen, dropping) = (which(|it| it.frozen), which(|it| it.traffic.dropped > 0));
+        let frozen = which(|it| it.frozen);
+        let dropping = which(|it| it.traffic.dropped > 0);
         if !frozen.is_empty() {
             let line = format!("{}: the agent stalls too often to measure path latency", names(&frozen));
             let found = Diagnosis::new(Topic::Agent, line).with_advice("give it more CPU");

@@ -61,7 +61,8 @@ impl OrderRequest {
     /// A field is missing, out of range, or does not apply to the action.
     pub fn order(&self, by: &NodeName, now: Now, ttl_ms: Option<u64>, book: &Book) -> Result<Order, BadOrder> {
         let bad = |field, detail: String| Err(BadOrder { field, detail });
-        let (end, reason) = (self.action.end(), self.reason.trim());
+        let end = self.action.end();
+        let reason = self.reason.trim();
         let (host, to, rail) = match (end, &self.host, &self.path) {
             (Action::Unknown, ..) => return bad("action", format!("found an unknown action, allowed {ACTIONS}")),
             (Action::PutBack, None, Some(path)) => {
@@ -83,7 +84,8 @@ impl OrderRequest {
         {
             return bad("class", format!("found {class}, allowed only with observe, advise, enforce or normal"));
         }
-        let (length, min_length) = (reason.chars().count(), usize::from(!self.action.is_end()));
+        let length = reason.chars().count();
+        let min_length = usize::from(!self.action.is_end());
         if !(min_length..=MAX_REASON).contains(&length) {
             return bad("reason", format!("found {length} characters, allowed {min_length} to {MAX_REASON}"));
         }
@@ -197,7 +199,8 @@ impl OrderLine {
     /// The line for an order that expires in `left_ms` milliseconds.
     #[must_use]
     pub fn of(order: &Order, now_ms: u64, left_ms: u64) -> Self {
-        let (until_ms, path) = (now_ms.saturating_add(left_ms), order.path());
+        let until_ms = now_ms.saturating_add(left_ms);
+        let path = order.path();
         let text = match order.action.is_end() {
             true => order.to_string(),
             false => format!("{order} until {}", when(until_ms, now_ms)),

@@ -126,7 +126,8 @@ impl Overview {
         mut history: Vec<Happening>,
     ) -> (Self, Vec<Diagnosis>) {
         members.sort_by(|one, other| one.0.node.cmp(&other.0.node));
-        let (mut rows, mut traffic) = (Vec::new(), Traffic::default());
+        let mut rows = Vec::new();
+        let mut traffic = Traffic::default();
         for (member, heard) in &mut members {
             let Heard::Report(report) = heard else { continue };
             **report = std::mem::take(&mut **report).shifted_to_clock(now_ms);
@@ -242,7 +243,8 @@ impl Overview {
             format!("{NOT_SEAM}{}{caveat}", took.unwrap_or_default())
         });
         let decodes = || self.hosts.iter().filter(|host| host.is(Role::Decode));
-        let (taking, all) = (decodes().filter(|host| host.takes_work()).count(), decodes().count());
+        let taking = decodes().filter(|host| host.takes_work()).count();
+        let all = decodes().count();
         let has_cause = findings.iter().any(|(it, _)| it.topic == Topic::Output);
         let is_refusal =
             |topic| matches!(topic, Topic::PathScoring | Topic::Admission) || topic == Topic::Failures && !has_cause;
@@ -293,7 +295,8 @@ impl Overview {
 fn last_hour(mut history: Vec<Happening>, now_ms: u64) -> Vec<Happening> {
     history.sort_by(|one, other| other.cmp(one));
     history.dedup();
-    let (mut paths, mut others) = (0, 0);
+    let mut paths = 0;
+    let mut others = 0;
     history.retain(|one| {
         let shown = if one.kind == Kind::Path { &mut paths } else { &mut others };
         *shown += 1;

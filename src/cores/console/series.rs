@@ -46,7 +46,8 @@ impl Histogram {
 
     /// The duration that this share of all does not exceed, in milliseconds; `None` if there are none.
     pub(super) fn quantile(&self, share: f64) -> Option<f64> {
-        let (total, mut below) = (self.0.iter().map(|(_, count)| f64::from(*count)).sum::<f64>(), 0.0);
+        let total = self.0.iter().map(|(_, count)| f64::from(*count)).sum::<f64>();
+        let mut below = 0.0;
         let (bucket, _) = self.0.iter().find(|(_, count)| {
             below += f64::from(*count);
             below >= share * total
@@ -190,7 +191,8 @@ mod tests {
 
     #[test]
     fn memory_is_bounded_in_time_and_in_models_and_no_request_is_lost() {
-        let (mut series, day_ms) = (Series::default(), 24 * HISTORY_MS);
+        let mut series = Series::default();
+        let day_ms = 24 * HISTORY_MS;
         (0..day_ms).step_by(1_000).for_each(|now_ms| _ = series.count(now_ms, "a", |_| {}));
         assert_eq!(series.0.len() as u64, HISTORY_MS / INTERVAL_MS + 1);
         // The clock is set back.

@@ -258,7 +258,8 @@ fn the_latest_order_wins_and_a_replaced_one_does_not_return() {
 
 #[test]
 fn a_partitioned_host_learns_that_an_expired_order_replaced_its_own() {
-    let (mut mesh, mut cut_off) = (Book::default(), Book::default());
+    let mut mesh = Book::default();
+    let mut cut_off = Book::default();
     let week = give(&mut mesh, 0, json!({"action": "advise", "reason": "r"}), Some(604_800)).unwrap();
     cut_off.take(at(0).mono, &week, week.for_ms);
     give(&mut mesh, 1, json!({"action": "enforce", "reason": "r"}), Some(600)).unwrap();
@@ -333,7 +334,9 @@ fn orders() -> impl Strategy<Value = Vec<Order>> {
     let class = prop::option::of(Just("batch".parse().unwrap()));
     prop::collection::vec((action, host, class, 1..10_u64), 1..7).prop_map(|all| {
         let order = |((action, host, class, seconds), given_ms)| {
-            let (reason, by, for_ms) = (String::new(), node("g0"), seconds * 1_000_u64);
+            let reason = String::new();
+            let by = node("g0");
+            let for_ms = seconds * 1_000_u64;
             Order {
                 action,
                 host,

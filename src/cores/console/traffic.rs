@@ -198,7 +198,9 @@ impl MeshTraffic {
         not_asked: Vec<NodeName>,
     ) -> Self {
         let (mut steps, mut models) = (BTreeMap::<u64, Counts>::new(), BTreeMap::<String, Counts>::new());
-        let (mut engines, mut ranked, mut gateways) = (BTreeMap::new(), Vec::new(), Vec::new());
+        let mut engines = BTreeMap::new();
+        let mut ranked = Vec::new();
+        let mut gateways = Vec::new();
         for (gateway, traffic) in responses {
             gateways.push(gateway);
             traffic.steps.iter().for_each(|(start, counts)| steps.entry(*start).or_default().add_concurrent(counts));

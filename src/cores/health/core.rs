@@ -166,7 +166,8 @@ impl HealthCore {
             out.extend(self.stall.record(now, is_late).map(Output::Frozen));
         }
         let thresholds = &self.settings.thresholds;
-        let (from, due) = (tracked.track.state(), tracked.track.canary_due());
+        let from = tracked.track.state();
+        let due = tracked.track.canary_due();
         let mut result = match validated {
             Ok(_) if self.stall.frozen() && sample.outcome != SampleOutcome::Ok => Err(Discard::Frozen),
             Ok(mut measured) => {

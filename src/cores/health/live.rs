@@ -185,7 +185,8 @@ impl MeshTrack {
         is_frozen: bool,
         mut result: Result<PathHealth, Discard>,
     ) -> Result<PathHealth, Discard> {
-        let (thresholds, taken) = (&settings.thresholds, probe.ended(now));
+        let thresholds = &settings.thresholds;
+        let taken = probe.ended(now);
         if !(matches!(result, Ok(_) | Err(Discard::Late | Discard::Frozen)) && self.silence.advance_to(taken)) {
             return result;
         }

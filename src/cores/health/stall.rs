@@ -50,7 +50,8 @@ impl Stall {
     /// period only if it exceeds `tolerated_ms` and is at least half of the sample's duration. That excludes the many
     /// short delays that add up during a long sample, such as a lost probe.
     pub(super) fn late_ms(&mut self, now: Mono, sample: &Sample, tolerated_ms: f64) -> f64 {
-        let (began, taken) = (sample.began(now), sample.ended(now));
+        let began = sample.began(now);
+        let taken = sample.ended(now);
         let behind_ms = self.behind.min(taken).0.saturating_sub(began.max(self.behind_since).0) as f64 / 1e6;
         let was_stalled = sample.late_ms > tolerated_ms && sample.late_ms * 2.0 >= sample.elapsed_ms;
         if sample.late_ms.is_finite() && was_stalled {
@@ -68,7 +69,8 @@ impl Stall {
         }
         self.newest.push_back((now, late));
         self.newest.retain(|(at, _)| now.ms_since(*at) < STALL_WINDOW_MS);
-        let (all, late) = (self.newest.len(), self.newest.iter().filter(|(_, late)| *late).count());
+        let all = self.newest.len();
+        let late = self.newest.iter().filter(|(_, late)| *late).count();
         let frozen = if self.frozen { late * 2 >= all } else { all >= MIN_STALL_SAMPLES && late * 2 > all };
         (frozen != std::mem::replace(&mut self.frozen, frozen)).then_some(frozen)
     }

@@ -62,8 +62,10 @@ impl Window {
 impl WindowStats {
     /// Computes the statistics of at most [`WINDOW_SAMPLES`] (latency, drop rate) pairs.
     pub(super) fn of(samples: impl Iterator<Item = (f64, f64)> + Clone) -> Self {
-        let (mut largest, mut second) = (f64::NEG_INFINITY, f64::NEG_INFINITY);
-        let (mut latency_sum, mut drop_sum) = (0.0, 0.0);
+        let mut largest = f64::NEG_INFINITY;
+        let mut second = f64::NEG_INFINITY;
+        let mut latency_sum = 0.0;
+        let mut drop_sum = 0.0;
         let mut sample_count = 0u32;
         for (latency_ms, drop_rate) in samples.clone() {
             sample_count += 1;

@@ -33,7 +33,8 @@ impl Headroom {
                     ..self.host_record.clone()
                 };
                 self.publish(host_record, out);
-                let (node, generation) = (self.node.clone(), self.generation);
+                let node = self.node.clone();
+                let generation = self.generation;
                 let own = policy::Input::Load { node, generation, record: record.clone() };
                 out.push(Step::Tell(Told::Policy(own)));
                 out.push(Step::Tell(Told::Mesh(mesh::Input::PublishLoad(record))));
@@ -56,7 +57,9 @@ impl Headroom {
             out.push(Step::Tell(Told::Mesh(mesh::Input::PublishHost(self.host_record.clone()))));
         }
         if changed {
-            let (node, generation, record) = (self.node.clone(), self.generation, self.host_record.clone());
+            let node = self.node.clone();
+            let generation = self.generation;
+            let record = self.host_record.clone();
             out.push(Step::Tell(Told::Policy(policy::Input::Host { node, generation, record })));
         }
     }

@@ -241,7 +241,8 @@ impl Prober {
                 break;
             }
             path.due = jittered(now, self.rates.spacing_ms(path), &mut self.rng);
-            let (bytes, deadline_ms) = (self.rates.payload_bytes, self.rates.deadline_ms());
+            let bytes = self.rates.payload_bytes;
+            let deadline_ms = self.rates.deadline_ms();
             let sent = path.send(SampleKind::Probe, bytes, deadline_ms, &mut self.sent, self.limits, now);
             self.probes.take(sent.iter().len() as f64);
             found.extend(sent);
@@ -288,7 +289,9 @@ impl Prober {
     /// count towards the `min_samples` that a new path needs.
     pub fn measured_otherwise(&mut self, probe: &Probe, round_trip_ms: f64, at: Mono) -> Option<Probed> {
         self.paths.get_mut(&probe.path.id)?.small.take_if(|number| *number == probe.number)?;
-        let (ended, elapsed_ms, late_ms) = (Ended::Landed, round_trip_ms, 0.0);
+        let ended = Ended::Landed;
+        let elapsed_ms = round_trip_ms;
+        let late_ms = 0.0;
         let measured = Measured { ended, elapsed_ms, bytes: 0, shared_here: 0, shared_there: 0, late_ms, at };
         Some(Probed { path: probe.path.id.clone(), kind: SampleKind::Probe, first: false, measured })
     }
@@ -358,7 +361,8 @@ impl ProbedPath {
             self.bulk_sent = at;
             limits.map(|limits| self.bandwidth.expected(limits, wire_ms))
         };
-        let (path, warm) = (self.spec.clone(), self.responses > 0);
+        let path = self.spec.clone();
+        let warm = self.responses > 0;
         Some(Probe { path, kind, bytes, deadline_ms, warm, expected, number: *sent })
     }
 }

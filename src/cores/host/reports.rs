@@ -67,11 +67,13 @@ mod tests {
     fn publishing_is_rate_limited_except_when_the_last_path_goes() {
         let path: PathId = "p0>d0/r0/quic".parse().unwrap();
         let report = PathReport { path: path.clone(), version: 1, age_ms: 0, health: PathHealth::UNKNOWN };
-        let (from, to) = (PathState::Healthy, PathState::DegradedUsable);
+        let from = PathState::Healthy;
+        let to = PathState::DegradedUsable;
         let changed = Output::Transition { path: path.clone(), from, to };
         let mut reports = Reports::default();
         let mut publishes = |ms, output| {
-            let (now, mut out) = (Now { mono: Mono(0).plus_ms(ms), wall_ms: 0 }, Vec::new());
+            let now = Now { mono: Mono(0).plus_ms(ms), wall_ms: 0 };
+            let mut out = Vec::new();
             reports.health_said(&HealthCore::default(), now, output, &mut out);
             out.iter().any(|step| matches!(step, Step::Tell(Told::Mesh(_))))
         };

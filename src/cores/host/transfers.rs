@@ -93,7 +93,8 @@ impl Tried {
     /// The health sample, or `None` if the path is not at fault or the timeout was too short for any path.
     #[must_use]
     pub fn sample(&self) -> Option<Sample> {
-        let (measured, gbps) = (&self.measured, self.path.bandwidth_gbps);
+        let measured = &self.measured;
+        let gbps = self.path.bandwidth_gbps;
         // The far end's other traffic cannot exceed what the rail carries.
         let carried_bytes = measured.elapsed_ms * gbps * 1e6 / 8.0;
         // The busier end limits the transfer rate.

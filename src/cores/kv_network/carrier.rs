@@ -233,7 +233,8 @@ impl Detector {
             },
             Some(bytes) if bytes == 0 || self.fetched < MIN_BYTES => None,
             Some(_) => {
-                let (rdma, tcp) = (rdma / self.fetched, tcp / self.fetched);
+                let rdma = rdma / self.fetched;
+                let tcp = tcp / self.fetched;
                 // RDMA ports also carry collectives and storage, so a close match of the connections outweighs them.
                 let over_tcp = (0.8..=1.5).contains(&tcp) || tcp >= 0.1 && rdma < 0.95 && !self.lacks_rdma_counters;
                 Some((rdma >= 0.2 && !(over_tcp && tcp >= 0.8), over_tcp))

@@ -87,7 +87,9 @@ impl Link {
 
     /// The link's next train; `None` if its ports have no addresses of one family.
     pub(super) fn train(&self, id: u64) -> Option<Train> {
-        let (from, to, listener) = (self.own.address()?, self.theirs.address()?, self.theirs.listener?);
+        let from = self.own.address()?;
+        let to = self.theirs.address()?;
+        let listener = self.theirs.listener?;
         if from.is_ipv4() != to.is_ipv4() {
             return None;
         }
@@ -387,7 +389,8 @@ impl Links {
 
 /// Whether at least two links are bad, and over two thirds of those that are measured.
 fn are_mostly_bad(links: &mut dyn Iterator<Item = &Link>, is_bad: &dyn Fn(&Link) -> bool) -> bool {
-    let (mut bad, mut good) = (0, 0);
+    let mut bad = 0;
+    let mut good = 0;
     for link in links {
         if is_bad(link) {
             bad += 1;

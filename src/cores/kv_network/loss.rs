@@ -245,7 +245,8 @@ impl LossTrack {
     }
 
     fn partial_loss(&self) -> Option<Fault> {
-        let (limit_us, is_busy) = (self.queue_limit_us(), self.is_busy());
+        let limit_us = self.queue_limit_us();
+        let is_busy = self.is_busy();
         // No queue singles out flows, so all trains count for that.
         let all = Tally::of(&mut self.judged.iter().rev().filter(|train| !train.is_all_lost()));
         if let Some(flows) = all.bad_flows() {
@@ -284,7 +285,8 @@ impl Tally {
     /// The number of flows that have nearly all of the loss, if chance cannot explain that.
     fn bad_flows(&self) -> Option<u32> {
         let bad = self.of_flows.into_iter().filter(|lost| *lost > 1);
-        let (flows, lost) = (bad.clone().count() as u32, bad.sum::<u32>());
+        let flows = bad.clone().count() as u32;
+        let lost = bad.sum::<u32>();
         let elsewhere = self.of_flows.iter().sum::<u32>() - lost;
         let chance = libm::pow(f64::from(flows) / f64::from(FLOWS), lost.into());
         if chance < MAX_CHANCE && elsewhere <= 1 { Some(flows) } else { None }

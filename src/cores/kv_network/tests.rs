@@ -100,7 +100,9 @@ impl Lab {
 
     /// Returns the causes that any link has had in that time.
     fn run(&mut self, seconds: u64, network: Network<'_>) -> Vec<Cause> {
-        let (end, mut review_at, mut seen) = (self.now.plus_ms(seconds * 1_000), self.now, Vec::new());
+        let end = self.now.plus_ms(seconds * 1_000);
+        let mut review_at = self.now;
+        let mut seen = Vec::new();
         while self.now < end {
             self.now = self.now.plus_ms(self.links.turn_interval_ms(BUDGET_PER_S));
             if self.now >= review_at {
@@ -150,7 +152,8 @@ impl Lab {
 fn random_loss_is_found_in_time_and_stays_until_it_ends() {
     for (loss, within_s) in [(0.4, 4), (0.05, 5), (0.01, 30)] {
         for seed in 0..20 {
-            let (mut lab, network) = (Lab::warm(1, seed), losing(|it| it.chance < loss));
+            let mut lab = Lab::warm(1, seed);
+            let network = losing(|it| it.chance < loss);
             assert_eq!(lab.run(within_s, &network), [Cause::Loss], "{loss}, seed {seed}");
             for _ in 0..40 {
                 lab.run(1, &network);

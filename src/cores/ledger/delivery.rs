@@ -91,7 +91,8 @@ impl Ledger {
                 return Err(OpenRefusal::Stage { lease: lease.clone(), stage });
             }
         }
-        let (granted, found) = (held.lease.kv_bytes, landed.bytes);
+        let granted = held.lease.kv_bytes;
+        let found = landed.bytes;
         if found == 0 || found > granted {
             return Err(OpenRefusal::Size { lease: lease.clone(), granted, found });
         }

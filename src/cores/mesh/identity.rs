@@ -63,7 +63,8 @@ pub(crate) fn key_of(
     certificate: &[u8],
     wall_ms: u64,
 ) -> Option<PublicKey> {
-    let (mut cas, mut rest) = (Vec::new(), ca_der);
+    let mut cas = Vec::new();
+    let mut rest = ca_der;
     while !rest.is_empty() {
         let (ca, after) = split_certificate(rest);
         cas.push(CertificateDer::from(ca));

@@ -51,8 +51,8 @@ pub fn of_port(nic: &Nic, all: &[Nic], engine: EngineLayout<'_>) -> Vec<u16> {
 fn uses(engine: EngineLayout<'_>, rank: u16, nic: &Nic, all: &[Nic], ordinals: usize) -> bool {
     let EngineLayout { listed, ranks, is_only_engine } = engine;
     if !listed.is_empty() {
-        let (first, end) =
-            (usize::from(rank) * listed.len() / ranks, ((usize::from(rank) + 1) * listed.len()).div_ceil(ranks));
+        let first = usize::from(rank) * listed.len() / ranks;
+        let end = ((usize::from(rank) + 1) * listed.len()).div_ceil(ranks);
         return listed.get(first..end).is_some_and(|own| own.contains(&nic.name));
     }
     if all.iter().all(|nic| nic.gpus.is_empty()) {

@@ -61,7 +61,8 @@ pub(super) fn verdict_on(
     }
     let health = &candidate.health;
     if load.hard_saturated && !is_full_report_stale(candidate, demand.full_for_ms) {
-        let (active, max) = (f64::from(load.active_sessions), f64::from(load.max_capacity));
+        let active = f64::from(load.active_sessions);
+        let max = f64::from(load.max_capacity);
         return Verdict::compared(Reason::RejectedCapacity, active, max);
     }
     let unknown = rules.live.and_then(|live| live.unknown(candidate));
@@ -105,7 +106,8 @@ pub(super) fn verdict_on(
 
 /// Returns the verdict on a path whose state admits no traffic.
 fn refused_state(rules: &Rules<'_>, candidate: &Candidate) -> Verdict {
-    let (severity, limit) = (candidate.health.state.severity(), PathState::DegradedRestricted.severity());
+    let severity = candidate.health.state.severity();
+    let limit = PathState::DegradedRestricted.severity();
     if candidate.overridden {
         return Verdict::compared(Reason::RejectedOverride, severity, limit);
     }

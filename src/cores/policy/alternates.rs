@@ -49,7 +49,8 @@ impl Availability {
     pub(super) fn among(rules: &Rules<'_>, candidates: &[Candidate]) -> Self {
         let others = u32::try_from(candidates.len().saturating_sub(1)).unwrap_or(u32::MAX);
         let is_blackout = rules.live.is_some_and(|live| live.blackout(candidates));
-        let (mut members, mut available) = (Vec::with_capacity(candidates.len()), 0);
+        let mut members = Vec::with_capacity(candidates.len());
+        let mut available = 0;
         let mut domains = rules.live.map(|_| FailureDomains::among(candidates));
         for (index, candidate) in (0..EMPTY_SLOT).zip(candidates) {
             let first = domains.as_mut().map_or(index, |domains| domains.first_in_domain(index, candidate));
@@ -96,7 +97,8 @@ impl<'a> FailureDomains<'a> {
 
     /// Returns the index of the first candidate in the failure domain of `candidate`. Call it in order of `index`.
     fn first_in_domain(&mut self, index: u32, candidate: &Candidate) -> u32 {
-        let (name, mask) = (failure_domain(candidate), self.slots.len() - 1);
+        let name = failure_domain(candidate);
+        let mask = self.slots.len() - 1;
         let mut hasher = FixedState::default().build_hasher();
         hasher.write(name.as_bytes());
         let mut at = hasher.finish() as usize;

@@ -118,7 +118,8 @@ pub(super) fn choose(
     record: &mut DecisionRecord,
 ) -> Option<Vec<PathId>> {
     let chosen = decision.choice.chosen?;
-    let (healthy, verdict) = (candidates.get(chosen)?, decision.assessments.get(chosen)?.verdict.code);
+    let healthy = candidates.get(chosen)?;
+    let verdict = decision.assessments.get(chosen)?.verdict.code;
     let band = |candidate: &Candidate| banded(candidate.health.gfs, GFS_BAND);
     let mut contenders = Vec::new();
     for (index, (candidate, assessment)) in candidates.iter().zip(&decision.assessments).enumerate() {
@@ -128,7 +129,8 @@ pub(super) fn choose(
             && candidate.health.state == healthy.health.state
             && assessment.verdict.code == verdict
         {
-            let (cost_ms, is_equal) = (costs.of(&path.destination), band(candidate) == band(healthy));
+            let cost_ms = costs.of(&path.destination);
+            let is_equal = band(candidate) == band(healthy);
             contenders.push(Contender { index, path, rank, cost_ms, is_equal });
         }
     }

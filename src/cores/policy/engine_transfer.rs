@@ -45,13 +45,16 @@ impl Judged {
         mut candidate: Candidate,
         (estimate, alternates): (PathEstimate, Alternates),
     ) -> Self {
-        let (rules, demand) = (Rules::of(Profile::Mesh, terms.thresholds), Demand::of(terms));
+        let rules = Rules::of(Profile::Mesh, terms.thresholds);
+        let demand = Demand::of(terms);
         if let Some(transfers) = &estimate.health {
             candidate.health =
                 PathHealth { sample_count: transfers.sample_count, ..candidate.health.shown_with(transfers) };
         }
         candidate.predicted_ms = if estimate.unavailable.is_none() { Some(estimate.predicted_ms.into()) } else { None };
-        let (health, capacity, load) = (&candidate.health, candidate.capacity, Load::of(&candidate.capacity));
+        let health = &candidate.health;
+        let capacity = candidate.capacity;
+        let load = Load::of(&candidate.capacity);
         // The gateway has routed by its own score of a gray path, so the record shows that one.
         let prs = match estimate.risk {
             Some(risk) => risk * limits.criticality,
@@ -105,7 +108,8 @@ impl<'a> EngineTransfer<'a> {
             candidate.barred = estimate.unavailable.map(Unavailable::verdict).or(candidate.barred);
             ignore_noise(candidate);
         }
-        let (rules, demand) = (Rules::of(terms.profile, terms.thresholds), Demand::of(terms));
+        let rules = Rules::of(terms.profile, terms.thresholds);
+        let demand = Demand::of(terms);
         let availability = Availability::among(&rules, candidates);
         let judge = |(at, (candidate, estimate)): (usize, (&Candidate, PathEstimate))| {
             let mut it =
@@ -167,7 +171,8 @@ fn conclude(record: &mut DecisionRecord, limits: Limits, all: &[Judged], asked: 
     // The released schema has one field for the limit on the tail, which holds the one that was applied.
     Arc::make_mut(&mut record.workload).latency_sla_ms = limits.transfer_sla_ms;
     let best = record.candidates.iter().zip(all).find(|(it, _)| it.chosen).map(|(_, it)| it);
-    let (tolerated, best_ms) = (best.filter(|it| it.kind() == Kind::Tolerated), best.and_then(Judged::cost_ms));
+    let tolerated = best.filter(|it| it.kind() == Kind::Tolerated);
+    let best_ms = best.and_then(Judged::cost_ms);
     let mut is_rerouted = false;
     for (candidate, it) in record.candidates.iter_mut().zip(all) {
         if !candidate.admissible

@@ -85,7 +85,8 @@ pub(crate) fn conclusion(record: &DecisionRecord) -> String {
             many => format!("nothing was chosen: none of {many} is admissible for class {}", record.workload.name),
         };
     };
-    let (name, spared) = (name(record, chosen), spared(record).unwrap_or_default());
+    let name = name(record, chosen);
+    let spared = spared(record).unwrap_or_default();
     let why = match record.outcome {
         _ if record.id.is_of_gateway() && record.policy != "seam" => {
             format!("the policy {} ignores the health of paths", record.policy)
@@ -258,7 +259,8 @@ fn tolerated_limit(record: &DecisionRecord, candidate: &CandidateRecord) -> Stri
 /// Describes why the candidate ranks behind `best`, with the numbers compared.
 fn why_behind(skipped: Skipped, candidate: &CandidateRecord, best: Option<&CandidateRecord>) -> String {
     let Some(best) = best else { return skipped.to_string() };
-    let (cost_ms, best_ms) = (cost_text::recorded_cost_ms(candidate), cost_text::recorded_cost_ms(best));
+    let cost_ms = cost_text::recorded_cost_ms(candidate);
+    let best_ms = cost_text::recorded_cost_ms(best);
     if let (Skipped::SlowerQuote, Some(cost_ms), Some(best_ms)) = (skipped, cost_ms, best_ms)
         && cost_ms > best_ms
     {

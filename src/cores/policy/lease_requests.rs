@@ -209,8 +209,9 @@ impl Policy {
                 } else if kept.token_time_ms.or(released.token_time_ms).is_some()
                     && !asking.draft.is_fuller(&released.path)
                 {
-                    let (sessions, its_ms, kept_ms) =
-                        (released.sessions, released.cost_ms(&kept), kept.cost_ms(&released));
+                    let sessions = released.sessions;
+                    let its_ms = released.cost_ms(&kept);
+                    let kept_ms = kept.cost_ms(&released);
                     let why = format!(
                         "its quote promised {its_ms:.2} ms ≥ {kept_ms:.2} ms, \
                          with a token for each session ({sessions})"

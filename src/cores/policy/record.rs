@@ -352,7 +352,8 @@ impl CandidateRecord {
     #[inline]
     pub(super) fn unranked(candidate: &Candidate, assessment: &Assessment) -> Self {
         let health = &candidate.health;
-        let (target, risk_group) = (Arc::clone(&candidate.target), candidate.risk_group.clone());
+        let target = Arc::clone(&candidate.target);
+        let risk_group = candidate.risk_group.clone();
         Self {
             target,
             path_state: health.state,

@@ -42,7 +42,8 @@ fn exactly(value: f64) -> f64 {
         return 0.0_f64.copysign(value);
     }
     let scaled = u128::from(mantissa) * 10_000;
-    let (whole, rest) = ((scaled >> shift) as u64, scaled & ((1 << shift) - 1));
+    let whole = (scaled >> shift) as u64;
+    let rest = scaled & ((1 << shift) - 1);
     let half = 1_u128 << (shift - 1);
     let up = rest > half || (rest == half && whole & 1 == 1);
     ((whole + u64::from(up)) as f64 / 10_000.0).copysign(value)

@@ -201,7 +201,8 @@ impl Policy {
             if let Some(bar) = entry.bars.iter().find(|bar| bar.matches(candidate)) {
                 candidate.barred = Some(bar.verdict);
             } else if entry.rounds >= self.settings.lease_rounds {
-                let (asked, limit) = (f64::from(entry.rounds), f64::from(self.settings.lease_rounds));
+                let asked = f64::from(entry.rounds);
+                let limit = f64::from(self.settings.lease_rounds);
                 candidate.barred = Some(Verdict::compared(Reason::RejectedLeaseRefused, asked, limit));
             } else if candidate.barred.is_none() {
                 candidate.barred = self.trial_verdict(candidate);

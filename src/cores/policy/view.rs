@@ -379,7 +379,8 @@ impl View {
     /// Returns the component to blame for a path's state, if that can be determined.
     #[must_use]
     pub fn blame(&self, path: &PathId, state: PathState) -> Option<Blame> {
-        let ((degraded_pairs, narrow), (sources, destinations)) = (self.blame_data(), self.witnesses);
+        let (degraded_pairs, narrow) = self.blame_data();
+        let (sources, destinations) = self.witnesses;
         self.limits.blame(path).or_else(|| narrow.blame(path, self.own.rails.len(), destinations)).or_else(|| {
             state.is_degraded().then(|| degraded_pairs.blame(&path.source, &path.destination, sources, destinations))?
         })

@@ -106,7 +106,8 @@ mod tests {
 
     #[test]
     fn the_oldest_entries_are_dropped_and_counted_unless_they_had_aged() {
-        let (mut map, size) = (Recent::default(), GENERATION as u64);
+        let mut map = Recent::default();
+        let size = GENERATION as u64;
         (0..size).for_each(|key| map.insert(Mono(0), key, key));
         map.insert(Mono(0), 0, 7);
         (size..2 * size).for_each(|key| map.insert(Mono(0), key, key));
@@ -118,7 +119,8 @@ mod tests {
 
     #[test]
     fn a_flood_from_one_client_evicts_no_entry_of_another() {
-        let (mut map, size) = (Recent::default(), GENERATION as u64);
+        let mut map = Recent::default();
+        let size = GENERATION as u64;
         map.insert_for(1, Mono(0), 0, 0);
         (1..=4 * size).for_each(|key| map.insert_for(2, Mono(0), key, key));
         assert_eq!([0, size, 3 * size].map(|key| map.get(key)), [Some(0), None, Some(3 * size)]);

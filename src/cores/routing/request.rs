@@ -152,7 +152,8 @@ impl Request {
         if found.len() > MAX_FIELDS {
             return Err(BadBody::Many(found.len()));
         }
-        let (mut fields, mut is_modified) = (Vec::with_capacity(found.len()), false);
+        let mut fields = Vec::with_capacity(found.len());
+        let mut is_modified = false;
         for (name, value) in &found {
             let value = outline.original(value);
             let filtered = without_reserved_members(name, value);
@@ -192,7 +193,8 @@ impl Request {
             _ if params.is_some_and(|params| params.starts_with('[')) => Some(Unsplittable::PromptList),
             _ => options.unsplittable(),
         };
-        let (features, needs_prompt_logprobs) = (options.features(), options.needs_prompt_logprobs());
+        let features = options.features();
+        let needs_prompt_logprobs = options.needs_prompt_logprobs();
         let priority = non_null("priority").and_then(|text| string(text).parse().ok()).unwrap_or(0);
         let mut demand = RequestProfile {
             model,
@@ -258,7 +260,8 @@ impl Request {
 
     /// A request on an auxiliary route whose body is forwarded without being parsed.
     pub(crate) fn opaque(route: Route, body: Bytes) -> Self {
-        let (unsplittable, fingerprint) = (Some(Unsplittable::Route), key_of(&body));
+        let unsplittable = Some(Unsplittable::Route);
+        let fingerprint = key_of(&body);
         Self {
             body,
             fields: Vec::new(),

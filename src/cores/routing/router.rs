@@ -361,7 +361,8 @@ impl Core for Router {
     type Snapshot = Self;
 
     fn step(&mut self, now: Now, input: Input, out: &mut Vec<Output>) {
-        let (Now { mono: now, wall_ms }, fleet) = (now, &mut self.fleet);
+        let Now { mono: now, wall_ms } = now;
+        let fleet = &mut self.fleet;
         (fleet.now, fleet.checks.wall_ms) = (now, wall_ms);
         if now >= self.next_upkeep {
             fleet.expire(now);

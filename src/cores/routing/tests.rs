@@ -336,7 +336,9 @@ fn model(id: &str) -> Model {
 fn decode() -> EngineStatus {
     let load =
         Load { max_sessions: 4, kv_tokens: 100_000, kv_tokens_free: 100_000, bytes_per_token: 10, ..Load::default() };
-    let (kind, roles, models) = ("vllm".to_owned(), vec![Role::Decode], vec![model("m")]);
+    let kind = "vllm".to_owned();
+    let roles = vec![Role::Decode];
+    let models = vec![model("m")];
     EngineStatus { kind, roles, state: State::Up, models, load, ..EngineStatus::default() }
 }
 
@@ -409,7 +411,8 @@ fn always_split() -> Rules {
 }
 
 fn placement(host: &str) -> Placement {
-    let (lease, decision) = (format!("{host}.1.1").parse().ok(), "p0.1.1".parse().ok());
+    let lease = format!("{host}.1.1").parse().ok();
+    let decision = "p0.1.1".parse().ok();
     Placement { node: name(host), lease, decision, why: "admitted".to_owned() }
 }
 

@@ -157,7 +157,8 @@ pub(crate) fn parse_loads(loads: &[u8], metrics: &str) -> Option<(RankMetrics, u
     let number = |load: &Value, field: &str| load.pointer(field).and_then(Value::as_f64).unwrap_or(0.0);
     loads.sort_by(|one, other| number(one, "/dp_rank").total_cmp(&number(other, "/dp_rank")));
     let rank = |load: &Value| {
-        let (capacity, used) = (number(load, "/max_total_num_tokens"), number(load, "/num_used_tokens"));
+        let capacity = number(load, "/max_total_num_tokens");
+        let used = number(load, "/num_used_tokens");
         // SGLang's other queues are already counted as waiting.
         let waiting = number(load, "/num_waiting_reqs") + number(load, "/disaggregation/prefill_inflight_queue_reqs");
         // A decode rank reserves memory for its running requests without counting it as used, so only these queues show
@@ -191,8 +192,8 @@ fn add_counters(ranks: &mut RankMetrics, metrics: &str) {
     const FIRST_TOKENS: &str = "time_to_first_token_seconds_count";
     const HOST_CACHE: &str = "hicache_host_total_tokens";
     const TOKENS_PER_STEP: &str = "spec_accept_length";
-    let (count, names) =
-        (ranks.len() as f64, [TOKEN_SECONDS, TOKENS, BUCKETS, FIRST_TOKENS, HOST_CACHE, TOKENS_PER_STEP]);
+    let count = ranks.len() as f64;
+    let names = [TOKEN_SECONDS, TOKENS, BUCKETS, FIRST_TOKENS, HOST_CACHE, TOKENS_PER_STEP];
     for series in series::select(metrics, "sglang:", |name| names.contains(&name)) {
         let only = series.label("dp_rank").and_then(|id| id.parse::<u32>().ok());
         let value = if only.is_some() { series.value } else { series.value / count };

@@ -69,7 +69,8 @@ fn add_prompt_logprobs(prefill: &Value, decode: &mut Value) -> Option<()> {
     const LOGPROBS: &str = "/choices/0/logprobs";
     // A prompt's first token has no context, and so no logprob.
     let has_prompt = |logprobs: &Value| logprobs.pointer("/token_logprobs/0").is_some_and(Value::is_null);
-    let (from, into) = (prefill.pointer(LOGPROBS).filter(|it| has_prompt(it))?, decode.pointer_mut(LOGPROBS)?);
+    let from = prefill.pointer(LOGPROBS).filter(|it| has_prompt(it))?;
+    let into = decode.pointer_mut(LOGPROBS)?;
     if has_prompt(into) {
         return Some(());
     }

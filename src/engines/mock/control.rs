@@ -19,7 +19,8 @@ const MAX_BODY_BYTES: usize = 128 << 10;
 const ROUTES: &str = "GET and PUT /mock/faults, GET /mock/stats, POST /mock/restart and POST /mock/kill";
 
 pub(super) async fn handle(connection: &Connection, head: &Parts, body: &[u8]) -> Result<Response, ApiError> {
-    let (shared, process) = (&connection.shared, &connection.process);
+    let shared = &connection.shared;
+    let process = &connection.process;
     if body.len() > MAX_BODY_BYTES {
         let message = format!("the body is larger than {MAX_BODY_BYTES} bytes");
         return Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, message));
@@ -64,7 +65,8 @@ pub(super) async fn handle(connection: &Connection, head: &Parts, body: &[u8]) -
 
 /// Replaces the faults of the rank that the body names, or of all ranks.
 fn put_faults(shared: &Shared, mut body: Value) -> Result<(), ApiError> {
-    let (rank, ranks) = (count(&body, "rank", 0)?, shared.options.ranks);
+    let rank = count(&body, "rank", 0)?;
+    let ranks = shared.options.ranks;
     if let Some(rank) = rank.filter(|rank| *rank >= ranks) {
         return Err(ApiError::bad_request(format!("rank: found {rank}, allowed 0 to {}", ranks - 1)));
     }

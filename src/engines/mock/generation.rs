@@ -200,7 +200,8 @@ impl Generation {
 
     /// Waits for a slot in the batch and for all KV blocks that the request will need.
     async fn admit(&mut self) {
-        let (shared, rank) = (&self.connection.shared, &self.rank);
+        let shared = &self.connection.shared;
+        let rank = &self.rank;
         let acquire = |permits: &Arc<Semaphore>, count: usize| Arc::clone(permits).acquire_many_owned(count as u32);
         shared.wait_while(Some(rank), |faults| faults.sleep).await;
         if let Some(limit) = shared.options.max_loras
@@ -221,13 +222,16 @@ impl Generation {
 
     async fn prefill(&mut self) {
         self.admit().await;
-        let (shared, rank, admitted) = (&self.connection.shared, &self.rank, Instant::now());
+        let shared = &self.connection.shared;
+        let rank = &self.rank;
+        let admitted = Instant::now();
         let options = &shared.options;
         let mut queue = rank.prefill_queue.lock().await;
         self.state = rank.running.add(self.request.sequence_count());
         let began = Instant::now();
         self.cached_tokens = self.request.prompts.iter().map(|prompt| rank.cached_tokens(prompt, options)).collect();
-        let (total, cached) = (self.request.prompt_tokens(), self.cached_tokens.iter().sum::<usize>());
+        let total = self.request.prompt_tokens();
+        let cached = self.cached_tokens.iter().sum::<usize>();
         lock(&rank.stats).record_lookup(total, cached);
         let _prefilling = rank.prefilling.add(total - cached);
         // Start when the last prefill was due to end, so that late timers do not add up along the queue.
@@ -266,7 +270,8 @@ impl Generation {
 
     async fn fetch(&mut self, mut source: Source) -> Result<(), ApiError> {
         self.admit().await;
-        let (options, rank) = (&self.connection.shared.options, &self.rank);
+        let options = &self.connection.shared.options;
+        let rank = &self.rank;
         lock(&rank.stats).histograms.queue.observe(self.arrived.elapsed().as_secs_f64(), 1);
         let fetching = rank.fetching.add(self.request.sequence_count());
         let faults = self.connection.shared.faults_of(rank);
@@ -310,11 +315,13 @@ impl Generation {
     /// Records every step but the last in the metrics while it waits. Returns how many steps it has recorded, and until
     /// when.
     async fn decode_steps(&mut self, count: usize) -> (usize, Instant) {
-        let (mut recorded, mut since) = (0, Instant::now());
+        let mut recorded = 0;
+        let mut since = Instant::now();
         let mut from = self.due + self.due.elapsed().saturating_sub(MAX_CATCH_UP);
         let mut steps = count as f64;
         let due = loop {
-            let (batch, prefill) = (self.rank.running.changed(), self.rank.prefilling.changed());
+            let batch = self.rank.running.changed();
+            let prefill = self.rank.prefilling.changed();
             let step = self.step_time();
             let due = from + scaled(step, steps);
             if count == 1 || due <= Instant::now() {
@@ -349,7 +356,8 @@ impl Generation {
 
     /// The length of a decode step with the rank's current batch and prefill.
     fn step_time(&self) -> Duration {
-        let (shared, rank) = (&self.connection.shared, &self.rank);
+        let shared = &self.connection.shared;
+        let rank = &self.rank;
         let group = if shared.options.lockstep { &self.connection.process.ranks } else { std::slice::from_ref(rank) };
         let chunk = group.iter().map(|rank| rank.prefilling.get()).max().unwrap_or(0).min(PREFILL_CHUNK_TOKENS);
         let step = shared.options.token_time

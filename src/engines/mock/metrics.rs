@@ -40,7 +40,8 @@ pub(super) fn snapshots(connection: &Connection) -> Vec<Snapshot> {
     let shared = &connection.shared;
     shared.store.expire();
     let snapshots = connection.process.ranks.iter().map(|rank| {
-        let (faults, used_blocks) = (shared.faults_of(rank), rank.used_blocks(&shared.options));
+        let faults = shared.faults_of(rank);
+        let used_blocks = rank.used_blocks(&shared.options);
         Snapshot {
             global: rank.global,
             running: rank.running.get() as u64 + u64::from(faults.extra_running),
@@ -56,7 +57,8 @@ pub(super) fn snapshots(connection: &Connection) -> Vec<Snapshot> {
 }
 
 pub(super) fn text(connection: &Connection) -> String {
-    let (options, process) = (&connection.shared.options, &connection.process);
+    let options = &connection.shared.options;
+    let process = &connection.process;
     let labelled = snapshots(connection).into_iter().map(|rank| (labels(options, rank.global), rank));
     let ranks: Vec<_> = labelled.collect();
     let page = |text, prefix| Page { text, prefix, ranks: &ranks };
@@ -80,7 +82,8 @@ fn adapters(connection: &Connection) -> String {
     let Some((limit, rank)) = connection.shared.options.max_loras.zip(connection.process.ranks.last()) else {
         return String::new();
     };
-    let (names, now) = (rank.adapters.names(), super::unix_time().as_secs_f64());
+    let names = rank.adapters.names();
+    let now = super::unix_time().as_secs_f64();
     let labels = format!(r#"max_lora="{limit}",running_lora_adapters="{names}",waiting_lora_adapters="{names}""#);
     format!("# TYPE vllm:lora_requests_info gauge\nvllm:lora_requests_info{{{labels}}} {now:?}\n")
 }
@@ -132,8 +135,10 @@ fn vllm(mut page: Page<'_>, options: &Options) -> String {
 
 fn vllm_constant(mut page: Page<'_>, options: &Options, started: Option<f64>) -> String {
     page.family("cache_config_info", "gauge");
-    let (size, blocks) = (options.block_tokens, options.blocks());
-    let (caching, tokens) = (if options.prefix_cache { "True" } else { "False" }, size * blocks);
+    let size = options.block_tokens;
+    let blocks = options.blocks();
+    let caching = if options.prefix_cache { "True" } else { "False" };
+    let tokens = size * blocks;
     for (_, rank) in page.ranks {
         let labels = format!(
             "block_size=\"{size}\",cache_dtype=\"auto\",enable_prefix_caching=\"{caching}\",engine=\"{}\",\
@@ -208,7 +213,8 @@ impl Page<'_> {
         self.family(name, "histogram");
         let bucket = format!("{name}_bucket");
         for (labels, rank) in self.ranks {
-            let (histogram, mut below) = (select(&rank.stats.histograms), 0);
+            let histogram = select(&rank.stats.histograms);
+            let mut below = 0;
             for (&bound, count) in histogram.bounds.iter().zip(histogram.buckets) {
                 below += count;
                 self.line(&bucket, labels, &format!(r#",le="{}""#, number(bound)), below as f64);

@@ -228,7 +228,8 @@ impl Request {
 
     fn check_size(&self, options: &Options) -> Result<(), ApiError> {
         let longest = self.prompts.iter().map(|prompt| prompt.tokens.len()).max().unwrap_or_default();
-        let (context, output) = (options.context_tokens(), self.output_tokens);
+        let context = options.context_tokens();
+        let output = self.output_tokens;
         let message = if self.choices > MAX_CHOICES {
             format!("n: found {}, allowed 1 to {MAX_CHOICES}", self.choices)
         } else if longest.saturating_add(output) > context {

@@ -47,7 +47,8 @@ impl Responder {
             self.generation.advance().await;
         }
         let params = self.generation.hold_kv(&self.id)?;
-        let (request, head) = (&self.generation.request, &self.head);
+        let request = &self.generation.request;
+        let head = &self.head;
         let choices = || self.choices(0).collect::<Vec<_>>().join(",");
         Ok(match request.route {
             Route::SglangGenerate if request.is_batch => format!("[{}]", choices()),
@@ -55,7 +56,8 @@ impl Responder {
             Route::Responses => format!(r#"{{{},"kv_transfer_params":{params}}}"#, self.response_members()),
             Route::Chat | Route::Completions | Route::VllmGenerate => {
                 let ids = if request.route == Route::Completions { String::new() } else { self.prompt_ids(0) };
-                let (choices, usage) = (choices(), self.usage());
+                let choices = choices();
+                let usage = self.usage();
                 format!(r#"{{{head},"choices":[{choices}],"usage":{usage}{ids},"kv_transfer_params":{params}}}"#)
             }
         })
@@ -75,7 +77,8 @@ impl Responder {
     }
 
     async fn try_next_events(&mut self) -> Result<String, ApiError> {
-        let (route, first) = (self.generation.request.route, self.generation.generated);
+        let route = self.generation.request.route;
+        let first = self.generation.generated;
         let mut events = String::new();
         if first == 0 {
             self.start().await?;
@@ -119,8 +122,10 @@ impl Responder {
     }
 
     fn write_head(&self) -> String {
-        let (request, name) = (&self.generation.request, &self.generation.connection.shared.name);
-        let (id, model) = (Value::from(self.id.as_str()), Value::from(request.model.as_str()));
+        let request = &self.generation.request;
+        let name = &self.generation.connection.shared.name;
+        let id = Value::from(self.id.as_str());
+        let model = Value::from(request.model.as_str());
         let now = unix_time().as_secs();
         let engines = Value::from(match &self.generation.prefilled_by {
             Some(prefill) => format!("{prefill}>{name}"),
@@ -205,10 +210,13 @@ impl Responder {
         let cached = cached_tokens.get(index / request.choices).unwrap_or(&0);
         let counts = format!(r#""prompt_tokens":{prompt},"completion_tokens":{generated},"cached_tokens":{cached}"#);
         let logprobs = request.logprobs.map(|wanted| wanted.meta_info(self.prompt(index), &sequence.tokens));
-        let (head, logprobs, rank) = (&self.head, logprobs.unwrap_or_default(), rank.index);
+        let head = &self.head;
+        let logprobs = logprobs.unwrap_or_default();
+        let rank = rank.index;
         let meta = format!(r#"{{{head},"finish_reason":{finish},{counts}{logprobs},"dp_rank":{rank}}}"#);
         let index = if request.is_batch && request.stream { format!(r#","index":{index}"#) } else { String::new() };
-        let (text, ids) = (sequence.text_from(0), id_list(&sequence.tokens));
+        let text = sequence.text_from(0);
+        let ids = id_list(&sequence.tokens);
         format!(r#"{{"text":"{text}","output_ids":{ids},"meta_info":{meta}{index}}}"#)
     }
 
@@ -240,7 +248,8 @@ impl Responder {
 
     fn usage(&self) -> String {
         let Generation { request, cached_tokens, connection, .. } = &self.generation;
-        let (input, output) = (request.prompt_tokens(), self.generation.generated * request.sequence_count());
+        let input = request.prompt_tokens();
+        let output = self.generation.generated * request.sequence_count();
         let (input_name, output_name) =
             if request.route == Route::Responses { ("input", "output") } else { ("prompt", "completion") };
         let details = if connection.shared.options.prefix_cache {

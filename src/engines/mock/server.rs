@@ -119,7 +119,8 @@ async fn serve(connection: Arc<Connection>, stream: TcpStream, _counted: GaugeGu
 }
 
 async fn handle(connection: &Arc<Connection>, request: hyper::Request<Incoming>) -> Response {
-    let (shared, (head, body)) = (&connection.shared, request.into_parts());
+    let shared = &connection.shared;
+    let (head, body) = request.into_parts();
     let path = head.uri.path();
     lock(&shared.log).count(&head);
     let (body, body_bytes) = match read_body(&connection.process, body).await {
@@ -141,7 +142,8 @@ async fn handle(connection: &Arc<Connection>, request: hyper::Request<Incoming>)
 }
 
 async fn read_body(process: &Process, mut body: Incoming) -> Result<(Bytes, GaugeGuard), ApiError> {
-    let (mut bytes, mut counted) = (Vec::new(), process.body_bytes.add(0));
+    let mut bytes = Vec::new();
+    let mut counted = process.body_bytes.add(0);
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| ApiError::bad_request(format!("cannot read the body: {error}")))?;
         let Some(data) = frame.data_ref() else { continue };
@@ -163,7 +165,8 @@ fn gate(shared: &Shared, head: &Parts) -> Option<Response> {
     if shared.any_rank(|faults| faults.loading) {
         return Some(error_response(&ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "the model is still loading")));
     }
-    let (key, path) = (shared.options.api_key.as_deref()?, head.uri.path());
+    let key = shared.options.api_key.as_deref()?;
+    let path = head.uri.path();
     let is_guarded = match shared.options.kind {
         Kind::Vllm => path.starts_with("/v1") || path.starts_with("/inference"),
         Kind::Sglang => !["/health", "/ready", "/metrics"].iter().any(|open| path.starts_with(open)),
@@ -180,7 +183,8 @@ async fn generate(
     bytes: &Bytes,
     body_bytes: GaugeGuard,
 ) -> Response {
-    let (shared, process) = (&connection.shared, &connection.process);
+    let shared = &connection.shared;
+    let process = &connection.process;
     let options = &shared.options;
     let in_flight = if is_trial(head) { &process.trials_in_flight } else { &process.in_flight }.add(1);
     let text: &[u8] =

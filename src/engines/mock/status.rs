@@ -28,7 +28,8 @@ pub(super) fn handle(connection: &Connection, head: &Parts, is_generation_path: 
 }
 
 fn get(connection: &Connection, path: &str) -> Option<Response> {
-    let (shared, options) = (&connection.shared, &connection.shared.options);
+    let shared = &connection.shared;
+    let options = &connection.shared.options;
     let health = |is_down| {
         let status = if is_down { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK };
         Some(response(status, "text/plain", String::new()))

@@ -44,7 +44,8 @@ fn tokens(options: &Options, rendered: Option<Route>, body: &Value) -> Result<St
     };
     match (rendered, prompts.as_slice()) {
         (None, [prompt]) => {
-            let (count, limit) = (prompt.tokens.len(), options.context_tokens());
+            let count = prompt.tokens.len();
+            let limit = options.context_tokens();
             Ok(format!(r#"{{"count":{count},"max_model_len":{limit},"tokens":{}}}"#, ids(prompt)))
         }
         (Some(Route::Chat), [prompt]) => Ok(render(prompt)),

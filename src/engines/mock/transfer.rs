@@ -79,7 +79,8 @@ impl From<TransferError> for ApiError {
 
 /// The prefill engine's side of a fetch.
 pub(super) async fn serve(connection: &Connection, query: &Query) -> Result<Fetched, TransferError> {
-    let (shared, ranks) = (&connection.shared, &connection.process.ranks);
+    let shared = &connection.shared;
+    let ranks = &connection.process.ranks;
     let rank = match &query.engine_id {
         Some(id) => ranks.iter().position(|rank| rank.engine_id == *id).ok_or(TransferError::UnknownEngine)?,
         None => query.rank.unwrap_or((query.key % ranks.len() as u64) as usize),

@@ -24,7 +24,8 @@ impl CacheHitEditor {
         if self.scanner.has_no_counts(&frame) {
             return frame;
         }
-        let (mut edited, mut rest) = (Vec::with_capacity(frame.len()), &frame[..]);
+        let mut edited = Vec::with_capacity(frame.len());
+        let mut rest = &frame[..];
         while let Some(byte) = rest.first() {
             let (length, replacement) = match self.scanner.state {
                 State::InCount(count, _) if byte.is_ascii_digit() => (1, self.true_value(count)),

@@ -104,7 +104,8 @@ fn token_times(polls: &[(f64, f64)]) -> Vec<Option<f64>> {
 
 #[test]
 fn steps_that_compute_prompts_do_not_change_the_token_time() {
-    let (decoding, computing) = ((50.0, 0.0), (5.0, 10_000.0));
+    let decoding = (50.0, 0.0);
+    let computing = (5.0, 10_000.0);
     let busy = token_times(&[decoding, decoding, decoding, computing, computing, computing, computing]);
     assert_eq!(busy[2..], [Some(20.0); 5]);
     let mixed = token_times(&[decoding, decoding, decoding, (25.0, 2_500.0), (50.0, 9_000.0), (50.0, 9_000.0)]);

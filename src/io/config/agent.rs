@@ -351,7 +351,8 @@ impl AgentConfig {
     }
 
     pub(crate) fn rules(&self) -> Rules {
-        let (options, defaults) = (&self.gateway_options, Rules::default());
+        let options = &self.gateway_options;
+        let defaults = Rules::default();
         let Some(gateway) = &self.base.gateway else { return defaults };
         let policy = options.policy.unwrap_or(defaults.policy);
         let wait_ms = u64::try_from(gateway.wait.as_millis()).unwrap_or(u64::MAX);

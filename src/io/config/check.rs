@@ -248,7 +248,8 @@ fn rails(checks: &mut Checks, config: &Config) {
         });
         checks.require(AVAILABLE.contains(&rail.backend), &key("backend"), || {
             let allowed: Vec<&str> = AVAILABLE.iter().map(|backend| backend.as_str()).collect();
-            let (backend, allowed) = (rail.backend, allowed.join(", "));
+            let backend = rail.backend;
+            let allowed = allowed.join(", ");
             format!(
                 "{backend} is not available in this build; use one of {allowed}, or rebuild with --features {backend}"
             )

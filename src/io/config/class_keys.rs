@@ -90,7 +90,8 @@ mod tests {
 
     #[test]
     fn a_set_value_is_written_back_and_reloaded() {
-        let (mut old, new) = (config("own", "").unwrap(), config("own", "transfer_sla = '2s'").unwrap());
+        let mut old = config("own", "").unwrap();
+        let new = config("own", "transfer_sla = '2s'").unwrap();
         old.reload_added(&AgentConfig::from_toml(&new.to_toml(), "test").unwrap());
         assert_eq!(sla_ms(&old, "own"), 2_000.0);
     }

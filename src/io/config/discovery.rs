@@ -113,7 +113,8 @@ impl EngineSpec {
         let bootstrap = bootstrap_port.map(|port| format!("http://{}", SocketAddr::new(socket.ip(), port)).parse());
         let entry =
             EngineEntry { url: url.clone(), role, bootstrap: bootstrap.transpose().ok()?, ..self.entry.clone() };
-        let (roles, max_sessions) = (vec![entry.mesh_role()], self.max_sessions);
+        let roles = vec![entry.mesh_role()];
+        let max_sessions = self.max_sessions;
         Some(Self { name, address: url, roles, max_sessions, is_section: false, entry })
     }
 }

@@ -221,7 +221,10 @@ impl Default for Plan {
 
 impl Default for Fleet {
     fn default() -> Self {
-        let (prompt_token_ms, least_prompt_ms, step_ms, session_ms) = (0.1, 53.0, 29.7, 0.31);
+        let prompt_token_ms = 0.1;
+        let least_prompt_ms = 53.0;
+        let step_ms = 29.7;
+        let session_ms = 0.31;
         Self { prefill: 8, decode: 8, rails: 1, max_sessions: 8, prompt_token_ms, least_prompt_ms, step_ms, session_ms }
     }
 }

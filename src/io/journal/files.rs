@@ -52,6 +52,8 @@ pub(super) fn parse_name(path: PathBuf, extension: &str) -> Option<Segment> {
     }
     let (rest, number) = path.file_stem()?.to_str()?.rsplit_once('-')?;
     let (node, generation) = rest.rsplit_once('-')?;
-    let (node, generation, number) = (NodeName::new(node).ok()?, generation.parse().ok()?, number.parse().ok()?);
+    let node = NodeName::new(node).ok()?;
+    let generation = generation.parse().ok()?;
+    let number = number.parse().ok()?;
     Some(Segment { node, generation, number, path })
 }

@@ -65,13 +65,15 @@ fn stored_by(schema: &Schema, bytes: &[u8]) -> Result<(Stored<'static>, Vec<u8>)
         }
         1 => {
             let now = time(&mut bytes)?;
-            let (part, input) = (part(&bytes)?, piece("Input", &mut bytes)?);
+            let part = part(&bytes)?;
+            let input = piece("Input", &mut bytes)?;
             let said = (0..bytes.number()?).map(|_| piece("Said", &mut bytes)).collect::<Result<_, _>>()?;
             Stored::Turn { part, now, input, said, digest: bytes.number()?, costs: Default::default(), forecast: None }
         }
         2 => Stored::Gap(codec::decode_named::<Gap>("gap", &schema.named("Gap", &mut bytes)?)?),
         3 => {
-            let (part, input) = (part(&bytes)?, piece("Input", &mut bytes)?);
+            let part = part(&bytes)?;
+            let input = piece("Input", &mut bytes)?;
             Stored::Panicked { part, input, now: time(&mut bytes)? }
         }
         4 => Stored::Closed(time(&mut bytes)?),
@@ -106,7 +108,8 @@ mod tests {
         let (_, at) = read_prologue(&mut file).unwrap();
         let mut entries = Format1::new(Frames::new(file, at));
         entries.next().unwrap().expect("a header");
-        let (schema, mut read) = (Schema::grown(), 0);
+        let schema = Schema::grown();
+        let mut read = 0;
         while let Some(bytes) = entries.next().unwrap() {
             let text = |(stored, state): (Stored<'_>, Vec<u8>)| {
                 let entry = Decoder::new(true, false).decode_stored(stored, &state).unwrap();

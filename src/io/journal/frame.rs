@@ -116,7 +116,9 @@ impl<R: Read> Frames<R> {
             };
             let words = head.as_chunks::<4>().0;
             let word = |index: usize| words.get(index).map_or(0, |word| u32::from_le_bytes(*word));
-            let (length, sum, head_sum) = (word(0), word(1), word(2));
+            let length = word(0);
+            let sum = word(1);
+            let head_sum = word(2);
             let computed = crc32c::crc32c(&head[..8]);
             if head_sum != computed {
                 return Err(match head.last() == Some(&0) && self.rest_is_zeros()?.is_some() {
@@ -182,7 +184,8 @@ impl<R: Read> Frames<R> {
 
 /// Reads to the end, and returns the number of bytes if all are zero.
 fn rest_is_zeros(source: &mut impl Read) -> io::Result<Option<u64>> {
-    let (mut zeros, mut block) = (0, Vec::new());
+    let mut zeros = 0;
+    let mut block = Vec::new();
     while source.by_ref().take(64 * 1024).read_to_end(&mut block)? > 0 {
         if block.iter().any(|byte| *byte != 0) {
             return Ok(None);

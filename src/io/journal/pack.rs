@@ -236,7 +236,8 @@ impl<R: Read> Unpacker<R> {
                 let mut length = [0; LENGTH];
                 self.stream.read_exact(&mut length)?;
                 let length = u32::from_le_bytes(length);
-                let (more, bytes) = (length & MORE != 0, (length & !MORE) as usize);
+                let more = length & MORE != 0;
+                let bytes = (length & !MORE) as usize;
                 if self.entry.len() + bytes > MAX_ENTRY {
                     return Err(io::ErrorKind::FileTooLarge.into());
                 }

@@ -114,7 +114,8 @@ pub(super) fn append(
     let stored = match entry {
         Entry::Snapshot(snapshot) => Stored::Snapshot { part: part(snapshot.part()) },
         Entry::Turn(Turn { now, input, digest, .. }) => {
-            let (part, input) = (part(input.part()), first());
+            let part = part(input.part());
+            let input = first();
             Stored::Turn {
                 part,
                 now: *now,

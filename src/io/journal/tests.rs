@@ -190,7 +190,8 @@ fn skip_all(bytes: &[u8]) -> Result<(Vec<u64>, Option<Damage>), JournalError> {
 fn a_flipped_bit_before_whole_entries_is_damage_not_a_torn_end() {
     let (bytes, _) = small();
     let ends = skip_all(&bytes).unwrap().0;
-    let (first, last) = (ends[0] as usize, ends[ends.len() - 2] as usize);
+    let first = ends[0] as usize;
+    let last = ends[ends.len() - 2] as usize;
     for longer in [0, 5_000] {
         let mut bytes = bytes.clone();
         bytes.resize(bytes.len() + longer, 0);
@@ -263,7 +264,9 @@ fn entries_share_a_pack_and_are_read_separately() {
     assert!(again.chunks(texts.len()).all(|chunk| chunk == texts));
     assert!(packed.len() < bytes.len() * 4, "{} bytes, against {} with one pack per entry", packed.len(), bytes.len());
     let mut reader = Reader::open(&packed[..]).unwrap();
-    let (from, mut passed, mut sum) = (reader.at(), 0, 0);
+    let from = reader.at();
+    let mut passed = 0;
+    let mut sum = 0;
     while let Some(bytes) = reader.pass_entry().unwrap() {
         (passed, sum) = (passed + 1, sum + bytes);
     }
@@ -353,7 +356,8 @@ fn a_snapshot_without_a_field_that_was_added_since_takes_its_default() {
 #[test]
 fn digest_depends_on_outputs_and_their_order() {
     let digest = |outputs: &[health::Output]| super::digest(outputs, &mut Vec::new());
-    let (frozen, thawed) = (health::Output::Frozen(true), health::Output::Frozen(false));
+    let frozen = health::Output::Frozen(true);
+    let thawed = health::Output::Frozen(false);
     assert_eq!(digest(&[]), 0);
     let all = [vec![frozen.clone()], vec![thawed.clone()], vec![frozen.clone(), thawed.clone()], vec![thawed, frozen]];
     let digests: BTreeSet<u64> = all.iter().map(|outputs| digest(outputs)).collect();

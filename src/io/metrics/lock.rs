@@ -51,7 +51,8 @@ mod tests {
 
     #[test]
     fn times_are_rendered_in_seconds() {
-        let (times, mut text) = (LockTimes::default(), String::new());
+        let times = LockTimes::default();
+        let mut text = String::new();
         for ms in [3, 1] {
             times.record_hold(Duration::from_millis(ms), Duration::from_millis(2 * ms));
             times.record_pause(Duration::from_millis(ms));

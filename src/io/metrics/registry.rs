@@ -24,7 +24,8 @@ impl Registry {
         }
         let recorder = builder.build_recorder();
         for definition in DEFINITIONS {
-            let (name, help) = (definition.name.into(), definition.help.into());
+            let name = definition.name.into();
+            let help = definition.help.into();
             match definition.kind {
                 Kind::Counter => recorder.describe_counter(name, definition.unit, help),
                 Kind::Gauge => recorder.describe_gauge(name, definition.unit, help),

@@ -68,7 +68,8 @@ fn path_series_are_limited_and_removed_with_their_path() {
 
 #[test]
 fn agents_of_one_process_do_not_mix() {
-    let (one, other) = (Metrics::new("reference", 2), Metrics::new("reference", 2));
+    let one = Metrics::new("reference", 2);
+    let other = Metrics::new("reference", 2);
     one.dropped("events");
     assert!(one.render().contains("seam_queue_dropped_total{queue=\"events\"} 1"));
     assert!(!other.render().contains("seam_queue_dropped_total{"));

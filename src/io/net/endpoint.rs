@@ -377,8 +377,8 @@ fn same_node(current: &NodeIdentity, new: &NodeIdentity) -> Result<(), RenewErro
     if new.accepts_all_cas_of(current) || new.secrets().is_some() && current.secrets().is_some() {
         return Ok(());
     }
-    let (found, expected) =
-        ("another CA (its name or key differs)".to_owned(), "the CA that it loaded at startup".to_owned());
+    let found = "another CA (its name or key differs)".to_owned();
+    let expected = "the CA that it loaded at startup".to_owned();
     Err(RenewError::OtherIdentity { field: "tls.ca", found, expected })
 }
 
@@ -408,7 +408,9 @@ async fn accept_loop(
             let _ = incoming.retry();
             continue;
         }
-        let (credentials, counters, accepted) = (credentials.clone(), Arc::clone(&counters), accepted.clone());
+        let credentials = credentials.clone();
+        let counters = Arc::clone(&counters);
+        let accepted = accepted.clone();
         tokio::spawn(async move {
             let _slot = slot;
             let peer = incoming.remote_address();

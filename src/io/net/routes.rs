@@ -55,7 +55,8 @@ mod tests {
 
     #[test]
     fn the_kernel_names_the_interface_of_a_route_and_refuses_a_bad_source() {
-        let (loopback, multicast) = ([127, 0, 0, 1].into(), [224, 0, 0, 1].into());
+        let loopback = [127, 0, 0, 1].into();
+        let multicast = [224, 0, 0, 1].into();
         assert_eq!(egress_index(loopback, loopback), Some(interface_of(loopback).unwrap().index));
         assert_eq!(egress_index(multicast, loopback), None);
     }

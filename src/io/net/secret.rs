@@ -152,7 +152,8 @@ impl Secret {
     }
 
     fn derive(&self, purpose: &str, name: &str) -> [u8; BYTES] {
-        let (info, mut derived) = ([purpose.as_bytes(), b"\0", name.as_bytes()], [0; BYTES]);
+        let info = [purpose.as_bytes(), b"\0", name.as_bytes()];
+        let mut derived = [0; BYTES];
         let key = hkdf::Salt::new(hkdf::HKDF_SHA256, SALT).extract(&self.0);
         key.expand(&info, hkdf::HKDF_SHA256)
             .and_then(|output| output.fill(&mut derived))

@@ -20,7 +20,8 @@ pub(crate) const MAX_CONNECTIONS: usize = 65_536;
 /// The established connections that `keep` accepts. Blocks while the kernel walks its table.
 pub(crate) fn read(keep: &dyn Fn(&Connection) -> bool) -> io::Result<Vec<Connection>> {
     let mut socket = netlink::open(libc::NETLINK_SOCK_DIAG)?;
-    let (mut found, mut buffer) = (Vec::new(), vec![0; DUMP_BYTES]);
+    let mut found = Vec::new();
+    let mut buffer = vec![0; DUMP_BYTES];
     for family in [libc::AF_INET, libc::AF_INET6] {
         socket.send(&request(family as u8))?;
         'dump: loop {

@@ -246,7 +246,8 @@ mod tests {
 
     /// Runs until each packet of one train is either acknowledged or counted as an overflow.
     fn exchange(sender: &Sender, responder: &Responder) -> Vec<Ack> {
-        let (mut acks, began) = (Vec::new(), Instant::now());
+        let mut acks = Vec::new();
+        let began = Instant::now();
         while acks.len() as u64 + responder.overflows() < PACKETS.into() {
             assert!(began.elapsed().as_secs() < 60, "{acks:?}");
             responder.acknowledge();

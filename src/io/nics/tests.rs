@@ -7,7 +7,8 @@ use crate::cores::nics::CounterKind::{self, *};
 
 /// Builds a tree. A line that ends in `/` names a folder under `class`, and the others a file in it and its content.
 fn tree(listing: &str) -> TempDir {
-    let (sysfs, mut folder) = (TempDir::new().unwrap(), "");
+    let sysfs = TempDir::new().unwrap();
+    let mut folder = "";
     for line in listing.lines().map(str::trim).filter(|line| !line.is_empty()) {
         let Some((file, content)) = line.split_once(" = ") else {
             folder = line;
@@ -127,7 +128,8 @@ fn only_physical_network_devices_are_read_and_have_a_rate() {
         eth0/device/vendor = 0x1af4
         eth0/speed = -1
         lo/speed = 10000";
-    let (sysfs, loopback) = (tree(listing), IpAddr::from([127, 0, 0, 1]));
+    let sysfs = tree(listing);
+    let loopback = IpAddr::from([127, 0, 0, 1]);
     let found = Vec::from_iter(read(sysfs.path()).into_iter().map(|it| (it.name, it.is_up, it.gbps)));
     assert_eq!(found, [("eno1".to_owned(), true, Some(25.0)), ("eth0".to_owned(), false, None)]);
     assert_eq!(port_of_address(sysfs.path(), loopback), None);

@@ -94,7 +94,8 @@ mod tests {
         let sysfs = TempDir::new().unwrap();
         let add = |buses: &[u8], vendor: &str, class: &str, link: &str| {
             let addresses: PathBuf = buses.iter().map(|bus| format!("0000:{bus:02x}:00.0")).collect();
-            let (folder, link) = (sysfs.path().join("devices/pci0000:00").join(addresses), sysfs.path().join(link));
+            let folder = sysfs.path().join("devices/pci0000:00").join(addresses);
+            let link = sysfs.path().join(link);
             fs::create_dir_all(&folder).unwrap();
             fs::create_dir_all(link.parent().unwrap()).unwrap();
             fs::write(folder.join("vendor"), vendor).unwrap();

@@ -53,7 +53,8 @@ impl Iterator for Builtin {
     fn next(&mut self) -> Option<TraceRequest> {
         let arrival_ms = self.at_ms;
         self.at_ms += -libm::log(self.uniform()) / RATE_PER_S * 1_000.0;
-        let (input_tokens, output_tokens) = (self.length(&INPUT), self.length(&OUTPUT));
+        let input_tokens = self.length(&INPUT);
+        let output_tokens = self.length(&OUTPUT);
         Some(TraceRequest { arrival_ms, input_tokens, output_tokens, prefix_hashes: None })
     }
 }

@@ -97,7 +97,9 @@ impl Lines {
 
     /// As `malformed`, but does not truncate `found`, which is Seam's own description rather than input.
     pub(crate) fn malformed_untruncated(&self, field: &str, found: String, allowed: &str) -> TraceError {
-        let (file, field, allowed) = (self.file.clone(), field.to_owned(), allowed.to_owned());
+        let file = self.file.clone();
+        let field = field.to_owned();
+        let allowed = allowed.to_owned();
         TraceError::Malformed { file, line: self.line, field, found, allowed }
     }
 

@@ -322,7 +322,8 @@ mod tests {
     async fn every_reader_gets_all_blocks_as_they_are_supplied() {
         let (feed, blocks) = Blocks::coming(9, vec![extent(0, 4)]);
         assert_eq!((blocks.bytes(), blocks.is_upfront()), (9, false));
-        let (mut reader, arena) = (blocks.read(), arena());
+        let mut reader = blocks.read();
+        let arena = arena();
         assert!(reader.is_ready());
         assert_eq!(pieces(reader.next(&arena).await.unwrap()), (vec![extent(0, 4)], false));
         assert!(!reader.is_ready());
@@ -342,7 +343,8 @@ mod tests {
     #[tokio::test]
     async fn read_fails_on_withdrawn_out_of_range_or_miscounted_blocks() {
         let (feed, blocks) = Blocks::coming(9, vec![extent(0, 4)]);
-        let (mut reader, arena) = (blocks.read(), arena());
+        let mut reader = blocks.read();
+        let arena = arena();
         reader.next(&arena).await.unwrap();
         drop(feed);
         let error_text = |part: Result<Part, PathError>| part.unwrap_err().to_string();
@@ -361,7 +363,8 @@ mod tests {
 
     #[tokio::test]
     async fn the_number_of_blocks_per_batch_is_bounded() {
-        let (arena, count) = (Arena::anonymous(2 * MAX_PART as u64).unwrap(), MAX_PART as u64 + 1);
+        let arena = Arena::anonymous(2 * MAX_PART as u64).unwrap();
+        let count = MAX_PART as u64 + 1;
         let blocks = Blocks::from((0..count).map(|offset| extent(offset, 1)).collect::<Vec<_>>());
         let mut reader = blocks.read();
         let first = reader.next(&arena).await.unwrap();
@@ -372,7 +375,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn overlapping_waits_are_counted_once() {
         let (_feed, blocks) = Blocks::coming(2, vec![extent(0, 1)]);
-        let (waits, second) = (blocks.waits.clone().unwrap(), Duration::from_secs(1));
+        let waits = blocks.waits.clone().unwrap();
+        let second = Duration::from_secs(1);
         let old = waits.begin();
         tokio::time::advance(second).await;
         let new = waits.begin();
@@ -387,7 +391,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_deadline_pauses_while_waiting_for_the_source() {
         let (feed, blocks) = Blocks::coming(2, vec![extent(0, 1)]);
-        let (deadline, arena) = (Deadline::for_write(Duration::from_secs(1), &blocks), arena());
+        let deadline = Deadline::for_write(Duration::from_secs(1), &blocks);
+        let arena = arena();
         let give = async {
             tokio::time::sleep(Duration::from_secs(30)).await;
             feed.give(&[extent(1, 1)], true);

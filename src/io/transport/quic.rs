@@ -109,7 +109,8 @@ impl QuicRail {
     }
 
     pub(crate) fn on_endpoint(endpoint: Endpoint, arena: Arc<Arena>, landing: Arc<dyn Landing>) -> Self {
-        let (counters, load) = (Counters::default(), LoadLog::default());
+        let counters = Counters::default();
+        let load = LoadLog::default();
         let shared = Arc::new(Shared { arena, landing, counters, load, writes: TaskTracker::new() });
         let tasks = TaskTracker::new();
         tasks.spawn(receive::serve(endpoint.clone(), Arc::clone(&shared), tasks.clone()));
@@ -186,7 +187,8 @@ impl Backend for QuicRail {
     }
 
     fn refusals(&self) -> Vec<(&'static str, u64)> {
-        let (streams, connections) = (self.counters(), self.connections());
+        let streams = self.counters();
+        let connections = self.connections();
         vec![
             ("refused", streams.refused),
             ("broken", streams.broken),

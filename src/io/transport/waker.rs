@@ -45,7 +45,8 @@ mod tests {
 
     #[test]
     fn repeated_signals_cause_one_wake_up() {
-        let (waker, other) = (Waker::new().unwrap(), Waker::new().unwrap());
+        let waker = Waker::new().unwrap();
+        let other = Waker::new().unwrap();
         waker.clear();
         for _ in 0..3 {
             waker.wake();

@@ -263,7 +263,9 @@ impl<E: Engine> Worker<E> {
         let waker = Arc::new(Waker::new().map_err(|error| system(error.to_string()))?);
         let members = Arc::new(Members::default());
         let (ready, started) = std::sync::mpsc::channel();
-        let (thread_waker, shared, registered) = (Arc::clone(&waker), Arc::clone(&members), Arc::clone(&arena));
+        let thread_waker = Arc::clone(&waker);
+        let shared = Arc::clone(&members);
+        let registered = Arc::clone(&arena);
         let run = move || {
             let scratch = scratch::map().map_err(|error| system(format!("mapping probe memory failed: {error}")));
             let made = scratch.and_then(|scratch| {

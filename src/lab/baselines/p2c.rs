@@ -250,7 +250,8 @@ mod tests {
         let pools = [sight("a", 1.0, 0), sight("b", 1.0, 0)];
         let large = Finished { elapsed_ms: 500.0, ideal_ms: 500.0, ..finished("a", 0.0, 0.0) };
         let small = Finished { elapsed_ms: 30.0, ideal_ms: 10.0, ..finished("b", 0.0, 0.0) };
-        let (mut raw, mut slowdown) = (P2cEwma::new(1), P2cSlowdownLease::new(1));
+        let mut raw = P2cEwma::new(1);
+        let mut slowdown = P2cSlowdownLease::new(1);
         for outcome in [large, small] {
             raw.finished(&outcome);
             slowdown.finished(&outcome);

@@ -16,7 +16,8 @@ const KV_BYTES: u64 = 1 << 60;
 
 /// Simulator settings for the script's fleet, with an agent's defaults and the plan's `[policy]`.
 pub(super) fn settings(script: &Script<'_>, contender: Contender) -> Settings {
-    let (fleet, policy) = (script.case.fleet(), &script.case.plan.policy);
+    let fleet = script.case.fleet();
+    let policy = &script.case.plan.policy;
     let mut classes = policy.classes();
     if contender == Contender::Seam {
         classes.iter_mut().for_each(|class| class.on_no_admissible = OnNoAdmissible::LeastBad);

@@ -152,8 +152,10 @@ impl Balancers {
     /// Reports an attempt's duration (until the first token, or until it failed) to the prefill host's baseline. For
     /// Prequal, also records it for the decode host's probe responses.
     fn report_result(&mut self, run: &Run<'_>, attempt: &Attempt, ok: bool) -> Option<()> {
-        let (at_ms, route) = (run.now_ms(), attempt.route);
-        let (token_ms, idle_ms) = (run.engines.get(route.decode)?.token_ms(), run.fleet.token_ms(1));
+        let at_ms = run.now_ms();
+        let route = attempt.route;
+        let token_ms = run.engines.get(route.decode)?.token_ms();
+        let idle_ms = run.fleet.token_ms(1);
         let elapsed_ms = at_ms - attempt.chosen_ms + token_ms;
         // A lease quote would reveal a slow engine, so let the baseline see it too: cap the ideal time, so that the
         // reported slowdown is at least that of the engine's time per token.

@@ -101,7 +101,8 @@ impl CaseRuns<'_> {
         for (key, values) in
             differences.into_iter().chain(others.map(|&its| (its.as_str(), self.values(policy, group, its))))
         {
-            let (mean, parts) = (Mean::of(values), if key.ends_with("_ms") { 1.0 } else { 100.0 });
+            let mean = Mean::of(values);
+            let parts = if key.ends_with("_ms") { 1.0 } else { 100.0 };
             cell.push((key.to_owned(), number(mean.map(|mean| mean.value), parts)));
             cell.push((format!("{key}_ci"), number(mean.and_then(|mean| mean.within), parts)));
         }

@@ -67,7 +67,10 @@ impl Detection {
     }
 
     pub(super) fn measures(&self, script: &Script<'_>, audit: &Audit) -> [(Measure, Option<f64>); 6] {
-        let (mut first_ms, mut escalated, mut flaps, mut wrong) = (self.slow_ms, BTreeSet::new(), 0, 0);
+        let mut first_ms = self.slow_ms;
+        let mut escalated = BTreeSet::new();
+        let mut flaps = 0;
+        let mut wrong = 0;
         for (at_ms, path, ..) in audit.transitions.iter().filter(|(_, _, from, ..)| *from == PathState::Healthy) {
             match self.injection_on(script, path, *at_ms as f64, GRACE_MS) {
                 None | Some((_, Injection::SlowEngine(..))) => wrong += 1,

@@ -82,7 +82,8 @@ pub(super) struct Schedule {
 
 impl Schedule {
     pub(super) fn draw(case: &Case<'_>, rng: &mut ChaCha8Rng) -> Self {
-        let (fleet, time) = (case.fleet(), case.plan.time);
+        let fleet = case.fleet();
+        let time = case.plan.time;
         let begin = FIRST_REQUEST_MS + time.before.as_millis() as f64;
         let lasts = time.fault.as_millis() as f64;
         let end = begin + if case.fault == FaultName::Silence { lasts.min(SILENCE_MS) } else { lasts };
@@ -91,8 +92,8 @@ impl Schedule {
         let throughout =
             |injections: &[Injection]| injections.iter().map(|&injection| (begin..end, injection)).collect();
         let on_a_path = |fault| throughout(&[Injection::Path(Route { prefill, decode, rail }, fault)]);
-        let (narrow, slow) =
-            (Injection::DecodeNics(decode, 0.2), Injection::SlowEngine((decode + 1) % fleet.decode, 3.0));
+        let narrow = Injection::DecodeNics(decode, 0.2);
+        let slow = Injection::SlowEngine((decode + 1) % fleet.decode, 3.0);
         let injections = match case.fault {
             FaultName::None => Vec::new(),
             FaultName::Jitter => on_a_path(Fault::Jitter { base_ms: 10.0 }),

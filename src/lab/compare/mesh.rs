@@ -100,7 +100,8 @@ impl Experiment {
         ] {
             figures.extend(keys.into_iter().zip(self.measure_loss(loss)));
         }
-        let (left, dead) = (hosts - 1, self.world.name(hosts - 1).cloned());
+        let left = hosts - 1;
+        let dead = self.world.name(hosts - 1).cloned();
         self.downs.clear();
         self.world.act(Action::Kill(left));
         let all_know =
@@ -115,7 +116,8 @@ impl Experiment {
 
     fn measure_idle(&mut self) -> [(&'static str, Option<f64>); 5] {
         self.sent = Sent::default();
-        let (begin_ms, decodes) = (self.world.now_ms(), self.hosts / 2);
+        let begin_ms = self.world.now_ms();
+        let decodes = self.hosts / 2;
         for host in 0..decodes {
             self.publish_load(2 * host, 0);
             self.run(REPUBLISH_MS.0 / decodes as u64);
@@ -170,10 +172,8 @@ impl Experiment {
 
     /// Whether the first `hosts` hosts all see each other as live and have each other's node records.
     fn is_converged(&self, hosts: usize) -> bool {
-        let (cores, names) = (
-            || (0..hosts).filter_map(|host| self.world.mesh(host)),
-            || (0..hosts).filter_map(|host| self.world.name(host)),
-        );
+        let cores = || (0..hosts).filter_map(|host| self.world.mesh(host));
+        let names = || (0..hosts).filter_map(|host| self.world.name(host));
         cores().all(|core| core.live_count() + 1 == hosts)
             && cores().all(|core| names().all(|name| core.node_record(name).is_some()))
     }
@@ -242,10 +242,12 @@ fn gossip(hosts: usize) -> Result<Gossip, Box<dyn std::error::Error>> {
     let mut params = CertificateParams::default();
     // Random serial numbers would vary in length.
     params.serial_number = Some(u64::MAX.into());
-    let (mut ca_params, key) = (params.clone(), KeyPair::generate_for(&PKCS_ED25519)?);
+    let mut ca_params = params.clone();
+    let key = KeyPair::generate_for(&PKCS_ED25519)?;
     ca_params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let ca_der = ca_params.self_signed(&key)?.der().to_vec();
-    let (issuer, mut keys) = (Issuer::new(ca_params, key), Vec::new());
+    let issuer = Issuer::new(ca_params, key);
+    let mut keys = Vec::new();
     for host in 0..hosts {
         let key = KeyPair::generate_for(&PKCS_ED25519)?;
         params.subject_alt_names =

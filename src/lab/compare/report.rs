@@ -57,7 +57,8 @@ impl Part<'_> {
     #[must_use]
     pub fn title(&self) -> String {
         let Some(CaseRuns { case, .. }) = self.cases.first() else { return String::new() };
-        let (fleet, seeds) = (self.plan.fleet, self.plan.seeds);
+        let fleet = self.plan.fleet;
+        let seeds = self.plan.seeds;
         format!(
             "{}, {}, {} Gb/s, {} prefill and {} decode hosts of {} sessions, seeds 1 to {seeds}",
             case.trace.name, case.model, case.link_gbps, fleet.prefill, fleet.decode, fleet.max_sessions
@@ -113,7 +114,8 @@ impl Part<'_> {
         let row = |runs: &CaseRuns<'_>| {
             let [seam, baseline, oracle] =
                 [&[Contender::Seam], BASELINES, &[Contender::Oracle]].map(|among| self.best(runs, among));
-            let (fault, load) = (runs.case.fault.to_string(), runs.case.load.to_string());
+            let fault = runs.case.fault.to_string();
+            let load = runs.case.load.to_string();
             vec![
                 fault,
                 load,

@@ -47,7 +47,8 @@ impl Fleet {
 impl Case<'_> {
     /// One run's requests, starting at a random position in the trace, ordered by when their KV is ready.
     pub(super) fn requests(&self, schedule: &Schedule, rng: &mut ChaCha8Rng) -> Result<Vec<Request>, CompareError> {
-        let (fleet, lasts_ms) = (self.fleet(), schedule.requests.end - schedule.requests.start);
+        let fleet = self.fleet();
+        let lasts_ms = schedule.requests.end - schedule.requests.start;
         let first = rng.random_range(0..self.trace.rows.len() as u64) as usize;
         let mut rows = self.trace.rows.iter().copied().cycle().skip(first);
         let mut stretch = self.take_until_loaded(&mut rows, lasts_ms)?;
@@ -56,7 +57,8 @@ impl Case<'_> {
         }
         let time_scale = lasts_ms / stretch.iter().map(|row| row.gap_ms).sum::<f64>();
 
-        let (mut requests, mut arrival_ms) = (Vec::new(), schedule.requests.start);
+        let mut requests = Vec::new();
+        let mut arrival_ms = schedule.requests.start;
         let mut free_ms = vec![0.0_f64; fleet.prefill];
         for row in stretch {
             // Queue it on the prefill host with the least pending work.
@@ -77,7 +79,10 @@ impl Case<'_> {
     /// Takes rows until the busiest resource (prefill hosts, links or sessions) reaches the target load.
     fn take_until_loaded(&self, rows: &mut impl Iterator<Item = Row>, lasts_ms: f64) -> Result<Vec<Row>, CompareError> {
         let fleet = self.fleet();
-        let (mut taken, mut prefill_ms, mut links_ms, mut sessions_ms) = (Vec::new(), 0.0_f64, 0.0, 0.0);
+        let mut taken = Vec::new();
+        let mut prefill_ms = 0.0_f64;
+        let mut links_ms = 0.0;
+        let mut sessions_ms = 0.0;
         for row in rows.take(MAX_REQUESTS) {
             taken.push(row);
             let session_ms = self.wire_ms(row) + row.output_tokens as f64 * fleet.token_ms(fleet.max_sessions);
@@ -111,11 +116,13 @@ impl Case<'_> {
             drawn -= i64::from(class.share);
             drawn < 0
         })?;
-        let (fleet, wire_ms) = (self.fleet(), self.wire_ms(row));
+        let fleet = self.fleet();
+        let wire_ms = self.wire_ms(row);
         let ideal_ms = fleet.prompt_ms(row.input_tokens) + wire_ms + fleet.token_ms(1);
         let due_ms = arrival_ms + ideal_ms * terms.slowdown + terms.slack.as_millis() as f64;
         let timeout_at_ms = due_ms + self.plan.time.patience.as_millis() as f64;
-        let (bytes, output_tokens) = (self.model.kv_bytes(row.input_tokens), row.output_tokens);
+        let bytes = self.model.kv_bytes(row.input_tokens);
+        let output_tokens = row.output_tokens;
         Some(Request { arrival_ms, class, prefill, ready_ms, bytes, wire_ms, output_tokens, due_ms, timeout_at_ms })
     }
 }

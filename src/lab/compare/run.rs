@@ -87,14 +87,16 @@ pub(super) struct Run<'a> {
 
 impl<'a> Run<'a> {
     pub(super) fn new(script: &'a Script<'a>, world: World) -> Self {
-        let (fleet, open) = (script.case.fleet(), script.requests.len());
+        let fleet = script.case.fleet();
+        let open = script.requests.len();
         let pairs = (0..fleet.prefill).flat_map(|prefill| (0..fleet.decode).map(move |decode| (prefill, decode)));
         let routes =
             pairs.flat_map(|(prefill, decode)| (0..fleet.rails).map(move |rail| Route { prefill, decode, rail }));
         let path =
             |route: Route| Some((route, world.path_over(route.prefill, world.decode(route.decode), route.rail)?));
         let paths = routes.filter_map(path).collect();
-        let (engines, outcomes) = (vec![Engine::new(fleet); fleet.decode], vec![Outcome::default(); open]);
+        let engines = vec![Engine::new(fleet); fleet.decode];
+        let outcomes = vec![Outcome::default(); open];
         let mut run = Self {
             script,
             fleet,
@@ -252,7 +254,8 @@ impl<'a> Run<'a> {
 
     fn inject(&mut self, router: &mut impl Router, injection: Injection, begins: bool) {
         let Fleet { prefill, decode, rails, max_sessions, .. } = self.fleet;
-        let (world, now) = (&mut self.world, |factor| if begins { factor } else { 1.0 });
+        let world = &mut self.world;
+        let now = |factor| if begins { factor } else { 1.0 };
         match injection {
             Injection::Path(_, fault) | Injection::PathsTo(_, fault) => {
                 for (_, path) in self.paths.iter().filter(|(route, _)| injection.touches(**route)) {

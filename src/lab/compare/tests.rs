@@ -29,7 +29,8 @@ fn exponential() -> impl FnMut(f64) -> f64 {
 
 /// Poisson arrivals. `tokens` maps an exponential variate of mean 1 to input and output tokens.
 fn poisson(tokens: impl Fn(f64) -> (f64, f64)) -> Trace {
-    let (mut draw, mut arrival_ms) = (exponential(), 0.0);
+    let mut draw = exponential();
+    let mut arrival_ms = 0.0;
     let request = |_| {
         arrival_ms += draw(1.0);
         let (input, output) = tokens(draw(1.0));
@@ -50,7 +51,8 @@ fn of_all(run: &Run<'_>, measure: Measure) -> f64 {
 
 #[test]
 fn prefill_queueing_matches_erlang_c() {
-    let (mut plan, trace) = (small(), poisson(|drawn| (1_000.0 * drawn, 1.0)));
+    let mut plan = small();
+    let trace = poisson(|drawn| (1_000.0 * drawn, 1.0));
     (plan.fleet.prefill, plan.fleet.least_prompt_ms, plan.time.fault) = (2, 0.0, Duration::from_secs(14_000));
     let script = Script::new(case(&plan, &trace, FaultName::None, 50), 1).unwrap();
     // In an M/M/2 queue, the mean time in the system is the service time divided by 1 − ρ².
@@ -59,7 +61,8 @@ fn prefill_queueing_matches_erlang_c() {
 
 #[test]
 fn session_queueing_matches_erlang_c() {
-    let (mut plan, trace) = (small(), poisson(|drawn| (0.0, 1_000.0 * drawn)));
+    let mut plan = small();
+    let trace = poisson(|drawn| (0.0, 1_000.0 * drawn));
     plan.fleet =
         Fleet { decode: 2, max_sessions: 1, least_prompt_ms: 0.0, step_ms: 0.3, session_ms: 0.0, ..plan.fleet };
     plan.time.fault = Duration::from_secs(14_000);
@@ -73,7 +76,9 @@ fn session_queueing_matches_erlang_c() {
 fn transfers_on_a_slow_nic_match_processor_sharing() {
     let mut world = World::driven(Settings::new(1, 4, 1), false).unwrap();
     world.narrow_card(4, 0, 0.2);
-    let (mut draw, mut began_ns, mut times_ms) = (exponential(), BTreeMap::new(), Vec::new());
+    let mut draw = exponential();
+    let mut began_ns = BTreeMap::new();
+    let mut times_ms = Vec::new();
     for number in 0..50_000 {
         let next_ns = world.now_ns() + draw(25e6) as u64;
         while let Some(Notice::Written(write, landed)) = world.notice_by(next_ns) {
@@ -99,7 +104,8 @@ fn an_engine_is_slower_while_it_has_more_sessions() {
 
 #[test]
 fn rails_carry_the_bytes_of_the_requests_and_no_others() {
-    let (plan, trace) = (small(), Trace::builtin());
+    let plan = small();
+    let trace = Trace::builtin();
     let script = Script::new(case(&plan, &trace, FaultName::Jitter, 70), 1).unwrap();
     let wanted: u64 = script.requests.iter().map(|request| request.bytes).sum();
     for &policy in Contender::ALL {
@@ -110,7 +116,8 @@ fn rails_carry_the_bytes_of_the_requests_and_no_others() {
 
 #[test]
 fn no_fault_overcommits_or_leaks_sessions() {
-    let (plan, trace) = (small(), Trace::builtin());
+    let plan = small();
+    let trace = Trace::builtin();
     for (&fault, seed) in FaultName::ALL.iter().zip(1..).step_by(sweep(5, 1)) {
         let script = Script::new(case(&plan, &trace, fault, 95), seed).unwrap();
         for policy in [Contender::Seam, Contender::RoundRobin, Contender::Prequal, Contender::Oracle] {
@@ -132,7 +139,8 @@ fn no_fault_overcommits_or_leaks_sessions() {
 
 #[test]
 fn a_slow_nic_is_detected_blamed_and_avoided_without_false_exclusions() {
-    let (plan, trace) = (Plan::default(), Trace::builtin());
+    let plan = Plan::default();
+    let trace = Trace::builtin();
     let script = Script::new(case(&plan, &trace, FaultName::DecodeNic, 35), 1).unwrap();
     let [seam, blind, oracle] =
         [Contender::Seam, Contender::RoundRobin, Contender::Oracle].map(|policy| simulate(&script, policy).unwrap());
@@ -144,7 +152,8 @@ fn a_slow_nic_is_detected_blamed_and_avoided_without_false_exclusions() {
 
 #[test]
 fn the_best_baseline_is_not_scored_on_the_seeds_that_selected_it() {
-    let (plan, trace) = (small(), Trace::builtin());
+    let plan = small();
+    let trace = Trace::builtin();
     let seed = |shares: [f64; 2]| {
         BASELINES.iter().copied().zip(shares.map(|share| vec![[(Measure::InTimePct, share)].into()])).collect()
     };
@@ -161,7 +170,8 @@ fn a_long_pause_in_a_trace_does_not_compress_the_other_requests() {
         |arrival_ms| TraceRequest { arrival_ms, input_tokens: 9_000, output_tokens: 300, prefix_hashes: None };
     let requests: Vec<_> =
         (0..200).map(|number| f64::from(number) * 500.0).chain([86_400_000.0]).map(request).collect();
-    let (plan, trace) = (Plan::default(), Trace::from_requests("night".to_owned(), &requests));
+    let plan = Plan::default();
+    let trace = Trace::from_requests("night".to_owned(), &requests);
     let script = Script::new(case(&plan, &trace, FaultName::None, 35), 1).unwrap();
     assert_eq!(of_all(&simulate(&script, Contender::LeastLoaded).unwrap(), Measure::InTimePct), 100.0);
     assert_eq!(trace.remarks().last().unwrap(), "long pauses in the trace are shortened (found 1)");

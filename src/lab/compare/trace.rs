@@ -59,7 +59,8 @@ impl Trace {
 
     /// Notes for the user on how the simulated requests differ from the file.
     pub fn remarks(&self) -> impl Iterator<Item = String> {
-        let (count, pauses) = (self.rows.len(), self.pauses);
+        let count = self.rows.len();
+        let pauses = self.pauses;
         let remarks = [
             self.is_cut.then(|| format!("only the first {count} requests of the trace are used")),
             (count < FEW_REQUESTS).then(|| format!("the trace has few requests ({count}), so a run may repeat them")),

@@ -315,7 +315,8 @@ impl PoolSetup {
 
 impl PoolSummary {
     fn of(setup: &PoolSetup, found: &Candidate) -> Self {
-        let (health, capacity) = (&found.health, &found.capacity);
+        let health = &found.health;
+        let capacity = &found.capacity;
         Self {
             pool: setup.pool.clone(),
             pattern: setup.pattern,

@@ -125,7 +125,8 @@ mod tests {
             outcomes.add(choice(number, 1e6 - number as f64));
         }
         let ended: Vec<_> = std::iter::from_fn(|| outcomes.next_ended(7.0)).collect();
-        let (first, second) = (MAX_IN_FLIGHT as u64 + 1, MAX_IN_FLIGHT as u64);
+        let first = MAX_IN_FLIGHT as u64 + 1;
+        let second = MAX_IN_FLIGHT as u64;
         assert_eq!(
             ended,
             [

@@ -70,7 +70,8 @@ mod tests {
 
     #[test]
     fn only_a_whole_id_finds_a_request() {
-        let (request, attempt) = ("vm-1.gpu.17.g5-chat-9.2", "vm-1.gpu.17.g5-chat-9.2.1");
+        let request = "vm-1.gpu.17.g5-chat-9.2";
+        let attempt = "vm-1.gpu.17.g5-chat-9.2.1";
         for id in ["chat-9.2", request, attempt] {
             assert!(is_request(request, id) && is_attempt(attempt, id), "{id}");
         }

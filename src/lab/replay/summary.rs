@@ -138,7 +138,8 @@ pub(super) struct Facts {
 
 impl Facts {
     pub(super) fn of(workload: &Workload, candidates: &[Candidate], decision: &Decision) -> Self {
-        let (strict, tolerant) = (is_strict(workload), !is_strict(workload));
+        let strict = is_strict(workload);
+        let tolerant = !is_strict(workload);
         let none = f64::INFINITY;
         let mut facts = Self { strict, tolerant, fastest_ms: none, fastest_healthy_ms: none, ..Self::default() };
         for (candidate, assessment) in candidates.iter().zip(&decision.assessments) {

@@ -105,8 +105,8 @@ mod tests {
         let mut rng = ChaCha8Rng::seed_from_u64(2);
         let mut same = rng.clone();
         for _ in 0..200 {
-            let (found, drawn) =
-                (Fault::Drops { base_ms: 2.0 }.draw(0, &mut rng), FaultPattern::Drops.draw(2.0, &mut same));
+            let found = Fault::Drops { base_ms: 2.0 }.draw(0, &mut rng);
+            let drawn = FaultPattern::Drops.draw(2.0, &mut same);
             let ms = drawn.latency_ms;
             assert_eq!(found, if drawn.dropped { Drawn::Lost { ms } } else { Drawn::Delay { ms } });
         }

@@ -211,7 +211,8 @@ pub(super) fn check(settings: &Settings) -> Result<(), String> {
     if let Gossip::Cores { keys, .. } = &settings.gossip
         && keys.len() != settings.prefill + settings.decode
     {
-        let (found, allowed) = (keys.len(), settings.prefill + settings.decode);
+        let found = keys.len();
+        let allowed = settings.prefill + settings.decode;
         return Err(format!("gossip.keys: found {found}, allowed {allowed}, one for each host"));
     }
     Ok(())

@@ -216,7 +216,8 @@ impl World {
     /// The path from one host to another over the given rail.
     #[must_use]
     pub fn path_over(&self, from: usize, to: usize, rail: usize) -> Option<PathId> {
-        let (from, to) = (self.nodes.get(from)?, self.nodes.get(to)?);
+        let from = self.nodes.get(from)?;
+        let to = self.nodes.get(to)?;
         let rail = from.record.rails.get(rail)?;
         Some(PathId {
             source: from.name.clone(),

@@ -50,7 +50,9 @@ pub(super) fn draw(facts: &Facts, folded: &Folded<'_>, options: &Options, window
     let description = captions::description(&counts, folded, window);
     let body = axis(&scale, top, bottom) + &sheet.body;
     let svg = svg::document(&title, &description, (width, height), &sheet::unknown_pattern(), &body);
-    let (from_ms, to_ms, when) = (window.from, window.to, captions::when(window));
+    let from_ms = window.from;
+    let to_ms = window.to;
+    let when = captions::when(window);
     let first_trouble = folded.first_trouble.map(crate::lab::replay::journal::utc);
     let example = folded.first_trouble.and_then(|_| example::example(facts, folded));
     let Counts { lanes, folded, crowded_out, decisions, refused, transfers, failed } = counts;
@@ -75,7 +77,8 @@ fn names(facts: &Facts, folded: &Folded<'_>) -> f64 {
 /// Renders the time axis above and below the lanes, and the gridlines between the two.
 fn axis(scale: &Scale, top: f64, bottom: f64) -> String {
     let mut out = String::new();
-    let (above, below) = (top + 12.0, bottom + 16.0);
+    let above = top + 12.0;
+    let below = bottom + 16.0;
     let mut line = String::new();
     let mut labels = String::new();
     for tick in scale.ticks() {
@@ -85,7 +88,8 @@ fn axis(scale: &Scale, top: f64, bottom: f64) -> String {
         }
     }
     let _ = writeln!(out, r#"<path d="{line}" fill="none" {}/>"#, Ink::Grid.stroke());
-    let (left, right) = (scale.left, scale.right);
+    let left = scale.left;
+    let right = scale.right;
     let _ = writeln!(
         out,
         r#"<path d="M{left} {y}H{right}M{left} {bottom}H{right}" fill="none" {}/>"#,

@@ -245,7 +245,10 @@ impl Facts {
         if !self.reserve_change() {
             return None;
         }
-        let (changes, gone, decisions, transfers) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        let changes = Vec::new();
+        let gone = Vec::new();
+        let decisions = Vec::new();
+        let transfers = Vec::new();
         let (observer, path) = key.clone();
         self.lanes.push(Lane { observer, path, incarnation, changes, cut: None, gone, decisions, transfers });
         self.lane_of.insert(key, self.lanes.len() - 1);

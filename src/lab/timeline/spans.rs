@@ -37,14 +37,16 @@ pub(super) struct Column<'a> {
 pub(super) fn spans(lane: &Lane, end: u64, window: Window) -> Vec<Span> {
     let mut spans: Vec<Span> = Vec::new();
     let mut push = |from: u64, to: u64, state| {
-        let (from, to) = (from.clamp(window.from, window.to), to.clamp(window.from, window.to));
+        let from = from.clamp(window.from, window.to);
+        let to = to.clamp(window.from, window.to);
         match spans.last_mut() {
             _ if from == to => {}
             Some(last) if last.state == state => last.to = to,
             _ => spans.push(Span { from, to, state, states: 1 }),
         }
     };
-    let (mut at, mut state) = (0, None);
+    let mut at = 0;
+    let mut state = None;
     for (next, then) in &lane.changes {
         push(at, *next, state);
         (at, state) = (*next, *then);

@@ -34,7 +34,8 @@ pub(super) fn clock(ms: u64) -> String {
 
 /// Formats a duration: `850 ms`, `12.5 s`, `4 min 3 s`, `2 h 5 min`.
 pub(super) fn length(ms: u64) -> String {
-    let (s, min) = (ms / 1_000, ms / 60_000);
+    let s = ms / 1_000;
+    let min = ms / 60_000;
     match ms {
         0..1_000 => format!("{ms} ms"),
         1_000..60_000 if ms.is_multiple_of(1_000) => format!("{s} s"),

@@ -162,7 +162,8 @@ mod tests {
     #[tokio::test]
     async fn bytes_are_verified_only_if_both_hashes_are_what_was_written() {
         let audit_log = AuditLog::new(7);
-        let (good, bad) = ([1; 32], [2; 32]);
+        let good = [1; 32];
+        let bad = [2; 32];
         for index in 0..3 {
             audit_log.wrote(index, good);
         }

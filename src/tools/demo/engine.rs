@@ -104,7 +104,9 @@ impl Engine {
             ttl_ms: 0,
         });
         self.sessions.admit(arrival.lease.clone());
-        let (arena, audit_log, length) = (self.arena.clone(), self.audit_log.clone(), planned.session);
+        let arena = self.arena.clone();
+        let audit_log = self.audit_log.clone();
+        let length = planned.session;
         self.work.spawn_blocking(move || {
             match read_back(&arena, &arrival.extents, arrival.bytes) {
                 Some(hash) => audit_log.arrived(index, hash, &arrival.hash),
@@ -122,7 +124,8 @@ impl Engine {
     }
 
     fn release(&mut self, lease: LeaseId) {
-        let (client, audit_log) = (self.client.clone(), self.audit_log.clone());
+        let client = self.client.clone();
+        let audit_log = self.audit_log.clone();
         self.work.spawn(async move {
             if let Err(error) = client.release(&lease).await {
                 audit_log.error(error);
@@ -148,7 +151,8 @@ impl Engine {
             started: None,
         };
         self.reporting = true;
-        let (client, audit_log) = (self.client.clone(), self.audit_log.clone());
+        let client = self.client.clone();
+        let audit_log = self.audit_log.clone();
         self.work.spawn(async move {
             if let Err(error) = client.put::<Done>("/v1/capacity", &report).await {
                 audit_log.error(error);

@@ -46,7 +46,9 @@ impl Noise {
 
 /// Reads the clock without a pause, and returns the gaps in which this thread did not run.
 fn waits() -> Vec<Duration> {
-    let (start, mut last, mut waits) = (Instant::now(), Duration::ZERO, Vec::new());
+    let start = Instant::now();
+    let mut last = Duration::ZERO;
+    let mut waits = Vec::new();
     while last < MEASURE_FOR {
         let now = start.elapsed();
         waits.extend(now.checked_sub(last).filter(|gap| *gap >= MIN_WAIT));

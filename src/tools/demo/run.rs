@@ -103,7 +103,8 @@ pub async fn start(options: &Options, stop: &CancellationToken, audience: Audien
     let mut tasks = Tasks { stop: CancellationToken::new(), set: JoinSet::new() };
     let lateness = Arc::new(Lateness::default());
     tasks.set.spawn({
-        let (lateness, stop) = (lateness.clone(), tasks.stop.clone());
+        let lateness = lateness.clone();
+        let stop = tasks.stop.clone();
         async move {
             stop.run_until_cancelled(lateness.watch()).await;
         }

@@ -155,7 +155,8 @@ impl Report {
             1 => " One path without a fault was judged unhealthy as a result.".to_owned(),
             paths => format!(" {paths} paths without a fault were judged unhealthy as a result."),
         };
-        let (longest, all) = (seconds(self.machine.longest_wait_ms), seconds(self.machine.held_up_ms));
+        let longest = seconds(self.machine.longest_wait_ms);
+        let all = seconds(self.machine.held_up_ms);
         let slower = (self.scale.speedup / 2.0).max(*SPEEDUP.start());
         let optimised = if cfg!(dev_profile) { ", or with an optimised build (cargo run --release)" } else { "" };
         paragraph(

@@ -107,7 +107,8 @@ mod tests {
     #[tokio::test]
     async fn written_bytes_match_their_hash_and_differ_between_requests() {
         let source = source();
-        let (one, two) = (source.slot().await.unwrap(), source.slot().await.unwrap());
+        let one = source.slot().await.unwrap();
+        let two = source.slot().await.unwrap();
         let bytes = BLOCK_BYTES + 65_536;
         let (blocks, hash) = one.fill(&key(1, 0), bytes).unwrap();
         let (other_blocks, other) = two.fill(&key(1, 1), bytes).unwrap();

@@ -29,7 +29,9 @@ pub(super) fn decision(record: &DecisionRecord, gray: &PathId) -> String {
 pub(super) fn round_robin(observations: &[Observation], fault: &Fault, destinations: &[&str]) -> String {
     let routed = observations.iter().filter_map(|seen| Some((seen.class, seen.routed.as_ref()?)));
     let of_source = routed.filter(|(_, routed)| routed.source == fault.path.source.as_str());
-    let (mut seam, mut in_turn, mut refused) = (Share::default(), Share::default(), 0);
+    let mut seam = Share::default();
+    let mut in_turn = Share::default();
+    let mut refused = 0;
     for ((class, routed), destination) in of_source.zip(destinations.iter().cycle()) {
         if class.is_strict() && routed.at_ms >= fault.on_ms {
             seam.add(routed.chosen.as_ref().is_some_and(|(path, _)| *path == fault.path));

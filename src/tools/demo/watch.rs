@@ -128,7 +128,8 @@ mod tests {
         let watch = Arc::new(Watch::default());
         let path: PathId = "p0>d0/r0/mock".parse().unwrap();
         let waiting = tokio::spawn({
-            let (watch, path) = (watch.clone(), path.clone());
+            let watch = watch.clone();
+            let path = path.clone();
             async move { watch.reaches(&path, |state| state == PathState::DegradedUsable).await }
         });
         for (at_ms, state) in [(0.5, PathState::Healthy), (1.0, PathState::Healthy), (2.0, PathState::DegradedUsable)] {

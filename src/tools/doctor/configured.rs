@@ -42,7 +42,8 @@ pub(super) fn examine(config: &Config) -> Vec<Finding> {
         findings.push(port("metrics port", "metrics.bind", bind, tcp));
     }
     for rail in &config.rails {
-        let (what, key) = (format!("rail {}", rail.name), format!("rails.{}", rail.name));
+        let what = format!("rail {}", rail.name);
+        let key = format!("rails.{}", rail.name);
         findings.push(port(&format!("{what} port"), &format!("{key}.bind"), rail.bind, udp));
         let advertise = rail.advertise.as_ref();
         findings.extend(name(&format!("{what} address"), &format!("{key}.advertise"), advertise, rail.bind));

@@ -44,7 +44,8 @@ pub async fn examine_all(config: &AgentConfig) -> Vec<Finding> {
 }
 
 async fn examine_one(spec: &EngineSpec) -> Vec<Finding> {
-    let (url, address) = (&spec.entry.url, &spec.address);
+    let url = &spec.entry.url;
+    let address = &spec.address;
     let credentials = match credentials::load(&spec.entry) {
         Ok(credentials) => credentials,
         Err(error) => return vec![Finding::warn("engine", error.to_string(), "fix that file, or configure another")],
@@ -60,11 +61,10 @@ async fn examine_one(spec: &EngineSpec) -> Vec<Finding> {
     // Every engine may be served as a plain one, and a proxy may hide the routes that show an engine's kind.
     let detected = detected.filter(|kind| !is_plain && *kind != EngineKind::FALLBACK);
     if let Some((found, configured)) = detected.zip(spec.entry.kind).filter(|(found, configured)| found != configured) {
-        let (found, configured) = (found.as_str(), configured.as_str());
-        let (problem, remedy) = (
-            format!("the engine is {found}, but is configured as {configured}"),
-            format!("set kind = \"{found}\" in [engine]"),
-        );
+        let found = found.as_str();
+        let configured = configured.as_str();
+        let problem = format!("the engine is {found}, but is configured as {configured}");
+        let remedy = format!("set kind = \"{found}\" in [engine]");
         findings.push(Finding::warn("engine kind", problem, remedy));
         return findings;
     }

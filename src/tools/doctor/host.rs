@@ -94,8 +94,8 @@ fn devices(kernel: &Kernel) -> Vec<Finding> {
 }
 
 fn device_port(port: &Port) -> Finding {
-    let (what, Port { device, number, state, layer, .. }) =
-        (format!("RDMA {} port {}", port.device, port.number), port);
+    let what = format!("RDMA {} port {}", port.device, port.number);
+    let Port { device, number, state, layer, .. } = port;
     if !port.is_active() {
         return Finding::warn(
             &what,

@@ -80,7 +80,8 @@ fn wrong_output(finding: &Finding) -> String {
 
 /// Why a gateway could not use the engine as it is listed.
 fn unusable(view: &EngineView, status: &EngineStatus) -> Option<String> {
-    let (state, detail) = (view.state_text(), &view.detail);
+    let state = view.state_text();
+    let detail = &view.detail;
     let ranks_down = names(view.ranks.iter().filter(|rank| rank.state.is_down()).map(|rank| rank.rank));
     Some(match view.state {
         State::Unknown => "did not respond in time. Check its URL and its log.".to_owned(),

@@ -33,7 +33,8 @@ pub struct RdmaPort {
 /// of those that are down, have no IP address, or are InfiniBand.
 #[must_use]
 pub fn rdma_ports(root: &Path) -> (Vec<RdmaPort>, Vec<String>) {
-    let (mut usable, mut others) = (Vec::<RdmaPort>::new(), Vec::new());
+    let mut usable = Vec::<RdmaPort>::new();
+    let mut others = Vec::new();
     for port in sysfs::ports(root) {
         let name = if port.number == 1 { port.device.clone() } else { format!("{}-{}", port.device, port.number) };
         match ip_of(&port) {

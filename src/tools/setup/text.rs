@@ -56,7 +56,9 @@ impl Setup {
 
     fn table(&self) -> Table {
         let path = |path: &Path| path.display().to_string();
-        let (name, data_dir, seeds) = (self.name.as_str(), path(&self.data_dir), self.seeds.clone());
+        let name = self.name.as_str();
+        let data_dir = path(&self.data_dir);
+        let seeds = self.seeds.clone();
         let cluster = self.cluster.as_str();
         let roles: Vec<&str> = self.roles.iter().map(|role| role.as_str()).collect();
         let mesh = SocketAddr::new(self.bind_ip(), self.port).to_string();
@@ -133,7 +135,8 @@ impl Setup {
         // A mesh rail on the wildcard address occupies its port on every address.
         let port = if self.bind_ip().is_unspecified() { probe_port(first) } else { first };
         for rdma in self.rdma.iter().filter(|rdma| rdma.ip != self.bind_ip()) {
-            let (name, bind) = (rdma.name.as_str(), SocketAddr::new(rdma.ip, port).to_string());
+            let name = rdma.name.as_str();
+            let bind = SocketAddr::new(rdma.ip, port).to_string();
             let mut rail = toml! { name = name group = name bind = bind };
             rail.extend(rdma.gbps.map(|gbps| ("bandwidth_gbps".to_owned(), gbps.into())));
             rails.push(rail);

@@ -14,7 +14,8 @@ impl Setup {
     /// The unit that runs `program` on this configuration, whose `node.data_dir` is `data_dir`.
     #[must_use]
     pub fn unit(&self, program: &Path, data_dir: &Path) -> String {
-        let (program, config) = (quote(program), quote(&self.dir.join(CONFIG_FILE)).replace('$', "$$"));
+        let program = quote(program);
+        let config = quote(&self.dir.join(CONFIG_FILE)).replace('$', "$$");
         let place = match is_hidden(&self.dir) {
             true => "This unit hides this directory from the agent; for a service, rerun with --out /etc/seam.",
             false => "This unit uses the configuration in the same directory.",

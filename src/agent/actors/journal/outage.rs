@@ -59,7 +59,9 @@ mod tests {
 
     #[test]
     fn backoff_doubles_until_a_write_succeeds() {
-        let (mut outage, path, start) = (Outage::new("journal"), Path::new("x"), Instant::now());
+        let mut outage = Outage::new("journal");
+        let path = Path::new("x");
+        let start = Instant::now();
         let mut now = start;
         for backoff in [1, 2, 4, 8, 16, 32, 60, 60] {
             outage.record_failure(path, &"full", now);

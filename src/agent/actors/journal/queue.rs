@@ -102,7 +102,8 @@ impl Sender {
     /// Reserves capacity for one entry, or returns `None` if it does not fit. An empty queue accepts any size.
     pub(super) fn reserve(&self, bytes: usize) -> Option<Reservation> {
         let reservation = self.force_reserve(bytes);
-        let (entries, all) = (self.usage.entries.load(Ordering::Relaxed), self.usage.bytes.load(Ordering::Relaxed));
+        let entries = self.usage.entries.load(Ordering::Relaxed);
+        let all = self.usage.bytes.load(Ordering::Relaxed);
         (entries <= MAX_ENTRIES && (all <= MAX_BYTES || entries == 1)).then_some(reservation)
     }
 

@@ -106,7 +106,8 @@ impl Segments {
     }
 
     pub(super) fn write_step(&mut self, step: Box<dyn RecordedStep>) {
-        let (part, now) = (step.part(), step.now());
+        let part = step.part();
+        let now = step.now();
         if self.open.is_none() || self.lost.has(part) {
             return self.drop_step(part, now);
         }
@@ -191,10 +192,8 @@ impl Segments {
             return;
         };
         let output = open.writer.get_ref();
-        let (due, old) = (
-            now.saturating_duration_since(output.synced()) >= self.config.fsync,
-            now.saturating_duration_since(output.opened()) >= self.config.max_age,
-        );
+        let due = now.saturating_duration_since(output.synced()) >= self.config.fsync;
+        let old = now.saturating_duration_since(output.opened()) >= self.config.max_age;
         if due {
             self.sync();
             let moved = |open: &&Open| !open.writer.get_ref().is_in_place();

@@ -70,7 +70,8 @@ impl Fixture {
 
     fn step(&mut self, input: Input) -> Vec<Output> {
         self.steps += 1;
-        let (now, mut out) = (Now { mono: Mono(self.steps), wall_ms: self.steps }, Vec::new());
+        let now = Now { mono: Mono(self.steps), wall_ms: self.steps };
+        let mut out = Vec::new();
         let turn = Turn::begin(&mut self.tape, &self.core, now, &input);
         self.core.step(now, input, &mut out);
         turn.end(&out);

@@ -94,7 +94,8 @@ impl Writer {
     pub(super) fn run(mut self) {
         keep_freed_memory();
         let control = self.control.clone();
-        let (mut pause, mut pending) = (POLL, Pending::default());
+        let mut pause = POLL;
+        let mut pending = Pending::default();
         loop {
             // Read the requests before the queue, so that a flush covers every entry that preceded it.
             let requests = control.requests();
@@ -141,7 +142,8 @@ impl Writer {
         self.segments.iter_mut().for_each(|segments| segments.tick(now));
         self.record_files.iter_mut().for_each(|record_files| record_files.tick(now));
         self.routing_files.iter_mut().for_each(|routing_files| routing_files.tick(now));
-        let (mut queue_state, mut has_written) = (QueueState::Backlog, false);
+        let mut queue_state = QueueState::Backlog;
+        let mut has_written = false;
         for _ in 0..MAX_ENTRIES {
             match self.queue.next() {
                 Ok(queued) => {

@@ -162,7 +162,8 @@ pub(super) fn check_reply(node: &NodeName, call: &LeaseCall, reply: &LeaseCallRe
             return Err(StreamError(format!("lease.id: found {}, allowed only a lease of {node}", lease.id)));
         }
         LeaseReply::Granted { lease, .. } if lease.kv_bytes != ask.kv_bytes => {
-            let (found, allowed) = (lease.kv_bytes, ask.kv_bytes);
+            let found = lease.kv_bytes;
+            let allowed = ask.kv_bytes;
             return Err(StreamError(format!("lease.kv_bytes: found {found}, allowed {allowed}, as requested")));
         }
         LeaseReply::Granted { quote, .. } => Some(quote),

@@ -137,7 +137,8 @@ impl Peers {
         let peer = table.get_mut(to).filter(|peer| peer.is_up)?;
         if peer.rpc_channel.as_ref().is_none_or(|shared| !shared.connection.is_open()) {
             let connection = peer.open()?;
-            let (quinn, to) = (connection.quinn().clone(), to.clone());
+            let quinn = connection.quinn().clone();
+            let to = to.clone();
             let (stream, driver) = SharedStream::new(async move { Ok(quinn.open_bi().await?) });
             tokio::spawn(async move {
                 driver.await.inspect_err(|error| tracing::debug!(%to, %error, "shared stream failed"))
@@ -209,7 +210,8 @@ impl Peers {
             Dial::Idle { .. } | Dial::Open(_) => {}
         }
         peer.connection.send_replace(Dial::InProgress);
-        let (peers, name) = (Arc::clone(self), name.clone());
+        let peers = Arc::clone(self);
+        let name = name.clone();
         self.runtime.spawn(async move {
             match peers.endpoint.connect(addr, Some(&name)).await {
                 Ok(connection) => peers.adopt(connection, &peers.me),

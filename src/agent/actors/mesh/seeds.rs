@@ -198,7 +198,8 @@ async fn find(
     }
     let failure = Mutex::new(None);
     let connect = |addr| {
-        let (connecting, failure) = (network.connect(addr), &failure);
+        let connecting = network.connect(addr);
+        let failure = &failure;
         async move {
             let failed = |error| {
                 let mut last_error = failure.lock().unwrap_or_else(PoisonError::into_inner);
@@ -322,7 +323,8 @@ fn unalias(host: &str, found: IpAddr, bound: IpAddr) -> IpAddr {
 
 /// A seed's addresses that are reachable from `own`, with IPv4 and IPv6 interleaved in case one family is broken.
 fn dial_order(found: Vec<IpAddr>, own: IpAddr) -> Vec<IpAddr> {
-    let (mut fours, mut sixes) = (0, 0);
+    let mut fours = 0;
+    let mut sixes = 0;
     let rank = |ip: IpAddr| {
         let rank = if ip.is_ipv4() { &mut fours } else { &mut sixes };
         *rank += 1;

@@ -99,7 +99,8 @@ impl Server {
         // The semaphore is never closed. Streams without a permit wait unaccepted, within the connection's own limits.
         while let Ok(read_permit) = Arc::clone(&read_permits).acquire_owned().await {
             let Ok((send, receive)) = connection.quinn().accept_bi().await else { return };
-            let (server, peer) = (self.clone(), connection.peer().clone());
+            let server = self.clone();
+            let peer = connection.peer().clone();
             tokio::spawn(async move {
                 if let Err(error) = server.handle_stream(&peer, send, receive, read_permit).await {
                     tracing::debug!(%peer, %error, "failed to handle a peer request");
@@ -133,7 +134,8 @@ impl Server {
                 requests::forward_responses(&*self.leases, &self.stats, peer, request, &mut send).await
             }
             Kind::SharedStream => {
-                let (runtime, context) = (self.runtime.clone(), Arc::new((self, peer.clone())));
+                let runtime = self.runtime.clone();
+                let context = Arc::new((self, peer.clone()));
                 runtime.spawn(shared_stream::serve(send, receive, move |call| {
                     let context = Arc::clone(&context);
                     async move {

@@ -52,7 +52,8 @@ pub(super) fn validate(settings: &MeshSettings, identity: &NodeIdentity) -> Resu
         if configured == certificate {
             return Ok(());
         }
-        let (configured, certificate) = (configured.to_owned(), certificate.to_owned());
+        let configured = configured.to_owned();
+        let certificate = certificate.to_owned();
         Err(MeshStartError::OtherIdentity { field, configured, certificate })
     };
     same("node.name", settings.node.as_str(), identity.node().as_str())?;

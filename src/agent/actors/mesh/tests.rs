@@ -94,7 +94,9 @@ async fn idle_exchange_streams_do_not_block_the_actor() {
 async fn starting_node_reads_the_clock_of_its_seed() {
     let dir = tempfile::tempdir().unwrap();
     let mesh = start(dir.path(), "a").await;
-    let (me, endpoint, seeds) = (name("b"), endpoint(dir.path(), "b"), [mesh.addr().to_string().parse().unwrap()]);
+    let me = name("b");
+    let endpoint = endpoint(dir.path(), "b");
+    let seeds = [mesh.addr().to_string().parse().unwrap()];
     let own = OwnAddrs { advertised: endpoint.local_addr(), bound: endpoint.local_addr() };
     let seen = Starting { me: &me, own, endpoint: &endpoint, seeds: &seeds }.query_seeds().await.unwrap();
     assert_eq!(seen.generation, None);
@@ -127,7 +129,8 @@ async fn calls_share_a_stream_only_if_the_peer_supports_it() {
         });
         let request = encode_request(Kind::Json, b"{}").unwrap();
         let call = async || calls::call(&peers, &name("b"), &request, 10).await.unwrap();
-        let (wanted, mut seen) = (if has_shared_streams { &b"shared"[..] } else { b"own" }, Vec::new());
+        let wanted = if has_shared_streams { &b"shared"[..] } else { b"own" };
+        let mut seen = Vec::new();
         while call().await != wanted || !seen.contains(&Kind::SharedStream) {
             seen.extend(std::iter::from_fn(|| kinds.try_recv().ok()));
         }
@@ -174,7 +177,8 @@ async fn an_exchange_with_a_peer_that_admits_no_stream_times_out() {
     let stats = Arc::new(MeshStats::default());
     let (opened, _connections) = mpsc::channel::<Connection>(4);
     let peers = Peers::new(name("a"), endpoint(dir.path(), "a"), Arc::clone(&stats), opened);
-    let (to, addr) = (name("b"), faulty.local_addr());
+    let to = name("b");
+    let addr = faulty.local_addr();
     let (connection, _accepted) = tokio::join!(peers.to(&to, addr), faulty.accept());
     let connection = connection.unwrap();
     let mut all = Vec::new();

@@ -141,7 +141,8 @@ impl Tape<Bell> for Written {
 }
 
 async fn owner(limit: usize) -> (Owner<Bell, u32>, Recorded, Clock) {
-    let (clock, recorded) = (Clock::start(), Recorded::default());
+    let clock = Clock::start();
+    let recorded = Recorded::default();
     let (supervisor, _) = supervisor::start().await.unwrap();
     let owner =
         Owner::spawn(supervisor.get_cell(), clock, (Bell::default(), None), recorded.clone(), limit).await.unwrap();
@@ -215,7 +216,8 @@ async fn open_requests_count_towards_the_limit_and_send_bypasses_it() {
 
 #[tokio::test(start_paused = true)]
 async fn every_step_is_recorded_including_a_panic() {
-    let (supervisor, written) = (Failures::start().await, Written::default());
+    let supervisor = Failures::start().await;
+    let written = Written::default();
     let core = (Bell::default(), Some(Box::new(written.clone()) as Box<dyn Tape<Bell>>));
     let owner = Owner::spawn(supervisor.get_cell(), Clock::start(), core, Recorded::default(), 10).await.unwrap();
     assert_eq!(owner.request(|key| Input::RingIn { key, ms: 1 }).await, Ok(Some(0)));

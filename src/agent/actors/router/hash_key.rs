@@ -32,7 +32,8 @@ mod tests {
 
     #[test]
     fn a_keyed_hash_is_restored_only_by_its_own_key() {
-        let (key, other) = (HashKey::default(), HashKey::default());
+        let key = HashKey::default();
+        let other = HashKey::default();
         for hash in [0, 1, 1 << 32, 0x1234_5678_9abc_def0, u64::MAX] {
             let keyed = key.apply(hash);
             assert_eq!(key.remove(keyed), hash);

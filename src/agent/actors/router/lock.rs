@@ -111,7 +111,8 @@ fn now_and_recent_cpu_time() -> (Instant, Duration) {
         return (now, cpu_time);
     }
     // In this order, because the kernel may switch threads during the system call.
-    let (cpu_time, now) = (cpu_time(), Instant::now());
+    let cpu_time = cpu_time();
+    let now = Instant::now();
     LAST_READING.set(Some((now, cpu_time)));
     (now, cpu_time)
 }

@@ -38,7 +38,8 @@ struct Watcher<'a> {
 
 /// Watches an engine until it has been replaced, or has been removed and has finished its requests.
 pub(super) async fn run(direct: Arc<DirectEngines>, engine: Arc<DirectEngine>) {
-    let (direct, spec) = (&*direct, &engine.spec);
+    let direct = &*direct;
+    let spec = &engine.spec;
     let key = || Key::of(spec, &engine.address(), &engine.credentials);
     let mut watcher = Watcher {
         direct,
@@ -72,7 +73,8 @@ impl Watcher<'_> {
     }
 
     async fn poll(&mut self, began: Mono) {
-        let (DirectEngine { spec, credentials, .. }, cores) = (&**self.engine, &self.direct.cores);
+        let DirectEngine { spec, credentials, .. } = &**self.engine;
+        let cores = &self.direct.cores;
         let status = match &mut self.guard {
             Some(guard) => guard.poll(cores, &self.direct.discovery, &mut self.poller, spec, credentials).await,
             None => self.poller.poll(spec, credentials, || cores.clock.now()).await.status,
@@ -110,7 +112,8 @@ impl Watcher<'_> {
     /// engine. The generation is 0 because an engine is not a mesh member.
     fn is_drained(&self) -> bool {
         let former_agent = self.direct.cores.router.read(|fleet, _| fleet.engines.last_host_of(self.name()));
-        let (book, now) = (self.direct.console.orders.book(), self.direct.cores.clock.now().mono);
+        let book = self.direct.console.orders.book();
+        let now = self.direct.cores.clock.now().mono;
         former_agent.iter().chain([self.name()]).any(|host| book.drains(now, host, 0))
     }
 
@@ -129,7 +132,8 @@ impl Watcher<'_> {
             return sleep_until(began + interval).await;
         }
         while self.last.draining == self.is_drained() && self.direct.has(self.engine) {
-            let (now, due_at) = (Instant::now(), self.poller.pace.due_at());
+            let now = Instant::now();
+            let due_at = self.poller.pace.due_at();
             let DirectEngine { spec, credentials, .. } = &**self.engine;
             let mut next = now + POLL_INTERVAL;
             if now >= began + IDLE_POLL_INTERVAL || !self.is_idle_in_large_fleet() {
@@ -189,8 +193,10 @@ impl Watcher<'_> {
 
     /// Waits for as long as an agent reports the engine. Returns whether one did.
     async fn follow_agent(&mut self) -> bool {
-        let (spec, cores) = (&self.engine.spec, &self.direct.cores);
-        let (engine, agent) = (&spec.name, || cores.router.read(|fleet, _| fleet.agent_of_direct(&spec.name).cloned()));
+        let spec = &self.engine.spec;
+        let cores = &self.direct.cores;
+        let engine = &spec.name;
+        let agent = || cores.router.read(|fleet, _| fleet.agent_of_direct(&spec.name).cloned());
         let Some(host) = agent() else { return false };
         tracing::info!(%engine, agent = %host, "an agent now reports this engine; the gateway stops polling it");
         while self.direct.has(self.engine) {
@@ -208,7 +214,8 @@ impl Watcher<'_> {
     }
 
     fn announce(&self, new: &EngineStatus) {
-        let (engine, old) = (self.name(), &self.last);
+        let engine = self.name();
+        let old = &self.last;
         let is_first = old.state == State::Unknown;
         if is_worth_logging(old, new) && (!is_first || self.direct.logs_first_status.load(Ordering::Relaxed)) {
             log_status(engine, new);

@@ -121,7 +121,8 @@ impl ApiServer {
         service: Option<(String, String)>,
         account: &Path,
     ) -> Result<Self, ApiError> {
-        let (mut token_file, mut ca) = (config.token_file.clone(), config.ca.clone());
+        let mut token_file = config.token_file.clone();
+        let mut ca = config.ca.clone();
         let unusable = |detail: &str| ApiError::File {
             key: "gateway.discovery",
             path: account.to_owned(),
@@ -192,7 +193,9 @@ impl ApiServer {
         version: &str,
         duration: Duration,
     ) -> Result<Watch, Error> {
-        let (selector, version, seconds) = (encode(selector), encode(version), duration.as_secs());
+        let selector = encode(selector);
+        let version = encode(version);
+        let seconds = duration.as_secs();
         let query = format!(
             "?labelSelector={selector}&watch=true&allowWatchBookmarks=true&resourceVersion={version}\
              &timeoutSeconds={seconds}"
@@ -322,7 +325,8 @@ mod tests {
             "\n"
         );
         for size in 1..=stream.len() {
-            let (mut lines, mut events) = (Lines::default(), Vec::new());
+            let mut lines = Lines::default();
+            let mut events = Vec::new();
             for chunk in stream.as_bytes().chunks(size) {
                 lines.buffer.extend_from_slice(chunk);
                 events.extend(std::iter::from_fn(|| lines.next_event().unwrap()));

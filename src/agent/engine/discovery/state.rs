@@ -32,7 +32,8 @@ impl Settings {
         let Ok(mut template) = config.engine_template() else { return Ok(None) };
         template.key = agent.source.engine_key().cloned();
         let template = agent.direct_engine(template);
-        let (api, credentials) = (ApiServer::locate(config)?, credentials::load(&template.entry)?);
+        let api = ApiServer::locate(config)?;
+        let credentials = credentials::load(&template.entry)?;
         Ok(Some(Self { config: config.clone(), api, template, credentials }))
     }
 }

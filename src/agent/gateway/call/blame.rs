@@ -82,7 +82,8 @@ impl Call<'_> {
                 serde_json::from_slice(response.body()).ok().as_ref().and_then(error_responses::wrapped_status);
             *response.status_mut() = wrapped.and_then(|it| StatusCode::from_u16(it).ok()).unwrap_or(response.status());
         }
-        let (status, body) = (response.status(), response.body());
+        let status = response.status();
+        let body = response.body();
         self.keep_error(status, body);
         if self.is_own_key_rejected(status) {
             self.gateway.cores.router.step(Input::KeyRejected(self.target.endpoint.engine));

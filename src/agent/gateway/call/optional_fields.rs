@@ -66,7 +66,8 @@ impl Call<'_> {
 
     /// The optional fields of this leg: those that the engine's kind has, unless this engine has rejected them.
     pub(super) fn optional_fields(&self, leg: Leg<'_>) -> Additions<'_> {
-        let (engine, route) = (&self.target.engine, self.request.demand.route);
+        let engine = &self.target.engine;
+        let route = self.request.demand.route;
         let may_add = |field| self.adds_optional_fields && self.reaction(field) != Some(Reaction::Rejected);
         let mut fields = Additions::default();
         if let Some(priority) = engine.priority.of(self.caller.class.urgency)

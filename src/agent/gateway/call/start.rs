@@ -29,13 +29,16 @@ impl Call<'_> {
         extras: Extras,
     ) -> Result<Outcome<Started>, CallError> {
         let (mut parts, mut rest) = response.into_parts();
-        let (route, is_stream) = (self.request.demand.route, headers::is_stream(&parts.headers));
+        let route = self.request.demand.route;
+        let is_stream = headers::is_stream(&parts.headers);
         let limit = match is_stream {
             true => MAX_HELD_BACK,
             false if route.is_auxiliary() || !parts.status.is_success() => 0,
             false => MAX_WHOLE,
         };
-        let (mut start, mut buffered, mut may_hold) = (Bytes::new(), Buffered::default(), true);
+        let mut start = Bytes::new();
+        let mut buffered = Buffered::default();
+        let mut may_hold = true;
         loop {
             let frame = rest.frame().await.transpose();
             let frame =

@@ -47,7 +47,8 @@ pub(in crate::agent::gateway) struct Timed<'a> {
 
 impl<'a> Timed<'a> {
     pub(in crate::agent::gateway) fn new(gateway: &'a Gateway, legs: &CheckTarget<Target>, tokens: u64) -> Self {
-        let (id, start) = (getrandom::u64().unwrap_or_default(), Some(TestEvent::Began(legs.ids(), tokens)));
+        let id = getrandom::u64().unwrap_or_default();
+        let start = Some(TestEvent::Began(legs.ids(), tokens));
         Self { gateway, id, start, has_ended: false }
     }
 

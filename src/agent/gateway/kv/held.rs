@@ -66,7 +66,8 @@ impl HeldKv {
 
 impl Drop for HeldKv {
     fn drop(&mut self) {
-        let (cores, source) = (&self.prefill.gateway.cores, self.prefill.target.endpoint);
+        let cores = &self.prefill.gateway.cores;
+        let source = self.prefill.target.endpoint;
         let leftover = || Leftover { offer: self.offer.clone(), prefill: self.prefill.clone() };
         match self.sent_to {
             None => _ = self.prefill.gateway.handle.kv_legs.spawn_on(leftover().discard(), &cores.runtime),
@@ -102,7 +103,8 @@ impl Leftover {
     /// Frees a KV cache that no decode engine has been offered.
     async fn discard(self) {
         let Some((mut call, can_reject)) = self.discarder() else { return };
-        let (from, to) = (self.prefill.target.endpoint, call.target.endpoint);
+        let from = self.prefill.target.endpoint;
+        let to = call.target.endpoint;
         if can_reject && call.gateway.cores.router.read(|fleet, _| fleet.troubled_path(from, to).is_some()) {
             return self.free_by_rejection(call).await;
         }

@@ -29,7 +29,8 @@ pub(super) async fn watch(cores: Arc<Cores>) {
     let mut reported = BTreeMap::new();
     for round in (0..ROUNDS_PER_SWEEP).cycle() {
         sleep(ROUND_INTERVAL).await;
-        let (before, mut due) = (std::mem::take(&mut failures), Vec::new());
+        let before = std::mem::take(&mut failures);
+        let mut due = Vec::new();
         for engine in cores.router.read(|fleet, _| fleet.reported_engines()) {
             if round == 0 || before.get(&engine) != Some(&0) {
                 due.push(engine.clone());

@@ -23,8 +23,8 @@ struct Origin {
 impl Origin {
     /// Routes a copy until its response begins; `None` if it fails.
     async fn copy(&self, request: &Arc<Request>, why: &str, is_hedge: bool) -> Option<(Box<Proxy>, Started)> {
-        let (permit, accounting) =
-            (body::reserve(&self.gateway, self.caller.client, 0).ok()?, self.accounting.for_continuation());
+        let permit = body::reserve(&self.gateway, self.caller.client, 0).ok()?;
+        let accounting = self.accounting.for_continuation();
         let (mut copy, name) =
             Proxy::new(self.gateway.clone(), self.caller.clone(), &request.demand, accounting, permit);
         let input = if is_hedge {
@@ -47,9 +47,11 @@ impl Proxy {
         input: Input,
         request: &Arc<Request>,
     ) -> Result<Started, Unserved> {
-        let (gateway, caller, accounting) =
-            (self.gateway.clone(), self.caller.clone(), self.accounting.for_continuation());
-        let (origin, stall) = (Origin { id: self.id, gateway, caller, accounting }, Stall::default());
+        let gateway = self.gateway.clone();
+        let caller = self.caller.clone();
+        let accounting = self.accounting.for_continuation();
+        let origin = Origin { id: self.id, gateway, caller, accounting };
+        let stall = Stall::default();
         let mut why;
         let (mut copy, started) = {
             let mut original = pin!(self.route(input, request, Some(&stall)));

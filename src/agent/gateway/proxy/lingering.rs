@@ -59,7 +59,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_dropped_leg_that_holds_kv_gets_a_second_to_end() {
         for (holds_kv, takes_ms, has_ended) in [(true, 900, true), (true, 1_100, false), (false, 900, false)] {
-            let ((end, ended), began) = (oneshot::channel(), Instant::now());
+            let (end, ended) = oneshot::channel();
+            let began = Instant::now();
             let leg = sleep(Duration::from_millis(takes_ms)).map(|()| _ = end.send(()));
             let leg = Lingering::new(leg, holds_kv, Handle::current());
             assert!(timeout_at(began + Duration::from_millis(500), leg).await.is_err());

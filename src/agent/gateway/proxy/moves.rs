@@ -28,7 +28,8 @@ impl Proxy {
         let permit = body::reserve(&self.gateway, self.caller.client, request.len()).map_err(|error| error.message)?;
         let caller = Arc::new(Caller { deadline: None, calls: None, prefilled: None, ..Caller::clone(&self.caller) });
         let demand = RequestProfile { body_bytes: request.len() as u64, ..request.demand.clone() };
-        let (origin, accounting) = (self.id, self.accounting.for_continuation());
+        let origin = self.id;
+        let accounting = self.accounting.for_continuation();
         let (mut proxy, name) = Self::new(self.gateway.clone(), caller, &demand, accounting, permit);
         (request.needs_token_ids, request.needs_usage, proxy.awaits_usage) = (true, true, false);
         Ok(async move {
@@ -71,8 +72,11 @@ impl Proxy {
 
     /// Resolves to whether the response, which has ended with this token, was aborted.
     pub(in crate::agent::gateway) fn is_cut_short(&self, last: LastToken) -> impl Future<Output = bool> + Send + use<> {
-        let (gateway, caller, attempt) = (self.gateway.clone(), self.caller.clone(), self.attempt.clone());
-        let (request, engine) = (self.id, self.responder.as_ref().map(|target| target.endpoint.engine));
+        let gateway = self.gateway.clone();
+        let caller = self.caller.clone();
+        let attempt = self.attempt.clone();
+        let request = self.id;
+        let engine = self.responder.as_ref().map(|target| target.endpoint.engine);
         async move {
             let Some(engine) = engine else { return false };
             let tokenizer = Tokenizer { gateway: &gateway, caller: &caller, request, attempt: &attempt };

@@ -24,7 +24,8 @@ impl Proxy {
     ) -> Next {
         self.set_phase(Some(Phase::Prefill));
         let returns_offer = prefill.engine.pairing.connector.returns_parameters();
-        let (asks, mut held) = (query.is_some(), self.placement.take().map(|held| Placed::from(Ok(held))));
+        let asks = query.is_some();
+        let mut held = self.placement.take().map(|held| Placed::from(Ok(held)));
         let mut placing = query.and_then(|query| self.place(attempt, &prefill, query));
         let outcome = {
             let leg =

@@ -43,7 +43,8 @@ impl Continuation {
         cut: &Cut,
         prefers_text: bool,
     ) -> impl Future<Output = Result<Self, String>> + Send + use<> {
-        let ((mut transcript, events), cut_tokens) = (transcript.continuation(cut), cut.tokens);
+        let (mut transcript, events) = transcript.continuation(cut);
+        let cut_tokens = cut.tokens;
         let chat = (plan.demand().route == Route::Chat)
             .then(|| origin.gateway.cores.router.read(|fleet, _| fleet.engines.chat_support(plan.demand())));
         let remaining = plan.remaining_tokens(cut_tokens);

@@ -16,7 +16,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// The reason why there is no such point.
 pub(super) async fn find_cut(proxy: &Proxy, search: Option<Search>, patience: Duration) -> Result<Cut, String> {
     let Some(search) = search else { return Ok(Cut::default()) };
-    let (began, tokenizer) = (Instant::now(), proxy.tokenizer());
+    let began = Instant::now();
+    let tokenizer = proxy.tokenizer();
     loop {
         match tokenizer.with_any_engine(|engine| complete(search.clone(), &tokenizer, engine)).await {
             Ok(cut) => return Ok(cut?),

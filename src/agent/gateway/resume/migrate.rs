@@ -46,7 +46,8 @@ impl ResumableStream {
         if granted.needs_warm_up {
             return self.begin_warm_up(granted);
         }
-        let (result, proxy) = (self.race(&granted).await, &self.upstream.proxy);
+        let result = self.race(&granted).await;
+        let proxy = &self.upstream.proxy;
         let wrong_output = proxy.gateway.cores.router.read_router(|router| router.wrong_output(proxy.id));
         match wrong_output.map_or(result, Err) {
             Ok(continuation) => {
@@ -60,7 +61,8 @@ impl ResumableStream {
     }
 
     fn begin_warm_up(&mut self, granted: Move) {
-        let (proxy, limit) = (&self.upstream.proxy, timeout_of(&granted));
+        let proxy = &self.upstream.proxy;
+        let limit = timeout_of(&granted);
         let cut = self.transcript.rough_cut();
         let started = Continuation::start(proxy, (&self.transcript, &self.plan), &cut, self.prefers_text);
         let task = proxy.gateway.cores.runtime.spawn(async move {
@@ -91,7 +93,8 @@ impl ResumableStream {
         let cut = timeout(CUT_TIMEOUT, found).await.map_err(|_| "the tokenizer took too long")??;
         let started =
             Continuation::start(&self.upstream.proxy, (&self.transcript, &self.plan), &cut, self.prefers_text);
-        let (old_tokens, mut continuation) = (AtomicUsize::new(self.transcript.output_tokens()), None);
+        let old_tokens = AtomicUsize::new(self.transcript.output_tokens());
+        let mut continuation = None;
         let mut mismatch = None;
         let has_begun = AtomicBool::new(false);
         let caught_up = async {
@@ -125,7 +128,8 @@ impl ResumableStream {
             }
             sleep(timeout_of(granted)).await;
         };
-        let (upstream, held) = (&mut self.upstream, &mut self.held);
+        let upstream = &mut self.upstream;
+        let held = &mut self.held;
         let result = tokio::select! {
             result = caught_up => result,
             () = hold(upstream, |read| held.push_back(read), &old_tokens) => Err("the response ended first".to_owned()),
@@ -139,7 +143,8 @@ impl ResumableStream {
     }
 
     fn abandon(&mut self, granted: &Move, why: &str) {
-        let (proxy, cores) = (&self.upstream.proxy, &self.upstream.proxy.gateway.cores);
+        let proxy = &self.upstream.proxy;
+        let cores = &self.upstream.proxy.gateway.cores;
         tracing::info!(request_id = proxy.attempt(), reason = granted.why, why, "move abandoned; the stream goes on");
         cores.metrics.gateway_moved(granted.cause.label(), "abandoned");
         cores.router.step(Input::AbandonMove(proxy.id));
@@ -148,7 +153,8 @@ impl ResumableStream {
 
 /// Reads the old engine's stream into `keep`, and adds up its tokens. Returns only if the response is complete.
 async fn hold(upstream: &mut Upstream, mut keep: impl FnMut(Read), tokens: &AtomicUsize) {
-    let (mut bytes, mut buffered) = (0, Buffered::default());
+    let mut bytes = 0;
+    let mut buffered = Buffered::default();
     while bytes < MAX_HELD_BYTES
         && buffered.resize(&upstream.proxy.gateway, upstream.proxy.caller.client, bytes).is_ok()
     {

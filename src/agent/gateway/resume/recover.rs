@@ -76,7 +76,8 @@ impl ResumableStream {
         is_wrong.or(self.transcript.obstacle()).map_or(Ok(()), |why| Err((why.to_owned(), "refused")))?;
         self.upstream.proxy.mark_broken(breakage.ending.cause());
         self.await_budget().await?;
-        let (mut cut, mut samples) = (self.find_cut(false).await?, 0);
+        let mut cut = self.find_cut(false).await?;
+        let mut samples = 0;
         loop {
             let started =
                 Continuation::start(&self.upstream.proxy, (&self.transcript, &self.plan), &cut, self.prefers_text);

@@ -100,7 +100,8 @@ async fn only_a_request_that_got_no_connection_counts_as_unseen() {
 #[tokio::test]
 async fn a_reset_of_a_reused_connection_is_stale_and_clears_the_pool() {
     let engine = Engine::start().await;
-    let ((first, mut older), (second, newer)) = (engine.first(COMPLETE).await, engine.first(COMPLETE).await);
+    let (first, mut older) = engine.first(COMPLETE).await;
+    let (second, newer) = engine.first(COMPLETE).await;
     for body in [first, second] {
         body.collect().await.unwrap();
     }

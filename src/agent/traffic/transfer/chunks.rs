@@ -35,7 +35,8 @@ impl Chunks {
 
     /// The progress so far.
     pub(super) fn so_far(&self) -> ChunkTaken {
-        let (lease, index) = (self.lease.clone(), self.newest.0.index);
+        let lease = self.lease.clone();
+        let index = self.newest.0.index;
         ChunkTaken { lease, index, bytes: self.bytes, kv_bytes: self.kv_bytes }
     }
 
@@ -52,7 +53,8 @@ impl Chunks {
     /// Nothing has changed then.
     pub(super) fn take(&mut self, chunk: Chunk, blocks: Vec<Extent>, others: usize) -> Result<(), ServiceError> {
         let bad = |field: &'static str, detail: String| Err(ServiceError::BadInput { field, detail });
-        let (newest, next) = (self.newest.0, self.newest.0.index.saturating_add(1));
+        let newest = self.newest.0;
+        let next = self.newest.0.index.saturating_add(1);
         if chunk == newest && blocks == self.newest.1 {
             return Ok(());
         }

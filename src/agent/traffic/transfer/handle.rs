@@ -123,7 +123,8 @@ impl Job {
     pub(super) fn blocks(self, lease: &Lease) -> Blocks {
         let Some(actor) = self.chunks else { return self.blocks.into() };
         let (feed, blocks) = Blocks::coming(lease.kv_bytes, self.blocks.clone());
-        let (key, kv_bytes) = ((self.lease, self.sequence), lease.kv_bytes);
+        let key = (self.lease, self.sequence);
+        let kv_bytes = lease.kv_bytes;
         actor.send(Message::Begun { key, kv_bytes, feed, first: self.blocks });
         blocks
     }

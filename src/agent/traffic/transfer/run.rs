@@ -40,7 +40,9 @@ pub(super) async fn run(
     mut stop: watch::Receiver<Option<(LeaseId, bool)>>,
 ) -> Result<TransferReport, ServiceError> {
     let begun = Instant::now();
-    let (id, lease, bytes) = (job.lease.clone(), job.lease.clone(), job.bytes());
+    let id = job.lease.clone();
+    let lease = job.lease.clone();
+    let bytes = job.bytes();
     let mut plan = request_plan(traffic, move |key| Input::TransferStart { key, lease, bytes }).await??;
     let chunk_timeout = job.chunk_timeout;
     let source = Source { chunk_timeout, blocks: job.blocks(&plan.lease), reported_ms: AtomicU64::new(0) };
@@ -123,7 +125,8 @@ impl Source {
             let _in_flight = rail.sending(self.blocks.bytes());
             return std::future::pending().await;
         };
-        let (mut arrived, mut in_flight) = (0, None);
+        let mut arrived = 0;
+        let mut in_flight = None;
         loop {
             let given = self.blocks.bytes_so_far();
             match self.blocks.waiting() {
@@ -158,8 +161,10 @@ async fn attempt(
     source: &Source,
     stop: &mut watch::Receiver<Option<(LeaseId, bool)>>,
 ) -> (Tried, Option<[u8; 32]>) {
-    let (start, waited_before) = (Instant::now(), source.blocks.waited());
-    let (blocks, bytes) = (source.blocks.clone(), source.blocks.bytes());
+    let start = Instant::now();
+    let waited_before = source.blocks.waited();
+    let blocks = source.blocks.clone();
+    let bytes = source.blocks.bytes();
     let tried = |ended, elapsed: Duration, detail: String, shared_here, shared_there| Tried {
         lease: plan.lease.id.clone(),
         path: plan.path.clone(),
@@ -180,7 +185,8 @@ async fn attempt(
         return (tried(Ended::Local, Duration::ZERO, gone.to_string(), 0, 0), None);
     };
     let write = Write { lease: plan.lease.id.clone(), blocks, deadline: Duration::from_millis(plan.deadline_ms) };
-    let (shared_before, landed_before) = (rail.in_flight_bytes(), rail.landed(0));
+    let shared_before = rail.in_flight_bytes();
+    let landed_before = rail.landed(0);
     let to = peer(&plan.path);
     traffic.path_used(&plan.path.id);
     let given_up = |ended, detail| {

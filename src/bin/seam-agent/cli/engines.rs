@@ -58,7 +58,8 @@ pub(super) fn parse(flags: &[Flag<'_>]) -> Listed {
     }
     words.sort_by_key(|word| word.position);
 
-    let (mut words, mut listed) = (words.into_iter().peekable(), Listed::default());
+    let mut words = words.into_iter().peekable();
+    let mut listed = Listed::default();
     while let Some(word) = words.next() {
         let port = words.next_if(|next| next.is_bootstrap_port_of(&word));
         match parse_engine(word.text, word.flag.role, port.map(|port| port.text)) {

@@ -98,7 +98,8 @@ impl Fleet {
             }
         };
         let examination = &examine(config, self.within, &progress).await.map_err(Failure::usage)?;
-        let (seconds, gateway_command) = (began.elapsed().as_secs(), &gateway_command(matches, examination));
+        let seconds = began.elapsed().as_secs();
+        let gateway_command = &gateway_command(matches, examination);
         match is_json {
             true => print_json(&Json { examination, seconds, gateway_command })?,
             false => print(&fleet_text::text(examination, seconds, gateway_command))?,
@@ -162,7 +163,8 @@ fn gateway_command(matches: &ArgMatches, examination: &Examination) -> String {
     let faulty: Vec<EngineUrl> = faulty.iter().filter_map(|engine| engine.url.parse().ok()).collect();
     let mut words = vec!["seam-agent".to_owned()];
     for flag in Fleet::flags().get_arguments().filter(|flag| flag.get_id() != "within") {
-        let (id, name) = (flag.get_id().as_str(), format!("--{}", flag.get_long().unwrap_or_default()));
+        let id = flag.get_id().as_str();
+        let name = format!("--{}", flag.get_long().unwrap_or_default());
         if !flag.get_action().takes_values() {
             words.extend(matches.get_flag(id).then_some(name));
             continue;
@@ -185,7 +187,8 @@ fn gateway_command(matches: &ArgMatches, examination: &Examination) -> String {
 
 /// The values of a flag that lists engines, without these engines and their bootstrap ports.
 fn without(values: &[String], faulty: &[EngineUrl]) -> Vec<String> {
-    let (mut kept, mut is_faulty) = (Vec::new(), false);
+    let mut kept = Vec::new();
+    let mut is_faulty = false;
     for word in values.iter().flat_map(|value| value.split([',', ' '])).filter(|word| !word.is_empty()) {
         let is_port = word.parse::<u16>().is_ok() || word.eq_ignore_ascii_case("none");
         if !is_port {

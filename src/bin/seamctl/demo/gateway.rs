@@ -118,19 +118,24 @@ async fn narrate(
     known: &mut Vec<EngineView>,
 ) -> Infallible {
     let total: usize = conversations.iter().map(|conversation| conversation.turns_in(phase).count()).sum();
-    let (start, mut next_progress) = (Instant::now(), PROGRESS_INTERVAL);
+    let start = Instant::now();
+    let mut next_progress = PROGRESS_INTERVAL;
     loop {
         tokio::time::sleep(WATCH_INTERVAL).await;
         let engines = seam.engine_views().await.unwrap_or_else(|| known.clone());
         let elapsed = start.elapsed();
         for (old, new) in known.iter().zip(&engines).filter(|(old, new)| condition(old) != condition(new)) {
-            let (name, state, seconds) = (&old.name, condition(new), elapsed.as_secs_f64());
+            let name = &old.name;
+            let state = condition(new);
+            let seconds = elapsed.as_secs_f64();
             progress(&format!("  {seconds:4.1} s  Seam marks {name} as {state}"), false);
         }
         *known = engines;
         if elapsed >= next_progress || crate::paint::can_overwrite_line() {
             next_progress = elapsed + PROGRESS_INTERVAL;
-            let (seconds, ours, theirs) = (elapsed.as_secs_f64(), seam.finished(), baseline.finished());
+            let seconds = elapsed.as_secs_f64();
+            let ours = seam.finished();
+            let theirs = baseline.finished();
             progress(
                 &format!("  {seconds:4.1} s  of {total} requests, Seam has finished {ours}, round robin {theirs}"),
                 true,

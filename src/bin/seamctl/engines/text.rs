@@ -38,7 +38,9 @@ fn list(engines: &[EngineView], evidence: &str) -> String {
 
 /// The output of `seamctl engines add`.
 pub(super) fn added(engine: &EngineView) -> String {
-    let (name, url, state) = (&engine.name, one_line(&engine.url), condition(engine));
+    let name = &engine.name;
+    let url = one_line(&engine.url);
+    let state = condition(engine);
     let problems: String = problems(engine).into_iter().map(|line| line + "\n").collect();
     format!("Added {name} ({url}, role {}); its state is {state}.\n{problems}Next: seamctl engines\n", engine.role)
 }
@@ -205,7 +207,8 @@ c (http://c:8000): connection refused
             let models = vec![text.repeat(100)];
             EngineView { kind: text.to_owned(), detail: text.to_owned(), models, ..engine("a", 1) }
         };
-        let (hostile, plain) = (with("x\u{1b}[2J\r\n\u{9b}\u{7}\u{202e}y"), with("xy"));
+        let hostile = with("x\u{1b}[2J\r\n\u{9b}\u{7}\u{202e}y");
+        let plain = with("xy");
         for (text, plain) in [(added(&hostile), added(&plain)), (list(&[hostile], ""), list(&[plain], ""))] {
             assert!(text.chars().all(|c| c == '\n' || c == '…' || (' '..='~').contains(&c)), "{text:?}");
             assert_eq!(text.lines().count(), plain.lines().count());

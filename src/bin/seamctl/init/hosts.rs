@@ -39,14 +39,16 @@ pub(super) fn issue_all(out: &Path, cluster: Option<&str>, hosts: &[String]) -> 
         .first()
         .cloned()
         .ok_or_else(|| Failure::usage(anyhow!("--hosts: found no name, allowed host names such as gpu-0,gpu-1")))?;
-    let (authority, dir) = (out.join("authority"), out.join("certs"));
+    let authority = out.join("authority");
+    let dir = out.join("certs");
     // Hosts that already had certificates are assumed to be running.
     let seed = names_in(&dir).into_iter().next().unwrap_or_else(|| first.clone());
     let new = names.iter().find(|name| !has(&dir, name)).cloned().unwrap_or(first);
     let mut text = String::new();
     let [own, handed_out] = [&authority, &dir].map(|dir| std::fs::read(dir.join(CA_CERT)).ok());
     if handed_out.is_some() && handed_out != own {
-        let (dir, authority) = (dir.display(), authority.display());
+        let dir = dir.display();
+        let authority = authority.display();
         return Err(Failure::usage(anyhow!(
             "--hosts: {dir} was issued by a CA that is not in {authority}; restore that CA"
         )));

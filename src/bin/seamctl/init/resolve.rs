@@ -86,7 +86,8 @@ impl Init {
             (false, _) => dir.join("data"),
         };
         let seeds = self.seed.iter().cloned().map(String::from).collect();
-        let (port, mut settings) = (self.port, Vec::new());
+        let port = self.port;
+        let mut settings = Vec::new();
         if self.no_rdma {
             settings.extend("nics.probe_rdma=false".parse::<Setting>());
         }

@@ -133,7 +133,8 @@ fn next(
     let mut steps = Vec::new();
     let can_start = certs.is_some() || setup.throw_away.is_some();
     if !can_start {
-        let ([cert, key], name) = (file_names(&setup.name), &setup.name);
+        let [cert, key] = file_names(&setup.name);
+        let name = &setup.name;
         steps.push("# This agent has no certificate yet. On the host that has, or will have, the CA:".to_owned());
         let cluster =
             if setup.cluster == DEFAULT_CLUSTER { String::new() } else { format!(" --cluster {}", setup.cluster) };

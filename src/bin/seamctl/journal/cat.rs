@@ -48,7 +48,8 @@ impl Cat {
         let logs = routing::find(&self.files)?;
         let history = replay::open_beside(&self.files, &logs)?;
         let mut out = BufWriter::new(std::io::stdout().lock());
-        let (mut damaged, mut other_formats) = (0_u64, false);
+        let mut damaged = 0_u64;
+        let mut other_formats = false;
         for incarnation in history.lives() {
             for item in incarnation.items() {
                 match &item.what {
@@ -99,7 +100,9 @@ impl Cat {
         let files = logs.read(|file, entry| {
             if result.is_ok() && (!self.said || matches!(entry, RoutingEntry::Step { decision: Some(_), .. })) {
                 result = self.routing_entry(&entry).map_err(Failure::failed).and_then(|entry| {
-                    let (path, node, generation) = (file.path.display(), &file.header.node, file.header.generation);
+                    let path = file.path.display();
+                    let node = &file.header.node;
+                    let generation = file.header.generation;
                     let line = json!({
                         "file": path.to_string(), "at": file.at, "node": node, "generation": generation, "entry": entry,
                     });
@@ -134,7 +137,8 @@ impl Cat {
     }
 
     fn line(&self, incarnation: &Life, item: &Item, entry: &Entry) -> Result<Value, Error> {
-        let (mut entry, costs) = (self.entry(entry)?, seam::unstable::gateway_costs(item));
+        let mut entry = self.entry(entry)?;
+        let costs = seam::unstable::gateway_costs(item);
         if !costs.is_empty()
             && let Some(fields) = entry.as_object_mut()
         {

@@ -34,7 +34,8 @@ impl Export {
             )));
         }
         let (rows, files) = export(&logs, self.model.as_deref());
-        let (mut out, mut requests) = (BufWriter::new(std::io::stdout().lock()), 0);
+        let mut out = BufWriter::new(std::io::stdout().lock());
+        let mut requests = 0;
         for row in rows {
             written(writeln!(out, "{}", serde_json::to_string(&row).map_err(Failure::failed)?))?;
             requests += 1;

@@ -108,7 +108,9 @@ impl Report {
                 }
                 error => (State::Damaged, error.to_string()),
             };
-            let (file, bytes, detail) = (stray.path.clone(), stray.bytes, Some(detail));
+            let file = stray.path.clone();
+            let bytes = stray.bytes;
+            let detail = Some(detail);
             report.files.push(FileReport { file, entries: 0, bytes, state, detail });
         }
         report

@@ -66,7 +66,9 @@ pub(super) async fn run(
     schedule: Schedule,
     stop: &CancellationToken,
 ) -> (Tally, Result<(), Failure>) {
-    let (hosts, mut tally, begun) = (Arc::new(hosts), Tally::default(), Instant::now());
+    let hosts = Arc::new(hosts);
+    let mut tally = Tally::default();
+    let begun = Instant::now();
     let permits = Arc::new(Semaphore::new(schedule.concurrency));
     // Cancelling this stops sending and ends sessions early.
     let over = stop.child_token();
@@ -103,7 +105,9 @@ pub(super) async fn run(
             tally.count(arrival.workload.as_str(), RequestResult::Shed);
             continue;
         };
-        let (hosts, over, hold) = (hosts.clone(), over.clone(), schedule.hold);
+        let hosts = hosts.clone();
+        let over = over.clone();
+        let hold = schedule.hold;
         tasks.spawn(async move {
             let result = serve(&hosts, &client, &arrival, hold, &over).await;
             drop(permit);

@@ -23,7 +23,8 @@ pub(super) fn compare(replay: &Replay, logs: &RoutingLogs, classes: ClassChanges
     if logs.is_empty() || !is_wanted || replay.requests.trace().is_some() {
         return None;
     }
-    let (policies, explain) = (replay.policies.clone(), replay.explain.clone());
+    let policies = replay.policies.clone();
+    let explain = replay.explain.clone();
     Some(seam::unstable::routing_log::compare(
         logs,
         &ComparisonSettings { policies, view: view(replay), classes, explain },

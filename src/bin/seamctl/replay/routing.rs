@@ -72,7 +72,8 @@ pub(super) fn what_if(replay: &Replay, logs: &RoutingLogs) -> Result<Option<Alte
 }
 
 fn headline(GatewayReport { node, generation, requests, decisions, .. }: &GatewayReport) -> String {
-    let (requests, decisions) = (count(*requests as usize, "request"), count(*decisions as usize, "routing decision"));
+    let requests = count(*requests as usize, "request");
+    let decisions = count(*decisions as usize, "routing decision");
     format!("Gateway {node}, incarnation {generation}: {requests}, {decisions}\n")
 }
 
@@ -88,11 +89,14 @@ pub(super) fn verification_text(Verification { gateways, files }: &Verification)
         text += &headline(gateway);
         // Writing to a string cannot fail.
         for it in &gateway.differences {
-            let (time, file, recorded, replayed) =
-                (utc(it.ts), it.file.display(), shown(&it.recorded), shown(&it.replayed));
+            let time = utc(it.ts);
+            let file = it.file.display();
+            let recorded = shown(&it.recorded);
+            let replayed = shown(&it.replayed);
             let _ = writeln!(text, "  {time}, {file}, byte {}: recorded: {recorded}; replayed: {replayed}", it.at);
         }
-        let (verified, steps) = (gateway.verified, count(gateway.steps as usize, "step"));
+        let verified = gateway.verified;
+        let steps = count(gateway.steps as usize, "step");
         let _ = match (gateway.differences.is_empty(), gateway.build == seam::BUILD) {
             (true, _) => writeln!(text, "  Identical: {steps} replayed, every decision as recorded."),
             (false, true) => writeln!(text, "  Different: only {verified} of {steps} replayed as recorded."),
@@ -110,7 +114,8 @@ pub(super) fn verification_text(Verification { gateways, files }: &Verification)
 
 pub(super) fn alternatives_text(Alternatives { requests, outcomes, files }: &Alternatives) -> String {
     let row = |it: &Outcomes| {
-        let (busiest, all) = (it.responses.values().max().copied().unwrap_or(0), it.responses.values().sum::<u64>());
+        let busiest = it.responses.values().max().copied().unwrap_or(0);
+        let all = it.responses.values().sum::<u64>();
         let [differ, split, queued, rejected, undecided] =
             [it.differ, it.split, it.queued, it.rejected, it.undecided].map(|it| it.to_string());
         let share = format!("{:.1}", 100.0 * busiest as f64 / all.max(1) as f64);

@@ -154,7 +154,8 @@ impl<'a> Findings<'a> {
 
     fn path(&mut self, source: &NodeName, cell: &Cell) {
         let rail = cell.only_rail.as_ref().map(|rail| format!("/{rail}")).unwrap_or_default();
-        let (path, since) = (format!("{source}>{}{rail}", cell.to), since(cell.since_ms, self.mesh.now_ms));
+        let path = format!("{source}>{}{rail}", cell.to);
+        let since = since(cell.since_ms, self.mesh.now_ms);
         if self.report_recovery(&path, &[(source, cell)]) {
             return;
         }

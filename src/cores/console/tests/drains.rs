@@ -39,7 +39,8 @@ fn a_local_drain_covers_one_absence_and_pairs_with_one_undrain() {
 #[test]
 fn an_old_drain_that_a_restart_has_ended_is_not_extended() {
     let request = json!({"action": "drain", "host": "d1", "reason": "r"});
-    let (mut book, drain) = (Book::default(), give(&mut Book::default(), 0, request, Some(60)).unwrap());
+    let mut book = Book::default();
+    let drain = give(&mut Book::default(), 0, request, Some(60)).unwrap();
     book.take(at(0).mono, &Order { life: Some(7), ..drain }, 60_000);
     assert_eq!([None, Some(8)].map(|alive| book.extend_old_drains(|_| alive)), [false; 2]);
     assert!(book.drained(at(1).mono, |_| None).is_empty());
@@ -76,11 +77,15 @@ proptest! {
     fn every_member_obeys_the_last_drain_until_it_expires(
         steps in prop::collection::vec((0..2_usize, 1..90_u64, event()), 1..30),
     ) {
-        let (mut books, mut disks) = ([Book::default(), Book::default()], vec![Book::default()]);
-        let (mut seconds, mut generation, mut drained_until) = (0, 1, 0);
+        let mut books = [Book::default(), Book::default()];
+        let mut disks = vec![Book::default()];
+        let mut seconds = 0;
+        let mut generation = 1;
+        let mut drained_until = 0;
         for (member, pause_s, event) in steps {
             seconds += pause_s;
-            let (now, book) = (at(seconds), &mut books[member]);
+            let now = at(seconds);
+            let book = &mut books[member];
             match event {
                 Event::Drain { for_s, is_old } => {
                     let request = json!({"action": "drain", "host": "d1", "reason": "r"});

@@ -89,7 +89,8 @@ impl Expected {
     /// Takes this host's stalls out of a small probe, if they explain at most half of its delay. The longer a probe
     /// takes, the more stalls it meets. So a busy host would otherwise discard exactly the probes of a slow path.
     pub(super) fn without_minor_stalls(&self, kind: SampleKind, measured: Measured) -> Measured {
-        let (explained_ms, excess_ms) = (LATENESS_FACTOR * measured.late_ms, measured.elapsed_ms - self.usual_ms);
+        let explained_ms = LATENESS_FACTOR * measured.late_ms;
+        let excess_ms = measured.elapsed_ms - self.usual_ms;
         let is_small_answer = kind == SampleKind::Probe && measured.ended == Ended::Landed;
         if is_small_answer && self.is_late(&measured) && 2.0 * explained_ms <= excess_ms {
             return Measured { elapsed_ms: measured.elapsed_ms - explained_ms, late_ms: 0.0, ..measured };

@@ -44,7 +44,9 @@ struct Sent {
 }
 
 fn run(prober: &mut Prober, seconds: u64, in_use: &[PathId]) -> Sent {
-    let (mut sent, mut hints, mut now) = (Sent::default(), Hints::default(), Mono(0));
+    let mut sent = Sent::default();
+    let mut hints = Hints::default();
+    let mut now = Mono(0);
     while now < Mono(0).plus_ms(seconds * 1_000) {
         assert!(in_use.iter().all(|path| hints.used(path, now)));
         prober.read(now, &mut hints);
@@ -111,7 +113,8 @@ fn due(prober: &mut Prober, seconds: u64, hints: &mut Hints) -> Vec<Probe> {
 
 #[test]
 fn one_probe_in_flight_per_path_and_the_first_response_is_not_a_sample() {
-    let (mut prober, mut hints) = (following(rates(), &paths(1)), Hints::default());
+    let mut prober = following(rates(), &paths(1));
+    let mut hints = Hints::default();
     due(&mut prober, 0, &mut hints);
     let mut outcomes = Vec::new();
     for (second, how) in
@@ -124,14 +127,17 @@ fn one_probe_in_flight_per_path_and_the_first_response_is_not_a_sample() {
         outcomes.push(prober.ended(&sent[0], ended(how)).unwrap().sample().map(|sample| sample.outcome));
         assert_eq!(prober.ended(&sent[0], ended(how)), None, "a probe ends only once");
     }
-    let (lost, ok, failed) = (SampleOutcome::Lost, SampleOutcome::Ok, SampleOutcome::Failed);
+    let lost = SampleOutcome::Lost;
+    let ok = SampleOutcome::Ok;
+    let failed = SampleOutcome::Failed;
     assert_eq!(outcomes, [Some(lost), None, Some(ok), Some(failed), None]);
 }
 
 #[test]
 fn probe_is_ignored_if_its_path_changed_address() {
     let mut list = paths(1);
-    let (mut prober, mut hints) = (following(rates(), &list), Hints::default());
+    let mut prober = following(rates(), &list);
+    let mut hints = Hints::default();
     due(&mut prober, 0, &mut hints);
     let sent = due(&mut prober, 2, &mut hints);
     list[0].address = "127.0.0.1:2".into();
@@ -142,7 +148,8 @@ fn probe_is_ignored_if_its_path_changed_address() {
 #[test]
 fn canary_waits_only_for_a_bulk_probe_in_flight() {
     let list = paths(2);
-    let (mut prober, mut hints) = (following(Rates { bulk_bytes: 0, ..rates() }, &list), Hints::default());
+    let mut prober = following(Rates { bulk_bytes: 0, ..rates() }, &list);
+    let mut hints = Hints::default();
     assert!(run(&mut prober, 60, &[]).bulk.is_empty(), "size 0 disables bulk probes");
     let canary = |bytes| Canary { path: list[0].id.clone(), bytes, deadline_ms: 300 };
     assert!(hints.canary(canary(1 << 20)) && hints.canary(canary(2 << 20)));

@@ -91,7 +91,8 @@ impl Prober {
                 && before_ms.zip(path.bandwidth.reported_ms()).is_some_and(has_jumped)
                 && canaries.iter().all(|canary| canary.path != probe.path.id)
             {
-                let (path, deadline_ms) = (probe.path.id.clone(), probe.deadline_ms);
+                let path = probe.path.id.clone();
+                let deadline_ms = probe.deadline_ms;
                 canaries
                     .extend(std::iter::repeat_n(Canary { path, bytes: probe.bytes.into(), deadline_ms }, FOLLOW_UPS));
             }

@@ -40,7 +40,8 @@ fn idle_report_frees_a_lease_not_adopted_in_time() {
 #[test]
 fn lease_adopted_after_an_idle_report_or_possibly_queued_is_kept() {
     let mut harness = Harness::new(settings());
-    let (first, next) = (delivered(&mut harness), delivered(&mut harness));
+    let first = delivered(&mut harness);
+    let next = delivered(&mut harness);
     harness.engine(with_start_time(5, report(0, Some(&[]), harness.now.wall_ms)));
     harness.advance_ms(10);
     harness.engine(report(1, Some(&[&first]), harness.now.wall_ms));
@@ -75,7 +76,8 @@ fn engine_that_omits_start_or_reading_time_keeps_its_leases() {
 fn engine_restart_frees_earlier_deliveries_unless_it_names_them() {
     let mut harness = Harness::new(settings());
     harness.engine(with_start_time(5, report(0, Some(&[]), harness.now.wall_ms)));
-    let (lost, taken) = (delivered(&mut harness), delivered(&mut harness));
+    let lost = delivered(&mut harness);
+    let taken = delivered(&mut harness);
     harness.engine(with_start_time(5, report(2, Some(&[&lost, &taken]), harness.now.wall_ms)));
     harness.advance_ms(1);
     harness.engine(report(2, Some(&[&lost, &taken]), harness.now.wall_ms));
@@ -104,7 +106,8 @@ fn clock_step_neither_blocks_reports_nor_counts_sessions_twice() {
 fn delivery_is_listed_until_it_is_adopted() {
     let mut harness = Harness::new(settings());
     let waiting = |harness: &Harness| harness.ledger.landed().map(|(lease, ..)| lease.number).collect::<Vec<_>>();
-    let (later, first) = (harness.grant(1), harness.grant(1));
+    let later = harness.grant(1);
+    let first = harness.grant(1);
     harness.deliver(&first).unwrap();
     harness.advance_ms(1);
     harness.deliver(&later).unwrap();

@@ -153,7 +153,8 @@ impl MeshCore {
     /// Reports a claim that this node's name is live at another address: a duplicate process, or an earlier incarnation
     /// not yet detected as down. This incarnation's own previous address does not count.
     pub(super) fn report_duplicate_name(&self, claim: &foca::Member<Member>, out: &mut Vec<Output>) {
-        let (Member { name, addr, generation, renewals }, mine) = (claim.id(), self.membership.identity());
+        let Member { name, addr, generation, renewals } = claim.id();
+        let mine = self.membership.identity();
         let moved = *generation == mine.generation && *renewals < mine.renewals;
         if *name == mine.name && *addr != mine.addr && !moved && claim.state() != foca::State::Down {
             out.push(Output::Rival { addr: *addr });

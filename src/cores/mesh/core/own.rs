@@ -240,7 +240,8 @@ mod tests {
             out.into_iter().filter_map(sign).collect()
         };
         let publish = |chunks: &[PathsRecord]| Input::PublishPaths(chunks.to_vec());
-        let (first, second) = (RecordKind::Paths(0), RecordKind::Paths(1));
+        let first = RecordKind::Paths(0);
+        let second = RecordKind::Paths(1);
         assert_eq!(published(0, publish(&[chunk(0, 0.3), chunk(1, 0.3)])), [(first, 1), (second, 1)]);
         assert_eq!(published(10, publish(&[chunk(0, 0.3), chunk(1, 0.3)])), []);
         assert_eq!(published(20, publish(&[chunk(0, 0.3), chunk(1, 0.5)])), [(second, 2)]);

@@ -115,7 +115,8 @@ impl MeshCore {
         self.syncs.due = Some(now.mono.plus_ms(pause));
         // Host records spread only among agents newer than 0.1, so in a mixed mesh prefer a newer agent as the peer.
         let later = |member: &&Member| !self.syncs.first.contains(&member.name);
-        let (all, few) = (self.live.len(), self.live.values().filter(later).count());
+        let all = self.live.len();
+        let few = self.live.values().filter(later).count();
         let chosen = match few > 0 && few < all && self.rng.random_range(0..2) == 0 {
             true => self.live.values().filter(later).nth(self.rng.random_range(0..few)),
             false => self.live.values().nth(self.rng.random_range(0..all)),

@@ -54,7 +54,8 @@ impl Cluster {
 
 fn signed(signer: &RecordSigner, index: usize, kind: RecordKind, body: Vec<u8>) -> Aged {
     let origin = NodeName::new(&format!("n{index}")).unwrap();
-    let (body, signature) = (Blob(body), Blob::default());
+    let body = Blob(body);
+    let signature = Blob::default();
     resigned(signer, Envelope { origin, kind, generation: GENERATION, seq: 1, ttl_ms: 60_000, body, signature })
 }
 
@@ -144,7 +145,8 @@ fn a_load_record_waits_for_the_key_that_verifies_it() {
 #[test]
 fn comparison_sends_each_side_only_the_records_that_it_lacks() {
     let cluster = Cluster::new();
-    let (mut ours, mut theirs) = (cluster.records(), cluster.records());
+    let mut ours = cluster.records();
+    let mut theirs = cluster.records();
     let (_, both) = cluster.node(0);
     let (_, only_ours) = cluster.node(1);
     let (_, only_theirs) = cluster.node(2);
@@ -195,7 +197,8 @@ fn digest_too_large_for_one_message_is_sent_bucket_by_bucket() {
 #[test]
 fn summary_covers_exactly_the_unexpired_records() {
     let cluster = Cluster::new();
-    let (one, other) = (cluster.node(0), cluster.node(1));
+    let one = cluster.node(0);
+    let other = cluster.node(1);
     let mut records = cluster.records();
     let empty = records.summary(Form::Named).clone();
     records.accept(at(0), Some(GENERATION), one.1.clone()).unwrap();

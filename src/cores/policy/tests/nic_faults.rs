@@ -66,7 +66,8 @@ fn a_fault_neither_blames_the_whole_host_nor_proves_a_path() {
 
 #[test]
 fn retransmissions_count_against_no_path_because_one_peer_can_cause_them() {
-    let (own, peer) = (node_record("p0", Role::Prefill), node_record("d0", Role::Decode));
+    let own = node_record("p0", Role::Prefill);
+    let peer = node_record("d0", Role::Decode);
     let nic = Nic { may_be_remote: true, ..Nic::default() };
     assert_eq!(paths::reports(&own, [&peer].into_iter(), &[(&rail().name, &nic)], &Thresholds::default()), []);
 }

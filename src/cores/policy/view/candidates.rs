@@ -30,7 +30,8 @@ impl View {
         demand: Demand<'_>,
     ) -> Option<Vec<Candidate>> {
         let rails = &self.peers.get(source)?.record.rails;
-        let (mut found, observed) = (Vec::new(), worst(measured(&self.observed, &self.own.node), source));
+        let mut found = Vec::new();
+        let observed = worst(measured(&self.observed, &self.own.node), source);
         let limits = Limits::of(&self.observed, &self.own.node, source);
         for peer in self.peers.values().filter(|peer| peer.record.has_role(Role::Decode)) {
             for spec in paths_between(source, rails, &peer.record).into_iter().take(self.max_paths - found.len()) {

@@ -51,7 +51,8 @@ impl Limits {
                 if end.is_none() && observer != own {
                     continue;
                 }
-                let (end, health) = (end.or(faults.blame(&report.path)), faults.limit(&report.path, report.health));
+                let end = end.or(faults.blame(&report.path));
+                let health = faults.limit(&report.path, report.health);
                 faults.own.insert(report.path.clone(), (end, health));
             }
         }

@@ -121,7 +121,8 @@ impl Peer {
             return plain(Reason::RejectedRecovering);
         }
         if load.kv_bytes_free < demand.kv_bytes {
-            let (observed, limit) = (Some(load.kv_bytes_free as f64), Some(demand.kv_bytes as f64));
+            let observed = Some(load.kv_bytes_free as f64);
+            let limit = Some(demand.kv_bytes as f64);
             return Some(Verdict { code: Reason::RejectedCapacity, observed, limit });
         }
         None

@@ -36,7 +36,8 @@ impl Endpoint {
     }
 
     pub(crate) fn remember_prompt(&mut self, blocks: &Blocks) {
-        let (gpu, all) = (self.index_capacity(self.load.kv_tokens), self.index_capacity(self.cache_tokens()));
+        let gpu = self.index_capacity(self.load.kv_tokens);
+        let all = self.index_capacity(self.cache_tokens());
         if all > gpu {
             self.offload.in_gpu.get_or_insert_with(|| self.prefixes.clone()).insert(blocks, gpu);
         } else {
@@ -54,7 +55,8 @@ impl Endpoint {
 
     /// Adds the entries of another gateway's index.
     pub(crate) fn inherit_prefixes(&mut self, blocks: &[(u64, u64)]) {
-        let (gpu, all) = (self.index_capacity(self.load.kv_tokens), self.index_capacity(self.cache_tokens()));
+        let gpu = self.index_capacity(self.load.kv_tokens);
+        let all = self.index_capacity(self.cache_tokens());
         self.prefixes.merge_older(blocks, all);
         self.offload.in_gpu.iter_mut().for_each(|in_gpu| in_gpu.merge_older(blocks, gpu));
     }

@@ -96,7 +96,8 @@ pub(crate) struct Stored {
 
 impl Serialize for PrefixIndex {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let (uses, evicted) = (self.last_uses().copied().collect(), self.evicted.clone());
+        let uses = self.last_uses().copied().collect();
+        let evicted = self.evicted.clone();
         Stored { uses, use_count: self.use_count, tokens: self.tokens, evicted }.serialize(serializer)
     }
 }
@@ -409,7 +410,8 @@ mod tests {
     #[test]
     fn rejected_prompts_evict_nothing_in_whichever_order_they_are_rejected() {
         for order in [[0, 1], [1, 0]] {
-            let (mut cache, capacity) = (PrefixIndex::default(), 4 * BLOCK_TOKENS);
+            let mut cache = PrefixIndex::default();
+            let capacity = 4 * BLOCK_TOKENS;
             cache.insert(&prompt(&[1, 2, 3, 4]), capacity);
             cache.allow_undo_of(2 * capacity);
             let starts = [8, 9].map(|part| {
@@ -441,7 +443,8 @@ mod tests {
     #[test]
     fn a_full_index_keeps_its_size_through_evictions_and_snapshots() {
         const BLOCKS: usize = 5_120;
-        let (mut cache, mut largest) = (PrefixIndex::default(), (0, 0));
+        let mut cache = PrefixIndex::default();
+        let mut largest = (0, 0);
         for number in 0..3_000_u64 {
             let prompt = (0..64).map(|at| XxHash64::oneshot(number, &[at])).collect();
             cache.insert(&prompt, BLOCKS as u64 * BLOCK_TOKENS);
@@ -457,7 +460,8 @@ mod tests {
 
     #[test]
     fn the_blocks_that_a_long_prompt_displaced_are_freed_once_it_cannot_be_undone() {
-        let (mut cache, capacity) = (PrefixIndex::default(), 4_096 * BLOCK_TOKENS);
+        let mut cache = PrefixIndex::default();
+        let capacity = 4_096 * BLOCK_TOKENS;
         (0..4_096).for_each(|block| cache.insert(&[block].into(), capacity));
         cache.allow_undo_of(capacity);
         cache.insert(&blocks(["m"], &vec![b'a'; 1 << 20]), capacity);

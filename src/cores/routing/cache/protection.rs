@@ -69,7 +69,8 @@ impl Protection {
         for engine in engines.iter_mut() {
             let reuse = self.models.entry(hash_of(engine.base_model())).or_default();
             for (rank, endpoint) in (0..).zip(&mut engine.endpoints) {
-                let (capacity, age_ms) = (endpoint.cache_tokens(), reuse.protected_age_ms(endpoint.fill_ms()));
+                let capacity = endpoint.cache_tokens();
+                let age_ms = reuse.protected_age_ms(endpoint.fill_ms());
                 let usable = 1.0 - (reuse.prompt_tokens / capacity as f64).clamp(HEADROOM.0, HEADROOM.1);
                 endpoint.young.limit =
                     (age_ms > 0 && endpoint.knows_cache_size()).then(|| (capacity as f64 * usable).ceil() as u64);
@@ -114,7 +115,8 @@ impl Protection {
         urgency: u8,
         choice: &Choice,
     ) -> Option<PinnedPrompt> {
-        let (endpoint, computed) = (choice.target.endpoint, choice.target.uncached_tokens);
+        let endpoint = choice.target.endpoint;
+        let computed = choice.target.uncached_tokens;
         let engine =
             engines.by_id(endpoint.engine).filter(|it| choice.remembers_prompt && !it.status.lacks_prefix_cache)?;
         let model = hash_of(engine.base_model());

@@ -77,8 +77,11 @@ impl Reuse {
     /// The age at which keeping tokens gains most; 0 if it gains nothing. Both sides are shares of an endpoint: a reused
     /// token saves its compute time and the decoding that this stalls, and a kept one occupies memory while it is idle.
     pub(super) fn protected_age_ms(&self, fill_ms: f64) -> u64 {
-        let (mut idle, mut gain, mut from_ms) = (self.released, 0.0, 0);
-        let (mut best_gain, mut best_ms) = (0.0, 0);
+        let mut idle = self.released;
+        let mut gain = 0.0;
+        let mut from_ms = 0;
+        let mut best_gain = 0.0;
+        let mut best_ms = 0;
         for (to_ms, reused) in AGES_MS.into_iter().zip(self.reused) {
             gain += reused * fill_ms * 2.0 - (idle - reused / 2.0).max(0.0) * (to_ms - from_ms) as f64;
             (idle, from_ms) = (idle - reused, to_ms);

@@ -175,7 +175,8 @@ impl Endpoint {
         if is_generating || load != self.load {
             let for_capacity = load.waiting.saturating_sub(self.adapters.blocked_requests());
             let queued = queued.unwrap_or(if waits_for_kv { 0 } else { for_capacity }) * u32::from(load.is_read);
-            let (unanswered, all) = (self.silence.unanswered(), u64::from(load.requests().max(1)));
+            let unanswered = self.silence.unanswered();
+            let all = u64::from(load.requests().max(1));
             let own_share = (u64::from(queued) * u64::from(unanswered.max(self.responses))).div_ceil(all);
             let own = own_share.min(queued.min(unanswered).into()) as u32;
             // A wait for a place in the batch says nothing about the speed of prefill.
@@ -400,8 +401,8 @@ impl Endpoint {
     /// The sessions in use: the engine's count without the requests that have ended since, or the gateways' count if
     /// that is higher.
     pub(crate) fn batch_size(&self) -> u32 {
-        let (work, ended) =
-            (self.work(), self.ended_responses.min(self.reported_responses).saturating_add(self.ended_checks));
+        let work = self.work();
+        let ended = self.ended_responses.min(self.reported_responses).saturating_add(self.ended_checks);
         // The report may not have counted all that has ended, and other clients' requests have not ended.
         let others = self.others_before.min(self.load.requests());
         self.load.requests().saturating_sub(ended).max(others).max(work.responses).saturating_add(work.cancelled)

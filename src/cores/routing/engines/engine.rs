@@ -308,7 +308,8 @@ impl Engine {
 
     /// Whether this engine and `other` have the same possible partners for this request.
     pub(crate) fn is_interchangeable(&self, other: &Self, demand: &RequestProfile) -> bool {
-        let (ours, theirs) = (&self.status.pairing, &other.status.pairing);
+        let ours = &self.status.pairing;
+        let theirs = &other.status.pairing;
         ours.connector == theirs.connector
             && ours.facts == theirs.facts
             && (demand.names_one_model() || self.shares_default_model(other))

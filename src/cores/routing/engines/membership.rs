@@ -176,7 +176,8 @@ impl Engines {
 
     fn add_engine(&mut self, name: &NodeName) -> EngineId {
         self.last_id += 1;
-        let (id, status) = (EngineId(self.last_id), EngineStatus::default());
+        let id = EngineId(self.last_id);
+        let status = EngineStatus::default();
         self.push(Engine {
             id,
             agent: None,

@@ -14,7 +14,8 @@ impl Engines {
     /// Every model of every engine, once each and with its longest context. Base models come before adapters, because
     /// clients take the first.
     pub(crate) fn models(&self, now: Mono) -> Vec<Model> {
-        let (mut models, mut positions) = (Vec::<Model>::new(), BTreeMap::new());
+        let mut models = Vec::<Model>::new();
+        let mut positions = BTreeMap::new();
         let engines = self.iter().filter(|it| it.is_watched() || it.is_serving() || it.is_awaited(now));
         for model in engines.flat_map(|engine| &engine.status.models) {
             let at = *positions.entry(&model.id).or_insert(models.len());

@@ -64,7 +64,8 @@ pub(crate) struct Pace {
 impl Default for Pace {
     fn default() -> Self {
         let (samples, short_samples, timed_at, reported) = Default::default();
-        let (own_us, usual_us) = (DEFAULT_US, DEFAULT_US);
+        let own_us = DEFAULT_US;
+        let usual_us = DEFAULT_US;
         Self { samples, short_samples, timed_at, reported, fixed_us: 0, own_us, usual_us }
     }
 }
@@ -124,7 +125,8 @@ impl Pace {
     pub(super) fn current_us(&self, now: Mono) -> Option<f64> {
         let long = self.fresh(now).filter(|it| it.tokens >= COMPARABLE_TOKENS);
         let mut long = long.map(|it| it.us(self.fixed_us) / it.tokens as f64);
-        let (first, second) = (long.next()?, long.next()?);
+        let first = long.next()?;
+        let second = long.next()?;
         Some(long.next().unwrap_or(0.0).clamp(first.min(second), first.max(second)))
     }
 }

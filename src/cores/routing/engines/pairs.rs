@@ -37,7 +37,9 @@ impl Engines {
         limit: impl Fn(&Engine) -> u64,
         prefill_limit: impl Fn(&Engine) -> u64,
     ) -> u64 {
-        let (mut aggregated, mut prefill, mut decode) = (None, None, None);
+        let mut aggregated = None;
+        let mut prefill = None;
+        let mut decode = None;
         for engine in self.iter().filter(|engine| counts(engine) && engine.serves(demand)) {
             aggregated = aggregated.max(engine.status.serves_aggregated().then(|| limit(engine)));
             if aggregated == Some(u64::MAX) {
@@ -182,10 +184,11 @@ impl Engines {
 
     /// A hash that is equal for requests which the same engines can serve, and changes when engines or models do.
     pub(crate) fn fingerprint(&self, demand: &RequestProfile, more: impl Hash) -> u64 {
-        let (mut hasher, context) = (FixedState::default().build_hasher(), self.needed_context(demand));
+        let mut hasher = FixedState::default().build_hasher();
+        let context = self.needed_context(demand);
         for engine in self.iter() {
-            let (fits, can_split) =
-                (engine.context(demand) >= context, !engine.unsplittable.intersects(demand.features));
+            let fits = engine.context(demand) >= context;
+            let can_split = !engine.unsplittable.intersects(demand.features);
             (engine.id, engine.status.models.len(), engine.serves(demand), fits, can_split).hash(&mut hasher);
         }
         (demand.route.is_auxiliary(), more).hash(&mut hasher);
@@ -236,7 +239,8 @@ impl Engines {
             let first = *others.peek()?;
             others.all(|other| !engine.is_compatible(other)).then(|| {
                 let difference = engine.status.pairing.difference(&first.status.pairing);
-                let (name, other) = (&engine.contact.name, &first.contact.name);
+                let name = &engine.contact.name;
+                let other = &first.contact.name;
                 format!(
                     "{name} gets no split requests, as it has no compatible partner: it and {other} have {difference}"
                 )

@@ -121,7 +121,8 @@ impl Prompts {
     #[inline]
     pub(super) fn remaining_us(&self, now: Mono, pace: &Pace) -> u64 {
         let Some((first, _)) = self.queue.front() else { return 0 };
-        let (all, elapsed) = (self.tokens.saturating_mul(pace.own_us), now.ms_since(self.since) * 1_000);
+        let all = self.tokens.saturating_mul(pace.own_us);
+        let elapsed = now.ms_since(self.since) * 1_000;
         let overdue = if first.is_observed { elapsed.saturating_sub(all).saturating_sub(pace.fixed_us) } else { 0 };
         all.saturating_sub(elapsed) + overdue
     }

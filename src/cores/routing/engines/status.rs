@@ -86,7 +86,8 @@ impl Engine {
             self.endpoints.iter_mut().for_each(Endpoint::reset);
         }
         let counts_prefills = status.pairing.connector.protocol().counts_running_prefills;
-        let (mut ranks, has_agent) = (ranks.into_iter(), self.live_agent().is_some());
+        let mut ranks = ranks.into_iter();
+        let has_agent = self.live_agent().is_some();
         for (rank, endpoint) in (0..).zip(&mut self.endpoints) {
             let reported = ranks.next();
             endpoint.global_rank = reported.as_ref().map(|rank| rank.id);
@@ -132,7 +133,8 @@ pub(super) fn contact(
     status: &EngineStatus,
     credentials: Credentials,
 ) -> Arc<Contact> {
-    let (url, kind) = (status.url.clone(), EngineKind::from_name(&status.kind));
+    let url = status.url.clone();
+    let kind = EngineKind::from_name(&status.kind);
     Arc::new(Contact {
         name,
         agent,

@@ -137,7 +137,8 @@ impl Fleet {
         for engine in self.engines.iter_mut() {
             // A peer that does not know the engine's agent yet still uses the configured name.
             let direct_name = engine.direct_name.as_ref().filter(|name| update.work.contains_key(*name));
-            let (name, count) = (direct_name.unwrap_or(&engine.contact.name), engine.endpoints.len());
+            let name = direct_name.unwrap_or(&engine.contact.name);
+            let count = engine.endpoints.len();
             let by_rank = update.rank_work.get(name).filter(|ranks| ranks.len() == count);
             let total = update.work.get(name).copied().unwrap_or_default();
             for (rank, endpoint) in engine.endpoints.iter_mut().enumerate() {

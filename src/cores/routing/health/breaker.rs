@@ -209,7 +209,8 @@ mod tests {
 
     #[test]
     fn the_open_time_doubles_and_trials_run_one_at_a_time() {
-        let (mut breakers, mut now) = (Breakers::default(), at(0));
+        let mut breakers = Breakers::default();
+        let mut now = at(0);
         for open_ms in [1_000, 2_000, 4_000, 8_000, 16_000, 30_000, 30_000] {
             breakers.open(now, ENGINE);
             assert!(breakers.is_open(now.plus_ms(open_ms - 1), ENGINE), "{open_ms}");

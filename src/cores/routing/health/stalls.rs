@@ -38,7 +38,8 @@ impl Engines {
         (since, fetches_media): (Mono, bool),
     ) -> Option<String> {
         let engine = self.watched(endpoint)?;
-        let (status, stuck_after_ms) = (&engine.status, engine.status.patience_ms());
+        let status = &engine.status;
+        let stuck_after_ms = engine.status.patience_ms();
         if let Some(down_since) = engine.down_since {
             let grace_ms = match status.state {
                 State::Dead if self.peers_of(engine).next().is_some() => stuck_after_ms / FAILOVER_DIVISOR,

@@ -57,7 +57,8 @@ impl MoveBudget {
     pub(crate) fn claim(&mut self, now: Mono, claim: Claim, ms: u64, allowance: Allowance) -> bool {
         self.release(claim);
         let first = Claim { model: claim.model, is_waiting: false, is_optional: false, patience: 0, request: 0 };
-        let (mut prefill_ms, mut sessions) = (0_u64, 0);
+        let mut prefill_ms = 0_u64;
+        let mut sessions = 0;
         let fits = self.claims.range(first..claim).all(|(_, (ms, _))| {
             (prefill_ms, sessions) = (prefill_ms.saturating_add(*ms), sessions + 1);
             prefill_ms < allowance.prefill_ms && sessions < allowance.sessions

@@ -116,9 +116,11 @@ impl Dispatcher<'_> {
             return;
         }
         for (target, is_crash) in [(target, is_crash)].into_iter().chain(partner.map(|partner| (partner, false))) {
-            let (engine, choices) = (target.endpoint.engine, self.fleet.placement.choices);
+            let engine = target.endpoint.engine;
+            let choices = self.fleet.placement.choices;
             let found = self.fleet.engines.by_id(engine);
-            let (status, up_since) = (found.map(|it| &it.status), found.map_or(Mono(0), |it| it.up_since));
+            let status = found.map(|it| &it.status);
+            let up_since = found.map_or(Mono(0), |it| it.up_since);
             let is_crash =
                 is_crash || status.is_some_and(|it| it.is_crashed() && !it.is_paused || it.state == State::Stuck);
             self.fleet.health.record_crash(
@@ -218,7 +220,8 @@ impl Fleet {
     pub(crate) fn restarted_after(&self, fingerprint: u64, sent_at: Mono) -> Option<EngineId> {
         let mut crashes =
             self.health.poison.crashes(fingerprint).filter_map(|(id, at)| Some((self.engines.by_id(id)?, at)));
-        let ((first, crashed_at), (second, _)) = (crashes.next()?, crashes.next()?);
+        let (first, crashed_at) = crashes.next()?;
+        let (second, _) = crashes.next()?;
         let has_run = second
             .endpoints
             .iter()

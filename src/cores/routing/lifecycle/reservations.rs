@@ -12,7 +12,8 @@ impl Dispatcher<'_> {
     /// Counts a leg on its endpoint; `source` is the prefill endpoint of a decode leg. Release its prompt, and then its
     /// response or its claim on a decode endpoint.
     pub(crate) fn reserve(&mut self, demand: &RequestProfile, choice: &Choice, source: Option<&Target>) {
-        let (now, Choice { target, purpose, remembers_prompt, .. }) = (self.fleet.now, choice);
+        let now = self.fleet.now;
+        let Choice { target, purpose, remembers_prompt, .. } = choice;
         self.fleet.health.record_start(now, target, source);
         self.fleet.health.outliers.record_attempt(&mut self.fleet.engines, target.endpoint);
         self.fleet.placement.record(now, demand, choice);
@@ -29,7 +30,8 @@ impl Dispatcher<'_> {
         endpoint.queue.record_sent();
         let lacks_slot = *purpose != Purpose::Prefill && endpoint.adapters.add(now, demand, target.choice);
         (endpoint.last_chosen, endpoint.served_at) = (target.choice, now);
-        let (index_uses, mut new_blocks) = (endpoint.prefixes.use_count(), 0);
+        let index_uses = endpoint.prefixes.use_count();
+        let mut new_blocks = 0;
         if *remembers_prompt {
             if demand.is_text {
                 endpoint.token_ratio = Some(demand.tokens as f64 / demand.block_tokens.max(1) as f64);
@@ -50,7 +52,8 @@ impl Dispatcher<'_> {
         if matches!(purpose, Purpose::Decode { .. }) {
             endpoint.unreported_tokens += target.uncached_tokens;
         } else {
-            let (id, tokens) = (target.choice, target.uncached_tokens);
+            let id = target.choice;
+            let tokens = target.uncached_tokens;
             let is_observed = *purpose == Purpose::Prefill || demand.is_streamed && !lacks_slot;
             let prompt = Prompt { id, sent_at: now, tokens, is_observed, index_uses, new_blocks };
             endpoint.prompts.push(now, prompt, endpoint.peer_tokens());

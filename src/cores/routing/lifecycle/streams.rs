@@ -105,7 +105,8 @@ impl Fleet {
 
     /// The best place for a continuation or a copy. `None` if the request would get no healthy decode endpoint.
     pub(crate) fn offer(&self, demand: &RequestProfile, may_aggregate: bool, excluded: &Exclusions) -> Option<Offer> {
-        let (placer, policy) = (self.placer(), Policy::Seam);
+        let placer = self.placer();
+        let policy = Policy::Seam;
         let is_good = |pick: &Pick<'_>| !pick.verdict.is_failing();
         let split = placer.choose_prefill(demand, policy, excluded).filter(is_good).and_then(|prefill| {
             let search = DecodeSearch { demand, prefill: prefill.id, policy, excluded, scope: Scope::Any };
@@ -232,7 +233,8 @@ impl Engines {
                 .filter(|(id, it)| it.state != State::Asleep && !excluded.covers_rank(*id));
             ranks.map(|(_, rank)| rank).collect()
         };
-        let (prefills, decodes) = (ranks(Role::Prefill), ranks(Role::Decode));
+        let prefills = ranks(Role::Prefill);
+        let decodes = ranks(Role::Decode);
         let computing = if prefills.is_empty() { &decodes } else { &prefills };
         let ms = demand.tokens.saturating_mul(computing.first()?.pace.usual_us) / 1_000;
         let free = decodes.iter().filter(|rank| rank.backoff_until <= now).map(|rank| rank.free_sessions());

@@ -67,7 +67,8 @@ impl Engines {
         if self.any_paired_decode(demand, |it| it.status.has_default_limit || it.status.load.max_sessions == 0) {
             return false;
         }
-        let (mut taken, mut limit) = (claimed, 0);
+        let mut taken = claimed;
+        let mut limit = 0;
         for rank in self.paired_decodes(demand).flat_map(|engine| &engine.endpoints) {
             taken += u64::from(rank.batch_size());
             limit += u64::from(rank.load.max_sessions);

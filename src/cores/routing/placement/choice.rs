@@ -48,7 +48,8 @@ impl<'a> Placer<'a> {
         policy: Policy,
         excluded: &Exclusions,
     ) -> Option<Pick<'a>> {
-        let (engines, context) = (self.engines, self.engines.needed_context(demand));
+        let engines = self.engines;
+        let context = self.engines.needed_context(demand);
         let outlook =
             |group| (group, self.outlook(engines.partners(group, demand, context), demand, excluded.admission));
         let groups: Vec<_> = engines.prefill_groups(demand, context).into_iter().map(outlook).collect();
@@ -98,8 +99,9 @@ impl<'a> Placer<'a> {
         demand: &RequestProfile,
         admission: Admission,
     ) -> (EndpointHealth, bool) {
-        let (claimed, mut best, mut free) =
-            (self.engines.claimed_sessions(demand), EndpointHealth::Out(Problem::Withdrawn), 0);
+        let claimed = self.engines.claimed_sessions(demand);
+        let mut best = EndpointHealth::Out(Problem::Withdrawn);
+        let mut free = 0;
         for (engine, (id, rank)) in decodes.flat_map(|engine| engine.ranks().map(move |rank| (engine, rank))) {
             let verdict = self.health.of_engine(self.now, engine).max(self.health.of_leg(
                 self.now,
@@ -160,8 +162,10 @@ impl<'a> Placer<'a> {
         self,
         search: DecodeSearch<'_>,
     ) -> Option<impl Iterator<Item = Candidate<'a>> + Clone> {
-        let (DecodeSearch { demand, scope, .. }, prefill) = (search, search.prefill.engine);
-        let (source, context) = (self.engines.by_id(prefill)?, self.engines.needed_context(demand));
+        let DecodeSearch { demand, scope, .. } = search;
+        let prefill = search.prefill.engine;
+        let source = self.engines.by_id(prefill)?;
+        let context = self.engines.needed_context(demand);
         let fits = move |engine: &&Engine| {
             let is_in_scope = match scope {
                 Scope::Any => engine.id != prefill,
@@ -209,7 +213,8 @@ impl<'a> Placer<'a> {
         demand: &RequestProfile,
         excluded: &Exclusions,
     ) -> Option<((u64, u64), Option<PrefixUse>)> {
-        let (policy, half) = (Policy::Seam, demand.block_tokens.div_ceil(2).max(1));
+        let policy = Policy::Seam;
+        let half = demand.block_tokens.div_ceil(2).max(1);
         let decodes = self.engines.iter().filter(|engine| engine.has_role(Role::Decode));
         decodes.flat_map(|engine| &engine.endpoints).find(|rank| rank.prefixes.has_at_least(&demand.blocks, half))?;
         let local = self.choose_aggregated(demand, policy, excluded)?;

@@ -164,7 +164,8 @@ impl Quote<'_> {
     /// tokens, and a token takes at most a second.
     #[inline(always)]
     pub(super) fn cost(&self, tokens: u64, hits: Hits) -> Cost {
-        let (weights, uncached_tokens) = (self.weights, tokens - hits.tokens);
+        let weights = self.weights;
+        let uncached_tokens = tokens - hits.tokens;
         let common = Cost {
             session: if self.leaves_session { weights.session_us.into() } else { 0 },
             backlog: self.backlog_us * BACKLOG_WEIGHT,

@@ -26,7 +26,8 @@ fn millis(us: u64) -> u32 {
 impl<'a> Placer<'a> {
     /// The figures of each decode engine that has an agent.
     pub(crate) fn host_estimates(self, search: DecodeSearch<'_>, chosen: Option<&Pick<'_>>) -> Vec<HostEstimate<'a>> {
-        let (admission, is_copy) = (search.excluded.admission, search.excluded.is_copy);
+        let admission = search.excluded.admission;
+        let is_copy = search.excluded.is_copy;
         let mut candidates = self.decode_candidates(search).into_iter().flatten().peekable();
         let best = chosen.map_or(EndpointHealth::Usable, |pick| pick.verdict);
         let full = if chosen.is_none() { self.best_decode(search) } else { None };
@@ -72,9 +73,10 @@ impl<'a> Placer<'a> {
         is_open: &dyn Fn(EndpointId, &Endpoint) -> bool,
     ) -> (EndpointId, PathEstimate) {
         let search @ Search { demand, purpose, excluded, .. } = decode.into();
-        let (of_engine, terms) = (self.judge_engine(search, engine.into()), self.terms(search, engine.into()));
-        let (session, verdict) =
-            (self.session_endpoint(demand, purpose), |rank| of_engine.max(self.judge_rank(search, rank)));
+        let of_engine = self.judge_engine(search, engine.into());
+        let terms = self.terms(search, engine.into());
+        let session = self.session_endpoint(demand, purpose);
+        let verdict = |rank| of_engine.max(self.judge_rank(search, rank));
         let costs =
             engine.ranks().filter(|&(id, rank)| verdict((id, rank)) <= best && is_open(id, rank)).map(|(id, rank)| {
                 let hits = rank.hits(demand);

@@ -55,7 +55,8 @@ impl Placer<'_> {
 
     /// A decode endpoint that can fetch, and so free, an abandoned KV cache.
     pub(crate) fn discarder(self, demand: &RequestProfile, prefill: EndpointId) -> Option<Target> {
-        let (policy, excluded) = (Policy::Seam, &Exclusions::default());
+        let policy = Policy::Seam;
+        let excluded = &Exclusions::default();
         let pick = self.choose_decode(DecodeSearch { demand, prefill, policy, excluded, scope: Scope::Any })?;
         Some(pick.choice(demand).target)
     }

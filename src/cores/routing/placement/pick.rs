@@ -48,7 +48,8 @@ pub(crate) struct Pick<'a> {
 
 impl Pick<'_> {
     pub(crate) fn choice(&self, demand: &RequestProfile) -> Choice {
-        let (index, count) = (self.id.rank.into(), self.engine.endpoints.len() as u32);
+        let index = self.id.rank.into();
+        let count = self.engine.endpoints.len() as u32;
         let rank = if let Some(id) = self.endpoint.global_rank
             && self.engine.obeys_rank(demand)
         {
@@ -88,7 +89,8 @@ impl Pick<'_> {
 
     /// Whether the endpoint has a free session, but its agent has just refused a further lease.
     pub(crate) fn is_only_out_of_leases(&self, admission: Admission) -> bool {
-        let (rank, now) = (self.endpoint, self.placer.now);
+        let rank = self.endpoint;
+        let now = self.placer.now;
         rank.lease_backoff_until > now && rank.backoff_until <= now && rank.has_session(admission)
     }
 
@@ -114,7 +116,9 @@ impl Pick<'_> {
 
     /// The reason for choosing this endpoint, for `explain`.
     pub(crate) fn explain(&self, demand: &RequestProfile) -> String {
-        let (endpoint, count, mut text) = (self.endpoint, self.candidates, String::with_capacity(160));
+        let endpoint = self.endpoint;
+        let count = self.candidates;
+        let mut text = String::with_capacity(160);
         let global_rank = if self.engine.endpoints.len() > 1 { endpoint.global_rank } else { None };
         // Writing to a string cannot fail.
         let _ = match global_rank {

@@ -94,7 +94,8 @@ impl<'a> Placer<'a> {
         let is_decode = matches!(search.purpose, Purpose::Decode { .. });
         if found.is_over_limit && !found.pick.is_in_session {
             let open = self.scan(search, (0, false), engines.clone())?;
-            let (other, full) = (&open.pick, &found.pick);
+            let other = &open.pick;
+            let full = &found.pick;
             if other.cached_tokens >= full.cached_tokens && other.cost.fault_us() <= full.cost.fault_us() {
                 (found, may_join_queue) = (open, false);
             }
@@ -177,13 +178,18 @@ impl<'a> Placer<'a> {
         engines: impl Iterator<Item = Candidate<'a>>,
     ) -> Option<Scan<'a>> {
         let Search { purpose, policy, demand, excluded } = search;
-        let (is_adaptive, session) = (policy == Policy::Seam, self.session_endpoint(demand, purpose));
-        let (mut leader, mut candidates, mut best_open) =
-            (None::<Leader<'a>>, 0, EndpointHealth::Out(Problem::Withdrawn));
-        let (mut best_unlimited, mut best_right_without_slot) = (best_open, best_open);
+        let is_adaptive = policy == Policy::Seam;
+        let session = self.session_endpoint(demand, purpose);
+        let mut leader = None::<Leader<'a>>;
+        let mut candidates = 0;
+        let mut best_open = EndpointHealth::Out(Problem::Withdrawn);
+        let mut best_unlimited = best_open;
+        let mut best_right_without_slot = best_open;
         for candidate in engines {
-            let (engine, of_engine) = (candidate.engine, self.judge_engine(search, candidate));
-            let (obeys_rank, terms) = (engine.obeys_rank(demand), self.terms(search, candidate));
+            let engine = candidate.engine;
+            let of_engine = self.judge_engine(search, candidate);
+            let obeys_rank = engine.obeys_rank(demand);
+            let terms = self.terms(search, candidate);
             for (id, endpoint) in engine.ranks() {
                 let verdict = match of_engine.max(self.judge_rank(search, (id, endpoint))) {
                     // The tokenizer does not sleep.
@@ -208,7 +214,8 @@ impl<'a> Placer<'a> {
                 best_open = if is_open { best_open.min(verdict) } else { best_open };
                 best_unlimited = if openings == u32::MAX { best_unlimited.min(verdict) } else { best_unlimited };
                 let grade = (verdict, !(is_open || has_slot && may_join_queue));
-                let (mut least_load_us, mut to_beat) = (u64::MAX, u64::MAX);
+                let mut least_load_us = u64::MAX;
+                let mut to_beat = u64::MAX;
                 match &leader {
                     Some(leader) if grade > leader.grade => continue,
                     Some(leader) if grade == leader.grade => {

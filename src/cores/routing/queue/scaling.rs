@@ -45,7 +45,8 @@ struct Pool {
 impl Pool {
     /// The number of additional engines, of the pool's mean size, that a backlog would fill.
     fn needed_for(&self, role: EngineRole, backlog: Backlog) -> f64 {
-        let (requests, tokens) = (backlog.requests as f64, backlog.tokens as f64);
+        let requests = backlog.requests as f64;
+        let tokens = backlog.tokens as f64;
         let pools = match role {
             EngineRole::Prefill if backlog.deferred > backlog.requests / 2 => ratio(tokens, self.kv_tokens),
             EngineRole::Prefill => ratio(tokens, self.tokens_per_us * BACKLOG_HORIZON_US),
@@ -60,7 +61,8 @@ impl Deployment<'_> {
         let held = self.share_held_by_prompts();
         let mut pools = BTreeMap::<EngineRole, Pool>::new();
         for engine in &self.engines {
-            let (role, pool) = (engine.role(), pools.entry(engine.role()).or_default());
+            let role = engine.role();
+            let pool = pools.entry(engine.role()).or_default();
             if engine.status.state != State::Up && !engine.status.is_late {
                 continue;
             }
@@ -140,7 +142,8 @@ impl Endpoint {
 
     /// The rank's decode utilisation. `held` is the share of its requests that count for prefill instead.
     fn decode_use(&self, sessions: f64, held: f64) -> f64 {
-        let (load, requests) = (&self.load, f64::from(self.batch_size()));
+        let load = &self.load;
+        let requests = f64::from(self.batch_size());
         // Some versions of vLLM leave their KV gauge above zero when they are idle.
         if requests == 0.0 {
             return 0.0;
@@ -232,7 +235,8 @@ impl DemandMeter {
 
     fn find_plateaus(&self, now: Mono, engines: &Engines) -> BTreeMap<EndpointId, (u32, Mono)> {
         let plateau = |(id, rank): (EndpointId, &Endpoint)| {
-            let (running, is_queueing) = (rank.load.running, rank.load.waiting > 0 && rank.load.running >= MIN_PLATEAU);
+            let running = rank.load.running;
+            let is_queueing = rank.load.waiting > 0 && rank.load.running >= MIN_PLATEAU;
             let lasts = |&(size, since): &(u32, Mono)| {
                 // Allow some slack: a full batch looks smaller if it is polled just after a request has ended.
                 let slack = (size / 32).max(1);

@@ -106,7 +106,8 @@ impl Fleet {
         let checker = self.checker();
         let error = last_error.map(|error| format!("; last error: {error}")).unwrap_or_default();
         let of_rank = |(id, rank): (EndpointId, &Endpoint)| {
-            let (shown, unanswered) = (view.ranks.get(usize::from(id.rank))?, checker.unanswered(id));
+            let shown = view.ranks.get(usize::from(id.rank))?;
+            let unanswered = checker.unanswered(id);
             Some(if shown.wrong {
                 return None;
             } else if rank.state.is_down() {
@@ -192,7 +193,8 @@ impl Fleet {
 
     /// The failures that all engines of a model share, so that no peer can prove them wrong.
     fn model_doubts(&self) -> Vec<Diagnosis> {
-        let (checker, mut all) = (self.checker(), Vec::new());
+        let checker = self.checker();
+        let mut all = Vec::new();
         for ((model, kind), failures) in checker.failing_kinds() {
             let (topic, advice) = match kind {
                 PromptKind::Cached => (Topic::Output, "turn off the prefix cache, or try another build of the engine"),
@@ -220,12 +222,14 @@ impl Fleet {
 
     /// Another router's transfers are invisible, so only the gateway's own long prompts show the speed of a pair in use.
     fn untimed_pairs(&self) -> Option<Diagnosis> {
-        let (checker, views) = (self.checker(), self.pair_views());
+        let checker = self.checker();
+        let views = self.pair_views();
         let timed = BTreeSet::from_iter(views.iter().map(|view| (&view.prefill, &view.decode)));
         let is_in_use = |it: &&Engine| {
             it.is_serving() && it.endpoints.iter().any(|rank| self.is_recent(rank.outside_traffic.seen_at))
         };
-        let (mut untimed, mut all) = (0, 0);
+        let mut untimed = 0;
+        let mut all = 0;
         for decode in self.engines.iter().filter(is_in_use).filter(|it| !it.status.aggregated_only) {
             for prefill in checker.check_partners(decode, false) {
                 all += 1;

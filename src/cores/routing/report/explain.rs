@@ -12,7 +12,9 @@ pub fn explain(request: &RequestRecord) -> String {
     page.line(0, &headline(request));
     let model = request.model.as_ref().map_or_else(String::new, |model| format!(", model {model}"));
     let client = request.client.as_ref().map_or_else(String::new, |client| format!(" from {client}"));
-    let (route, class, tokens) = (&request.route, &request.workload, request.tokens);
+    let route = &request.route;
+    let class = &request.workload;
+    let tokens = request.tokens;
     match request.total_ms.is_none() && request.ended.is_some() {
         true => page.line(2, &format!("{route}{client}, refused on arrival")),
         false => page.line(2, &format!("{route}{client} ({class}{model}), a prompt of about {tokens} tokens")),

@@ -58,7 +58,8 @@ impl PathChoice {
     /// The record of the choice. `workload` is the request's class.
     #[must_use]
     pub fn record(&self, id: DecisionId, workload: &Workload, thresholds: &Thresholds) -> DecisionRecord {
-        let (terms, pool) = (Terms::new(Profile::Mesh, thresholds, workload), PoolName::unnamed());
+        let terms = Terms::new(Profile::Mesh, thresholds, workload);
+        let pool = PoolName::unnamed();
         let judge = |it: &PathOption| {
             let path = Some(engine_path(&it.from, &it.to));
             let target = Arc::new(Target { pool: pool.clone(), node: Some(it.to.engine.clone()), path });

@@ -181,7 +181,8 @@ impl Fleet {
             (Some(from), None, ..) => (format!("from {}", self.name_of(from)?), self.advice_on(from)?),
             (None, Some(to), ..) => (format!("to {}", self.name_of(to)?), self.advice_on(to)?),
             (.., Part::Uplink { .. } | Part::Racks(..), Some((one, other))) => {
-                let (one, other) = (rack(one)?, rack(other)?);
+                let one = rack(one)?;
+                let other = rack(other)?;
                 (format!("between racks {} and {}", one.min(other), one.max(other)), between)
             }
             (.., Part::Uplink { rack: hash }, None) => {

@@ -155,7 +155,8 @@ impl Attempt {
 impl Serialize for Attempt {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Self { name, choice, prefill, prefill_why, decode, decode_why, decision, lease, failed } = self;
-        let (moved_after_tokens, unused) = (self.moved_after_tokens(), self.is_unused().then_some(true));
+        let moved_after_tokens = self.moved_after_tokens();
+        let unused = self.is_unused().then_some(true);
         Written {
             name,
             choice,

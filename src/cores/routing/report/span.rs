@@ -106,7 +106,10 @@ impl Span {
 fn parent(traceparent: &str) -> Option<(u128, u64, bool)> {
     let mut parts = traceparent.split('-');
     let mut hex = |digits| u128::from_str_radix(parts.next().filter(|part| part.len() == digits)?, 16).ok();
-    let (version, trace, span, flags) = (hex(2)?, hex(32)?, hex(16)?, hex(2)?);
+    let version = hex(2)?;
+    let trace = hex(32)?;
+    let span = hex(16)?;
+    let flags = hex(2)?;
     (version != 0xff && trace != 0 && span != 0).then_some((trace, span as u64, flags & 1 == 1))
 }
 

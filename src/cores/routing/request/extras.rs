@@ -33,7 +33,8 @@ impl Extras {
 impl Request {
     /// The extras for the leg that generates the response on `engine`.
     pub(crate) fn extras(&self, engine: &Contact) -> Extras {
-        let (route, adapter) = (self.demand.route, engine.kind.map(|kind| kind.adapter()));
+        let route = self.demand.route;
+        let adapter = engine.kind.map(|kind| kind.adapter());
         let Some((adapter, signs)) = adapter.and_then(|it| Some((it, it.abort_signs?))) else {
             return Extras::default();
         };
@@ -46,8 +47,8 @@ impl Request {
                 Extras { raw_output: signs.raw_output_field.filter(is_usable), ..Extras::default() }
             }
             Route::Chat | Route::Completions if self.needs_usage && !has_ids && options.starts_with('{') => {
-                let (last, running) =
-                    (member(options, FINAL_USAGE), member(options, RUNNING_USAGE).is_some_and(is_set));
+                let last = member(options, FINAL_USAGE);
+                let running = member(options, RUNNING_USAGE).is_some_and(is_set);
                 Extras {
                     // vLLM would take it as the signal to send the running usage too.
                     final_usage: !last.map_or(engine.streams_usage, is_set) && !running,

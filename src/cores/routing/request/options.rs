@@ -44,7 +44,8 @@ impl<'a, F: Fn(&str) -> Option<&'a str>> Options<'a, F> {
 
     /// The request's features that only some engines can split.
     pub(super) fn features(&self) -> Features {
-        let (route, mut features) = (self.route, Features::default());
+        let route = self.route;
+        let mut features = Features::default();
         if route.is_auxiliary() {
             return features;
         }

@@ -31,7 +31,9 @@ pub(crate) struct Outline<'a> {
 
 impl<'a> Outline<'a> {
     pub(crate) fn of(whole: &'a str) -> Self {
-        let (mut short, mut cuts, mut kept) = (String::new(), Vec::new(), 0);
+        let mut short = String::new();
+        let mut cuts = Vec::new();
+        let mut kept = 0;
         if whole.len() >= MIN_TEXT_BYTES {
             short.reserve(MIN_TEXT_BYTES / 2);
             for cut in bulk(whole.as_bytes()) {
@@ -132,7 +134,8 @@ fn string_end(text: &[u8], mut at: usize) -> Option<usize> {
 /// handling. The count never ends inside an escape sequence.
 #[inline(always)]
 fn content(text: &[u8]) -> usize {
-    let (mut last, mut rest) = (0, text);
+    let mut last = 0;
+    let mut rest = text;
     while let Some(stretch) = rest.first_chunk::<{ STRETCH + 1 }>() {
         let odd = [odd(stretch, 0), odd(stretch, LANES), odd(stretch, 2 * LANES), odd(stretch, 3 * LANES)];
         if (odd[0] | odd[1] | odd[2] | odd[3]).move_mask() != 0 {
@@ -148,7 +151,8 @@ fn content(text: &[u8]) -> usize {
 /// Marks the bytes after `at` that need the scalar check: control characters, unescaped quotes and unusual escapes.
 #[inline(always)]
 fn odd(bytes: &[u8], at: usize) -> u8x16 {
-    let (is_escaped, bytes) = (is(lanes(bytes, at), b'\\'), lanes(bytes, at + 1));
+    let is_escaped = is(lanes(bytes, at), b'\\');
+    let bytes = lanes(bytes, at + 1);
     let is_letter = is(bytes, b'n') | is(bytes, b't') | is(bytes, b'r');
     at_most(bytes, 0x1f) | (is(bytes, b'"') ^ is_escaped ^ (is_escaped & is_letter))
 }
@@ -172,7 +176,9 @@ fn numbers(text: &[u8], start: usize) -> Option<Range<usize>> {
 fn are_numbers(chunk: &[u8; CHUNK + 2]) -> bool {
     let is_digit = |bytes: u8x16| at_most(bytes - u8x16::splat(b'0'), 9);
     let valid = |at: usize| {
-        let (one, two, three) = (lanes(chunk, at), lanes(chunk, at + 1), lanes(chunk, at + 2));
+        let one = lanes(chunk, at);
+        let two = lanes(chunk, at + 1);
+        let three = lanes(chunk, at + 2);
         let is_no_number = is(two, b',') | (is(two, b'0') & is_digit(three));
         is_digit(one) | (is(one, b',') & is(is_no_number, 0))
     };
@@ -210,7 +216,9 @@ mod tests {
 
     #[test]
     fn long_strings_and_lists_of_numbers_are_left_out_and_names_are_not() {
-        let (name, words, ids) = ("n".repeat(100), r#"say \"é\"\n\u00e9\\"#.repeat(100), "10,0,7,".repeat(100));
+        let name = "n".repeat(100);
+        let words = r#"say \"é\"\n\u00e9\\"#.repeat(100);
+        let ids = "10,0,7,".repeat(100);
         let text = format!(r#"{{"{name}" : ["{words}", "short"], "ids":[[{ids}9]], "t": 1.5}}"#);
         let outline = Outline::of(&text);
         assert!(outline.short.starts_with(&format!(r#"{{"{name}" : ["", "short"], "ids":[[10,"#)), "{}", outline.short);

@@ -43,7 +43,8 @@ impl ObjectBuilder {
     pub(super) fn finish(mut self) -> Pieces {
         self.text.pop_if(|last| *last == b',');
         self.text.push(b'}');
-        let (mut rest, mut taken) = (Bytes::from(self.text), 0);
+        let mut rest = Bytes::from(self.text);
+        let mut taken = 0;
         let mut pieces = Vec::with_capacity(2 * self.shared.len() + 1);
         for (at, value) in self.shared {
             pieces.extend([rest.split_to(at - taken), value]);
@@ -110,7 +111,8 @@ mod tests {
 
     #[test]
     fn every_long_value_is_shared() {
-        let (digits, mut object) = ("7".repeat(MIN_SHARED_BYTES), ObjectBuilder::new());
+        let digits = "7".repeat(MIN_SHARED_BYTES);
+        let mut object = ObjectBuilder::new();
         let long = Bytes::from(digits.clone());
         for (name, value) in [("a:", &long), ("b:", &Bytes::from("1")), ("c:", &long)] {
             object.push(&[name]);

@@ -105,7 +105,8 @@ impl Prompt {
     }
 
     fn add_token_ids(&mut self, json: &str) {
-        let (start, json) = (self.text.len(), json.as_bytes());
+        let start = self.text.len();
+        let json = json.as_bytes();
         match memchr::memchr2(b' ', b'\n', json) {
             Some(_) => self.text.extend(json.iter().filter(|byte| !byte.is_ascii_whitespace())),
             None => self.text.extend_from_slice(json),
@@ -243,7 +244,8 @@ impl<'de> Visitor<'de> for Walk<'_> {
 
     fn visit_str<E: Error>(mut self, text: &str) -> Result<(), E> {
         self.punctuate("\"");
-        let (start, all) = (self.prompt.text.len(), &mut self.prompt.text);
+        let start = self.prompt.text.len();
+        let all = &mut self.prompt.text;
         match self.outline.cut_from(text) {
             Some(content) => unescape(content, all).ok_or_else(|| E::custom("half a surrogate pair"))?,
             None => all.extend_from_slice(text.as_bytes()),
@@ -349,7 +351,8 @@ mod tests {
             let json = format!(r#"[{{"content":[{{{part}}}]}}]"#);
             let padded = format!(r#"["{}",{json}]"#, long.repeat(20));
             for field in ["messages", "tools"] {
-                let (mut found, expected) = (Prompt::default(), of(field, &json));
+                let mut found = Prompt::default();
+                let expected = of(field, &json);
                 let value = &padded[padded.len() - 1 - json.len()..padded.len() - 1];
                 found.add(field, value, &Outline::of(&padded).with_all_numbers());
                 let summary = |it: Prompt| (it.tokens(), it.has_urls, it.has_other_parts, it.text);
@@ -368,7 +371,8 @@ mod tests {
     #[test]
     fn media_count_the_same_inline_and_by_url() {
         let part = |kind: &str, url: &str| of("messages", &json!([{"content": [{kind: {"url": url}}]}]).to_string());
-        let (inline, linked) = (part("image_url", &"A".repeat(1 << 20)), part("image_url", "http://h/1.png"));
+        let inline = part("image_url", &"A".repeat(1 << 20));
+        let linked = part("image_url", "http://h/1.png");
         assert_eq!([&inline, &linked].map(|it| (it.tokens(), it.has_urls)), [(1_000, false), (1_000, true)]);
         assert_ne!(linked.text, part("image_url", "http://h/2.png").text);
         assert_eq!(part("video_url", "http://h/1.mp4").tokens(), 8_000);

@@ -270,8 +270,11 @@ impl ResumePlan {
         }
         let turn = serde_json::json!({"role": "assistant", "content": text}).to_string();
         messages.extend((!text.is_empty()).then_some(turn.as_str()));
-        let (remaining, messages) = (self.remaining_tokens(output_tokens), messages.join(","));
-        let (members, limits, continues) = (&self.members, self.limits(output_tokens, remaining), !text.is_empty());
+        let remaining = self.remaining_tokens(output_tokens);
+        let messages = messages.join(",");
+        let members = &self.members;
+        let limits = self.limits(output_tokens, remaining);
+        let continues = !text.is_empty();
         let body = format!(r#"{{{members}{limits}"continue_final_message":{continues},"messages":[{messages}]}}"#);
         let mut request = Request::parse(Route::Chat, body.into()).map_err(|error| error.to_string())?;
         request.demand = RequestProfile {
@@ -312,7 +315,8 @@ impl ResumePlan {
             _ => format!(r#""prompt":{list}"#).into(),
         };
         let mut request = Request::parse(route, Bytes::from(format!("{{{members}{limits}{prompt}}}")))?;
-        let (tokens, prompt_tokens) = (ids.len() as u64, ids.len().saturating_sub(output_tokens) as u64);
+        let tokens = ids.len() as u64;
+        let prompt_tokens = ids.len().saturating_sub(output_tokens) as u64;
         request.demand = RequestProfile {
             route,
             tokens,

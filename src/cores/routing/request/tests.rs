@@ -25,7 +25,8 @@ fn both_legs_have_the_same_prompt_and_their_own_output_limits() {
         "max_tokens": 1, "max_completion_tokens": 1, "kv_transfer_params": {"do_remote_decode": true},
         "return_token_ids": true});
     assert_eq!(body_of(&request, Leg::Prefill), prefill);
-    let (mut decode, parameters) = (body.clone(), r#"{"remote_port": 1}"#);
+    let mut decode = body.clone();
+    let parameters = r#"{"remote_port": 1}"#;
     decode["kv_transfer_params"] = json!({"remote_port": 1, "prompt_token_ids": [5, 6]});
     assert_eq!(body_of(&request, Leg::Decode { parameters, tokens: Some(&"[5, 6]".into()) }), decode);
     let discard = body_of(&request, Leg::Discard { parameters, tokens: None });
@@ -508,12 +509,14 @@ fn every_leg_of_a_chats_continuation_has_the_token_ids() {
     prefill["return_token_ids"] = json!(true);
     assert_eq!(parameters_of(Leg::Prefill, prefill), json!({"do_remote_decode": true}));
     let ids = "[1,2,7,8,9]".into();
-    let (parameters, tokens) = (r#"{"remote_port":1}"#, Some(&ids));
+    let parameters = r#"{"remote_port":1}"#;
+    let tokens = Some(&ids);
     assert_eq!(parameters_of(Leg::Decode { parameters, tokens }, generating.clone()), json!({"remote_port": 1}));
     assert_eq!(parameters_of(Leg::Discard { parameters, tokens }, one_token.clone()), json!({"remote_port": 1}));
 
     let mooncake = r#""kv_transfer_params":{"transfer_id":"t"}"#;
-    let (offer, fetch) = (LegFields::OneToken(mooncake.to_owned()), LegFields::Unlimited(mooncake.to_owned()));
+    let offer = LegFields::OneToken(mooncake.to_owned());
+    let fetch = LegFields::Unlimited(mooncake.to_owned());
     assert_eq!(parameters_of(Leg::Concurrent(&offer), one_token), json!({"transfer_id": "t"}));
     assert_eq!(parameters_of(Leg::Concurrent(&fetch), generating), json!({"transfer_id": "t"}));
 }
@@ -522,7 +525,8 @@ fn every_leg_of_a_chats_continuation_has_the_token_ids() {
 fn every_leg_of_a_completions_continuation_has_the_token_ids_as_its_prompt() {
     let request = continuation(Route::Completions, &json!({"max_tokens": 9, "suffix": "s", "rid": "r"}));
     let transfer = || r#""kv_transfer_params":{"z":1}"#.to_owned();
-    let (offer, fetch) = (LegFields::OneToken(transfer()), LegFields::Unlimited(transfer()));
+    let offer = LegFields::OneToken(transfer());
+    let fetch = LegFields::Unlimited(transfer());
     let room = LegFields::Unlimited(r#""bootstrap_room":7"#.to_owned());
     let parameters = json!({"kv_transfer_params": {"z": 1}});
     let prefill = json!({"kv_transfer_params": {"do_remote_decode": true}, "return_token_ids": true});
@@ -566,7 +570,9 @@ fn a_plan_keeps_the_prompts_hashes_but_not_its_text() {
     let plan = request.resume_plan().unwrap();
     assert!(plan.memory() < 2_000, "{} bytes", plan.memory());
     let demand_after = |output: usize| plan.continuation(&vec![7; 8_000 + output], output).unwrap().demand;
-    let (original, first, second) = (&request.demand, demand_after(2_000), demand_after(4_000));
+    let original = &request.demand;
+    let first = demand_after(2_000);
+    let second = demand_after(4_000);
     assert_eq!((second.tokens, second.is_text, second.fingerprint), (12_000, false, original.fingerprint));
     for (earlier, tokens) in [(original, 8_000), (&first, 10_000)] {
         assert!(second.blocks.starts_with(&earlier.blocks));

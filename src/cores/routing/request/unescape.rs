@@ -9,7 +9,8 @@ const CHUNK: usize = 32;
 /// Appends the decoded `content`, whose syntax must be valid. Returns `None` if it has half a surrogate pair, and then
 /// leaves arbitrary bytes at the end of `out`.
 pub(super) fn unescape(content: &str, out: &mut Vec<u8>) -> Option<()> {
-    let (mut rest, mut length) = (content.as_bytes(), out.len());
+    let mut rest = content.as_bytes();
+    let mut length = out.len();
     out.resize(length + rest.len(), 0);
     let buffer = out.as_mut_slice();
     loop {

@@ -202,7 +202,8 @@ mod tests {
         let expected =
             format!("data: {}\n\ndata: {}\n\ndata: {}\n\ndata: [DONE]\n\n", word(7, 0), word(7, 1), last(7, 2));
         for size in 1..=stream(7).len() {
-            let (mut merger, mut merged) = (ResponseMerger::new(2, true), String::new());
+            let mut merger = ResponseMerger::new(2, true);
+            let mut merged = String::new();
             for (one, other) in stream(7).as_bytes().chunks(size).zip(stream(8).as_bytes().chunks(size)) {
                 merged += &(merger.more(0, one).unwrap() + &merger.more(1, other).unwrap());
             }

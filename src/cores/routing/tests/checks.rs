@@ -92,13 +92,15 @@ impl Lab {
     fn step(&mut self) {
         self.gateways.iter_mut().for_each(|gateway| _ = gateway.after(STEP_MS));
         for (owner, check) in std::mem::take(&mut self.running) {
-            let (legs, kind) = (&check.legs, check.kind);
+            let legs = &check.legs;
+            let kind = check.kind;
             let mut ask = |legs: &CheckTarget<Target>| {
                 self.prompts.push((owner, spell(legs), kind));
                 let needs_chat = self.needs_chat.contains(&spell(legs).as_str());
                 if needs_chat && !check.is_chat { Grade::Wrong } else { (self.oracle)(&spell(legs), kind) }
             };
-            let (grade, seed) = (ask(legs), self.gateways[0].now.0);
+            let grade = ask(legs);
+            let seed = self.gateways[0].now.0;
             let control = if grade == Grade::Wrong {
                 self.gateways[owner].fleet().checker().control_for((legs.ids(), kind), seed)
             } else {

@@ -33,7 +33,8 @@ fn batch_requests_leave_the_reserved_sessions_and_kv_cache_free() {
 
 #[test]
 fn a_free_session_goes_to_the_most_urgent_request_and_then_to_the_oldest() {
-    let (mut gateway, batch) = (mesh(), Class { leaves: 0.01, ..BATCH });
+    let mut gateway = mesh();
+    let batch = Class { leaves: 0.01, ..BATCH };
     let running = fill(&mut gateway, batch, 8);
     let [first, second, urgent] = [batch, batch, INTERACTIVE].map(|class| enqueue(&mut gateway, class));
     gateway.end(running[0]);
@@ -47,7 +48,8 @@ fn a_free_session_goes_to_the_most_urgent_request_and_then_to_the_oldest() {
 
 #[test]
 fn a_full_queue_sheds_the_least_urgent_class_first() {
-    let (mut gateway, demand) = (mesh(), RequestProfile { body_bytes: 32 << 20, ..short() });
+    let mut gateway = mesh();
+    let demand = RequestProfile { body_bytes: 32 << 20, ..short() };
     fill(&mut gateway, INTERACTIVE, 8);
     let batch = [(); 2].map(|()| gateway.begin_as(&demand, BATCH, None).0);
     let shed = (0..65).flat_map(|_| {

@@ -81,8 +81,8 @@ fn a_steady_token_time_is_compared_at_its_first_load_or_a_higher_current_one() {
         let mut status = ranked(unlimited(worker()), 0..1);
         (status.ranks[0].load.is_read, status.ranks[0].is_generating) = (true, true);
         let mut gateway = Gateway::direct(["w0", "w1"].map(|it| (it, status.clone())));
-        let (peer, own) =
-            ([1, peers_load].map(|it| ("w1", 10.0, it)), [32, own_load, own_load].map(|it| ("w0", 25.0, it)));
+        let peer = [1, peers_load].map(|it| ("w1", 10.0, it));
+        let own = [32, own_load, own_load].map(|it| ("w0", 25.0, it));
         for (engine, ms, running) in peer.into_iter().chain(own) {
             gateway.after(3_000).change_speed(engine, |it| {
                 (it.ranks[0].load.token_time_ms, it.ranks[0].load.running) = (Some(ms), running);

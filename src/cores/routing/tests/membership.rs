@@ -30,7 +30,8 @@ fn decode_hosts_are_excluded_in_sorted_order_until_they_report() {
 
 #[test]
 fn a_model_is_not_unknown_while_engines_may_still_report() {
-    let (mut gateway, other) = (mesh(), RequestProfile { model: Some("x".into()), ..short() });
+    let mut gateway = mesh();
+    let other = RequestProfile { model: Some("x".into()), ..short() };
     gateway.poll("loading", EngineStatus::default());
     assert_eq!(gateway.at(9_999).route(&other), "503 no_engine");
     assert_eq!(gateway.at(10_000).route(&other), "404 model_not_found");
@@ -69,7 +70,8 @@ fn models_are_public_unless_every_engine_has_a_key() {
 
 #[test]
 fn the_models_of_a_host_that_is_gone_stay_known_for_three_days() {
-    let (mut gateway, rare) = (mesh(), RequestProfile { model: Some("rare".into()), ..short() });
+    let mut gateway = mesh();
+    let rare = RequestProfile { model: Some("rare".into()), ..short() };
     gateway.change("d0", |status| (status.state, status.models) = (State::Dead, vec![model("rare")]));
     gateway.send(Input::AgentGone(name("d0")));
     assert_eq!(model_ids(&gateway), ["m"]);
@@ -261,7 +263,8 @@ fn a_process_that_was_only_not_ready_keeps_its_cache() {
 
 #[test]
 fn a_terminating_pod_is_still_stopping_after_its_next_poll() {
-    let (mut gateway, socket) = (Gateway::empty(), "10.0.0.1:8000".parse::<std::net::SocketAddr>().unwrap());
+    let mut gateway = Gateway::empty();
+    let socket = "10.0.0.1:8000".parse::<std::net::SocketAddr>().unwrap();
     let Input::Status(mut update) = status_input(None, "w0", "10.0.0.1", worker()) else { unreachable!() };
     update.address.ips.push(socket.ip());
     gateway.send(Input::Status(update));

@@ -27,7 +27,8 @@ fn an_offloaded_prefix_is_cheaper_than_computing_and_dearer_than_one_in_the_gpu(
     let mut gateway = Gateway::direct([("w0", offloading(Some(10_000)))]);
     let cold = serve(&mut gateway, 'a', 0);
     ('b'..='f').for_each(|letter| _ = serve(&mut gateway, letter, 0));
-    let (offloaded, in_gpu) = (serve(&mut gateway, 'a', 960), serve(&mut gateway, 'a', 960));
+    let offloaded = serve(&mut gateway, 'a', 960);
+    let in_gpu = serve(&mut gateway, 'a', 960);
     assert!(cold.contains(": 523 ms = compute 100 + cache 400 + stall 3 + batch 20,"), "{cold}");
     assert!(offloaded.contains(": 64 ms = compute 4 + cache 16 + offload 24 + batch 20,"), "{offloaded}");
     assert!(in_gpu.contains(": 40 ms = compute 4 + cache 16 + batch 20,"), "{in_gpu}");

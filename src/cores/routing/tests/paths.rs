@@ -196,7 +196,8 @@ impl Lab {
     fn run(&mut self, ms: u64) {
         for _ in 0..ms / STEP_MS {
             self.gateway.after(STEP_MS);
-            let (now, delay_ms) = (self.gateway.now, self.engine_delay_ms);
+            let now = self.gateway.now;
+            let delay_ms = self.engine_delay_ms;
             let ended = Vec::from_iter(self.fetches.extract_if(.., |it| now.ms_since(it.since) >= it.ms + delay_ms));
             ended.into_iter().for_each(|fetch| self.finish(fetch));
             for request in Vec::from_iter(self.fetches.iter().filter_map(|fetch| fetch.owner.ok())) {

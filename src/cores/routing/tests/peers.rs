@@ -13,7 +13,8 @@ fn three_ranks() -> Gateway {
 
 #[test]
 fn a_departed_peers_load_is_dropped_but_its_prefixes_are_kept() {
-    let (mut there, mut here) = (mesh(), mesh());
+    let mut there = mesh();
+    let mut here = mesh();
     there.begin(&long('a'), "prefill p0");
     here.send(peer_input(update_of(&there)));
     assert_eq!(here.clone().route(&long('b')), "place p1", "1,000 tokens are queued on p0");
@@ -24,14 +25,17 @@ fn a_departed_peers_load_is_dropped_but_its_prefixes_are_kept() {
 
 #[test]
 fn a_lagging_peer_learns_how_many_prompts_it_missed() {
-    let (mut gateway, mut cursor, demand) = (mesh(), Some(0), long('a'));
+    let mut gateway = mesh();
+    let mut cursor = Some(0);
+    let demand = long('a');
     (0..5_000).for_each(|_| _ = gateway.route(&demand));
     assert_eq!([(); 2].map(|()| gateway.fleet().peer_update(&mut cursor).1), [5_000 - 4_096, 0]);
 }
 
 #[test]
 fn load_and_prompts_are_shared_by_rank() {
-    let (mut there, mut here) = (three_ranks(), three_ranks());
+    let mut there = three_ranks();
+    let mut here = three_ranks();
     there.route(&short());
     there.begin(&long('a'), "aggregated w0 rank 1");
     there.begin(&long('a'), "aggregated w0 rank 1");
@@ -67,7 +71,8 @@ fn an_update_without_ranks_is_spread_over_them_and_gives_no_rank_affinity() {
 
 #[test]
 fn an_update_with_another_rank_count_keeps_its_total() {
-    let (mut there, mut here) = (three_ranks(), Gateway::with_agents([("w0", ranked(worker(), 0..2))]));
+    let mut there = three_ranks();
+    let mut here = Gateway::with_agents([("w0", ranked(worker(), 0..2))]);
     ['a', 'b', 'c'].into_iter().for_each(|letter| _ = there.start(&long(letter)));
     here.send(peer_input(update_of(&there)));
     assert_eq!(here.requests(), [2, 1]);
@@ -85,7 +90,8 @@ fn a_peers_load_counts_under_either_name_of_an_engine() {
 
 #[test]
 fn a_new_gateway_inherits_the_prefix_index_of_each_rank() {
-    let (mut there, mut here) = (three_ranks(), three_ranks());
+    let mut there = three_ranks();
+    let mut here = three_ranks();
     let steps = ['a', 'b', 'c'].map(|letter| there.route(&long(letter)));
     for rank in 0..4 {
         here.send(Input::PeerPrefixes(name("w0"), rank, there.fleet().engines.prefixes(&name("w0"), rank)));

@@ -128,7 +128,8 @@ impl Simulation {
             7 => {
                 let policies = [Policy::Seam, Policy::Seam, Policy::RoundRobin, Policy::Random];
                 let [policy, prefill_policy, decode_policy] = [(); 3].map(|()| self.pick(&policies));
-                let (local, wait_ms) = (self.below(4) > 0, self.pick(&[0, 2_000, 30_000]));
+                let local = self.below(4) > 0;
+                let wait_ms = self.pick(&[0, 2_000, 30_000]);
                 let rules = Rules { local, wait_ms, policy, prefill_policy, decode_policy, ..Rules::default() };
                 Input::Configure(rules, Box::default())
             }
@@ -160,7 +161,8 @@ impl Simulation {
             self.in_flight.remove(&request);
             return self.pick(&[Input::End(request), Input::Cancel(request)]);
         }
-        let (cause, fails) = (self.pick(&CAUSES), self.below(4) == 0);
+        let cause = self.pick(&CAUSES);
+        let fails = self.below(4) == 0;
         let agent = self.pick(&[Ok(placement("d0")), Ok(placement("d1")), refusal(), Err(NoPlacement::Silent)]);
         let is_prefilled = self.prefilled.contains(&request);
         let result = match step {
@@ -215,7 +217,8 @@ fn each_request_counts_once_and_nothing_stays_reserved() {
         for input in 0..INPUTS {
             simulation.advance();
             // The requests of a rank that has disappeared count nowhere.
-            let (counted, expected) = (simulation.counted_work(), simulation.expected_work());
+            let counted = simulation.counted_work();
+            let expected = simulation.expected_work();
             let is_bounded = counted[0] <= expected[0] && counted[1] <= expected[1];
             let is_right = if simulation.resizes { is_bounded } else { counted == expected };
             assert!(is_right, "seed {seed}, input {input}: counted {counted:?}, expected {expected:?}");
@@ -248,7 +251,8 @@ fn recorded_inputs_and_restored_snapshots_give_the_same_outputs() {
                 let snapshot = rmp_serde::to_vec_named(&router.snapshot()).unwrap();
                 router = Router::restore(rmp_serde::from_slice(&snapshot).unwrap());
             }
-            let (recorded, mut outputs) = (rmp_serde::to_vec_named(input).unwrap(), Vec::new());
+            let recorded = rmp_serde::to_vec_named(input).unwrap();
+            let mut outputs = Vec::new();
             router.step(Now { mono: *mono, wall_ms: 0 }, rmp_serde::from_slice(&recorded).unwrap(), &mut outputs);
             assert_eq!(&outputs, expected, "seed {seed}, input {index}: {input:?}");
         }

@@ -35,7 +35,8 @@ fn the_next_turn_of_a_conversation_returns_to_its_rank() {
 fn a_popular_prefix_does_not_crowd_one_rank() {
     let mut status = worker();
     status.load.max_sessions = 0;
-    let (mut gateway, popular) = (Gateway::direct([("w0", ranked(status, 0..2))]), prompt(&"a".repeat(40_000)));
+    let mut gateway = Gateway::direct([("w0", ranked(status, 0..2))]);
+    let popular = prompt(&"a".repeat(40_000));
     let steps = [(); 12].map(|()| gateway.stream(&popular, 0).1);
     assert_eq!(steps[..11], ["aggregated w0 rank 0"; 11], "they have waited 20 + 40 + … + 200 ms, for a prefix of 1 s");
     assert_eq!(steps[11], "aggregated w0 rank 1");
@@ -202,7 +203,8 @@ fn a_retry_prefers_one_sibling_to_a_slow_engine_but_not_two() {
 
 #[test]
 fn a_finished_turn_that_the_last_poll_counted_does_not_drive_the_next_one_away() {
-    let (mut gateway, turn) = (Gateway::direct([("a", ranked(worker(), 0..2))]), prompt(&"x".repeat(600)));
+    let mut gateway = Gateway::direct([("a", ranked(worker(), 0..2))]);
+    let turn = prompt(&"x".repeat(600));
     let request = gateway.begin(&turn, "aggregated a rank 0");
     gateway.change("a", |status| status.ranks[0].load.running = 1);
     gateway.end(request);

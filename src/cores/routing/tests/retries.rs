@@ -85,7 +85,8 @@ fn retries_start_at_once_while_there_is_capacity_and_wait_beyond_it() {
 
 #[test]
 fn one_failing_engine_makes_no_request_wait_under_light_traffic() {
-    let (mut gateway, mut failures) = (mesh(), 0);
+    let mut gateway = mesh();
+    let mut failures = 0;
     for ms in (0..60_000).step_by(300) {
         let (request, step) = gateway.at(ms).begin_as(&short(), Class::FIRST, None);
         if step == "aggregated d0" {
@@ -108,7 +109,8 @@ fn without_time_to_wait_every_engine_is_tried_once() {
 
 #[test]
 fn the_backoff_from_an_overloaded_engine_doubles_until_it_succeeds() {
-    let (mut gateway, mut ms) = (Gateway::with_agents([("d0", decode())]), 0);
+    let mut gateway = Gateway::with_agents([("d0", decode())]);
+    let mut ms = 0;
     let mut expect_backoff = |gateway: &mut Gateway, backoff_ms: u64| {
         // Requests that are refused together count once.
         for request in [(); 2].map(|()| gateway.begin(&short(), "aggregated d0")) {

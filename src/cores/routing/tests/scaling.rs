@@ -116,10 +116,12 @@ fn the_queue_counts_for_the_role_that_it_waits_for() {
 
 #[test]
 fn every_gateway_of_a_mesh_reports_the_whole_demand() {
-    let (mut one, mut other) = (with_queue(2), with_queue(6));
+    let mut one = with_queue(2);
+    let mut other = with_queue(6);
     let update = |gateway: &mut Gateway| gateway.run(250).fleet().peer_update(&mut None).0;
     for _ in 0..2 {
-        let (from_one, from_other) = (update(&mut one), update(&mut other));
+        let from_one = update(&mut one);
+        let from_other = update(&mut other);
         one.send(Input::Peer(name("other"), from_other));
         other.send(Input::Peer(name("one"), from_one));
     }
@@ -137,7 +139,8 @@ fn a_burst_of_one_second_barely_changes_the_demand() {
 
 #[test]
 fn a_request_for_a_configured_model_without_engines_creates_demand() {
-    let (mut gateway, idle) = (Gateway::empty(), ["m prefill 0.0", "m decode 0.0", "m both 0.0"]);
+    let mut gateway = Gateway::empty();
+    let idle = ["m prefill 0.0", "m decode 0.0", "m both 0.0"];
     gateway.send(Input::ConfiguredModels(["m".to_owned()].into()));
     gateway.route(&RequestProfile { model: Some("made-up".into()), ..short() });
     assert_eq!(gateway.settled(), idle);

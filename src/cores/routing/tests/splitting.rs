@@ -29,7 +29,8 @@ fn vllm_splits_by_its_version() {
 
 #[test]
 fn a_route_without_kv_parameters_is_learned_and_tried_again_later() {
-    let (mut gateway, messages) = (vllm("dev"), request(Route::Messages, json!({})));
+    let mut gateway = vllm("dev");
+    let messages = request(Route::Messages, json!({}));
     let first = gateway.begin(&messages, "prefill p0");
     let steps = [(); 2].map(|()| gateway.next(first, StepResult::PrefillFailed(Failure::no_kv())));
     assert_eq!(steps, ["prefill p1", "aggregated d0"]);
@@ -49,7 +50,8 @@ fn an_sglang_pair_gets_every_request_except_those_that_would_crash_it() {
         (Route::Chat, json!({"top_logprobs": 129}), "400 cannot_split", "aggregated w0"),
         (Route::Auxiliary("/tokenize"), json!({}), "aggregated d0", "aggregated d0"),
     ] {
-        let (mut gateway, demand) = (pair(), request(route, options));
+        let mut gateway = pair();
+        let demand = request(route, options);
         assert_eq!(gateway.clone().route(&demand), of_pair, "{demand:?}");
         gateway.poll("w0", sglang(worker()));
         assert_eq!(gateway.route(&demand), with_single, "{demand:?}");

@@ -45,7 +45,8 @@ impl Engine {
             }
         };
         let scaled = |value: usize| (value as f64 * factor) as u32;
-        let (running, rank) = (self.legs.len().min(self.slots), &mut self.status.ranks[0]);
+        let running = self.legs.len().min(self.slots);
+        let rank = &mut self.status.ranks[0];
         (rank.load.running, rank.load.waiting) = (scaled(running), scaled(self.legs.len() - running));
         (rank.load.kv_tokens, rank.queued) = ((20_000.0 / factor) as u64, Some(rank.load.waiting));
         rank.load.kv_tokens_free = rank.load.kv_tokens.saturating_sub(scaled(running * 1_000).into());
@@ -128,7 +129,8 @@ impl World {
     fn arrive(&mut self) {
         let burst = if self.below(6) == 0 { self.below(30) } else { self.below(2) };
         for _ in 0..burst.min(REQUESTS - self.gateway.steps.len()) {
-            let (letter, tokens) = (char::from(b'a' + self.below(4) as u8), [1, 1_000, 15_000][self.below(3)]);
+            let letter = char::from(b'a' + self.below(4) as u8);
+            let tokens = [1, 1_000, 15_000][self.below(3)];
             let demand = RequestProfile {
                 client: self.below(3) as u64,
                 is_streamed: self.below(2) == 0,

@@ -64,7 +64,8 @@ fn engines(checks: &mut Checks, config: &AgentConfig) {
             format!("found {}, which is not in node.roles; add it there, or add a [gateway] section", engine.role)
         });
     }
-    let (hosted, mut urls) = (config.hosted_engines(), BTreeMap::new());
+    let hosted = config.hosted_engines();
+    let mut urls = BTreeMap::new();
     checks.require(hosted.len() <= MAX_HOSTED, "engines", || {
         format!("found {} engines whose role is in node.roles, allowed at most {MAX_HOSTED}", hosted.len())
     });

@@ -37,7 +37,8 @@ pub(in crate::io::config) fn check(plan: &Plan) -> Vec<Problem> {
     checks.at_most("mesh_hosts", plan.mesh_hosts.len(), MAX_ENTRIES);
     plan.mesh_hosts.iter().for_each(|&hosts| checks.between("mesh_hosts", hosts, 4, 1_000));
 
-    let (fleet, time) = (plan.fleet, plan.time);
+    let fleet = plan.fleet;
+    let time = plan.time;
     checks.between("fleet.prefill", fleet.prefill, 1, 128);
     checks.between("fleet.decode", fleet.decode, 2, 128);
     checks.between("fleet.rails", fleet.rails, 1, 16);

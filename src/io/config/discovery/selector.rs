@@ -137,7 +137,8 @@ impl FromStr for Selector {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let (shown, tokens): (String, _) = (text.trim().chars().take(80).collect(), tokens(text));
-        let (mut selector, mut rest) = (Self(BTreeSet::new()), &tokens[..]);
+        let mut selector = Self(BTreeSet::new());
+        let mut rest = &tokens[..];
         while let Some(start) = rest.iter().position(|token| *token != ",") {
             let parsed = requirement(rest.split_at(start).1).ok_or_else(|| format!("found {shown:?}, {FORM}"))?;
             let (key, test);

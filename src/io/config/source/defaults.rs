@@ -192,7 +192,8 @@ mod tests {
     }
 
     fn load(is_agent: bool, ip: Option<&'static str>, settings: &[&str]) -> Result<AgentConfig, String> {
-        let (mut source, mut table) = (ConfigSource::default(), Table::new());
+        let mut source = ConfigSource::default();
+        let mut table = Table::new();
         if is_agent {
             source.add_hosted_engine(&"http://127.0.0.1:8000".parse().unwrap(), EngineRole::Decode, None);
             source.set("node.roles=['decode']")?;

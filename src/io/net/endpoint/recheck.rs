@@ -76,7 +76,8 @@ impl Endpoint {
         let presented = self.inner.credentials.get();
         let mut connections = self.inner.credentials.open.list();
         connections.retain(|connection| !is_accepted(connection, &presented.identity));
-        let (endpoint, identity) = (&self, &presented.identity);
+        let endpoint = &self;
+        let identity = &presented.identity;
         let recheck = |connection: Connection| async move {
             let key = timeout(HANDSHAKE_TIMEOUT, endpoint.current_key(&connection, identity)).await.ok().flatten();
             if (key.is_none() || key != public_key(&connection.quinn)) && connection.is_open() {

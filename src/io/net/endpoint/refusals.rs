@@ -49,7 +49,8 @@ mod tests {
 
     #[test]
     fn one_line_in_each_interval_counts_those_that_were_suppressed() {
-        let (mut state, start) = (State::default(), Instant::now());
+        let mut state = State::default();
+        let start = Instant::now();
         let admitted = [0, 1, 29, 30, 31, 100].map(|seconds| state.admit(start + Duration::from_secs(seconds)));
         assert_eq!(admitted, [Some(0), None, None, Some(2), None, Some(1)]);
     }

@@ -84,7 +84,8 @@ mod tests {
     #[tokio::test]
     async fn datagrams_that_were_sent_as_one_arrive_each_in_a_buffer_of_its_own() {
         let bind = || wrap(&TokioRuntime, UdpSocket::bind("127.0.0.1:0").unwrap()).unwrap();
-        let (sender, receiver) = (bind(), bind());
+        let sender = bind();
+        let receiver = bind();
         assert_eq!(receiver.max_receive_segments(), 1);
         let sent: Vec<[u8; 1_200]> = (0..sender.max_transmit_segments().min(4)).map(|at| [at as u8; 1_200]).collect();
         let destination = receiver.local_addr().unwrap();
@@ -95,7 +96,8 @@ mod tests {
         sender.try_send(&transmit).unwrap();
 
         for datagram in sent {
-            let (mut buffer, mut meta) = ([0; 8_000], [RecvMeta::default()]);
+            let mut buffer = [0; 8_000];
+            let mut meta = [RecvMeta::default()];
             let read = poll_fn(|context| receiver.poll_recv(context, &mut [IoSliceMut::new(&mut buffer)], &mut meta));
             tokio::time::timeout(Duration::from_secs(60), read).await.unwrap().unwrap();
             assert_eq!(buffer[..meta[0].len], datagram);

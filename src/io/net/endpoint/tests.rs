@@ -9,7 +9,8 @@ async fn mtu_after_bulk(traffic: Traffic, enough: u16, at_most: usize) -> u16 {
         let identity = NodeIdentity::dev("c", &NodeName::new(name).unwrap(), dir.path()).unwrap();
         Endpoint::bind("127.0.0.1:0".parse().unwrap(), &identity, traffic).unwrap()
     };
-    let (client, server) = (bind("a"), bind("b"));
+    let client = bind("a");
+    let server = bind("b");
     let connection = client.connect(server.local_addr(), None).await.unwrap();
     let accepted = server.accept().await.unwrap();
     let mtu = || connection.quinn().stats().path.current_mtu;
@@ -34,7 +35,8 @@ async fn only_loopback_rails_use_a_large_mtu() {
 
 #[tokio::test]
 async fn connect_fails_if_the_server_refuses_the_client_certificate() {
-    let (ours, theirs) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let ours = tempfile::tempdir().unwrap();
+    let theirs = tempfile::tempdir().unwrap();
     let identity = |name: &str, dir: &tempfile::TempDir| {
         NodeIdentity::dev("c", &NodeName::new(name).unwrap(), dir.path()).unwrap()
     };

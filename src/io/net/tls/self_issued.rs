@@ -99,7 +99,8 @@ mod tests {
 
     #[test]
     fn a_certificate_is_short_lived_and_tolerates_clock_skew_until_its_renewal() {
-        let (identity, now) = (identity(), Duration::from_secs(UnixTime::now().as_secs()));
+        let identity = identity();
+        let now = Duration::from_secs(UnixTime::now().as_secs());
         let is_valid = |at| {
             identity.trust.check_chain(&identity.chain[0], &[], Usage::Client, UnixTime::since_unix_epoch(at)).is_ok()
         };

@@ -83,8 +83,8 @@ impl Host {
     /// Makes the folder of a PCI device, given the bus numbers from the root down to it, and a link to that folder.
     fn pci(&self, buses: &[u8], link: &str) -> PathBuf {
         let addresses: PathBuf = buses.iter().map(|bus| format!("0000:{bus:02x}:00.0")).collect();
-        let (folder, link) =
-            (self.sysfs.path().join("devices/pci0000:00").join(addresses), self.sysfs.path().join(link));
+        let folder = self.sysfs.path().join("devices/pci0000:00").join(addresses);
+        let link = self.sysfs.path().join(link);
         fs::create_dir_all(&folder).unwrap();
         fs::create_dir_all(link.parent().unwrap()).unwrap();
         symlink(&folder, link).unwrap();
@@ -378,7 +378,8 @@ fn a_port_that_is_missing_from_the_start_is_found_by_its_gpu() {
 fn a_port_does_not_hide_its_missing_sibling() {
     let mut host = Host::new();
     for number in 0..8 {
-        let (switch, bus) = (0x10 + number / 2, 0x20 + number);
+        let switch = 0x10 + number / 2;
+        let bus = 0x20 + number;
         let gpu = host.pci(&[switch, bus], &format!("bus/pci/devices/0000:{bus:02x}:00.0"));
         fs::write(gpu.join("vendor"), "0x10de").unwrap();
         fs::write(gpu.join("class"), "0x030200").unwrap();

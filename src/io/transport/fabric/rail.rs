@@ -150,7 +150,8 @@ impl Backend for FabricRail {
 
     fn refusals(&self) -> Vec<(&'static str, u64)> {
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        let (counters, connections) = (&self.shared.counters, self.endpoint.counters());
+        let counters = &self.shared.counters;
+        let connections = self.endpoint.counters();
         vec![
             ("refused", load(&counters.refused)),
             ("broken", load(&counters.broken)),

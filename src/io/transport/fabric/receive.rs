@@ -51,7 +51,8 @@ pub(super) async fn serve(endpoint: Endpoint, shared: Arc<Shared>) {
 
 async fn serve_connection(connection: Connection, shared: Arc<Shared>) {
     while let Ok((out, incoming)) = connection.quinn().accept_bi().await {
-        let (shared, peer) = (Arc::clone(&shared), connection.peer().clone());
+        let shared = Arc::clone(&shared);
+        let peer = connection.peer().clone();
         let tasks = shared.tasks.clone();
         tasks.spawn(async move { serve_stream(&shared, &peer, out, incoming).await });
     }
@@ -151,7 +152,8 @@ enum Ended {
 
 impl Offer<'_> {
     async fn serve(&self, session: u64, out: &mut SendStream, incoming: &mut RecvStream) {
-        let (peer, counters) = (self.peer, &self.shared.counters);
+        let peer = self.peer;
+        let counters = &self.shared.counters;
         let session = self.shared.sessions().get(&session).filter(|session| session.peer == *peer).cloned();
         let Some(session) = session else { return respond(peer, out, &Reply::NoSession).await };
         let extents = match self.shared.landing.open(&self.lease, peer, self.bytes).await {
@@ -322,7 +324,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn bytes_that_land_just_after_the_completion_are_not_corruption() {
-        let (sent, late, wrong) = (Ok([1; 32]), Ok([2; 32]), Ok([3; 32]));
+        let sent = Ok([1; 32]);
+        let late = Ok([2; 32]);
+        let wrong = Ok([3; 32]);
         let cases = [
             ([sent, wrong], Ok(true)),
             ([late, sent], Ok(true)),

@@ -58,7 +58,8 @@ pub(super) async fn probe(
     let deadline = Deadline::from(deadline);
     let outbound = with_deadline(peer, &deadline, NO_GRACE, outbound(shared, peer, &deadline)).await?;
     // If setting the link up took most of the time, a timeout says nothing about the link.
-    let (started, has_time) = (Instant::now(), deadline.left() >= deadline.limit / 2);
+    let started = Instant::now();
+    let has_time = deadline.left() >= deadline.limit / 2;
     let probe = async {
         let probed = outbound.link.probe(payload_bytes, deadline.left()).await;
         probed.map_err(|error| path_error(&peer.node, &deadline, error))
@@ -164,7 +165,8 @@ impl Job {
         let deadline_ms = if self.is_upfront { millis(self.deadline.limit) } else { u64::MAX };
         for _ in 0..2 {
             let outbound = outbound(&self.shared, &self.peer, &self.deadline).await?;
-            let (session, lease) = (outbound.session, lease.clone());
+            let session = outbound.session;
+            let lease = lease.clone();
             let request = Request::Offer { session, lease, bytes: self.bytes, deadline_ms };
             let offer = async |connection| {
                 let (mut out, mut incoming) = open(node, &connection).await?;
@@ -268,7 +270,8 @@ impl Job {
                 Ok(part) => part,
                 Err(error) => return Moved { result: Err(error), over: true },
             };
-            let (pieces, number) = (pieces(run.clone(), &mut remote), last.then_some(number));
+            let pieces = pieces(run.clone(), &mut remote);
+            let number = last.then_some(number);
             let put = outbound.link.put(pieces, number, self.deadline.left(), cancel);
             let (Put { result, over }, hashed) = hashed(put, hash(arena, run, &mut hasher)).await;
             let hashed = hashed.unwrap_or(Ok(()));
@@ -298,7 +301,8 @@ fn pieces(mut local: Run, remote: &mut Run) -> Vec<Piece> {
 
 /// Runs a put and the hashing of its bytes concurrently. Stops hashing if the put fails.
 async fn hashed<H>(put: impl Future<Output = Put>, hash: impl Future<Output = H>) -> (Put, Option<H>) {
-    let (mut put, mut hash) = (std::pin::pin!(put), std::pin::pin!(hash));
+    let mut put = std::pin::pin!(put);
+    let mut hash = std::pin::pin!(hash);
     tokio::select! {
         put = &mut put => {
             let hash = if put.result.is_ok() { Some(hash.await) } else { None };
@@ -327,7 +331,9 @@ async fn outbound(shared: &Arc<Shared>, peer: &Peer, deadline: &Deadline) -> Res
     *cached = None;
     // The setup outlives this call. If it takes longer than a probe may, each probe would otherwise start it again, and
     // the path would never work.
-    let (rail, peer, limit) = (Arc::clone(shared), peer.clone(), deadline.limit.min(SETUP_GRACE));
+    let rail = Arc::clone(shared);
+    let peer = peer.clone();
+    let limit = deadline.limit.min(SETUP_GRACE);
     let setup = shared.tasks.spawn(async move {
         let outbound = with_deadline(&peer, &limit.into(), SETUP_GRACE, set_up(&rail, &peer, limit)).await;
         let outbound = outbound.inspect_err(|error| tracing::debug!(peer = %peer.node, %error, "link setup failed"))?;

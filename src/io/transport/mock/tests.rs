@@ -115,7 +115,8 @@ async fn an_unanswered_write_lands_and_times_out_while_probes_succeed() {
 #[tokio::test(start_paused = true)]
 async fn a_lost_probe_takes_its_deadline_and_a_lost_write_fails() {
     let backend = faulty(Some(Faults::new(FaultMode::Drops)));
-    let (mut lost_probes, mut lost_writes) = (0, 0);
+    let mut lost_probes = 0;
+    let mut lost_writes = 0;
     for _ in 0..500 {
         let started = Instant::now();
         match backend.probe(&peer("d"), 64, DEADLINE).await {

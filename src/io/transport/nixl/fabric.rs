@@ -44,7 +44,8 @@ impl Nixl {
     pub fn start(node: &NodeName, config: &NixlConfig, receives: bool, arena: Arc<Arena>) -> Result<Self, NixlError> {
         let found = find(config.library.as_deref())?;
         let version = found.version.clone().unwrap_or_else(|| "of unknown version".to_owned());
-        let (node, config) = (node.clone(), config.clone());
+        let node = node.clone();
+        let config = config.clone();
         let make = move |memory: &Rc<Memory>| NixlEngine::new(&found, &node, receives, &config, memory);
         Worker::start(arena, receives, version, NixlError::System, make).map(Self)
     }

@@ -90,7 +90,8 @@ impl Agent {
             available: agent.plugins(),
         };
         let plugin = c_string(&config.plugin).map_err(|detail| failed(detail, self))?;
-        let (mut memories, mut params) = (ptr::null_mut(), ptr::null_mut());
+        let mut memories = ptr::null_mut();
+        let mut params = ptr::null_mut();
         // SAFETY: the agent is live, the name is a C string, and the two results are owned here.
         let status =
             unsafe { (self.api.get_plugin_params)(self.handle, plugin.as_ptr(), &raw mut memories, &raw mut params) };
@@ -98,7 +99,8 @@ impl Agent {
         let mut result = Ok(());
         for (key, value) in &config.params {
             result = result.and_then(|()| {
-                let (key, value) = (c_string(key)?, c_string(value)?);
+                let key = c_string(key)?;
+                let value = c_string(value)?;
                 // SAFETY: `params` was made above; both arguments are C strings and are copied.
                 check("setting a parameter failed", unsafe {
                     (self.api.params_add)(params, key.as_ptr(), value.as_ptr())
@@ -121,7 +123,8 @@ impl Agent {
 
     /// The names of the available plugins.
     fn plugins(&self) -> String {
-        let (mut list, mut count) = (ptr::null_mut(), 0);
+        let mut list = ptr::null_mut();
+        let mut count = 0;
         // SAFETY: `list` is where the result goes, and is destroyed below.
         if unsafe { (self.api.get_available_plugins)(self.handle, &raw mut list) } != SUCCESS {
             return "unknown".to_owned();
@@ -145,7 +148,8 @@ impl Agent {
 
     /// The metadata that a peer needs to reach this agent and its registered memory.
     pub(super) fn metadata(&self) -> Result<Vec<u8>, NixlError> {
-        let (mut data, mut length) = (ptr::null_mut(), 0);
+        let mut data = ptr::null_mut();
+        let mut length = 0;
         // SAFETY: both out-pointers refer to live locals.
         let status = unsafe { (self.api.get_local_md)(self.handle, &raw mut data, &raw mut length) };
         check("reading local metadata failed", status).map_err(NixlError::Call)?;
@@ -187,7 +191,9 @@ impl Agent {
 
     /// The notifications received since the last call.
     pub(super) fn announced(&self) -> Vec<Vec<u8>> {
-        let (api, mut all, mut map) = (&self.api, Vec::new(), ptr::null_mut());
+        let api = &self.api;
+        let mut all = Vec::new();
+        let mut map = ptr::null_mut();
         // SAFETY: the map is created, read and destroyed here; indices are below the sizes that it reports, and its
         // contents are copied while it lives.
         unsafe {
@@ -199,7 +205,8 @@ impl Agent {
                 (api.notif_map_size)(map, &raw mut agents);
             }
             for agent in 0..agents {
-                let (mut name, mut count) = (ptr::null(), 0);
+                let mut name = ptr::null();
+                let mut count = 0;
                 if (api.notif_map_get_agent_at)(map, agent, &raw mut name) != SUCCESS {
                     continue;
                 }
@@ -240,7 +247,8 @@ impl Registered {
     /// # Safety
     /// The memory must stay where it is until this value is dropped.
     pub(super) unsafe fn new(agent: &Rc<Agent>, region: Region) -> Result<Self, NixlError> {
-        let (mut list, (kind, device)) = (ptr::null_mut(), kind(region.segment));
+        let mut list = ptr::null_mut();
+        let (kind, device) = kind(region.segment);
         // SAFETY: `list` is where the result goes.
         check("creating a list failed", unsafe { (agent.api.create_reg_dlist)(kind, &raw mut list) })
             .map_err(NixlError::Call)?;
@@ -277,7 +285,8 @@ impl Request {
     /// # Safety
     /// Local addresses must be within memory that is registered until the request has ended.
     pub(super) unsafe fn post(agent: &Rc<Agent>, peer: &CStr, ends: Ends, spans: &[Span]) -> Result<Self, FabricError> {
-        let ((from_kind, from_device), (to_kind, to_device)) = (kind(ends.from), kind(ends.to));
+        let (from_kind, from_device) = kind(ends.from);
+        let (to_kind, to_device) = kind(ends.to);
         let mut request = Self {
             agent: Rc::clone(agent),
             handle: ptr::null_mut(),

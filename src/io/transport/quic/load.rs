@@ -156,7 +156,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_report_covers_the_period_and_only_the_bulk_probes_of_others() {
-        let (log, ms) = (LoadLog::default(), Duration::from_millis);
+        let log = LoadLog::default();
+        let ms = Duration::from_millis;
         let [prober, other] = ["p0", "p1"].map(|name| NodeName::new(name).unwrap());
         assert!(log.stalled_since.set(Box::new(|start| start.elapsed() / 2)).is_ok());
         drop(log.track_bulk_probe(&other));
@@ -194,7 +195,8 @@ mod tests {
             QuicRail::start("127.0.0.1:0".parse().unwrap(), &identity, arena, Arc::new(NoLeases)).unwrap()
         });
         let peer = Peer { node: NodeName::new("d0").unwrap(), address: responder.address() };
-        let (stalled, deadline) = (Duration::from_millis(7), Duration::from_secs(60));
+        let stalled = Duration::from_millis(7);
+        let deadline = Duration::from_secs(60);
         responder.report_stalls(move |_| stalled);
         prober.probe(&peer, 0, deadline).await.unwrap();
         other.probe(&peer, 1 << 17, deadline).await.unwrap();

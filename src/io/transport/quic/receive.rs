@@ -41,7 +41,8 @@ pub(super) async fn serve(endpoint: Endpoint, shared: Arc<Shared>, tasks: TaskTr
 
 async fn serve_connection(connection: Connection, shared: Arc<Shared>, tasks: TaskTracker) {
     while let Ok((out, incoming)) = connection.quinn().accept_bi().await {
-        let (shared, peer) = (Arc::clone(&shared), connection.peer().clone());
+        let shared = Arc::clone(&shared);
+        let peer = connection.peer().clone();
         tasks.spawn(async move { serve_stream(&shared, &peer, out, incoming).await });
     }
 }

@@ -66,7 +66,8 @@ pub(super) async fn probe(
 
 pub(super) async fn write(dialer: &Dialer, arena: &Arena, peer: &Peer, write: Write) -> Result<Written, PathError> {
     let Write { lease, blocks, deadline } = write;
-    let (bytes, is_upfront) = (blocks.bytes(), blocks.is_upfront());
+    let bytes = blocks.bytes();
+    let is_upfront = blocks.is_upfront();
     if bytes == 0 {
         return Err(PathError::Local("the write is empty".to_owned()));
     }
@@ -163,7 +164,8 @@ async fn both<S, R>(
     send: impl Future<Output = Result<S, PathError>>,
     receive: impl Future<Output = Result<R, PathError>>,
 ) -> Result<(S, R), PathError> {
-    let (mut send, mut receive) = (std::pin::pin!(send), std::pin::pin!(receive));
+    let mut send = std::pin::pin!(send);
+    let mut receive = std::pin::pin!(receive);
     tokio::select! {
         sent = &mut send => match sent {
             Ok(sent) => Ok((sent, receive.await?)),

@@ -240,7 +240,9 @@ functions! {
 impl Api {
     /// Major, minor, release.
     pub(super) fn version(&self) -> (u32, u32, u32) {
-        let (mut major, mut minor, mut release) = (0, 0, 0);
+        let mut major = 0;
+        let mut minor = 0;
+        let mut release = 0;
         // SAFETY: all three out-pointers refer to live locals.
         unsafe { (self.get_version)(&raw mut major, &raw mut minor, &raw mut release) };
         (major, minor, release)

@@ -79,7 +79,8 @@ impl Endpoint {
 
     /// Unpacks a remote key to the peer's memory.
     pub(super) fn unpack_key(&mut self, area: Area, key: &[u8]) -> Result<(), FabricError> {
-        let (key, mut handle) = (padded("key", key)?, ptr::null_mut());
+        let key = padded("key", key)?;
+        let mut handle = ptr::null_mut();
         // SAFETY: the key is read before the call returns, and is trusted like the address.
         let status = unsafe { (self.ucp.api.ep_rkey_unpack)(self.handle, key.as_ptr().cast(), &raw mut handle) };
         if status != OK {
@@ -110,7 +111,8 @@ impl Endpoint {
         let key = self.keys.iter().find(|(keyed, _)| *keyed == area).map(|(_, key)| *key);
         let key = key.ok_or_else(|| FabricError::Local("no key to the peer's memory".to_owned()))?;
         let param = RequestParam { mask: OP_MEMORY, memory: self.ucp.memory(area), ..RequestParam::NONE };
-        let (mut request, mut begun) = (Request::new(&self.ucp, WHAT), false);
+        let mut request = Request::new(&self.ucp, WHAT);
+        let mut begun = false;
         for (from, to, length) in spans {
             // SAFETY: the endpoint is open and the key belongs to it; the caller guarantees the local memory, and the
             // library and the peer check the remote memory.
@@ -133,7 +135,8 @@ impl Endpoint {
     pub(super) fn flush(&self) -> Result<Request, FabricError> {
         const WHAT: &str = "a flush";
         self.check(WHAT)?;
-        let (mut request, param) = (Request::new(&self.ucp, WHAT), RequestParam::NONE);
+        let mut request = Request::new(&self.ucp, WHAT);
+        let param = RequestParam::NONE;
         // SAFETY: the endpoint is open.
         request.add(unsafe { (self.ucp.api.ep_flush_nbx)(self.handle, &raw const param) });
         Ok(request)
@@ -180,7 +183,8 @@ impl Endpoint {
 
     /// The output of `ucp_ep_print_info`; empty on failure.
     fn printed(&self) -> String {
-        let (mut buffer, mut length) = (ptr::null_mut(), 0);
+        let mut buffer = ptr::null_mut();
+        let mut length = 0;
         // SAFETY: the stream allocates its own buffer and reports its address and length. The buffer is read and freed
         // only after the stream is closed.
         unsafe {

@@ -77,7 +77,8 @@ impl UcxEngine {
 
     /// Logs the transports that UCX chose, and warns if they are slower than expected.
     fn report(&self, endpoint: &Endpoint, node: &NodeName) {
-        let (chosen, Expected { rail, bandwidth_gbps }) = (endpoint.transports(), &self.expected);
+        let chosen = endpoint.transports();
+        let Expected { rail, bandwidth_gbps } = &self.expected;
         tracing::info!(%rail, peer = %node, transports = listed(&chosen), "UCX has chosen its transports");
         if let Some(doubt) = doubt(&chosen, self.requested_tls.as_deref(), *bandwidth_gbps, &Host::seen(sys())) {
             tracing::warn!(%rail, peer = %node, found = doubt, "UCX chose a slower transport than expected");

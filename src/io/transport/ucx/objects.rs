@@ -103,7 +103,8 @@ impl Ucp {
         for (key, value) in own.chain(params) {
             let wrong = |detail| UcxError::Setting { key: key.to_owned(), value: value.to_owned(), detail };
             let c_string = |text: &str| CString::new(text).map_err(|_| wrong("contains a NUL byte".to_owned()));
-            let (c_key, c_value) = (c_string(key)?, c_string(value)?);
+            let c_key = c_string(key)?;
+            let c_value = c_string(value)?;
             // SAFETY: `config` came from `config_read`; both arguments are C strings and are copied.
             let status = unsafe { (self.api.config_modify)(config, c_key.as_ptr(), c_value.as_ptr()) };
             if status != OK {
@@ -170,7 +171,8 @@ impl Ucp {
 
     /// The packed remote key that a peer needs to write to `area`.
     pub(super) fn key(&self, area: Area) -> Result<Vec<u8>, UcxError> {
-        let (mut buffer, mut length) = (ptr::null_mut(), 0);
+        let mut buffer = ptr::null_mut();
+        let mut length = 0;
         let memory = self.memory(area);
         // SAFETY: the context and its mapping are live; both out-pointers refer to live locals.
         let status = unsafe { (self.api.rkey_pack)(self.context, memory, &raw mut buffer, &raw mut length) };
@@ -185,7 +187,8 @@ impl Ucp {
 
     /// The address that a peer needs to reach the worker.
     pub(super) fn address(&self) -> Result<Vec<u8>, UcxError> {
-        let (mut address, mut length) = (ptr::null_mut(), 0);
+        let mut address = ptr::null_mut();
+        let mut length = 0;
         // SAFETY: the worker is live; both out-pointers refer to live locals.
         let status = unsafe { (self.api.worker_get_address)(self.worker, &raw mut address, &raw mut length) };
         self.check("reading the worker address failed", status)?;

@@ -41,7 +41,8 @@ impl Host {
             let entries = fs::read_dir(path).into_iter().flatten().flatten();
             entries.filter_map(|entry| entry.file_name().into_string().ok()).collect::<Vec<_>>()
         };
-        let (rdma, net) = (sys.join("class/infiniband"), sys.join("class/net"));
+        let rdma = sys.join("class/infiniband");
+        let net = sys.join("class/net");
         let is_active = |device: &String| {
             let ports = rdma.join(device).join("ports");
             let state = |port: String| fs::read_to_string(ports.join(port).join("state")).unwrap_or_default();

@@ -173,7 +173,8 @@ impl VerbsLink {
         let [source, target] = ends;
         let worker = &self.pair.worker;
         let (done, ended) = oneshot::channel();
-        let (id, plan) = (worker.number(), Plan::new(pieces, self.ready.limits));
+        let id = worker.number();
+        let plan = Plan::new(pieces, self.ready.limits);
         let deadline = Instant::now() + deadline;
         let job = Job { id, plan, source, target, immediate, deadline, done };
         let guard = CancelGuard { pair: &self.pair, put: id };

@@ -55,7 +55,8 @@ pub(super) struct Sending {
 
 impl Sending {
     pub(super) fn new(queue_pair: QueuePair, over: Arc<AtomicBool>) -> Self {
-        let (window, transfers) = (Window::default(), VecDeque::new());
+        let window = Window::default();
+        let transfers = VecDeque::new();
         Self { queue_pair, window, transfers, over, failed: None }
     }
 

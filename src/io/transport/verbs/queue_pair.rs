@@ -45,7 +45,8 @@ impl Channel {
 
     /// The tag of the next completion queue with an event, if any.
     pub(super) fn event(&self) -> Option<u64> {
-        let (mut queue, mut tag) = (std::ptr::null_mut(), std::ptr::null_mut());
+        let mut queue = std::ptr::null_mut();
+        let mut tag = std::ptr::null_mut();
         // SAFETY: the channel is live, and its descriptor is non-blocking.
         if unsafe { (self.device.api.get_cq_event)(self.channel, &raw mut queue, &raw mut tag) } != 0 {
             return None;
@@ -132,7 +133,8 @@ impl QueuePair {
         receives: u32,
         gather_entries: usize,
     ) -> Result<Self, VerbsError> {
-        let (channel, Device { api, context, domain, .. }) = (Arc::clone(channel), &*channel.device);
+        let Device { api, context, domain, .. } = &*channel.device;
+        let channel = Arc::clone(channel);
         let entries = c_int::try_from(sends.saturating_add(receives)).unwrap_or(c_int::MAX);
         // SAFETY: the device is open and the channel belongs to it.
         let queue = unsafe { (api.create_cq)(*context, entries, slot.tag as *mut c_void, channel.channel, 0) };

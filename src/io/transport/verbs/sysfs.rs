@@ -274,7 +274,8 @@ impl Port {
             return Err(NoPort::None(format!("{device} has no reliable connections, like EFA; use the backend nixl")));
         }
         if !self.is_active() {
-            let (device, port) = (self.device.clone(), self.number);
+            let device = self.device.clone();
+            let port = self.number;
             return Err(NoPort::Down { device, port, state: self.state.clone() });
         }
         let Address { gid_index, gid } = self.address(selector)?;
@@ -305,7 +306,8 @@ impl Port {
 
     fn address(&self, selector: GidSelector) -> Result<Address, NoPort> {
         let index = selector.index();
-        let (device, port) = (self.device.clone(), self.number);
+        let device = self.device.clone();
+        let port = self.number;
         let usable = |gid: &&Gid| self.fits(gid) && gid.raw.is_some_and(|raw| raw != [0; 16]);
         let wanted = |gid: &&Gid| index.is_none_or(|index| gid.index == u32::from(index));
         let order = |gid: &&Gid| (!gid.raw.is_some_and(|raw| selector.is_first_choice(raw)), rank(gid), gid.index);
@@ -440,7 +442,9 @@ pub(crate) fn choose_for(root: &Path, config: &VerbsConfig, address: Option<IpAd
 
 pub(crate) fn port(device: String, folder: PathBuf, number: u32) -> Option<Port> {
     let of = |file: &str| text(&folder.join(file)).unwrap_or_else(|| "unknown".to_owned());
-    let (state, layer, number) = (of("state"), of("link_layer"), u8::try_from(number).ok()?);
+    let state = of("state");
+    let layer = of("link_layer");
+    let number = u8::try_from(number).ok()?;
     Some(Port { device, number, state, layer, gids: gids(&folder), folder })
 }
 

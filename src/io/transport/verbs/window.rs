@@ -77,7 +77,8 @@ mod tests {
     #[test]
     fn a_full_window_always_holds_a_signalled_write() {
         for bytes in [0, 1, 4_096, 65_536, 524_288, MAX_BYTES * 2] {
-            let (mut window, mut signalled) = (Window::default(), VecDeque::new());
+            let mut window = Window::default();
+            let mut signalled = VecDeque::new();
             for _ in 0..5_000 {
                 while !window.has_capacity() {
                     window.end(signalled.pop_front().expect("no write is signalled"));

@@ -89,9 +89,11 @@ struct PeerState {
 
 impl<E: Engine> EventLoop<E> {
     pub(super) fn new(engine: E, memory: Rc<Memory>, members: Arc<Members>) -> Self {
-        let (transfers, abandoned, known) = (Vec::new(), Vec::new(), HashMap::new());
-        let (timeouts, stall_detector) =
-            (AbortTimeouts::default(), StallDetector { last: Instant::now(), stall: None });
+        let transfers = Vec::new();
+        let abandoned = Vec::new();
+        let known = HashMap::new();
+        let timeouts = AbortTimeouts::default();
+        let stall_detector = StallDetector { last: Instant::now(), stall: None };
         Self { transfers, abandoned, linger_until: None, engine, known, memory, members, timeouts, stall_detector }
     }
 
@@ -230,8 +232,13 @@ impl<E: Engine> EventLoop<E> {
     }
 
     fn step_each(&mut self) -> bool {
-        let (engine, known, abandoned, mut moved) = (&mut self.engine, &mut self.known, &mut self.abandoned, false);
-        let (mut ended, linger_until, stall_detector) = (false, &mut self.linger_until, &mut self.stall_detector);
+        let engine = &mut self.engine;
+        let known = &mut self.known;
+        let abandoned = &mut self.abandoned;
+        let mut moved = false;
+        let mut ended = false;
+        let linger_until = &mut self.linger_until;
+        let stall_detector = &mut self.stall_detector;
         abandoned.retain_mut(|(_, request)| {
             let in_flight = matches!(engine.progress(request), Progress::InFlight);
             ended |= !in_flight;
@@ -298,7 +305,8 @@ impl<E: Engine> EventLoop<E> {
     fn end_all(&mut self, gap: Duration) {
         let stalled_ms = gap.as_millis();
         let error = FabricError::Local(format!("this host stalled for {stalled_ms} ms during a {} transfer", E::NAME));
-        let (abandoned, mut peers) = (&mut self.abandoned, HashSet::new());
+        let abandoned = &mut self.abandoned;
+        let mut peers = HashSet::new();
         self.transfers.retain_mut(|transfer| {
             let Some(in_flight) = transfer.abandon(&error) else { return true };
             abandoned.extend(in_flight.into_iter().map(|request| (transfer.peer.clone(), request)));

@@ -102,7 +102,8 @@ mod tests {
 
     /// Connects a library of version 1.0 to `other`.
     async fn connected(other: &Library) -> Result<Arc<dyn Link>, FabricError> {
-        let (p, d) = ("p".parse().unwrap(), "d".parse().unwrap());
+        let p = "p".parse().unwrap();
+        let d = "d".parse().unwrap();
         let Greeting { words, opening } = library("1.0", false).greet(&d).await?;
         let Welcome { words, entry: _entry } = other.welcome(&p, words).await?;
         opening.connect(words).await

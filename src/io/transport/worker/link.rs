@@ -32,8 +32,12 @@ pub(super) struct Target {
 impl Target {
     /// Describes this side's memory for a peer.
     pub(super) fn new<E: Engine>(worker: &Worker<E>, token: Token) -> Self {
-        let (arena, version, scratch) = (&worker.arena, worker.version.clone(), worker.scratch);
-        let (segment, address, arena_bytes) = (arena.segment(), arena.address() as u64, arena.size());
+        let arena = &worker.arena;
+        let version = worker.version.clone();
+        let scratch = worker.scratch;
+        let segment = arena.segment();
+        let address = arena.address() as u64;
+        let arena_bytes = arena.size();
         Self { version, segment, arena: address, arena_bytes, scratch, token }
     }
 }
@@ -54,7 +58,8 @@ impl<E: Engine> WorkerLink<E> {
         WelcomeMessage { library, target }: WelcomeMessage<E>,
         peer: NodeName,
     ) -> Result<Arc<dyn Link>, FabricError> {
-        let (ours, theirs) = (&worker.version, &target.version);
+        let ours = &worker.version;
+        let theirs = &target.version;
         let skew = (ours != theirs).then(|| format!("this side's {} is {ours}, the peer's {theirs}", E::NAME));
         if let (Some(skew), Some(rule)) = (&skew, E::version_rule(ours, theirs)) {
             let detail = format!("{skew}; {rule}");

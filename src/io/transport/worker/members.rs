@@ -85,7 +85,8 @@ mod tests {
     #[tokio::test]
     async fn announcements_are_per_token_and_revoked_tokens_are_ignored() {
         let members = Members::default();
-        let ((one, first), (other, second)) = (members.admit().unwrap(), members.admit().unwrap());
+        let (one, first) = members.admit().unwrap();
+        let (other, second) = members.admit().unwrap();
         members.deliver(Announcement { token: one, number: 7 });
         assert!(!second.has_arrived(7).await && first.has_arrived(7).await);
         let awaited = second.arrived(8, || {

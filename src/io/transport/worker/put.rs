@@ -106,7 +106,8 @@ pub(super) enum Step<E: Engine> {
 
 impl<E: Engine> Transfer<E> {
     pub(super) fn new(peer: E::Peer, job: Job, memory: &Memory, caller: Caller, drain: Duration) -> Self {
-        let (local, (to, remote)) = (memory.region(job.area), job.remote);
+        let local = memory.region(job.area);
+        let (to, remote) = job.remote;
         Self {
             peer,
             ends: Ends { area: job.area, from: local.segment, to },
@@ -248,7 +249,8 @@ impl<E: Engine> Transfer<E> {
 /// Resolves the pieces to addresses and splits them into chunks.
 fn chunks(pieces: &[Piece], local_base: u64, remote_base: u64) -> VecDeque<Vec<Span>> {
     let mut chunks = VecDeque::new();
-    let (mut chunk, mut bytes) = (Vec::new(), 0);
+    let mut chunk = Vec::new();
+    let mut bytes = 0;
     for piece in pieces {
         let mut done = 0;
         while done < piece.bytes {
@@ -284,7 +286,9 @@ mod tests {
             let bytes: usize = chunk.iter().map(|(.., length)| length).sum();
             assert!(bytes as u64 <= CHUNK_BYTES && chunk.len() <= CHUNK_PIECES && bytes > 0);
             for (local, remote, length) in chunk {
-                let (local, remote, length) = (*local as u64 - (1 << 40), *remote as u64 - (1 << 41), *length as u64);
+                let local = *local as u64 - (1 << 40);
+                let remote = *remote as u64 - (1 << 41);
+                let length = *length as u64;
                 match walked.last_mut() {
                     Some(last) if last.0 + last.2 == local && last.1 + last.2 == remote => last.2 += length,
                     _ => walked.push((local, remote, length)),

@@ -53,7 +53,8 @@ impl<'a> Plot<'a> {
         let values = || chart.series.iter().flat_map(|series| &series.values).filter_map(|value| *value);
         let (low, high) = values().fold((0.0_f64, 0.0_f64), |(low, high), value| (low.min(value), high.max(value)));
         let y = Scale::new(chart.y.range, low, high, 5);
-        let (left, decimals) = (left(&y), decimals(values()));
+        let left = left(&y);
+        let decimals = decimals(values());
 
         let texts = values().map(|value| fixed(value, decimals)).chain(["n/a".to_owned()]);
         let widest = texts.max_by(|one, other| LABEL.width(one).total_cmp(&LABEL.width(other))).unwrap_or_default();

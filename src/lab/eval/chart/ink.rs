@@ -171,7 +171,8 @@ mod tests {
 
     /// Contrast of two colours, 1 to 21: WCAG 2.2, "contrast ratio".
     fn contrast(one: &str, other: &str) -> f64 {
-        let (one, other) = (luminance(one), luminance(other));
+        let one = luminance(one);
+        let other = luminance(other);
         (one.max(other) + 0.05) / (one.min(other) + 0.05)
     }
 

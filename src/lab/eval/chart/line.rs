@@ -93,7 +93,8 @@ impl<'a> Plot<'a> {
 }
 
 fn line(canvas: &mut Canvas, d: &str, style: usize) {
-    let (dashes, ink) = (ink::dashes(style), Ink::Series(style).stroke());
+    let dashes = ink::dashes(style);
+    let ink = Ink::Series(style).stroke();
     canvas.element(format_args!(
         r#"<path d="{d}" fill="none" stroke-width="2.2" stroke-linejoin="round" {ink} stroke-dasharray="{dashes}"/>"#
     ));
@@ -183,7 +184,8 @@ fn describe_series(chart: &LineChart, series: &Series) -> String {
         Ticks::Named(names) => names.get(value as usize).cloned().unwrap_or_default(),
         Ticks::Auto => fixed(value, auto),
     };
-    let (first, last) = (values().next().unwrap_or_default(), values().next_back().unwrap_or_default());
+    let first = values().next().unwrap_or_default();
+    let last = values().next_back().unwrap_or_default();
     let count = match series.points.len() {
         1 => "1 point".to_owned(),
         count => format!("{count} points"),

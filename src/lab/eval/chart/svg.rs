@@ -53,7 +53,11 @@ pub(crate) fn text((x, y): (f64, f64), anchor: Anchor, face: Face, content: &str
         Anchor::End => r#" text-anchor="end""#,
     };
     let bold = if face.bold { r#" font-weight="600""# } else { "" };
-    let (x, y, size, ink, content) = (tenth(x), tenth(y), face.size, face.ink.fill(), text::escape(content));
+    let x = tenth(x);
+    let y = tenth(y);
+    let size = face.size;
+    let ink = face.ink.fill();
+    let content = text::escape(content);
     format!("<text x=\"{x}\" y=\"{y}\"{anchor} font-size=\"{size}\"{bold} {ink}>{content}</text>\n")
 }
 

@@ -97,7 +97,9 @@ pub(super) fn run(trials: &Trials) -> Result<Baselines, BadEpisode> {
 }
 
 fn standing(played: &[Played]) -> Standing {
-    let (mut strict, mut tolerant, mut headroom) = (Share::default(), Share::default(), Share::default());
+    let mut strict = Share::default();
+    let mut tolerant = Share::default();
+    let mut headroom = Share::default();
     let routes = || played.iter().flat_map(|played| &played.routes);
     for routed in routes() {
         let on = |state: PathState| routed.on().is_some_and(|one| one.health.state == state);

@@ -48,7 +48,8 @@ pub(super) fn run(trials: &Trials) -> Result<Hysteresis, BadEpisode> {
             .next()
             .ok_or(BadEpisode { line: 0, what: "the hysteresis_stability experiment needs two episodes".to_owned() })
     };
-    let (default, no_hysteresis_baseline) = (next()?, next()?);
+    let default = next()?;
+    let no_hysteresis_baseline = next()?;
     let count = |stability: &Stability| i64::try_from(stability.oscillation_count).unwrap_or(i64::MAX);
     let oscillations_avoided = count(&no_hysteresis_baseline) - count(&default);
     Ok(Hysteresis { default, no_hysteresis_baseline, oscillations_avoided })

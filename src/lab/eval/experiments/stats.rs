@@ -29,7 +29,8 @@ impl Share {
 
 /// The mean of `values`; 0 if there are none.
 pub(super) fn mean(values: impl IntoIterator<Item = f64>) -> f64 {
-    let (mut sum, mut count) = (0.0, 0_u32);
+    let mut sum = 0.0;
+    let mut count = 0_u32;
     for value in values {
         sum += value;
         count += 1;

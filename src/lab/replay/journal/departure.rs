@@ -24,7 +24,8 @@ pub(super) fn departure(recorded: &[impl AsRef<[u8]>], replayed: &[Said]) -> Opt
             (None, None) => return None,
             (Some(was), Some(is)) if alike(&was, &is) => {}
             (was, is) => {
-                let (recorded_text, replayed_text) = (describe(was.as_ref()), describe(is.as_ref()));
+                let recorded_text = describe(was.as_ref());
+                let replayed_text = describe(is.as_ref());
                 if recorded_text != replayed_text {
                     return Some((recorded_text, replayed_text));
                 }

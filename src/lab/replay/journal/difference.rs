@@ -173,7 +173,8 @@ impl Found {
 
     fn add(&mut self, path: &str, recorded: Option<&Value>, replayed: Option<&Value>) {
         if self.fields.len() < MAX_FIELDS {
-            let (recorded, replayed) = (recorded.cloned(), replayed.cloned());
+            let recorded = recorded.cloned();
+            let replayed = replayed.cloned();
             self.fields.push(FieldDifference { field: path.to_owned(), recorded, replayed });
         } else {
             self.more += 1;
@@ -205,7 +206,8 @@ impl fmt::Display for Shown<'_> {
 /// Names the core and step, then indents the location and each difference below.
 impl fmt::Display for Difference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (part, turn) = (self.part, self.turn);
+        let part = self.part;
+        let turn = self.turn;
         match self.input {
             Some(_) => write!(f, "{part} core, step {turn}")?,
             None => write!(f, "{part} core, snapshot after step {turn}")?,
@@ -263,7 +265,8 @@ mod tests {
 
     #[test]
     fn unequal_lengths_are_reported_as_lists_and_equal_ones_by_field() {
-        let (frozen, thawed) = (Said::Frozen(true), Said::Frozen(false));
+        let frozen = Said::Frozen(true);
+        let thawed = Said::Frozen(false);
         let differ = |recorded: &Said, replayed: &Said| recorded != replayed;
         let both = [frozen.clone(), thawed.clone()];
         let fewer = Wrong::from_outputs(&both, &both[1..], differ);
@@ -297,7 +300,8 @@ mod tests {
 
     #[test]
     fn field_count_is_capped_and_long_values_are_truncated() {
-        let (was, is) = (vec![0; 1_000], vec![1; 1_000]);
+        let was = vec![0; 1_000];
+        let is = vec![1; 1_000];
         let (found, more) = fields(&was, &is);
         assert_eq!((found.len(), more), (MAX_FIELDS, (1_000 - MAX_FIELDS) as u64));
         let (found, _) = fields(&"é".repeat(500), &"e".repeat(500));

@@ -120,13 +120,15 @@ impl<C: Replayable> Track<C> {
         }
         if let Ok(core) = &self.core {
             let own = core.taped_snapshot();
-            let (recorded, replayed) = (size_and_hash(&snapshot), size_and_hash(&own));
+            let recorded = size_and_hash(&snapshot);
+            let replayed = size_and_hash(&own);
             if recorded == replayed {
                 self.report.snapshots_compared += 1;
                 return true;
             }
             let (fields, more) = fields(&snapshot, &own);
-            let (recorded_bytes, replayed_bytes) = (recorded.0, replayed.0);
+            let recorded_bytes = recorded.0;
+            let replayed_bytes = replayed.0;
             let wrong = Wrong::Snapshot { fields, more, recorded_bytes, replayed_bytes };
             self.record_difference(axis, self.last, place, None, wrong);
         }
@@ -216,7 +218,8 @@ impl<C: Replayable> Track<C> {
         self.report.departures += 1;
         self.core = Err(Lost::OtherRules);
         let build = self.foreign.as_ref().map_or("", |header| header.build.as_str());
-        let (part, turn) = (C::PART, self.report.turns);
+        let part = C::PART;
+        let turn = self.report.turns;
         Some(format!("{build} {recorded_text}, this build {replayed_text} ({part} core, step {turn})"))
     }
 

@@ -148,7 +148,8 @@ impl History {
             let number = segment.number;
             let life = lives.entry((node.clone(), generation)).or_default();
             if let Some(first) = life.insert(number, segment) {
-                let (first, second) = (first.path.to_path_buf(), path);
+                let first = first.path.to_path_buf();
+                let second = path;
                 return Err(HistoryError::Duplicate { node, generation, number, first, second });
             }
         }

@@ -99,7 +99,9 @@ mod tests {
         let now = crate::base::core::Now::default();
         let gap = Gap { part: Part::Mesh, lost: 3, since: now, until: now };
         assert_eq!(to_json(&gap).unwrap(), serde_json::to_value(&gap).unwrap());
-        let (map, bytes, at) = (BTreeMap::from([(7, 'x')]), Blob(vec![0, 255]), "[::1]:7".parse().unwrap());
+        let map = BTreeMap::from([(7, 'x')]);
+        let bytes = Blob(vec![0, 255]);
+        let at = "[::1]:7".parse().unwrap();
         let named = Mixed::Named { map, list: vec![()], bytes, at };
         let all = [Mixed::Unit, Mixed::New(1), Mixed::Tuple(-2, Some(f64::NAN)), named];
         assert_eq!(to_json(&all).unwrap(), serde_json::to_value(&all).unwrap());

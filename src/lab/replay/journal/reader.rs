@@ -221,7 +221,8 @@ impl<R: Read> Iterator for SegmentItems<R> {
         let place = Place { path: Arc::clone(&self.path), at: self.reader.at() };
         let what = match self.reader.next_entry().transpose() {
             Some(Ok(entry)) => {
-                let (outputs, costs) = (self.reader.take_raw_outputs(), self.reader.take_costs());
+                let outputs = self.reader.take_raw_outputs();
+                let costs = self.reader.take_costs();
                 return Some(Item { place, what: What::Entry(entry), outputs, costs });
             }
             Some(Err(damage)) => What::Broken(Broken { fault: Fault::Reading(damage), newest: self.newest }),

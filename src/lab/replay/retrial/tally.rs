@@ -179,7 +179,8 @@ struct Tally {
 impl Tally {
     fn count(&mut self, closed: &PendingRequest, chosen: Option<&PathId>, differs: bool) {
         let workload: &Workload = &closed.decided.seam.workload;
-        let (strict, tolerant) = (workload.is_strict(), !workload.is_strict());
+        let strict = workload.is_strict();
+        let tolerant = !workload.is_strict();
         self.requests += 1;
         self.differs += u64::from(differs);
         self.strict += u64::from(strict);
@@ -231,7 +232,8 @@ fn state_of(closed: &PendingRequest, path: &PathId) -> Option<PathState> {
 
 fn change(closed: &PendingRequest, changed: Result<&DecisionRecord, &String>, estimate: bool) -> Change {
     let decided = &closed.decided;
-    let (from, to) = (chosen_path(&decided.seam), changed.ok().and_then(chosen_path));
+    let from = chosen_path(&decided.seam);
+    let to = changed.ok().and_then(chosen_path);
     let now = from.as_ref().and_then(|path| judged(changed.ok()?, path));
     let then = to.as_ref().and_then(|path| judged(&decided.seam, path));
     let judged = [("changed rules:", &now), ("recorded rules:", &then)];

@@ -27,7 +27,8 @@ pub(super) struct World {
 
 impl World {
     pub(super) fn new(rules: Rules) -> Self {
-        let (reports, policy_outputs) = (Vec::new(), Vec::new());
+        let reports = Vec::new();
+        let policy_outputs = Vec::new();
         Self { rules, health: None, policy: None, now: Mono::default(), reports, policy_outputs }
     }
 

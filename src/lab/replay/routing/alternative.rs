@@ -112,7 +112,8 @@ impl Outcomes {
         }
         self.differ += u64::from(route != recorded);
         if route != recorded && self.changes.len() < MAX_CHANGES {
-            let (name, ts) = (request.name.clone(), request.ts);
+            let name = request.name.clone();
+            let ts = request.ts;
             self.changes.push(ChangedRequest { name, ts, recorded: recorded.clone(), replayed: route.clone() });
         }
     }

@@ -85,8 +85,10 @@ fn rows(mut requests: Vec<Request>) -> impl Iterator<Item = TraceRow> {
     // A stream whose continuation was refused has had a response.
     requests.retain(|request| !request.is_invalid || request.output_tokens > 0);
     requests.sort_by_key(|request| request.ts);
-    let (first_ts, ratios) = (requests.first().map_or(0, |first| first.ts), token_ratios(&requests));
-    let (mut ids, mut next_id) = (HashMap::new(), 0..);
+    let first_ts = requests.first().map_or(0, |first| first.ts);
+    let ratios = token_ratios(&requests);
+    let mut ids = HashMap::new();
+    let mut next_id = 0..;
     requests.into_iter().map(move |Request { ts, demand, prompt_tokens, output_tokens, .. }| {
         let input_length = prompt_tokens.unwrap_or(demand.tokens).clamp(1, MAX_INPUT_TOKENS);
         let ratio = if demand.is_text { ratios.get(&demand.model).copied().unwrap_or(1.0) } else { 1.0 };

@@ -99,14 +99,17 @@ impl RoutingLogs {
         let mut reports: Vec<FileReport> = Vec::new();
         for (index, (identity, path)) in self.0.iter().enumerate() {
             let number_at = |index: Option<usize>| {
-                let ((node, generation, number), own) = (self.0.get(index?)?.0.as_ref()?, identity.as_ref()?);
+                let (node, generation, number) = self.0.get(index?)?.0.as_ref()?;
+                let own = identity.as_ref()?;
                 (*node == own.0 && *generation == own.1).then_some(*number)
             };
-            let (previous, own) = (number_at(index.checked_sub(1)), number_at(Some(index)));
+            let previous = number_at(index.checked_sub(1));
+            let own = number_at(Some(index));
             let is_adjacent = previous.is_some_and(|previous| own == previous.checked_add(1));
             let follows_previous = is_adjacent && reports.last().is_some_and(|last| last.state == FileState::Sound);
             let is_newest = identity.is_some() && number_at(Some(index + 1)).is_none();
-            let (mut entries, mut lost) = (0, 0);
+            let mut entries = 0;
+            let mut lost = 0;
             let result = read_file(path, is_newest, |header, at, entry| {
                 entries += 1;
                 if let RoutingEntry::Snapshot { lost: before, .. } = entry {

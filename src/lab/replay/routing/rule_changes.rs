@@ -94,7 +94,8 @@ mod tests {
         let recorded = Rules { retries: 7, splits_by_cost: true, ..Rules::default() };
         let changes = changes(&["gateway.decode_policy=random", "gateway.policy = round_robin", "gateway.wait=2s"]);
         let (rules, _) = changes.unwrap().unwrap().apply(recorded, Thresholds::default());
-        let (policy, decode_policy) = (Policy::RoundRobin, Policy::Random);
+        let policy = Policy::RoundRobin;
+        let decode_policy = Policy::Random;
         assert_eq!(rules, Rules { policy, prefill_policy: policy, decode_policy, wait_ms: 2_000, ..recorded });
     }
 

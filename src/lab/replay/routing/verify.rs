@@ -85,7 +85,9 @@ impl GatewayReport {
 /// Replays every file from its snapshot.
 #[must_use]
 pub fn verify(logs: &RoutingLogs) -> Verification {
-    let (mut gateways, mut router, mut outputs) = (Vec::<GatewayReport>::new(), None::<Box<Router>>, Vec::new());
+    let mut gateways = Vec::<GatewayReport>::new();
+    let mut router = None::<Box<Router>>;
+    let mut outputs = Vec::new();
     let files = logs.read(|file, entry| {
         if gateways.last().is_none_or(|it| it.node != file.header.node || it.generation != file.header.generation) {
             gateways.push(GatewayReport::new(file));
@@ -109,7 +111,9 @@ pub fn verify(logs: &RoutingLogs) -> Verification {
                 if replayed == recorded {
                     report.verified += 1;
                 } else {
-                    let (at, ts, file) = (file.at, now.wall_ms, file.path.to_owned());
+                    let at = file.at;
+                    let ts = now.wall_ms;
+                    let file = file.path.to_owned();
                     report.differences.push(Difference { file, at, ts, recorded, replayed });
                     router = None;
                 }

@@ -110,14 +110,16 @@ impl World {
 
     pub(super) fn start_incarnation(&mut self, node: usize, generation: Option<Generation>) {
         self.mark_disrupted(node);
-        let (now_ns, has_agents) = (self.now_ns, self.has_agents());
+        let now_ns = self.now_ns;
+        let has_agents = self.has_agents();
         let Some(host) = self.nodes.get_mut(node).filter(|host| host.process == Process::Dead) else { return };
         if !has_agents {
             host.process = Process::Running;
             return;
         }
         host.start(&self.settings, node, now_ns, generation);
-        let (decodes, inputs) = (host.decodes, host.initial_inputs(&self.settings));
+        let decodes = host.decodes;
+        let inputs = host.initial_inputs(&self.settings);
         for input in inputs {
             self.post(node, input);
         }
@@ -138,7 +140,8 @@ impl World {
         self.mark_disrupted(node);
         let now_ns = self.now_ns;
         let Some(host) = self.nodes.get_mut(node) else { return };
-        let (incarnation, must_drain) = (host.incarnation, host.resume(now_ns));
+        let incarnation = host.incarnation;
+        let must_drain = host.resume(now_ns);
         if let Some(direct) = &mut self.direct {
             direct.reset_detector(node, now_ns);
         }

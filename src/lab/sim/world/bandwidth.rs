@@ -43,7 +43,9 @@ impl World {
                 && !matches!(fault, Some(Fault::Stall { from_bytes }) if write.bytes >= from_bytes)
         };
         let links = |write: &'a Write| {
-            let (from, to, rail) = (Some(write.source), Some(write.destination), &write.path.id.rail);
+            let from = Some(write.source);
+            let to = Some(write.destination);
+            let rail = &write.path.id.rail;
             let [sends, between, receives] = self.rails.capacities_gbps(&write.path);
             [((from, None, rail), sends), ((from, to, rail), between), ((None, to, rail), receives)]
         };
@@ -61,7 +63,8 @@ impl World {
         write.flows = false;
         (write.left, write.rate) = (0.0, 0.0);
         write.version += 1;
-        let (destination, extra_ns) = (write.destination, write.extra_ns);
+        let destination = write.destination;
+        let extra_ns = write.extra_ns;
         self.schedule_message(destination, extra_ns, Message::WriteLanded { write: id });
         self.share_rails();
     }

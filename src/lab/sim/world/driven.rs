@@ -95,7 +95,8 @@ impl World {
     }
 
     fn bare_write(&self, path: &PathId, bytes: u64, deadline_ms: u64) -> Option<Write> {
-        let (from, to) = (self.index_of(&path.source)?, self.index_of(&path.destination)?);
+        let from = self.index_of(&path.source)?;
+        let to = self.index_of(&path.destination)?;
         let spec = PathSpec { id: path.clone(), address: String::new(), bandwidth_gbps: self.settings.bandwidth_gbps };
         // A placeholder: no ledger granted this lease.
         let lease = LeaseId { node: path.destination.clone(), generation: 0, number: 0 };

@@ -19,7 +19,9 @@ impl World {
     /// Sends a lease RPC from `caller` to another host's ledger, and starts its timeout.
     pub(super) fn call(&mut self, caller: usize, call: lease_calls::Call) {
         let Some(incarnation) = self.nodes.get(caller).map(|node| node.incarnation) else { return };
-        let (to, timeout_ms, ticket) = (self.index_of(&call.node), call.timeout_ms, self.next_id());
+        let to = self.index_of(&call.node);
+        let timeout_ms = call.timeout_ms;
+        let ticket = self.next_id();
         self.calls.insert(ticket, Call { caller, incarnation, call });
         if let Some(to) = to {
             self.send(caller, to, Message::LeaseCall { ticket });

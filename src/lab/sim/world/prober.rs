@@ -35,7 +35,8 @@ struct Sent {
 impl World {
     /// Sends a host's probes that are due, and schedules the next round.
     pub(super) fn probe_round(&mut self, node: usize) {
-        let (now, silent) = (Mono(self.now_ns), self.probes.silent);
+        let now = Mono(self.now_ns);
+        let silent = self.probes.silent;
         let Some(cores) = self.cores_mut(node) else { return };
         let version = cores.directory.version();
         if cores.followed.replace(version) != Some(version) {
@@ -62,7 +63,9 @@ impl World {
 
     /// Sends a probe. A large one gets a share of the rail, like a write, but does not slow other traffic.
     pub(super) fn probe(&mut self, node: usize, probe: Probe) {
-        let (path, bytes, deadline_ms) = (&probe.path, u64::from(probe.bytes), probe.deadline_ms);
+        let path = &probe.path;
+        let bytes = u64::from(probe.bytes);
+        let deadline_ms = probe.deadline_ms;
         let drawn = self.rails.draw(&path.id, bytes);
         let shared_before = self.rails.in_flight(&path.id);
         let busy_ms = self.rails.busy_ms(path, bytes);
@@ -71,8 +74,10 @@ impl World {
             Drawn::Stall | Drawn::Refuse => 0.0,
         };
         let Some(incarnation) = self.nodes.get(node).map(|node| node.incarnation) else { return };
-        let (id, to) = (self.next_id(), self.index_of(&path.id.destination));
-        let (started_ns, extra_ns) = (self.now_ns, nanos(fault_ms + busy_ms));
+        let id = self.next_id();
+        let to = self.index_of(&path.id.destination);
+        let started_ns = self.now_ns;
+        let extra_ns = nanos(fault_ms + busy_ms);
         self.probes.sent.insert(id, Sent { source: node, incarnation, probe, started_ns, shared_before, extra_ns });
         match drawn {
             Drawn::Refuse => return self.probe_ended(node, id, Ended::Refused),
@@ -91,7 +96,9 @@ impl World {
     /// Echoes a probe, unless its sender has restarted.
     pub(super) fn probe_arrived(&mut self, node: usize, id: u64) {
         let Some(sent) = self.probes.sent.get(&id) else { return };
-        let (source, incarnation, extra_ns) = (sent.source, sent.incarnation, sent.extra_ns);
+        let source = sent.source;
+        let incarnation = sent.incarnation;
+        let extra_ns = sent.extra_ns;
         if self.nodes.get(source).is_some_and(|node| node.incarnation == incarnation)
             && let Some(delay_ns) = self.network.message(node, source)
         {

@@ -86,7 +86,8 @@ impl World {
     /// Asks the destination's ledger to admit a write.
     pub(super) fn handle_write_request(&mut self, node: usize, id: u64) {
         let Some(write) = self.rails.writes.get(&id) else { return };
-        let (lease, bytes) = (write.lease.clone(), write.bytes);
+        let lease = write.lease.clone();
+        let bytes = write.bytes;
         let Some(sender) = self.nodes.get(write.source).map(|source| source.name.clone()) else { return };
         let pending = LedgerRequest::Open { write: id };
         self.call_ledger(node, pending, |key| ledger::Input::Open { key, lease, sender, bytes });
@@ -127,7 +128,8 @@ impl World {
     /// Reports a complete, verified write to the ledger.
     pub(super) fn write_landed(&mut self, node: usize, id: u64) {
         let Some(write) = self.rails.writes.get(&id).filter(|write| write.receiving) else { return };
-        let (lease, bytes) = (write.lease.clone(), write.bytes);
+        let lease = write.lease.clone();
+        let bytes = write.bytes;
         let pending = LedgerRequest::Delivered { write: id };
         self.call_ledger(node, pending, |key| ledger::Input::Delivered { key, lease, bytes, hash: [0; 32] });
     }
@@ -137,7 +139,8 @@ impl World {
         let landed = result.is_ok();
         let Some(write) = self.rails.writes.get(&id) else { return };
         if landed {
-            let (transfer, lease) = (write.transfer.clone(), write.lease.clone());
+            let transfer = write.transfer.clone();
+            let lease = write.lease.clone();
             self.notice(|audit| Some(Notice::Landed(audit.request_of(&transfer)?, lease.clone())));
             self.audit.record_announcement(self.now_ns, &lease);
             self.begin_session(node, lease);
@@ -216,7 +219,8 @@ impl World {
         let Some(write) = self.rails.writes.get_mut(&id).filter(|write| write.sending) else { return };
         write.sending = false;
         write.flows = false;
-        let (transfer, to) = (write.transfer.clone(), write.destination);
+        let transfer = write.transfer.clone();
+        let to = write.destination;
         let Some(attempt) = self.attempt_result(id, ended) else { return };
         if ended == Ended::Landed {
             let beside = self

@@ -51,7 +51,8 @@ fn has_changed(facts: &Facts, member: &Member, window: Window) -> bool {
 fn draw_member(sheet: &mut Sheet, facts: &Facts, name: &NodeName, member: &Member) {
     let window = sheet.scale.window;
     let went = member.events.iter().filter(|moved| moved.kind == MemberEventKind::Left).map(|moved| &moved.observer);
-    let (went, all) = (went.collect::<BTreeSet<_>>().len(), member.seen.len());
+    let went = went.collect::<BTreeSet<_>>().len();
+    let all = member.seen.len();
     let summary = if went == 0 { String::new() } else { format!("{went} of {all} saw it go") };
     let seen = format!("known to {all} of the nodes whose journals these are");
     sheet.begin("member", HEIGHT, &format!("member {name}, {seen}"));

@@ -122,7 +122,8 @@ fn together(sheet: &mut Sheet, class: &str, name: &str, lanes: &[&Lane]) {
     let top = sheet.y;
     let decisions = lanes.iter().flat_map(|lane| &lane.decisions);
     if class == "folded" {
-        let (floor, scale) = (top + DIVIDE + TICK + 6.0, sheet.scale);
+        let floor = top + DIVIDE + TICK + 6.0;
+        let scale = sheet.scale;
         sheet.state((scale.left, scale.right), floor, Some(crate::base::model::PathState::Healthy), "");
     }
     decisions_only(sheet, class, name, decisions, "decision");
@@ -173,7 +174,8 @@ fn ticks<'a>(sheet: &mut Sheet, top: f64, decisions: impl Iterator<Item = &'a De
             let mut lines = format!("<g stroke-width=\"2\" {stroke}>\n");
             for column in of_kind() {
                 let title = text::escape(&column_title(column, up));
-                let (x, long) = (x(column), long(count(column)));
+                let x = x(column);
+                let long = long(count(column));
                 let _ = writeln!(lines, r#"<path d="M{x} {begin}v{sign}{long}"><title>{title}</title></path>"#);
                 sheet.take_detail();
             }

@@ -218,7 +218,8 @@ fn across(sheet: &Sheet, from: u64, to: u64, min_width: f64) -> Option<(f64, f64
     if from > window.to || to < window.from {
         return None;
     }
-    let (left, right) = (sheet.scale.x(from), sheet.scale.x(to));
+    let left = sheet.scale.x(from);
+    let right = sheet.scale.x(to);
     let left = left.min(sheet.scale.right - min_width);
     Some((left, right.max(left + min_width)))
 }

@@ -97,7 +97,8 @@ impl Sheet {
     /// Draws the heading of a group of lanes, followed by the summary `more`.
     pub(super) fn heading(&mut self, name: &str, more: &str) {
         self.y += 8.0;
-        let (y, right) = (self.y + 14.0, self.width - PAD);
+        let y = self.y + 14.0;
+        let right = self.width - PAD;
         self.text((PAD, y), HEADING, name);
         let x = tenth(PAD + HEADING.width(name) + 10.0);
         let more = shortened(more, AXIS, right - x);
@@ -120,7 +121,8 @@ impl Sheet {
     pub(super) fn begin(&mut self, class: &str, height: f64, title: &str) {
         self.line(format_args!("<g class=\"{class}\"><title>{}</title>", text::escape(title)));
         // An invisible hover target between the marks.
-        let (y, width) = (tenth(self.y), tenth(self.width - 2.0 * PAD));
+        let y = tenth(self.y);
+        let width = tenth(self.width - 2.0 * PAD);
         self.line(format_args!(
             r#"<rect x="{PAD}" y="{y}" width="{width}" height="{height}" fill="none" pointer-events="all"/>"#
         ));
@@ -128,7 +130,8 @@ impl Sheet {
 
     /// Draws a faint line above a lane.
     pub(super) fn divide(&mut self) {
-        let (y, right) = (tenth(self.y + 0.5), self.scale.right);
+        let y = tenth(self.y + 0.5);
+        let right = self.scale.right;
         self.line(format_args!(r#"<path d="M{PAD} {y}H{right}" fill="none" {}/>"#, Ink::Grid.stroke()));
     }
 
@@ -138,7 +141,8 @@ impl Sheet {
 
     /// Draws a rectangle, with `title` as its tooltip unless that is empty or no tooltips are left.
     pub(super) fn rect(&mut self, (left, right): (f64, f64), (top, height): (f64, f64), paint: &str, title: &str) {
-        let (top, width) = (tenth(top), tenth(right - left));
+        let top = tenth(top);
+        let width = tenth(right - left);
         let shape = format!(r#"<rect x="{left}" y="{top}" width="{width}" height="{height}" {paint}"#);
         match !title.is_empty() && self.take_detail() {
             true => self.line(format_args!("{shape}><title>{}</title></rect>", text::escape(title))),
@@ -218,7 +222,8 @@ pub(super) fn shortened(label: &str, face: Face, max_width: f64) -> String {
     }
     let letters: Vec<char> = label.chars().collect();
     let cut = |kept: usize| -> String {
-        let (head, tail) = (kept.div_ceil(2), kept / 2);
+        let head = kept.div_ceil(2);
+        let tail = kept / 2;
         let head: String = letters.iter().take(head).collect();
         let tail: String = letters.iter().skip(letters.len() - tail).collect();
         format!("{head}…{tail}")

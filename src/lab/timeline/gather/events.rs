@@ -100,7 +100,9 @@ impl Facts {
     pub(super) fn overridden(&mut self, index: usize, at: u64, rule: Override, ttl_ms: u64) {
         let Some(node) = self.node(index) else { return };
         let key = (node, rule.target);
-        let (state, reason, to) = (rule.state, truncated(&rule.reason), at.saturating_add(ttl_ms));
+        let state = rule.state;
+        let reason = truncated(&rule.reason);
+        let to = at.saturating_add(ttl_ms);
         if let Some(last) = self.overrides.get_mut(&key).and_then(|spans| spans.last_mut())
             && last.open
             && last.incarnation == index

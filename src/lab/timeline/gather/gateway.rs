@@ -96,7 +96,8 @@ impl Lanes<'_> {
             && self.facts.reserve_event()
             && let Some(lane) = self.facts.lanes.get_mut(lane)
         {
-            let (strict, class) = (request.limits.is_strict(), request.class.name.clone());
+            let strict = request.limits.is_strict();
+            let class = request.class.name.clone();
             lane.decisions.push(Decision { at, strict, outcome, class, request: request.name.parse().ok() });
         }
     }

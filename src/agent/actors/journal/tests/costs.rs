@@ -10,7 +10,8 @@ use crate::lab::replay::journal::{History, Verifier, What};
 use crate::lab::replay::retrial::{self, Retrial};
 
 fn rail() -> RailRecord {
-    let (name, group) = ("r0".parse().unwrap(), "g".parse().unwrap());
+    let name = "r0".parse().unwrap();
+    let group = "g".parse().unwrap();
     RailRecord { name, group, backend: BackendKind::Mock, address: "127.0.0.1:1".to_owned(), bandwidth_gbps: 100.0 }
 }
 

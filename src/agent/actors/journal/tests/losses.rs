@@ -30,7 +30,8 @@ fn shape(entries: &[Entry]) -> Vec<String> {
 fn full_queue_drops_steps_and_resumes_with_a_gap_and_a_snapshot() {
     let mut fixture = Fixture::new(|_| {});
     // The writer is not running, so a snapshot and these steps fill the queue.
-    let (fit, lost) = (MAX_ENTRIES as u64 - 1, 100);
+    let fit = MAX_ENTRIES as u64 - 1;
+    let lost = 100;
     for _ in 0..fit + lost {
         fixture.step(Input::Tick);
     }
@@ -123,7 +124,8 @@ fn panic_is_recorded_even_when_the_queue_is_full() {
         for _ in 0..before - 1 {
             fixture.step(Input::Tick);
         }
-        let (tape, core) = (&mut fixture.tape, &fixture.core);
+        let tape = &mut fixture.tape;
+        let core = &fixture.core;
         let now = Now { mono: Mono(before), wall_ms: before };
         let panicked = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             let _turn = Turn::begin(tape, core, now, &Input::Tick);

@@ -44,7 +44,8 @@ fn retention_deletes_only_this_nodes_oldest_segments() {
         std::fs::write(&path, vec![0; 2 * size as usize]).unwrap();
         path
     };
-    let (own, other) = (old("p0", 3), old("p1", 3));
+    let own = old("p0", 3);
+    let other = old("p1", 3);
     let mut fixture =
         Fixture::with_dir(dir, GENERATION, |config| (config.segment_size, config.retain) = (size, 4 * size));
     for _ in 0..40 {
@@ -82,7 +83,8 @@ fn segment_grows_to_twice_the_size_of_large_snapshots() {
 
 #[test]
 fn segments_that_snapshots_fill_are_retained_within_the_same_limit() {
-    let (size, retain) = (16 << 10, 256 << 10);
+    let size = 16 << 10;
+    let retain = 256 << 10;
     let mut fixture = Fixture::new(|config| (config.segment_size, config.retain) = (size, retain));
     for number in 0..3_000 {
         fixture.step(Input::PathUp(PathSpec { id: format!("p0>d{number}/r0/quic").parse().unwrap(), ..spec() }));
@@ -107,7 +109,8 @@ fn only_steps_queued_before_rotation_precede_the_snapshot() {
     let mut fixture = Fixture::new(|config| config.segment_size = 64 << 10);
     let clock = Clock::start();
     let turn = |fixture: &mut Fixture, input: Input| {
-        let (now, mut out) = (clock.now(), Vec::new());
+        let now = clock.now();
+        let mut out = Vec::new();
         let turn = Turn::begin(&mut fixture.tape, &fixture.core, now, &input);
         fixture.core.step(now, input, &mut out);
         turn.end(&out);
@@ -118,7 +121,8 @@ fn only_steps_queued_before_rotation_precede_the_snapshot() {
         (0..2_000).for_each(|number| turn(&mut fixture, sample(f64::from(number))));
         fixture.writer.round(Instant::now());
     }
-    let (mut waited, mut segments) = (0, 0);
+    let mut waited = 0;
+    let mut segments = 0;
     for segment in list(&fixture.folder()).unwrap() {
         let reader = Reader::open(BufReader::new(File::open(segment.path).unwrap())).unwrap();
         let opened = reader.header().opened.mono;

@@ -16,7 +16,8 @@ struct Recording {
 
 impl Recording {
     fn new(change: impl FnOnce(&mut JournalConfig)) -> Self {
-        let (dir, metrics) = (TempDir::new().unwrap(), Arc::new(Metrics::new("mesh", 8)));
+        let dir = TempDir::new().unwrap();
+        let metrics = Arc::new(Metrics::new("mesh", 8));
         let mut journal = config(dir.path());
         change(&mut journal);
         let settings =
@@ -29,7 +30,8 @@ impl Recording {
     fn step(&mut self, count: usize) {
         for _ in 0..count {
             self.now.0 += 1;
-            let (now, input) = (Now { mono: self.now, wall_ms: 0 }, routing::Input::Tick);
+            let now = Now { mono: self.now, wall_ms: 0 };
+            let input = routing::Input::Tick;
             self.recorder.snapshot_if_due(&Router::default(), self.now);
             self.recorder.record(RoutingEntry::Step { now, input, decision: None }, self.now);
         }
@@ -61,7 +63,8 @@ impl Recording {
 
 #[test]
 fn rotation_loses_no_step_and_retention_keeps_half_of_the_limit() {
-    let (segment_size, retain) = (16 << 10, 256 << 10);
+    let segment_size = 16 << 10;
+    let retain = 256 << 10;
     let mut recording = Recording::new(|config| (config.segment_size, config.retain) = (segment_size, retain));
     let record = |recording: &mut Recording, rounds| {
         for _ in 0..rounds {

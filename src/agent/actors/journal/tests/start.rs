@@ -18,7 +18,8 @@ fn left_behind() -> (TempDir, PathBuf, PathBuf) {
         fixture.samples(1);
         fixture.writer.round(Instant::now());
     }
-    let (folder, path) = (fixture.folder(), list(&fixture.folder()).unwrap().remove(0).path);
+    let folder = fixture.folder();
+    let path = list(&fixture.folder()).unwrap().remove(0).path;
     let Fixture { dir, .. } = fixture;
     (dir, folder, path)
 }
@@ -104,7 +105,8 @@ fn flush_and_drop_both_write_all_entries() {
     assert!(journal.flush(Duration::from_secs(60)));
     let folder = dir.path().join("journal");
     assert_eq!(replay(&entries(&folder)[0]), 3);
-    let (now, mut out) = (Now { mono: Mono(9), wall_ms: 9 }, Vec::new());
+    let now = Now { mono: Mono(9), wall_ms: 9 };
+    let mut out = Vec::new();
     let turn = Turn::begin(&mut tape, &core, now, &Input::Tick);
     core.step(now, Input::Tick, &mut out);
     turn.end(&out);

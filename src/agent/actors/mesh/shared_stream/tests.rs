@@ -40,7 +40,8 @@ async fn concurrent_calls_are_batched_in_a_stable_wire_format() {
     let (stream, mut server, _) = opened().await;
     server.write_u8(6).await.unwrap();
     settle().await;
-    let (first, second) = (stream.call(b"ab").unwrap(), stream.call(b"c").unwrap());
+    let first = stream.call(b"ab").unwrap();
+    let second = stream.call(b"c").unwrap();
     let mut piece = [0; 64];
     let length = server.read(&mut piece).await.unwrap();
     assert_eq!(piece[..length], *b"\x01\0\0\0\x02\0\0\0ab\x02\0\0\0\x01\0\0\0c");
@@ -51,7 +52,8 @@ async fn concurrent_calls_are_batched_in_a_stable_wire_format() {
 #[tokio::test(start_paused = true)]
 async fn slow_response_does_not_block_others() {
     let stream = echoing().await;
-    let (mut slow, quick) = (stream.call(&[9]).unwrap(), stream.call(&[1]).unwrap());
+    let mut slow = stream.call(&[9]).unwrap();
+    let quick = stream.call(&[1]).unwrap();
     assert_eq!(quick.await.unwrap(), [1]);
     assert!(slow.try_recv().is_err());
     assert_eq!(slow.await.unwrap(), [9]);

@@ -102,7 +102,8 @@ fn selectors_without_ready_pods_get_a_warning() {
 
 #[test]
 fn every_event_advances_the_version_but_only_some_are_changes() {
-    let (mut pods, a) = (Pods::default(), pod("a", "10.0.0.1"));
+    let mut pods = Pods::default();
+    let a = pod("a", "10.0.0.1");
     let relabelled = with(a.clone(), "metadata.labels", json!({"app": "debug"}));
     for (version, (kind, object, is_change, engines)) in [
         ("ADDED", a.clone(), true, 1),
@@ -134,7 +135,9 @@ fn an_engine_is_gone_when_its_pod_restarts_or_loses_its_address() {
         (vec![with(a.clone(), "status.containerStatuses", json!([{"restartCount": 1}]))], true),
         (vec![], true),
     ] {
-        let (mut served, before, after) = (Served::default(), pods(std::slice::from_ref(&a)), pods(&later));
+        let mut served = Served::default();
+        let before = pods(std::slice::from_ref(&a));
+        let after = pods(&later);
         assert_eq!(served.update(&before, &before.ready()), []);
         assert_eq!(served.update(&after, &after.ready()).len(), usize::from(is_gone), "{later:?}");
         assert_eq!(served.update(&after, &after.ready()), []);
@@ -180,7 +183,8 @@ fn only_a_restart_of_the_engines_container_makes_a_new_engine() {
 
 #[test]
 fn a_new_rack_label_does_not_make_a_new_engine() {
-    let (mut pods, mut served) = (Pods::default(), Served::default());
+    let mut pods = Pods::default();
+    let mut served = Served::default();
     for label in ["", "r1", "r2"] {
         let labelled = with(pod("p", "10.0.0.1"), "metadata.labels", json!({"app": "llm", "rack": label}));
         assert!(apply(&mut pods, "MODIFIED", &labelled));

@@ -55,7 +55,8 @@ impl Deployment {
         }
         let mut engines = Vec::new();
         for number in 1..=ENGINES {
-            let (name, models) = (Some(format!("engine-{number}")), vec![MODEL.to_owned()]);
+            let name = Some(format!("engine-{number}"));
+            let models = vec![MODEL.to_owned()];
             let engine = mock::Engine::start(mock::Options { name, models, ..mock::Options::default() })?;
             let url = engine.url().parse().map_err(|error| anyhow!("{}: {error}", engine.url()))?;
             source.add_engine(&url, EngineRole::Both, Some(engine.name()), None);
@@ -67,7 +68,8 @@ impl Deployment {
         }
         let base_url = format!("http://{}/v1", agent.gateway_addr().context("the agent has no gateway")?);
         let api_url = format!("http://{}", agent.api_addr());
-        let (api, chat) = (Client::new(&api_url, None)?, ChatClient::new(&base_url));
+        let api = Client::new(&api_url, None)?;
+        let chat = ChatClient::new(&base_url);
         Ok(Self { base_url, api_url, api, agent, engines, chat, finished: Arc::default() })
     }
 
@@ -82,11 +84,13 @@ impl Deployment {
                 _ => {}
             }
         }
-        let (start, before) = (Instant::now(), self.prompt_and_cached_tokens());
+        let start = Instant::now();
+        let before = self.prompt_and_cached_tokens();
         let mut clients = JoinSet::new();
         for conversation in conversations {
             let turns: Vec<_> = conversation.turns_in(phase).cloned().collect();
-            let (chat, finished) = (self.chat.clone(), Arc::clone(&self.finished));
+            let chat = self.chat.clone();
+            let finished = Arc::clone(&self.finished);
             clients.spawn(async move {
                 let mut outcomes = Vec::new();
                 for turn in turns {

@@ -235,7 +235,8 @@ mod tests {
     fn failed_requests_are_counted_and_reported_but_not_timed() {
         let outcome = |result| Outcome { id: String::new(), sent: Instant::now(), result, is_wrong: false };
         let served = |engine: &str, first_ms, total_ms| {
-            let (first_token, total) = (Duration::from_millis(first_ms), Duration::from_millis(total_ms));
+            let first_token = Duration::from_millis(first_ms);
+            let total = Duration::from_millis(total_ms);
             outcome(Ok(Response { engine: engine.to_owned(), first_token, total, tokens: 11 }))
         };
         let failed = || outcome(Err("status 503".to_owned()));

@@ -82,7 +82,8 @@ pub(super) struct Turn {
 pub(super) fn generate(seed: u64) -> Vec<Conversation> {
     let mut random = ChaCha8Rng::seed_from_u64(seed);
     let system_prompt = text(&mut random, SYSTEM_PROMPT_TOKENS);
-    let (mut conversations, mut start) = (Vec::new(), Duration::ZERO);
+    let mut conversations = Vec::new();
+    let mut start = Duration::ZERO;
     while Phase::at(start).is_some() {
         conversations.push(conversation(&mut random, conversations.len() + 1, &system_prompt, start));
         start += Duration::from_millis(random.random_range(CONVERSATION_GAP_MS));
@@ -132,7 +133,8 @@ mod tests {
         let turns = generate(1).swap_remove(0).turns;
         assert_eq!(turns.len(), TURNS);
         let messages = |turn: &Turn| serde_json::from_slice::<Value>(&turn.body).unwrap()["messages"].take();
-        let (first, second) = (messages(&turns[0]), messages(&turns[1]));
+        let first = messages(&turns[0]);
+        let second = messages(&turns[1]);
         assert_eq!(first.as_array().unwrap()[..], second.as_array().unwrap()[..2]);
         assert_eq!(second[2]["content"], turns[0].expected_text);
         assert_eq!(turns[0].expected_text.len(), 4 * turns[0].output_tokens);

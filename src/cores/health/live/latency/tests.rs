@@ -171,7 +171,8 @@ proptest! {
             Thresholds { persistence_to_escalate, clean_to_restore, clean_to_healthy, ..thresholds() };
         let mut track = LatencyTrack::default();
         for (turn, (score, outliers, failed)) in scores.into_iter().enumerate() {
-            let (before, now) = (track, at(turn as u64));
+            let before = track;
+            let now = at(turn as u64);
             track.observe(&thresholds, now, &window(&thresholds, score, outliers), failed);
             prop_assert!((track.bad_windows == 0) != (track.clean_windows == 0));
             match (before.state, track.state) {

@@ -90,7 +90,8 @@ fn each_failed_canary_doubles_the_hold_time() {
     let mut track = TransferTrack::default();
     fail(&mut track, 0, 64 * MIB, true);
     assert_eq!(track.state(), PathState::Quarantined);
-    let (mut now, mut holds) = (0, Vec::new());
+    let mut now = 0;
+    let mut holds = Vec::new();
     for _ in 0..8 {
         let due = track.due().unwrap();
         holds.push(due.ms_since(at(now)) / 1000);

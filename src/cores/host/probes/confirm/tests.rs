@@ -61,13 +61,15 @@ impl Bench {
         let id = format!("p0>d0/r0/{backend}").parse().unwrap();
         let path = PathSpec { id, address: "127.0.0.1:1".into(), bandwidth_gbps: 100.0 };
         let settings = Settings { profile, max_late_ms: 5.0, ..Settings::default() };
-        let (mut prober, mut health) = (Prober::new(rates, Mono(0)), HealthCore::default());
+        let mut prober = Prober::new(rates, Mono(0));
+        let mut health = HealthCore::default();
         prober.confirm_for(&settings);
         prober.follow(std::iter::once(&path), Mono(0));
         for input in [Input::Configure(settings), Input::PathUp(path.clone())] {
             health.step(Now::default(), input, &mut Vec::new());
         }
-        let (hints, bulk_ms) = (Hints::default(), if backend == "quic" { 20.0 } else { 0.8 });
+        let hints = Hints::default();
+        let bulk_ms = if backend == "quic" { 20.0 } else { 0.8 };
         let mut bench =
             Self { prober, health, path, hints, now: Mono(0), alarms: Vec::new(), probes: 0, samples: 0, bulk_ms };
         bench.run(60, SampleKind::Probe, |_| None);
@@ -83,7 +85,8 @@ impl Bench {
     /// Runs for `seconds`. `script` gives the response to each probe of `kind`, numbered from 0; `None` means a fast
     /// one.
     fn run(&mut self, seconds: u64, kind: SampleKind, mut script: impl FnMut(usize) -> Option<Answer>) {
-        let (end, mut number) = (self.now.plus_ms(seconds * 1_000), 0);
+        let end = self.now.plus_ms(seconds * 1_000);
+        let mut number = 0;
         while self.now < end {
             let mut waiting = self.due();
             while let Some(probe) = waiting.pop() {
@@ -107,7 +110,8 @@ impl Bench {
         let is_small = probe.kind == SampleKind::Probe;
         self.now = Mono(self.now.0 + (elapsed_ms * 1e6) as u64);
         self.probes += usize::from(is_small);
-        let (bytes, at) = (probe.bytes.into(), self.now);
+        let bytes = probe.bytes.into();
+        let at = self.now;
         let measured = Measured { ended, elapsed_ms, bytes, shared_here: 0, shared_there: 0, late_ms, at };
         match self.prober.conclude(probe, measured, remote) {
             Verdict::Report(probed) => {
@@ -139,7 +143,8 @@ impl Bench {
 
     /// Answers one scheduled small probe and all its repeats alike; returns how long that took, in milliseconds.
     fn round(&mut self, answer: Answer) -> u64 {
-        let (mut probe, start) = (Some(self.next_small()), self.now);
+        let mut probe = Some(self.next_small());
+        let start = self.now;
         while let Some(sent) = probe {
             probe = self.answer(&sent, answer);
         }
@@ -297,7 +302,8 @@ fn a_lasting_loss_of_bandwidth_costs_one_more_bulk_probe() {
     // The bandwidth track takes the median of five samples. A short probe's delay counts once four have had it,
     // which the follow-up probes supply at once.
     for (backend, samples) in [("quic", 3), ("verbs", 4)] {
-        let (mut bench, mut sent) = (Bench::warm(backend, Profile::Mesh, 200), 0);
+        let mut bench = Bench::warm(backend, Profile::Mesh, 200);
+        let mut sent = 0;
         while bench.alarms.is_empty() && bench.now < Mono(0).plus_ms(200_000) {
             bench.run(1, SampleKind::Bulk, |_| {
                 sent += 1;
@@ -329,7 +335,9 @@ fn a_canary_is_never_repeated_or_withheld() {
 /// A path over verbs, on which one long transfer has shown what the rail can do.
 fn proven_verbs() -> Bench {
     let mut bench = Bench::warm("verbs", Profile::Mesh, 200);
-    let (ended, bytes, at) = (Ended::Landed, 1 << 30, bench.now);
+    let ended = Ended::Landed;
+    let bytes = 1 << 30;
+    let at = bench.now;
     let measured = Measured { ended, elapsed_ms: 90.0, bytes, shared_here: 0, shared_there: 0, late_ms: 0.0, at };
     let sample = measured.sample(bench.path.id.clone(), SampleKind::Transfer, SampleOutcome::Ok, 0);
     bench.health.step(Now { mono: at, wall_ms: 0 }, Input::Sample(sample), &mut Vec::new());

@@ -180,11 +180,14 @@ fn load_ranks_in_bands_and_below_75_percent_only_for_headroom_first() {
     let of =
         |class, candidate: &Candidate| in_mesh(class, std::slice::from_ref(candidate)).assessments[0].rank.unwrap();
     for class in ["interactive", "release"] {
-        let (empty, half, full) = (of(class, &open("a", 0)), of(class, &open("a", 5)), of(class, &open("a", 7)));
+        let empty = of(class, &open("a", 0));
+        let half = of(class, &open("a", 5));
+        let full = of(class, &open("a", 7));
         assert!(empty.ties_with(&half), "{class}");
         assert_eq!(full.behind(&empty), Skipped::HigherUtilization, "{class}");
     }
-    let (empty, half) = (of("batch", &open("a", 0)), of("batch", &open("a", 4)));
+    let empty = of("batch", &open("a", 0));
+    let half = of("batch", &open("a", 4));
     assert_eq!(half.behind(&empty), Skipped::HigherUtilization, "headroom_first compares every load band");
     let near = |gfs| of("batch", &candidate("a", DegradedUsable, gfs, 0));
     assert!(near(0.21).ties_with(&near(0.24)));
@@ -195,7 +198,8 @@ fn load_ranks_in_bands_and_below_75_percent_only_for_headroom_first() {
 fn ties_are_spread_across_requests() {
     let candidates: Vec<Candidate> = (0..8).map(|at| candidate(&format!("d{at}"), Healthy, 0.0, at % 5)).collect();
     let mut taken = [0_u32; 8];
-    let (thresholds, class) = (mesh(), workload("interactive"));
+    let thresholds = mesh();
+    let class = workload("interactive");
     for tie in 0..800_u64 {
         let terms = Terms { tie: tie.wrapping_mul(0x9e37_79b9), ..Terms::new(Profile::Mesh, &thresholds, &class) };
         let decision = decide(&terms, &candidates);
@@ -208,7 +212,8 @@ fn ties_are_spread_across_requests() {
 #[test]
 fn a_prediction_beyond_the_transfer_budget_is_refused() {
     let at = |predicted| [Candidate { predicted_ms: Some(predicted), ..candidate("a", Healthy, 0.0, 0) }];
-    let (thresholds, class) = (mesh(), workload("batch"));
+    let thresholds = mesh();
+    let class = workload("batch");
     let terms = Terms { transfer_budget_ms: Some(50.0), ..Terms::new(Profile::Mesh, &thresholds, &class) };
     let Verdict { code, observed, limit } = decide(&terms, &at(50.5)).assessments[0].verdict;
     assert_eq!((code, observed, limit), (Reason::RejectedTransferBudget, Some(50.5), Some(50.0)));
@@ -249,7 +254,8 @@ fn least_bad_is_chosen_if_the_class_asks_for_it_or_is_in_advise_mode() {
 
 #[test]
 fn beyond_the_excluded_share_of_a_pool_candidates_are_ranked_not_refused() {
-    let (thresholds, class) = (mesh(), workload("release"));
+    let thresholds = mesh();
+    let class = workload("release");
     let with = |share| Terms { max_excluded_fraction: share, ..Terms::new(Profile::Mesh, &thresholds, &class) };
     let pool = [
         candidate("a", Quarantined, 0.9, 0),
@@ -260,7 +266,8 @@ fn beyond_the_excluded_share_of_a_pool_candidates_are_ranked_not_refused() {
     let decision = decide(&with(0.5), &pool);
     assert_eq!(decision.choice, Choice { outcome: Outcome::AdmittedLeastBad, chosen: Some(1) });
     let codes: Vec<Reason> = decision.assessments.iter().map(|found| found.verdict.code).collect();
-    let (back, out) = (Reason::AdmittedLeastBad, Reason::RejectedPoolState);
+    let back = Reason::AdmittedLeastBad;
+    let out = Reason::RejectedPoolState;
     assert_eq!(codes, [out, back, back, out]);
     assert_eq!(decide(&with(1.0), &pool).choice.outcome, Outcome::NoAdmissiblePool);
     assert_eq!(

@@ -17,7 +17,8 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
     where
         C: DerefMut,
     {
-        let (mut excluded, mut blames) = (BTreeSet::new(), Vec::new());
+        let mut excluded = BTreeSet::new();
+        let mut blames = Vec::new();
         for (conviction, culprit) in self.find_culprits() {
             if self.is_being_narrowed(conviction.subject, culprit) {
                 continue;
@@ -54,7 +55,8 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
         let convictions = self.checks.cases.iter().filter_map(|(&(subject, kind), case)| {
             case.conviction.map(|(at, last_pass)| Conviction { at, last_pass, subject, kind })
         });
-        let (mut open, mut found) = (Vec::from_iter(convictions), Vec::new());
+        let mut open = Vec::from_iter(convictions);
+        let mut found = Vec::new();
         open.sort_unstable();
         while let Some(culprit) = self.best_explanation(&open) {
             let explained = open.iter().filter(|it| culprit.explains(it.subject));

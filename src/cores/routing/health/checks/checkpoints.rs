@@ -119,7 +119,8 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
     ) -> bool {
         let trial = &self.checkpoint(engine).trials[kind];
         let has_room = || {
-            let (key, most) = (engine.checkpoint(), MAX_CRASHES.saturating_sub(trial.crashes).max(1));
+            let key = engine.checkpoint();
+            let most = MAX_CRASHES.saturating_sub(trial.crashes).max(1);
             let is_alike = |other: &CheckTarget| {
                 (kind == PromptKind::Short || self.checks.of(other.target).extra == Some(kind))
                     && self.engines.by_id(other.target.engine).is_some_and(|it| it.checkpoint() == key)
@@ -198,7 +199,8 @@ impl Checker<'_, &mut Checks> {
     /// The same for a test transfer. Each leg has its engine's process.
     pub(crate) fn suspect_test(&mut self, legs: &CheckTarget<(EngineId, u64)>) {
         let Some(source) = legs.prefill.and_then(|(engine, _)| self.engines.by_id(engine)) else { return };
-        let (checkpoint, prompt) = (source.checkpoint(), OwnPrompt::TestTransfer);
+        let checkpoint = source.checkpoint();
+        let prompt = OwnPrompt::TestTransfer;
         for &(engine, process) in legs.endpoints() {
             self.checks.add_suspect(Suspect { engine, process, checkpoint, prompt, at: self.now });
         }
@@ -236,7 +238,8 @@ impl Checker<'_, &mut Checks> {
     }
 
     fn count_crash(&mut self, engine: &Engine, Suspect { checkpoint: key, prompt, .. }: Suspect) {
-        let (now, engines) = (self.now, self.engines);
+        let now = self.now;
+        let engines = self.engines;
         let Some(trial) = self.trial(key, prompt).filter(|trial| trial.paused_until <= now) else { return };
         trial.crashed.retain(|id| engines.by_id(*id).is_some());
         trial.crashes += 1;

@@ -23,7 +23,9 @@ impl Checker<'_, &Checks> {
             return None;
         }
         let own = self.engines.by_id(failed.target.engine)?;
-        let (model, key, is_chat) = (own.base_model(), own.checkpoint(), self.checkpoint(own).is_chat);
+        let model = own.base_model();
+        let key = own.checkpoint();
+        let is_chat = self.checkpoint(own).is_chat;
         // Another checkpoint has to have survived the prompt in this form.
         let takes_prompt = |engine: &&Engine| {
             let checkpoint = self.checkpoint(engine);
@@ -38,8 +40,8 @@ impl Checker<'_, &Checks> {
             let ranks = engines.filter(takes_prompt).flat_map(Engine::ranks_up);
             let ranks = ranks.filter(|(id, rank)| !rank.silence.is_silent() && !self.checks.is_wrong(*id));
             let ranked = ranks.map(|(id, _)| {
-                let (grade, is_involved) =
-                    (self.checks.of(id).grade(), failed.endpoints().any(|it| it.engine == id.engine));
+                let grade = self.checks.of(id).grade();
+                let is_involved = failed.endpoints().any(|it| it.engine == id.engine);
                 let doubts =
                     (Some(id) == avoided, grade == Some(Grade::Wrong), grade != Some(Grade::Right), is_involved);
                 (doubts, FixedState::with_seed(seed).hash_one((id.engine, id.rank)), id)

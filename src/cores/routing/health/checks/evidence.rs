@@ -37,7 +37,8 @@ struct Outcome {
 impl Checker<'_, &mut Checks> {
     /// Records a check that this gateway has made, if `is_own`, or another.
     pub(crate) fn record_check(&mut self, result: &CheckResult, is_own: bool) {
-        let (kind, began) = (result.kind, Mono(self.now.0.saturating_sub(result.took_ms.saturating_mul(1_000_000))));
+        let kind = result.kind;
+        let began = Mono(self.now.0.saturating_sub(result.took_ms.saturating_mul(1_000_000)));
         if result.has_broken {
             self.suspect_crash(result);
         }
@@ -95,7 +96,8 @@ impl Checker<'_, &mut Checks> {
 
     /// Notes that the endpoints and their pair have been checked, for the schedule.
     fn stamp(&mut self, Outcome { subject, kind, grade, began, is_control, .. }: Outcome) {
-        let (now, is_right) = (self.now, grade == Grade::Right);
+        let now = self.now;
+        let is_right = grade == Grade::Right;
         if let Some(prefill) = subject.prefill {
             let pair = self.checks.pairs.entry((prefill.engine, subject.target.engine)).or_default();
             pair.began_at[kind] = began;
@@ -105,7 +107,8 @@ impl Checker<'_, &mut Checks> {
         for &id in subject.endpoints() {
             let Some((engine, rank)) = self.engines.by_id(id.engine).zip(self.engines.endpoint(id)) else { continue };
             let round_ms = engine.earning_ms(rank, PromptKind::Cached) + engine.earning_ms(rank, PromptKind::Long);
-            let (state, is_sender) = (self.checks.endpoints.entry(id).or_default(), subject.prefill == Some(id));
+            let state = self.checks.endpoints.entry(id).or_default();
+            let is_sender = subject.prefill == Some(id);
             if subject.prefill.is_some() {
                 let passed_at = if is_sender { &mut state.sent_at } else { &mut state.received_at };
                 passed_at[kind] = if is_right { now } else { passed_at[kind] };
@@ -139,7 +142,8 @@ impl Checker<'_, &mut Checks> {
             self.checks.models.entry(model.to_owned()).or_default().rates[kind].prompts += 1;
             return;
         }
-        let (renewed_at, asked_at) = (self.latest(subject, |it| it.renewed_at), self.latest(subject, |it| it.asked_at));
+        let renewed_at = self.latest(subject, |it| it.renewed_at);
+        let asked_at = self.latest(subject, |it| it.asked_at);
         if grade == Grade::Wrong {
             self.open_case(subject, kind, is_own);
         }
@@ -290,7 +294,8 @@ impl Checker<'_, &mut Checks> {
 
     /// Asks for checks of the engine with this name, or of all.
     pub(crate) fn order_checks(&mut self, name: Option<&NodeName>, is_quick: bool) {
-        let (now, id) = (self.now, name.map(|name| self.engines.id_of(name)));
+        let now = self.now;
+        let id = name.map(|name| self.engines.id_of(name));
         let engines = self.engines.iter().filter(|engine| id.is_none_or(|id| id == Some(engine.id)));
         for (id, _) in engines.flat_map(Engine::ranks) {
             let state = self.checks.of_mut(id);

@@ -91,7 +91,8 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
             return None;
         }
         let conviction = Conviction { at: self.now, last_pass: record.passed_at, subject, kind: PromptKind::Short };
-        let (culprit, not_excluded) = (Culprit::Endpoint(subject.target), Some(NotExcluded::TooMany));
+        let culprit = Culprit::Endpoint(subject.target);
+        let not_excluded = Some(NotExcluded::TooMany);
         Some(Finding {
             part: Part::Model,
             ranks: Vec::new(),
@@ -114,7 +115,9 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
                 0 if record.is_rejected && self.has_checked_all(model) => Some("its engines reject the request"),
                 _ => rate.is_hopeless().then_some("healthy endpoints fail too many prompts"),
             };
-            let (warning, model, cannot_be_checked) = (self.warning(model), model.clone(), why.map(str::to_owned));
+            let warning = self.warning(model);
+            let model = model.clone();
+            let cannot_be_checked = why.map(str::to_owned);
             ModelResults { model, prompts: rate.prompts, passed: rate.passed, cannot_be_checked, warning }
         };
         self.checks
@@ -136,7 +139,8 @@ impl Checker<'_, &Checks> {
     pub(crate) fn check_report(&self, now: Mono, engine: Option<&NodeName>) -> CheckReport {
         let mut results = Vec::new();
         for engine in self.engines.iter().filter(|engine| engine.is_listed()) {
-            let (name, is_checked) = (&engine.contact.name, self.model_to_check(engine).is_some());
+            let name = &engine.contact.name;
+            let is_checked = self.model_to_check(engine).is_some();
             results.extend(engine.ranks().map(|(id, _)| LastResult {
                 engine: name.clone(),
                 rank: (engine.endpoints.len() > 1).then(|| self.global_rank(id)),

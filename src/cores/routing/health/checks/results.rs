@@ -132,7 +132,8 @@ impl Finding {
 
     /// Whether it touches an attempt on these engines.
     pub(crate) fn covers(&self, prefill: Option<&NodeName>, decode: Option<&NodeName>) -> bool {
-        let (is_prefill, is_decode) = (prefill == Some(&self.engine), decode == Some(&self.engine));
+        let is_prefill = prefill == Some(&self.engine);
+        let is_decode = decode == Some(&self.engine);
         match self.part {
             Part::Engine => is_prefill || is_decode,
             Part::Sending => is_prefill,

@@ -126,7 +126,8 @@ impl Checker<'_, &Checks> {
     }
 
     fn plan(&self, now: Mono, running: &[CheckTarget], delay_ms: u64, wanted: Wanted) -> Vec<Check> {
-        let (free, due) = (if matches!(wanted, Wanted::All) { MAX_CHECKS } else { 1 }, Vec::new());
+        let free = if matches!(wanted, Wanted::All) { MAX_CHECKS } else { 1 };
+        let due = Vec::new();
         let mut planner = Planner {
             checker: self,
             now,
@@ -186,7 +187,8 @@ impl Planner<'_> {
         let engine = engines.by_id(subject.target.engine)?;
         let running = self.running.iter().flat_map(|(subject, count)| std::iter::repeat_n(*subject, *count as usize));
         let legs = self.checker.may_try(engine, kind, running).then(|| self.checker.legs(subject))??;
-        let (model, checkpoint) = (engine.base_model()?, self.checker.checkpoint(engine));
+        let model = engine.base_model()?;
+        let checkpoint = self.checker.checkpoint(engine);
         // The prompt has to fit the control too.
         let peers = engines.iter().filter(|engine| kind != PromptKind::Short && engine.base_model() == Some(model));
         let context_tokens = peers.map(|it| it.max_model_len.min(it.max_prompt_tokens())).fold(u64::MAX, u64::min);
@@ -223,7 +225,8 @@ impl Planner<'_> {
     }
 
     fn plan_case(&mut self, subject: CheckTarget, kind: PromptKind, case: &Case) {
-        let (checker, checks) = (self.checker, self.checker.checks);
+        let checker = self.checker;
+        let checks = self.checker.checks;
         // A fault of one endpoint explains its split checks too, so that question comes first.
         let is_in_doubt = |id: &EndpointId| checks.has_active_case(CheckTarget::aggregated(*id));
         let must_wait = subject.prefill.is_some() && subject.endpoints().any(is_in_doubt);
@@ -287,8 +290,10 @@ impl Planner<'_> {
 
     /// Whether more prompts are needed to tell a fault that comes and goes from chance, or to see its end.
     fn is_often_wrong(&self, model: &str, id: EndpointId) -> bool {
-        let (checks, kind) = (self.checker.checks, PromptKind::Short);
-        let (state, rate) = (checks.of(id), checks.rate(model, kind));
+        let checks = self.checker.checks;
+        let kind = PromptKind::Short;
+        let state = checks.of(id);
+        let rate = checks.rate(model, kind);
         let is_suspect =
             state.recent[kind].lately_wrong() >= 2 && state.grade() == Some(Grade::Right) && !rate.is_hopeless();
         is_suspect || state.worse_than[kind].is_some() && state.grade() == Some(Grade::Right)
@@ -320,7 +325,8 @@ impl Planner<'_> {
 
     /// The interval between the routine checks of an endpoint.
     fn interval_ms(&self, model: &str, id: EndpointId) -> u64 {
-        let (state, rate) = (self.checker.checks.of(id), self.checker.checks.rate(model, PromptKind::Short));
+        let state = self.checker.checks.of(id);
+        let rate = self.checker.checks.rate(model, PromptKind::Short);
         let Some((checked_at, grade)) = state.last else { return 0 };
         let since_asked_ms = checked_at.ms_since(state.asked_at);
         // Waiting as long again as the endpoint has not passed is an exponential backoff.
@@ -337,7 +343,8 @@ impl Planner<'_> {
     /// A split check for an endpoint that serves only in pairs, with the healthy partner that has waited longest.
     /// An idle partner is left alone if there is another.
     fn with_partner(&self, engine: &Engine, id: EndpointId) -> Option<CheckTarget> {
-        let (checks, is_prefill) = (self.checker.checks, engine.has_role(Role::Prefill));
+        let checks = self.checker.checks;
+        let is_prefill = engine.has_role(Role::Prefill);
         let join = |other| if is_prefill { CheckTarget::split(id, other) } else { CheckTarget::split(other, id) };
         let others = self.checker.check_partners(engine, is_prefill).flat_map(Engine::ranks_up);
         let others = others.filter(|(other, rank)| {
@@ -351,13 +358,14 @@ impl Planner<'_> {
 
     /// Plans at most one check for a pair of this prefill engine.
     fn plan_pairs(&mut self, prefill: &Engine, model: &str) {
-        let (checker, checks) = (self.checker, self.checker.checks);
+        let checker = self.checker;
+        let checks = self.checker.checks;
         if self.free == 0 {
             return;
         }
         let Some((from, rank)) = self.next_rank(prefill) else { return };
-        let (is_graded, timed_at) =
-            (checks.rate(model, PromptKind::Short).passed > 0, checks.latest(prefill, |it| it.timed_at));
+        let is_graded = checks.rate(model, PromptKind::Short).passed > 0;
+        let timed_at = checks.latest(prefill, |it| it.timed_at);
         let partners = Vec::from_iter(checker.check_partners(prefill, true));
         let turn_ms = (PAIR_ROUND_MS / partners.len().max(1) as u64).max(prefill.earning_ms(rank, PromptKind::Short));
         let turn_at = checks.latest(prefill, |it| it.paired_at).plus_ms(turn_ms.min(MAX_PAIR_INTERVAL_MS));
@@ -366,11 +374,13 @@ impl Planner<'_> {
             self.has_come_for_routine(timed_at.plus_ms(prefill.earning_ms(rank, PromptKind::Long).max(INTERVAL_MS)));
         let asked =
             |engine: &Engine| (checks.latest(engine, |it| it.asked_at), checks.latest(engine, |it| it.ordered_at));
-        let ((own_asked_at, own_ordered_at), mut best) = (asked(prefill), None);
+        let (own_asked_at, own_ordered_at) = asked(prefill);
+        let mut best = None;
         for decode in partners {
             let PairRecord { began_at, unanswered, .. } =
                 checks.pairs.get(&(prefill.id, decode.id)).copied().unwrap_or_default();
-            let (short_at, long_at) = (began_at[PromptKind::Short], began_at[PromptKind::Long]);
+            let short_at = began_at[PromptKind::Short];
+            let long_at = began_at[PromptKind::Long];
             let (asked_at, ordered_at) = asked(decode);
             let asked = (asked_at.max(own_asked_at), ordered_at.max(own_ordered_at));
             // An idle engine is left alone, unless it is idle because requests avoid it.

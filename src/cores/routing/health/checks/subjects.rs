@@ -99,7 +99,8 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
         subject.try_map(|id| {
             let engine = self.engines.by_id(id.engine).filter(|engine| self.model_to_check(engine).is_some())?;
             let rank = engine.endpoints.get(usize::from(id.rank)).filter(|rank| rank.state == State::Up)?;
-            let (index, count) = (id.rank.into(), engine.endpoints.len() as u32);
+            let index = id.rank.into();
+            let count = engine.endpoints.len() as u32;
             Some(Target {
                 endpoint: *id,
                 rank: rank.global_rank.map(|id| Rank { index, id, count }),

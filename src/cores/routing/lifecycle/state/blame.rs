@@ -37,7 +37,8 @@ impl RequestState {
         if self.rules.poison_ttl_ms == 0 {
             return;
         }
-        let (fingerprint, until) = (self.demand.fingerprint, fleet.now.plus_ms(self.rules.poison_ttl_ms));
+        let fingerprint = self.demand.fingerprint;
+        let until = fleet.now.plus_ms(self.rules.poison_ttl_ms);
         let is_certain = match cause {
             Cause::Lost => fleet.engines.has_hung(fleet.now, leg.target()),
             _ => matches!(cause, Cause::Disconnected | Cause::StaleConnection),

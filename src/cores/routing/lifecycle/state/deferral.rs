@@ -22,7 +22,8 @@ impl RequestState {
 
     /// The endpoint for a request whose cheapest is `best`: that one, another with room, or `None` if it is deferred.
     pub(super) fn find_room<'a>(&self, fleet: &'a Fleet, best: Pick<'a>) -> Option<Pick<'a>> {
-        let (demand, left_ms) = (&self.demand, self.deferral_limit().ms_since(fleet.now));
+        let demand = &self.demand;
+        let left_ms = self.deferral_limit().ms_since(fleet.now);
         let may_wait = (left_ms > 0 && !self.was_admitted && demand.previous_response.is_none())
             && (best.policy == Policy::Seam && (self.is_pooled || best.is_prefill()))
             && !fleet.queue.is_closed;

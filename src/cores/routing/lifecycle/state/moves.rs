@@ -259,7 +259,8 @@ impl RequestState {
 
     /// The state of a request that continues this one's stream. `None` unless a move was granted.
     pub(crate) fn continuation(&self, fleet: &Fleet, name: String, demand: RequestProfile) -> Option<Self> {
-        let (cause, mut excluded) = (self.history.granted?, self.excluded_for_move(fleet));
+        let cause = self.history.granted?;
+        let mut excluded = self.excluded_for_move(fleet);
         fleet.engines.exclude_ignoring_ids(&demand, &mut excluded);
         let (engine_failures, suspected) = self.engine_failures(fleet, cause);
         let history = MoveHistory {

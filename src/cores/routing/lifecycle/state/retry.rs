@@ -60,9 +60,10 @@ impl<'a> FailedLeg<'a> {
 impl RequestState {
     /// Records a failure, and retries elsewhere while retries are left.
     pub(super) fn fail(&mut self, fleet: &mut Dispatcher<'_>, leg: FailedLeg<'_>, failure: &Failure) -> Step {
-        let (target, source) = (leg.target(), leg.source());
-        let (is_prefill, mut split) =
-            (matches!(leg, FailedLeg::Prefill { .. }), !matches!(leg, FailedLeg::Aggregated(_)));
+        let target = leg.target();
+        let source = leg.source();
+        let is_prefill = matches!(leg, FailedLeg::Prefill { .. });
+        let mut split = !matches!(leg, FailedLeg::Aggregated(_));
         if let (Cause::KvUnreachable, Some(prefill)) = (failure.cause, source) {
             // Neither the decode engine nor the request is at fault.
             self.update_attempt(|attempt| attempt.failed = Some(failure.detail.clone()));
@@ -218,7 +219,9 @@ impl RequestState {
 
     /// Whether an endpoint that has not failed the request could take its first leg, now or after a pause.
     fn has_route(&self, fleet: &Fleet) -> bool {
-        let (placer, demand, any) = (fleet.placer(), &self.demand, Policy::RoundRobin);
+        let placer = fleet.placer();
+        let demand = &self.demand;
+        let any = Policy::RoundRobin;
         let can_split = self.not_split.is_none() && placer.choose_prefill(demand, any, &self.failed_prefill).is_some();
         let can_aggregate = self.rules.allows_aggregated(fleet, demand)
             && placer.choose_aggregated(demand, any, &self.failed_decode).is_some();

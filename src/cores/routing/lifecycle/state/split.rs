@@ -320,7 +320,8 @@ impl RequestState {
         let DecodeChoice { choice, why, placement } = choice;
         self.record_split(fleet, (prefill.endpoint, choice.target.endpoint), placement.is_some());
         fleet.reserve(&self.demand, &choice, Some(prefill));
-        let (target, is_placed) = (choice.target, placement.is_some());
+        let target = choice.target;
+        let is_placed = placement.is_some();
         self.update_attempt(|attempt| {
             (attempt.decode, attempt.decode_why) = (Some(target.engine.name.clone()), why);
             (attempt.decision, attempt.lease) = placement.map_or((None, None), |it| (it.decision, it.lease));

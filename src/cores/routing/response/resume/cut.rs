@@ -136,7 +136,8 @@ impl CutSearch {
         let fits = |it: &&Alignment| is_clean && text.len() <= it.limit && it.text.starts_with(text);
         if let Some(Alignment { text: all, delivered, .. }) = self.alignment.as_ref().filter(fits) {
             let between = |from: usize, to: usize| all.get(from..to).unwrap_or_default().to_owned();
-            let (withheld, overlap) = (between(*delivered, text.len()), between(text.len(), *delivered));
+            let withheld = between(*delivered, text.len());
+            let overlap = between(text.len(), *delivered);
             return Some(Ok(Cut { tokens: self.candidate, withheld, overlap, text: None }));
         }
         if self.candidate == self.earliest {

@@ -38,7 +38,8 @@ impl Shape {
             && event.prompt_token_ids().is_none()
             && !event.has_tool_call()
             && text.get().starts_with('"');
-        let (quoted, ids) = (range_in(line, text), range_in(line, event.token_ids()?));
+        let quoted = range_in(line, text);
+        let ids = range_in(line, event.token_ids()?);
         let text = quoted.start + 1..quoted.end - 1;
         (is_usual && text.end < ids.start && line.len() <= MAX_BYTES).then(|| Self {
             line: line.into(),
@@ -92,7 +93,8 @@ mod tests {
     proptest! {
         #[test]
         fn what_is_read_by_shape_is_what_the_parser_reads(text in r#"[aé"\\n\t},]{0,3}"#, ids in r#"\[[01,\] "]{0,4}\]"#) {
-            let (usual, next) = (shape(&line("a", "null", "[1]")).unwrap(), line(&text, "null", &ids));
+            let usual = shape(&line("a", "null", "[1]")).unwrap();
+            let next = line(&text, "null", &ids);
             if let Some(values) = usual.read(next.as_bytes()) {
                 let event: Event<'_> = serde_json::from_str(&next).unwrap();
                 prop_assert_eq!(unquote(event.texts().next().unwrap().1).unwrap(), values.text);

@@ -179,7 +179,8 @@ struct Response {
 
 impl Response {
     fn of(stream: &[u8]) -> Self {
-        let (stream, mut response) = (std::str::from_utf8(stream).unwrap(), Self::default());
+        let stream = std::str::from_utf8(stream).unwrap();
+        let mut response = Self::default();
         assert!(stream.is_empty() || stream.ends_with("\n\n"), "the last event is incomplete: {stream}");
         for event in stream.split_terminator("\n\n") {
             assert!(!response.is_done, "an event follows [DONE]: {stream}");
@@ -192,7 +193,8 @@ impl Response {
     }
 
     fn add(&mut self, event: &Value) {
-        let (choice, usage) = (&event["choices"][0], &event["usage"]);
+        let choice = &event["choices"][0];
+        let usage = &event["usage"];
         let delta = &choice["delta"];
         let items = |list: &Value| list.as_array().cloned().unwrap_or_default();
         self.heads.insert(format!("{} {} {} {}", event["id"], event["object"], event["created"], event["model"]));

@@ -42,7 +42,8 @@ impl Text {
 
     /// Begins the search for a cut. The engine had generated `tokens` when it sent the last of the text.
     pub(super) fn search(&self, tokens: usize, needs_overlap: bool) -> TextSearch {
-        let (Self { marks: [open, close], reasoning, content }, mut overlap) = (self, "");
+        let Self { marks: [open, close], reasoning, content } = self;
+        let mut overlap = "";
         let mut texts = match (reasoning.is_empty(), content.is_empty()) {
             (true, _) => vec![content.clone()],
             // A template may open the reasoning, or leave that to the model.

@@ -108,7 +108,8 @@ impl TokenIds {
         if self.parsed.capacity() - self.parsed.len() < count {
             self.parsed.reserve_exact(count + GROWTH_TOKENS);
         }
-        let (known, mut result) = (self.parsed.len(), Ok(()));
+        let known = self.parsed.len();
+        let mut result = Ok(());
         self.parsed.extend(ids_in(list).map(|id| {
             id.unwrap_or_else(|| {
                 result = Err(InvalidId);
@@ -192,7 +193,8 @@ mod tests {
 
     /// The stream without the prompt's ids, and those.
     fn cut(stream: &str, frame_bytes: usize) -> (String, TokenIds) {
-        let (mut ids, mut left) = (TokenIds::new(true), Vec::new());
+        let mut ids = TokenIds::new(true);
+        let mut left = Vec::new();
         for frame in stream.as_bytes().chunks(frame_bytes) {
             let rest = ids.extract_prompt(&mut left, frame);
             left.extend_from_slice(rest);

@@ -203,7 +203,8 @@ impl Transcript {
     }
 
     fn relay_events(&mut self, events: &[u8], out: &mut Vec<u8>) -> Result<(), Interruption> {
-        let (mut start, mut is_dropped) = (0, false);
+        let mut start = 0;
+        let mut is_dropped = false;
         for line in sse::lines(events) {
             let rest = events.get(start..).unwrap_or_default();
             start += line.len();
@@ -227,8 +228,8 @@ impl Transcript {
         };
         self.output_tokens += self.push_ids(values.ids);
         self.push_text(channel, values.text);
-        let ([before, after], ids) =
-            (values.around_ids, if self.options.wants_token_ids { values.ids } else { b"null" });
+        let [before, after] = values.around_ids;
+        let ids = if self.options.wants_token_ids { values.ids } else { b"null" };
         [before, ids, after].into_iter().for_each(|part| out.extend_from_slice(part));
         true
     }
@@ -420,7 +421,8 @@ impl Transcript {
     /// The usage of the whole response, from that of a continuation.
     fn whole_usage(&self, json: &str, inherited: usize) -> String {
         let mut usage: Value = serde_json::from_str(json).unwrap_or_default();
-        let (prompt, inherited) = (self.prompt_tokens as u64, inherited as u64);
+        let prompt = self.prompt_tokens as u64;
+        let inherited = inherited as u64;
         let mut change = |path: &str, change: &dyn Fn(u64) -> u64| {
             if let Some(count) = usage.pointer_mut(path).filter(|count| count.is_u64()) {
                 *count = change(count.as_u64().unwrap_or(0)).into();
@@ -578,7 +580,8 @@ impl Transcript {
             return None;
         }
         let head = self.head.as_ref()?;
-        let (prompt, output) = (self.prompt_tokens, self.output_tokens);
+        let prompt = self.prompt_tokens;
+        let output = self.output_tokens;
         let usage = json!({"prompt_tokens": prompt, "completion_tokens": output, "total_tokens": prompt + output});
         let lacks_usage = self.options.wants_usage && !self.has_final_usage;
         let usage = lacks_usage.then(|| head.event(&format!(r#""choices":[],"usage":{usage}"#)));

@@ -42,7 +42,8 @@ fn a_model_that_does_not_continue_a_bare_list_is_checked_as_a_chat() {
 /// Runs checks for an hour and a half, while engines restart at once after each that `is_fatal`. Returns the minute of each
 /// crash.
 fn crashes(gateway: &mut Gateway, is_fatal: impl Fn(&Check) -> bool) -> Vec<u64> {
-    let (mut minutes, mut is_idle) = (Vec::new(), false);
+    let mut minutes = Vec::new();
+    let mut is_idle = false;
     while gateway.now.ms_since(NOW) < 90 * 60_000 {
         let now = gateway.after(if is_idle { 20_000 } else { 1_000 }).now;
         let due = gateway.fleet().checker().due_checks(now, &[]);

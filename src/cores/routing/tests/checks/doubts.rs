@@ -28,7 +28,8 @@ fn a_check_without_output_is_repeated_on_an_idle_engine_until_it_recovers() {
 
 #[test]
 fn an_engine_that_fails_gradually_is_reported_and_does_not_disarm_the_check() {
-    let (mut lab, mut turn) = (Lab::healthy(pool_of(3)), 0);
+    let mut lab = Lab::healthy(pool_of(3));
+    let mut turn = 0;
     lab.has_traffic = true;
     lab.oracle = Box::new(move |subject, _| {
         turn += u32::from(subject == "w0");

@@ -40,7 +40,8 @@ fn a_model_that_fails_one_prompt_in_five_gets_no_verdict() {
 #[test]
 fn twelve_failures_do_not_convict_and_thirteen_do() {
     for (failures, is_found) in [(12, false), (13, true)] {
-        let (mut lab, mut left) = (Lab::healthy(pool_of(2)), failures);
+        let mut lab = Lab::healthy(pool_of(2));
+        let mut left = failures;
         lab.spoil(|_| false).oracle = Box::new(move |subject, _| {
             left -= i32::from(subject == "w0");
             if subject == "w0" && left >= 0 { Grade::Wrong } else { Grade::Right }

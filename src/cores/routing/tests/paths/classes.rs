@@ -35,7 +35,8 @@ fn a_prefill_engine_with_only_gray_paths_gets_batch_when_the_other_is_busy() {
 #[test]
 fn strict_requests_go_unsplit_only_while_a_path_is_gray_and_only_if_they_may() {
     let unsplit = |lab: &Lab| burst(lab, [Class::FIRST; 4]).iter().filter(|it| it.starts_with("aggregated d")).count();
-    let (never, with_threshold) = (Rules { local: false, ..by_cost() }, Rules::default());
+    let never = Rules { local: false, ..by_cost() };
+    let with_threshold = Rules::default();
     for (rules, expected) in [(by_cost(), 3), (never, 0), (with_threshold, 0)] {
         let mut lab = Lab::warm(rules);
         assert_eq!(unsplit(&lab), 0);
@@ -91,7 +92,8 @@ fn a_strict_request_leaves_a_prefill_engine_that_comes_into_doubt_while_it_compu
 fn a_strict_request_that_has_only_a_gray_path_left_is_computed_behind_it_although_batch_queues() {
     let mut lab = Lab::warm(by_cost());
     lab.break_pairs(">d0", SLOW_MS);
-    let (strict, batch) = (lab.new_prompt(), lab.new_prompt());
+    let strict = lab.new_prompt();
+    let batch = lab.new_prompt();
     let request = lab.gateway.begin_as(&strict, Class::FIRST, None).0;
     for (engine, running) in [("d0", 1), ("d1", 4), ("d2", 4)] {
         lab.gateway.change(engine, |it| (it.ranks[0].load.max_sessions, it.ranks[0].load.running) = (4, running));

@@ -122,7 +122,9 @@ impl Cluster {
     }
 
     fn read(&mut self, prefill: &Target, decode: &Target, owner: Result<u64, (u64, CheckTarget)>, tokens: u64) -> u64 {
-        let (now, from, to) = (self.lab.gateway.now, prefill.to_string(), decode.to_string());
+        let now = self.lab.gateway.now;
+        let from = prefill.to_string();
+        let to = decode.to_string();
         let free_at =
             self.connected_at.iter().filter(|((_, own), _)| *own == to).map(|(_, at)| *at).fold(now, Mono::max);
         let connected_at =

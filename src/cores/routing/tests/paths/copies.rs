@@ -37,7 +37,8 @@ fn an_overdue_strict_request_gets_one_copy_that_avoids_its_pair() {
 
 #[test]
 fn batch_and_the_settings_allow_no_copy_until_the_transfer_hangs() {
-    let (off, no_retries) = (Rules { hedge: HedgeMode::Off, ..by_cost() }, Rules { retries: 0, ..by_cost() });
+    let off = Rules { hedge: HedgeMode::Off, ..by_cost() };
+    let no_retries = Rules { retries: 0, ..by_cost() };
     for (rules, class, is_copied) in
         [(by_cost(), BATCH, true), (off, Class::FIRST, true), (no_retries, Class::FIRST, false)]
     {
@@ -89,7 +90,8 @@ fn a_copy_never_queues() {
 
 #[test]
 fn doubts_that_tests_do_not_confirm_copy_under_one_request_in_a_hundred() {
-    let (mut lab, mut copies) = (Lab::warm(by_cost()), 0);
+    let mut lab = Lab::warm(by_cost());
+    let mut copies = 0;
     lab.runs_tests = false;
     lab.engine_delay_ms = 2_000;
     for _ in 0..300 {

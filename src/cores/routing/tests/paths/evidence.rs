@@ -249,7 +249,9 @@ fn share(lab: &Lab, cursor: &mut u64, other: &mut Lab) {
 
 #[test]
 fn gateways_share_a_fault_and_its_end() {
-    let (mut lab, mut other, mut cursor) = (Lab::warm(by_cost()), Lab::new(Gateway::direct(five_engines())), 0);
+    let mut lab = Lab::warm(by_cost());
+    let mut other = Lab::new(Gateway::direct(five_engines()));
+    let mut cursor = 0;
     lab.break_pairs("p0>", SLOW_MS);
     share(&lab, &mut cursor, &mut other);
     assert_eq!(other.findings(), ["KV transfers from p0 are slow"]);
@@ -261,7 +263,8 @@ fn gateways_share_a_fault_and_its_end() {
 
 #[test]
 fn a_sample_counts_once_however_often_gateways_reconnect() {
-    let (mut lab, mut other) = (Lab::warm(by_cost()), Lab::warm(by_cost()));
+    let mut lab = Lab::warm(by_cost());
+    let mut other = Lab::warm(by_cost());
     lab.break_pairs("p0>d0", SLOW_MS);
     let samples = |lab: &Lab| lab.gateway.fleet().pair_views()[0].health.sample_count;
     let expected = samples(&lab);

@@ -98,7 +98,8 @@ impl Submitted {
 impl Bench {
     fn new() -> Self {
         let memory = Memory { arena: Arc::new(Arena::anonymous(64).unwrap()), scratch: scratch::map().unwrap() };
-        let (ends, aborted) = (Script::default(), Rc::default());
+        let ends = Script::default();
+        let aborted = Rc::default();
         let engine = Scripted { ends: Rc::clone(&ends), aborted: Rc::clone(&aborted) };
         let mut event_loop = EventLoop::new(engine, Rc::new(memory), Arc::default());
         event_loop.timeouts = SHORT;
@@ -112,7 +113,8 @@ impl Bench {
 
     fn put(&mut self, peer: u32) -> Submitted {
         let (done, put) = oneshot::channel();
-        let (cancel, over) = (CancellationToken::new(), Arc::default());
+        let cancel = CancellationToken::new();
+        let over = Arc::default();
         let pieces = vec![Piece { local: 0, remote: 0, bytes: 64 }];
         let remote = (Segment::Dram, 0);
         let job = Job { pieces, remote, area: Area::Arena, announcement: None, deadline: AMPLE };
@@ -165,7 +167,8 @@ fn a_put_that_hangs_after_cancellation_aborts_only_its_peer() {
 #[test]
 fn a_hung_peer_is_aborted_even_with_another_put_in_flight() {
     let mut bench = Bench::new();
-    let (mut hangs, mut other) = (bench.put(1), bench.put(1));
+    let mut hangs = bench.put(1);
+    let mut other = bench.put(1);
     bench.event_loop.step();
     hangs.cancel.cancel();
     let put = bench.end(&mut hangs.put);
@@ -210,7 +213,9 @@ fn an_abandoned_request_that_ends_clears_the_stuck_timer() {
 #[test]
 fn a_stall_fails_started_puts_before_the_library_is_polled() {
     let mut bench = Bench::new();
-    let (mut first, mut other, mut hangs) = (bench.put(1), bench.put(2), bench.put(2));
+    let mut first = bench.put(1);
+    let mut other = bench.put(2);
+    let mut hangs = bench.put(2);
     bench.event_loop.step();
     hangs.cancel.cancel();
     // Every request would succeed if it were polled.

@@ -80,7 +80,8 @@ impl Page {
 
     fn root(&mut self, attributes: &[(String, String)]) {
         assert_eq!(value(attributes, "role"), Some("img"));
-        let (width, height) = (value(attributes, "width").unwrap(), value(attributes, "height").unwrap());
+        let width = value(attributes, "width").unwrap();
+        let height = value(attributes, "height").unwrap();
         assert_eq!(value(attributes, "viewBox"), Some(format!("0 0 {width} {height}").as_str()));
         assert_eq!(value(attributes, "font-family"), Some("system-ui, sans-serif"));
         self.height = height.parse().unwrap();
@@ -93,7 +94,9 @@ impl Page {
             "style" => self.style = content.to_owned(),
             "text" => {
                 let number = |key| value(attributes, key).unwrap().parse::<f64>().unwrap();
-                let (x, baseline, size) = (number("x"), number("y"), number("font-size"));
+                let x = number("x");
+                let baseline = number("y");
+                let size = number("font-size");
                 assert!(size >= 12.0, "{content:?} is set in {size}");
                 let width = text::width(content, size, value(attributes, "font-weight") == Some("600"));
                 let left = x - match value(attributes, "text-anchor") {
@@ -102,7 +105,8 @@ impl Page {
                     Some("end") => width,
                     other => panic!("{other:?}"),
                 };
-                let (top, bottom) = (baseline - 0.72 * size, baseline + 0.2 * size);
+                let top = baseline - 0.72 * size;
+                let bottom = baseline + 0.2 * size;
                 self.texts.push(Placed { content: content.to_owned(), left, right: left + width, top, bottom });
             }
             _ => assert!(content.trim().is_empty(), "{content:?} in {name}"),

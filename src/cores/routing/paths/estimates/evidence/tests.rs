@@ -46,7 +46,8 @@ impl Fleet {
     fn path(&mut self) -> Path {
         let (engines, ranks, racks) = self.shape;
         let [from, to] = [0, 100].map(|first| {
-            let (number, rank) = (self.dice.random_range(0..engines), Some(self.dice.random_range(0..ranks)));
+            let number = self.dice.random_range(0..engines);
+            let rank = Some(self.dice.random_range(0..ranks));
             End { engine: EngineId(first + number), rank, has_siblings: ranks > 1, rack: Some((number % racks).into()) }
         });
         Path { model: 0, from, to }
@@ -110,7 +111,9 @@ fn noise_raises_no_false_alarm() {
 #[test]
 fn a_rarer_fault_needs_more_samples_both_ways() {
     for (share, most_to_find, most_to_clear) in [(1.0, 8, 3), (0.25, 25, 40), (0.1, 65, 110), (0.05, 150, 160)] {
-        let (mut to_find, mut to_clear, nic) = (Vec::new(), Vec::new(), decode_nic(1, 0));
+        let mut to_find = Vec::new();
+        let mut to_clear = Vec::new();
+        let nic = decode_nic(1, 0);
         for seed in 0..SEEDS {
             let mut fleet = Fleet { faults: vec![(nic, share)], ..Fleet::warm(seed, (4, 1, 1), 0.0) };
             to_find.push(fleet.samples_until(nic, true));

@@ -21,10 +21,12 @@ fn tools() -> Value {
 /// Checks that a move after any event leads to the unbroken response, and returns that.
 #[track_caller]
 fn assert_moves_after_any_event(route: Route, options: &Value, engine: &Engine) -> Response {
-    let (mut stream, expected) = (Stream::start(route, options, engine), unbroken(route, options, engine));
+    let mut stream = Stream::start(route, options, engine);
+    let expected = unbroken(route, options, engine);
     while !stream.unread.is_empty() {
         stream.read_event();
-        let (mut moved, count) = (stream.clone(), stream.transcript.output_tokens());
+        let mut moved = stream.clone();
+        let count = stream.transcript.output_tokens();
         assert_eq!(moved.move_to(&engine.peer()), Ok(()), "{route:?} after {count} tokens");
         assert_eq!(moved.finish(), expected, "{route:?} after {count} tokens");
     }
@@ -33,7 +35,8 @@ fn assert_moves_after_any_event(route: Route, options: &Value, engine: &Engine) 
 
 #[test]
 fn a_moved_stream_has_one_id_one_role_one_usage_and_no_token_ids() {
-    let (options, first) = (json!({}), engine("One| two| six"));
+    let options = json!({});
+    let first = engine("One| two| six");
     let mut stream = Stream::start(Route::Chat, &options, &first).after_tokens(2);
     assert_eq!(stream.move_to(&first.peer()), Ok(()));
     let expected = Response {
@@ -51,7 +54,8 @@ fn a_moved_stream_has_one_id_one_role_one_usage_and_no_token_ids() {
 
 #[test]
 fn the_tokens_of_half_a_character_are_generated_again() {
-    let (options, engine) = (json!({}), engine("a|你|b"));
+    let options = json!({});
+    let engine = engine("a|你|b");
     for route in ROUTES {
         let cuts = [1, 2, 3, 4].map(|count| Stream::start(route, &options, &engine).after_tokens(count).find_cut());
         assert_eq!(cuts, [cut(1, "", ""), cut(1, "", ""), cut(1, "", ""), cut(4, "", "")]);
@@ -127,7 +131,8 @@ fn there_is_no_cut_if_the_tokenizer_gives_other_text_than_the_client_has() {
 
 #[test]
 fn nothing_of_an_engine_that_ignores_the_token_ids_is_accepted() {
-    let (options, first) = (json!({}), engine("One| two| six"));
+    let options = json!({});
+    let first = engine("One| two| six");
     for route in ROUTES {
         let mut stream = Stream::start(route, &options, &first).after_tokens(2);
         let ignoring = Engine { ignores_token_ids: true, ..first.peer() };
@@ -139,7 +144,8 @@ fn nothing_of_an_engine_that_ignores_the_token_ids_is_accepted() {
 
 #[test]
 fn a_continuation_without_the_prompts_token_ids_is_not_accepted() {
-    let (options, engine) = (json!({}), engine("One| two| six"));
+    let options = json!({});
+    let engine = engine("One| two| six");
     let stream = Stream::start(Route::Chat, &options, &engine).after_tokens(2);
     for events in [engine.stream(Route::Chat, &request_body(Route::Chat, &options)), b"data: [DONE]\n\n".to_vec()] {
         let (mut transcript, mut out) = stream.transcript.continuation(&Cut::after(2));
@@ -188,7 +194,8 @@ fn a_continuation_may_end_the_reasoning_and_begin_the_content_in_one_event() {
 
 #[test]
 fn a_parser_that_restarts_is_detected_within_the_reasoning_and_harmless_after() {
-    let (options, first) = (json!({}), parsing_engine("<think>|Let| me| see|</think>|Yes|,| it| is"));
+    let options = json!({});
+    let first = parsing_engine("<think>|Let| me| see|</think>|Yes|,| it| is");
     let restarting = Engine { parser: Parser::Restarts, ..first.peer() };
     let mut stream = Stream::start(Route::Chat, &options, &first).after_tokens(3);
     assert_eq!(stream.move_to(&restarting), Err(NotResumed::Mismatch(Mismatch::Channel)));
@@ -219,7 +226,8 @@ fn a_parser_that_swallows_the_continuations_text_is_detected() {
 
 #[test]
 fn a_stream_moves_until_its_tool_call_begins() {
-    let (options, engine) = (json!({"tools": tools()}), parsing_engine(r#"Let| me|<tool_call>|{"a"|:1}"#));
+    let options = json!({"tools": tools()});
+    let engine = parsing_engine(r#"Let| me|<tool_call>|{"a"|:1}"#);
     let expected = unbroken(Route::Chat, &options, &engine);
     assert_eq!([expected.tool_arguments.as_str(), expected.finish_reasons[0].as_str()], [r#"{"a":1}"#, "tool_calls"]);
     for count in 1..=5 {
@@ -270,7 +278,8 @@ fn the_output_of_the_first_engine_does_not_count_as_cached_prompt() {
         json!({"prompt_tokens": prompt, "completion_tokens": output, "total_tokens": 13,
             "prompt_tokens_details": {"cached_tokens": prompt}})
     };
-    let (event, mut out) = (json!({"choices": [], "usage": usage(11, 2)}), Vec::new());
+    let event = json!({"choices": [], "usage": usage(11, 2)});
+    let mut out = Vec::new();
     assert_eq!(stream.transcript.relay(format!("data: {event}\n\n").as_bytes(), &mut out), Ok(()));
     assert_eq!(Response::of(&out).final_usages, [usage(8, 5)]);
 }

@@ -37,8 +37,8 @@ fn ending(id: &str, prompt: usize, output: usize) -> String {
 fn after(options: &Value, pieces: &[(&str, &str, usize)]) -> (ResumePlan, Transcript, Vec<u8>) {
     let plan = parse(Route::Chat, options).resume_plan().unwrap();
     let extras = Extras { running_usage: true, final_usage: options.get("stream_options").is_some(), raw_output: None };
-    let (mut transcript, mut out) =
-        (plan.transcript(Some(EngineKind::Sglang)).unwrap().with(extras, false), Vec::new());
+    let mut transcript = plan.transcript(Some(EngineKind::Sglang)).unwrap().with(extras, false);
+    let mut out = Vec::new();
     transcript.relay(events("a", PROMPT_TOKENS, pieces).as_bytes(), &mut out).unwrap();
     (plan, transcript, out)
 }

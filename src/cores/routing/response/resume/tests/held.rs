@@ -38,7 +38,8 @@ fn a_held_stream_moves_after_any_event_with_the_right_usage_and_limit() {
     ] {
         for tokens_per_event in 1..=3 {
             let engine = Engine { tokens_per_event, ..engine(script) };
-            let (mut stream, expected) = (holding(&options, &engine), unbroken(Route::Chat, &options, &engine));
+            let mut stream = holding(&options, &engine);
+            let expected = unbroken(Route::Chat, &options, &engine);
             while !stream.unread.is_empty() {
                 stream.read_event();
                 let case =
@@ -64,7 +65,8 @@ fn the_client_gets_nothing_of_a_call_that_is_generated_again() {
 
 #[test]
 fn held_events_flow_once_the_stream_cannot_move() {
-    let (options, engine) = (with_tools(json!({})), engine(CALL));
+    let options = with_tools(json!({}));
+    let engine = engine(CALL);
     let mut stream = holding(&options, &engine).after_tokens(8);
     assert!(stream.transcript.held_bytes() > Some(0));
     stream.transcript.give_up("it is too long");
@@ -75,7 +77,8 @@ fn held_events_flow_once_the_stream_cannot_move() {
 
 #[test]
 fn without_holding_structured_output_moves_only_during_its_reasoning() {
-    let (options, engine) = (structured(), engine(JSON));
+    let options = structured();
+    let engine = engine(JSON);
     for count in 1..=8 {
         let mut stream = Stream::start(Route::Chat, &options, &engine).after_tokens(count);
         let result = if count <= 5 { Ok(()) } else { Err(NotResumed::Refused(STRUCTURED)) };
@@ -99,7 +102,8 @@ fn an_overflow_within_an_event_loses_no_byte() {
     for end in ["\n\n", "\r\n\r\n"] {
         let events = format!("data: {{\"id\":\"{}\"}}{end}data: [DONE]{end}", "a".repeat(5_000));
         for (at, size) in (5_010..events.len()).flat_map(|at| [(at, 1), (at, 100)]) {
-            let (mut transcript, mut sent) = (holding(&json!({}), &engine(CALL)).transcript, Vec::new());
+            let mut transcript = holding(&json!({}), &engine(CALL)).transcript;
+            let mut sent = Vec::new();
             let (before, after) = events.as_bytes().split_at(at);
             transcript.relay(before, &mut sent).unwrap();
             transcript.overflow("memory is short", &mut sent);

@@ -86,7 +86,8 @@ impl Engine {
 
     /// The whole response to a streamed request.
     pub(super) fn stream(&self, route: Route, body: &Value) -> Vec<u8> {
-        let (is_chat, prompt) = (route == Route::Chat, self.prompt(route, body));
+        let is_chat = route == Route::Chat;
+        let prompt = self.prompt(route, body);
         let object = if is_chat { "chat.completion.chunk" } else { "text_completion" };
         let returns_ids = body["return_token_ids"] == true;
         let ids_or_null = |ids: &[u32]| if returns_ids { json!(ids) } else { Value::Null };
@@ -102,7 +103,8 @@ impl Engine {
         };
         let has_usage = body["stream_options"]["include_usage"] == true;
         let is_continuous = has_usage && body["stream_options"]["continuous_usage_stats"] == true;
-        let (mut events, mut count) = (Vec::new(), 0);
+        let mut events = Vec::new();
+        let mut count = 0;
         if is_chat {
             let delta = json!({"role": "assistant", "content": ""});
             let choices = json!([{"index": 0, "delta": delta, "logprobs": null, "finish_reason": null}]);
@@ -154,9 +156,12 @@ impl Engine {
         let inherited = prompt.strip_prefix(tokens(PROMPT).as_slice()).expect("the prompt is intact");
         assert!(inherited.iter().zip(&self.script).all(|(sent, own)| sent == own), "the output is intact");
         let limit = |name: &str| body[name].as_u64().map(|tokens| tokens as usize);
-        let (min_tokens, max_tokens) = (limit("min_tokens").unwrap_or(0), limit("max_tokens").unwrap_or(500));
+        let min_tokens = limit("min_tokens").unwrap_or(0);
+        let max_tokens = limit("max_tokens").unwrap_or(500);
         assert!(min_tokens.max(1) <= max_tokens, "vLLM rejects these limits: {body}");
-        let (mut detokenizer, mut outputs, mut ids) = (Detokenizer::new(body), Vec::new(), Vec::new());
+        let mut detokenizer = Detokenizer::new(body);
+        let mut outputs = Vec::new();
+        let mut ids = Vec::new();
         for count in 1..=max_tokens {
             let may_stop = count > min_tokens;
             let unscripted = if may_stop { END_OF_SEQUENCE } else { token(b"!") };

@@ -32,7 +32,8 @@ impl Random {
     fn sentence(&mut self, first: &str) -> Vec<u32> {
         let mut ids = tokens(first);
         for _ in 0..2 + self.below(10) {
-            let (word, size) = (self.pick(&WORDS), 1 + self.below(4));
+            let word = self.pick(&WORDS);
+            let size = 1 + self.below(4);
             ids.extend(word.as_bytes().chunks(size).map(token));
         }
         ids
@@ -50,7 +51,8 @@ struct Case {
 impl Case {
     fn draw(random: &mut Random) -> Self {
         let route = random.pick(&ROUTES);
-        let (mut script, mut parser) = (Vec::new(), Parser::Off);
+        let mut script = Vec::new();
+        let mut parser = Parser::Off;
         if route == Route::Chat && random.one_in(2) {
             script.extend(random.sentence("<think>|Hmm,"));
             script.extend(tokens("</think>"));
@@ -83,7 +85,8 @@ impl Case {
     /// Whether one of the last tokens ends a text that the client has, with a whole character and outside any stop
     /// string.
     fn has_plain_cut(&self, stream: &Stream) -> bool {
-        let (response, output) = (Response::of(&stream.received), &stream.transcript.ids()[tokens(PROMPT).len()..]);
+        let response = Response::of(&stream.received);
+        let output = &stream.transcript.ids()[tokens(PROMPT).len()..];
         let received = format!("{}{}", response.reasoning, response.content);
         (output.len().saturating_sub(SEARCHED_TOKENS)..=output.len()).any(|count| {
             let text = detokenize(&output[..count]).replace("<think>", "").replace("</think>", "");
@@ -95,11 +98,14 @@ impl Case {
 
 #[test]
 fn a_stream_that_breaks_anywhere_ends_like_the_unbroken_one() {
-    let (mut once, mut twice, mut refused) = (0_u64, 0_u64, 0_u64);
+    let mut once = 0_u64;
+    let mut twice = 0_u64;
+    let mut refused = 0_u64;
     'seeds: for seed in 0..SEEDS {
         let mut random = Random(ChaCha8Rng::seed_from_u64(seed));
         let case = Case::draw(&mut random);
-        let (mut stream, mut engine) = (Stream::start(case.route, &case.options, &case.engine), case.engine.clone());
+        let mut stream = Stream::start(case.route, &case.options, &case.engine);
+        let mut engine = case.engine.clone();
         let mut moves = 0;
         for _ in 0..1 + random.below(2) {
             stream.frame_bytes = random.pick(&[7, 50, 190, 1_000]);

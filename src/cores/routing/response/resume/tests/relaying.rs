@@ -34,7 +34,8 @@ fn without_a_fault_the_client_gets_the_bytes_of_a_direct_request() {
 
 #[test]
 fn comments_and_carriage_returns_pass_unchanged() {
-    let (route, options) = (Route::Chat, json!({}));
+    let route = Route::Chat;
+    let options = json!({});
     let reframed = |bytes: &[u8]| text(bytes).replace("\n\n", "\r\n\r\n: ping\r\n\r\n").replace("data: ", "data:");
     let direct = reframed(&engine().stream(route, &request_body(route, &options)));
     for frame_bytes in [1, 3, 100_000] {
@@ -102,7 +103,8 @@ fn the_gateway_closes_a_stream_that_breaks_after_its_last_token() {
 #[test]
 fn a_stream_without_token_ids_is_passed_on_but_cannot_move() {
     for route in ROUTES {
-        let (options, mut out) = (json!({}), Vec::new());
+        let options = json!({});
+        let mut out = Vec::new();
         let mut transcript = new_transcript(route, &options);
         let events = engine().stream(route, &request_body(route, &options));
         assert_eq!(transcript.relay(&events, &mut out), Ok(()));
@@ -113,7 +115,8 @@ fn a_stream_without_token_ids_is_passed_on_but_cannot_move() {
 
 #[test]
 fn after_an_unknown_event_the_token_ids_are_freed_and_still_hidden() {
-    let (options, mut out) = (json!({}), Vec::new());
+    let options = json!({});
+    let mut out = Vec::new();
     let mut stream = Stream::start(Route::Chat, &options, &engine()).after_tokens(1);
     assert_eq!(stream.transcript.relay(b"data: keep-alive\n\n", &mut out), Ok(()));
     assert_eq!(text(&out), "data: keep-alive\n\n");
@@ -131,7 +134,8 @@ fn compacted_token_ids_take_four_bytes_each_and_at_most_four_kilobytes_more() {
     let relay = |transcript: &mut Transcript, event: &str| {
         transcript.relay(event.as_bytes(), &mut Vec::new()).unwrap();
         transcript.compact();
-        let (bytes, count) = (transcript.memory(), transcript.ids().len());
+        let bytes = transcript.memory();
+        let count = transcript.ids().len();
         assert!((4 * count..=4 * count + 4_096).contains(&bytes), "{bytes} bytes for {count} tokens");
     };
     let three_tokens = event(Value::Null, vec![7; 3]);
@@ -156,7 +160,8 @@ fn a_prompt_whose_ids_are_sent_twice_is_recorded_once() {
 
 #[test]
 fn a_list_of_ids_without_an_end_breaks_the_stream() {
-    let (mut transcript, mebibyte) = (new_transcript(Route::Chat, &json!({})), vec![b'1'; 1 << 20]);
+    let mut transcript = new_transcript(Route::Chat, &json!({}));
+    let mebibyte = vec![b'1'; 1 << 20];
     transcript.relay(br#"data: {"prompt_token_ids":["#, &mut Vec::new()).unwrap();
     (0..64).for_each(|_| transcript.relay(&mebibyte, &mut Vec::new()).unwrap());
     assert_eq!(transcript.relay(b"1", &mut Vec::new()), Err(Interruption::TooLarge));

@@ -17,7 +17,8 @@ impl Transcript {
     pub fn search(&self, needs_overlap: bool) -> Result<Option<Search>, &'static str> {
         self.obstacle().map_or(Ok(()), Err)?;
         let ids = self.ids.all().map_err(|_| NO_IDS)?;
-        let (options, sent) = (&self.options, self.sent_tokens());
+        let options = &self.options;
+        let sent = self.sent_tokens();
         // These clients would see a token twice if it were generated again.
         let must_keep_all = options.wants_each_token() && sent > 0;
         let Some(tail) = &self.tail else { return if must_keep_all { Err(NO_CUT) } else { Ok(None) } };
