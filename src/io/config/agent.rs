@@ -270,6 +270,7 @@ impl AgentConfig {
             || !self.class_keys.is_empty()
             || has_own_limit;
         let has_unset_keys = self.rules().splits_by_cost
+            || (self.base.gateway.is_some() && !self.has_reserve)
             || (self.base.decode.is_some() && !self.has_pool)
             || (self.base.engine.is_some() && !self.has_stuck_after);
         if !has_added_keys && !has_unset_keys {
