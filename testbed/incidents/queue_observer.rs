@@ -42,7 +42,10 @@ impl QueueObserver {
         let clients = world.incident.pools[pool].clients;
         self.sessions.resize(clients as usize, 0);
         if (0..clients).all(|client| held.iter().any(|it| it.client == client)) {
-            in_engines.iter().for_each(|it| self.sessions[it.client as usize] += 1);
+            // Recorded coding agents have API keys of their own, which are not the pool's clients.
+            for request in in_engines.iter().filter(|it| it.client < clients) {
+                self.sessions[request.client as usize] += 1;
+            }
         }
     }
 }
