@@ -36,7 +36,7 @@ pub enum Step {
         /// Whether `decode` is on the host that the agent chose, so that its lease applies.
         is_placed: bool,
     },
-    /// Send both legs at once. Report [`Input::PrefillDone`](super::Input::PrefillDone) when the first has succeeded.
+    /// Send both legs at once. Report [`Input::PrefillDone`](crate::cores::routing::Input::PrefillDone) when the first has succeeded.
     Concurrent {
         /// The endpoint that computes the prompt.
         prefill: Target,
@@ -50,7 +50,7 @@ pub enum Step {
         /// The endpoint that serves the request.
         target: Target,
     },
-    /// Wait until [`Router::next_waiter`](super::Router::next_waiter) names the request, but not beyond this time.
+    /// Wait until [`Router::next_waiter`](crate::cores::routing::Router::next_waiter) names the request, but not beyond this time.
     Wait(Mono),
     /// Respond with an error.
     Reject(Rejection),
@@ -74,7 +74,7 @@ impl Step {
     }
 }
 
-/// The result of a step. A response that has begun is [`Input::FirstByte`](super::Input::FirstByte) instead.
+/// The result of a step. A response that has begun is [`Input::FirstByte`](crate::cores::routing::Input::FirstByte) instead.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum StepResult {
     /// The agent's response to [`Step::Place`].

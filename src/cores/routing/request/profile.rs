@@ -63,7 +63,7 @@ pub struct RequestProfile {
     /// The engine downloads media before it counts the request as running.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub fetches_media: bool,
-    /// The adapter that the body names beside its model. [`Fleet::prepare`](super::Fleet::prepare) puts it into `model`.
+    /// The adapter that the body names beside its model. [`Fleet::prepare`](crate::cores::routing::Fleet::prepare) puts it into `model`.
     #[serde(skip)]
     pub lora_path: Option<Arc<str>>,
     /// A hash of the model's name, if that is an adapter.

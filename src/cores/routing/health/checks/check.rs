@@ -129,7 +129,7 @@ impl Check {
 pub struct CheckResult {
     /// What was checked.
     pub subject: NamedCheckTarget,
-    /// The [process](super::Contact::process) of each engine that took part.
+    /// The [process](crate::cores::routing::Contact::process) of each engine that took part.
     #[serde(default)]
     pub processes: BTreeMap<NodeName, u64>,
     /// See [`Check::is_chat`].
