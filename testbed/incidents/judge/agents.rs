@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Comparison, Detail, Loss, allowed, seconds};
+use crate::incident::{Agents, Fault, FaultKind};
 use crate::play::{Ending, Play};
 use crate::world::{MS, SECOND, Time};
 
@@ -24,6 +25,9 @@ const MIN_REQUESTS: usize = 20;
 
 impl Comparison<'_> {
     pub(super) fn judge_agents(&self, losses: &mut BTreeMap<Loss, Detail>) {
+        if self.loses_engine_beside_bad_path() {
+            return;
+        }
         let (ours, theirs) = (self.tally(self.ours), self.tally(self.theirs));
         let total = ours.requests;
         if ours.unserved() > allowed(theirs.unserved(), total) {
@@ -71,6 +75,20 @@ impl Comparison<'_> {
         if self.faults().next().is_none() && self.incident.faults.is_empty() {
             self.judge_first_tokens(losses);
         }
+    }
+
+    /// An engine that restarts while its agent is gone stays out by design, because nothing proves its identity to a
+    /// gateway that does not list it. Only the play with agents may then have nothing but the bad path left.
+    fn loses_engine_beside_bad_path(&self) -> bool {
+        let faults = || self.incident.faults.iter().filter(|fault| fault.pool == self.pool);
+        let restarts_alone = |crash: &Fault| {
+            let Some(restart_s) = crash.to_s else { return false };
+            let mut gone = faults().filter(|it| matches!(it.kind, FaultKind::DeadAgent | FaultKind::StoppedAgent));
+            gone.any(|it| it.engine == crash.engine && it.covers(restart_s * SECOND))
+        };
+        self.incident.agents == Some(Agents::Reporting)
+            && faults().any(|it| it.kind.is_of_path())
+            && faults().any(|it| it.kind == FaultKind::Crash && restarts_alone(it))
     }
 
     /// The mean answer hides a wait that is short beside the output, or that only one class has.
