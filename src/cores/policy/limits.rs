@@ -61,6 +61,17 @@ impl Limits {
         if tolerance < 1.0 { Some((HALF_SCALE_MS * tolerance / (1.0 - tolerance)).round()) } else { None }
     }
 
+    /// The `jitter_tolerance` that allows this jitter.
+    pub(crate) fn tolerance_for(jitter_ms: f64) -> f64 {
+        jitter_ms / (jitter_ms + HALF_SCALE_MS)
+    }
+
+    /// The shortest stall that can break one of the limits, in milliseconds. Stalls cause the most jitter if they hit
+    /// every other transfer, and it is then half of their length.
+    pub(crate) fn least_harmful_stall_ms(&self) -> f64 {
+        self.jitter_ms().map_or(self.transfer_sla_ms, |jitter_ms| self.transfer_sla_ms.min(2.0 * jitter_ms))
+    }
+
     /// The verdict on a path with these figures of its transfers. The delays of one that is not degraded may be the
     /// fleet's noise, so it admits every class.
     #[must_use]
@@ -122,6 +133,12 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn a_jitter_limit_survives_its_conversion_to_a_tolerance(jitter_ms in 0..3_600_000_u32) {
+            let limits = Limits { jitter_tolerance: Limits::tolerance_for(jitter_ms.into()), ..Limits::LOOSEST };
+            prop_assert_eq!(limits.jitter_ms(), Some(jitter_ms.into()));
+        }
+
         #[test]
         fn a_lower_jitter_tolerance_never_tolerates_more(
             one in 0.0..=1.0_f64, other in 0.0..=1.0_f64, jitter_ms in 0.0..2e3,

@@ -1,7 +1,7 @@
 //! The list of keys that were added after `Config` was released. They are parsed separately, into `AgentConfig`.
 
 /// The keys that [`Config`](super::Config) does not have.
-pub(super) const ADDED_KEYS: [&str; 35] = [
+pub(super) const ADDED_KEYS: [&str; 36] = [
     "engine.rack",
     "engines",
     "engine_tls",
@@ -34,6 +34,7 @@ pub(super) const ADDED_KEYS: [&str; 35] = [
     "gateway.discovery",
     "nics",
     "policy.workloads.transfer_sla",
+    "policy.workloads.jitter_limit",
     "policy.workloads.wait",
     "tls.secret_file",
     "tls.renew_every",

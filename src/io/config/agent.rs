@@ -188,13 +188,14 @@ impl AgentConfig {
             has_secret: tls.secret_file.is_some() || env_secrets.is_some(),
             has_tenant_header: gateway.tenant_header.is_some(),
         };
-        let (base, mut problems) = Config::apply_defaults(&document, facts);
+        let (mut base, mut problems) = Config::apply_defaults(&document, facts);
+        problems.extend(policy.conflicts());
         let mut config = Self {
             engines,
             engine_tls,
             added_kind,
             rack: engine.rack,
-            class_keys: policy.by_class(&base.policy),
+            class_keys: policy.apply(&mut base.policy),
             gateway_options: gateway,
             tls_options: tls,
             nics,

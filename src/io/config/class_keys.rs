@@ -1,11 +1,13 @@
 //! The keys of `[[policy.workloads]]` that the released type of a class cannot hold.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
 use super::units::Span;
-use super::{AgentConfig, PolicyConfig};
+use super::{AgentConfig, PolicyConfig, Problem};
 use crate::base::model::{Workload, WorkloadName};
 use crate::cores::policy::limits::{BATCH_TRANSFER_SLA_MS, Limits};
 
@@ -13,25 +15,64 @@ use crate::cores::policy::limits::{BATCH_TRANSFER_SLA_MS, Limits};
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct AddedToPolicy {
-    workloads: Vec<ClassKeys>,
+    workloads: Vec<Entry>,
+}
+
+/// One class in the file. Of the released keys, it only matters whether they are set.
+#[derive(Deserialize)]
+struct Entry {
+    transfer_sla: Option<Span>,
+    jitter_limit: Option<Span>,
+    wait: Option<Span>,
+    latency_sla: Option<IgnoredAny>,
+    jitter_tolerance: Option<IgnoredAny>,
 }
 
 /// Unset keys are omitted when the configuration is serialised.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub(crate) struct ClassKeys {
     pub(super) transfer_sla: Option<Span>,
+    pub(super) jitter_limit: Option<Span>,
     pub(super) wait: Option<Span>,
 }
 
 impl ClassKeys {
-    pub(super) const NAMES: [&str; 2] = ["policy.workloads.transfer_sla", "policy.workloads.wait"];
+    pub(super) const NAMES: [&str; 3] =
+        ["policy.workloads.transfer_sla", "policy.workloads.jitter_limit", "policy.workloads.wait"];
 }
 
 impl AddedToPolicy {
-    /// The classes that set any of these keys. `policy` was read from the same text.
-    pub(super) fn by_class(self, policy: &PolicyConfig) -> BTreeMap<WorkloadName, ClassKeys> {
-        let both = policy.workloads.iter().zip(self.workloads);
-        both.filter(|(_, keys)| *keys != ClassKeys::default()).map(|(class, keys)| (class.name.clone(), keys)).collect()
+    /// The classes that set both ways to limit their jitter.
+    pub(super) fn conflicts(&self) -> Vec<Problem> {
+        let has_both = |entry: &Entry| entry.jitter_limit.is_some() && entry.jitter_tolerance.is_some();
+        let problem = |(index, _)| Problem {
+            line: None,
+            key: format!("policy.workloads[{index}].jitter_limit"),
+            detail: "found jitter_tolerance too, allowed only one of the two".to_owned(),
+        };
+        self.workloads.iter().enumerate().filter(|(_, entry)| has_both(entry)).map(problem).collect()
+    }
+
+    /// Gives each `jitter_limit` to its class, and returns the classes that have any of these keys. `policy` was read
+    /// from the same text.
+    pub(super) fn apply(self, policy: &mut PolicyConfig) -> BTreeMap<WorkloadName, ClassKeys> {
+        let mut by_class = BTreeMap::new();
+        for (class, entry) in policy.workloads.iter_mut().zip(self.workloads) {
+            let Entry { mut transfer_sla, jitter_limit, wait, latency_sla, .. } = entry;
+            if let Some(Span(limit)) = jitter_limit {
+                class.jitter_tolerance = Limits::tolerance_for(limit.as_secs_f64() * 1e3);
+            }
+            if transfer_sla.is_none() && latency_sla.is_none() {
+                let builtin = Limits::builtin(class.name.as_str());
+                let sla_ms = builtin.map_or(BATCH_TRANSFER_SLA_MS, |(_, limits)| limits.transfer_sla_ms);
+                transfer_sla = Some(Span(Duration::from_millis(sla_ms as u64)));
+            }
+            let keys = ClassKeys { transfer_sla, jitter_limit, wait };
+            if keys != ClassKeys::default() {
+                by_class.insert(class.name.clone(), keys);
+            }
+        }
+        by_class
     }
 }
 
@@ -57,7 +98,11 @@ impl AgentConfig {
         let written = table.get_mut("policy")?.get_mut("workloads")?.as_array_mut()?;
         for (class, written) in self.policy.workloads.iter().zip(written) {
             if let Some(keys) = self.class_keys.get(&class.name) {
-                written.as_table_mut()?.extend(toml::Table::try_from(keys).ok()?);
+                let written = written.as_table_mut()?;
+                written.extend(toml::Table::try_from(keys).ok()?);
+                if keys.jitter_limit.is_some() {
+                    written.remove("jitter_tolerance");
+                }
             }
         }
         Some(())
@@ -106,6 +151,48 @@ mod tests {
         assert_eq!(old.class_wait_ms(&own), Some(2_000));
         let error = config("own", "wait = '25h'").unwrap_err();
         assert!(error.contains("policy.workloads[0].wait") && error.contains("allowed 0s to 1day"), "{error}");
+    }
+
+    fn limits_of(name: &str, keys: &str) -> Result<Limits, String> {
+        let text = format!(
+            "node.name = 'g0'\nnode.roles = ['router']\ntls.dev = true\n[gateway]\n\
+             [[policy.workloads]]\nname = '{name}'\n{keys}"
+        );
+        let read = AgentConfig::from_toml(&text, "test").map_err(|error| error.to_string())?;
+        let config = AgentConfig::from_toml(&read.to_toml(), "test").unwrap();
+        assert_eq!((config.workloads(), &config.class_keys), (read.workloads(), &read.class_keys));
+        Ok(config.limits(config.workloads().iter().find(|it| it.name.as_str() == name).unwrap()))
+    }
+
+    #[test]
+    fn a_name_and_one_limit_are_enough() {
+        let loose = Limits { criticality: 0.7, transfer_sla_ms: 5_000.0, jitter_tolerance: 1.0 };
+        for (keys, expected) in [
+            ("jitter_limit = '500ms'", Limits { jitter_tolerance: 0.5, ..loose }),
+            ("transfer_sla = '80ms'", Limits { transfer_sla_ms: 80.0, ..loose }),
+            ("latency_sla = '80ms'", Limits { transfer_sla_ms: 80.0, ..loose }),
+        ] {
+            assert_eq!(limits_of("voice", keys), Ok(expected), "{keys}");
+        }
+    }
+
+    #[test]
+    fn a_built_in_class_keeps_the_limits_that_are_left_out() {
+        for name in ["batch", "interactive", "release"] {
+            assert_eq!(limits_of(name, "wait = '1m'"), Ok(Limits::builtin(name).unwrap().1), "{name}");
+        }
+    }
+
+    #[test]
+    fn a_bad_jitter_limit_is_named() {
+        for (keys, expected) in [
+            ("jitter_limit = '50ms'\njitter_tolerance = 0.1", "only one of the two"),
+            ("jitter_limit = 50", "found 50"),
+            ("jitter_limit = '0s'", "allowed 1ms"),
+        ] {
+            let error = limits_of("voice", keys).unwrap_err();
+            assert!(error.contains("policy.workloads[0].jitter_limit") && error.contains(expected), "{error}");
+        }
     }
 
     #[test]

@@ -4,12 +4,15 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::units::duration;
-use crate::base::model::{Mode, OnNoAdmissible, Profile, Workload, WorkloadName, builtin_workloads};
+use super::units::{Span, duration};
+use crate::base::model::{Mode, OnNoAdmissible, Profile, STRICT_FROM, Workload, WorkloadName, builtin_workloads};
 use crate::cores::health::Thresholds;
 
 /// The key of the PRS limit, the only threshold whose default depends on the profile.
 pub(super) const PRS_LIMIT: &str = "policy.thresholds.prs_reject_threshold";
+
+/// The `latency_sla` of a new class that sets none. It is the loosest of the built-in classes.
+const DEFAULT_LATENCY_SLA: Duration = Duration::from_millis(200);
 
 /// `[policy]`: the routing policy.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -63,29 +66,62 @@ impl PolicyConfig {
 
 /// `[[policy.workloads]]`: one class.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(from = "WorkloadEntry")]
 pub struct WorkloadConfig {
     /// The class's name.
     pub name: WorkloadName,
     /// The harm that a slow request causes, in [0, 1].
     pub criticality: f64,
     /// The largest acceptable p99 path latency.
-    #[serde(with = "duration")]
+    #[serde(serialize_with = "duration::serialize")]
     pub latency_sla: Duration,
     /// The class's tolerance of jitter, in [0, 1].
     pub jitter_tolerance: f64,
     /// Whether the requests release results to users.
-    #[serde(default)]
     pub is_release_path: bool,
     /// Whether prefill and decode wait for each other.
-    #[serde(default)]
     pub is_prefill_decode_strict: bool,
     /// The enforcement mode: observe, advise or enforce.
-    #[serde(default)]
     pub mode: Mode,
     /// The behaviour when no path is admissible.
-    #[serde(default)]
     pub on_no_admissible: OnNoAdmissible,
+}
+
+/// A class as a file gives it. It needs only a name.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct WorkloadEntry {
+    name: WorkloadName,
+    criticality: Option<f64>,
+    latency_sla: Option<Span>,
+    jitter_tolerance: Option<f64>,
+    #[serde(default)]
+    is_release_path: bool,
+    #[serde(default)]
+    is_prefill_decode_strict: bool,
+    #[serde(default)]
+    mode: Mode,
+    #[serde(default)]
+    on_no_admissible: OnNoAdmissible,
+}
+
+impl From<WorkloadEntry> for WorkloadConfig {
+    /// A built-in class keeps the values that are left out. A new class is strict, and has only the limits that it sets.
+    fn from(entry: WorkloadEntry) -> Self {
+        let builtin = builtin_workloads().into_iter().find(|class| class.name == entry.name);
+        let builtin = builtin.as_ref();
+        let latency_sla = builtin.map_or(DEFAULT_LATENCY_SLA, |it| Duration::from_millis(it.latency_sla_ms as u64));
+        Self {
+            criticality: entry.criticality.unwrap_or(builtin.map_or(STRICT_FROM, |it| it.criticality)),
+            latency_sla: entry.latency_sla.map_or(latency_sla, |Span(sla)| sla),
+            jitter_tolerance: entry.jitter_tolerance.unwrap_or(builtin.map_or(1.0, |it| it.jitter_tolerance)),
+            name: entry.name,
+            is_release_path: entry.is_release_path,
+            is_prefill_decode_strict: entry.is_prefill_decode_strict,
+            mode: entry.mode,
+            on_no_admissible: entry.on_no_admissible,
+        }
+    }
 }
 
 impl WorkloadConfig {

@@ -72,10 +72,11 @@ impl PolicyConfig {
             Some([table]) if table == "policy" => {
                 let mut document = reader::read_without::<PolicyFile>(text, origin, ClassKeys::NAMES)?;
                 let added = reader::read::<PolicyFile<AddedToPolicy>>(text, origin)?.value.policy;
-                let class_keys = added.by_class(&document.value.policy);
+                let mut problems = added.conflicts();
+                let class_keys = added.apply(&mut document.value.policy);
                 let has_prs_limit = document.has_key(PRS_LIMIT);
                 document.value.policy.apply_defaults(has_prs_limit);
-                let mut problems = check::check_policy(&document.value.policy, ProbeConfig::default().interval);
+                problems.extend(check::check_policy(&document.value.policy, ProbeConfig::default().interval));
                 problems.extend(check::added::class_keys(&document.value.policy, &class_keys));
                 if !problems.is_empty() {
                     return Err(document.refuse(problems));

@@ -138,7 +138,9 @@ impl ConfigSource {
         let table = text.parse::<Table>().ok();
         // A gateway's file without `[node]` needs no more keys than its flags do.
         let is_bare = |table: &Table| table.contains_key("gateway") && !table.contains_key("node");
-        let needs_defaults = self.file.is_none() || table.as_ref().is_some_and(is_bare);
+        // Neither does a file that only adds classes to what the flags say.
+        let has_only_policy = |table: &Table| has_overrides && table.keys().all(|key| key == "policy");
+        let needs_defaults = self.file.is_none() || table.as_ref().is_some_and(|it| is_bare(it) || has_only_policy(it));
         let table = if has_overrides || needs_defaults { table } else { None };
         let Some(mut table) = table else {
             // Parse the original text, so that errors keep their line numbers.

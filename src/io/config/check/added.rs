@@ -42,9 +42,11 @@ pub(in crate::io::config) fn class_keys(
     let mut checks = Checks::default();
     for (index, class) in policy.workloads.iter().enumerate() {
         let keys = set.get(&class.name).copied().unwrap_or_default();
-        for (key, value, min) in
-            [("transfer_sla", keys.transfer_sla, SECOND / 1_000), ("wait", keys.wait, Duration::ZERO)]
-        {
+        for (key, value, min) in [
+            ("transfer_sla", keys.transfer_sla, SECOND / 1_000),
+            ("jitter_limit", keys.jitter_limit, SECOND / 1_000),
+            ("wait", keys.wait, Duration::ZERO),
+        ] {
             if let Some(Span(duration)) = value {
                 checks.duration_between(&format!("policy.workloads[{index}].{key}"), duration, min, 24 * HOUR);
             }
