@@ -16,6 +16,7 @@ FIRST_TOKEN_FACTOR = 1.1
 TEST_BYTES_PCT_IN_FAULT = 15
 TEST_BYTES_PCT_HEALTHY = 2
 HIT_PCT = 0.5
+TAIL_FACTOR = 1.25
 # An allowance for the noise between two runs, in percentage points.
 SHUNNED_MARGIN = 2
 NAMED_S = 5
@@ -133,7 +134,9 @@ def _robust(row: Row) -> Iterator[Goal]:
 
 
 def _routing(row: Row, lines: list[Json]) -> Iterator[Goal]:
-    if row.has_hit_goal:
+    if row.scenario.control and (healthy_runs := Row.of(row.scenario.control, lines).seam):
+        yield Goal("tail", mean(row.seam, "p99_s"), TAIL_FACTOR * mean(healthy_runs, "p99_s"))
+    if row.has_hit_goal or row.scenario.control:
         yield Goal("hit", hit_pct(row.seam), HIT_PCT)
     elif UPLINK in row.scenario.faulty_parts and row.round_robin:
         yield Goal("p99", mean(row.seam, "p99_s"), mean(row.round_robin, "p99_s"))

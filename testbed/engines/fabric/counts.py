@@ -24,7 +24,7 @@ def checks(heat: Heat) -> Iterator[tuple[str, bool]]:
     if not heat.pairs:
         return
     interactive = heat.during("interactive")
-    hits = sum(any(pull.is_slow and pull.pair in heat.pairs for pull in it.pulls) for it in interactive)
+    hits = sum(any(heat.is_slow(pull) and pull.pair in heat.pairs for pull in it.pulls) for it in interactive)
     yield f"{hits} of {len(interactive)} interactive requests were hit, and {MAX_HITS} may be", hits <= MAX_HITS
     # A router may happen not to use one pair while it is faulty.
     if (named := heat.named_s()) is not None:

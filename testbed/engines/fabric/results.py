@@ -10,6 +10,8 @@ from lib import jsonl
 
 # A healthy pull takes 0.04 to 0.1 s when it is alone.
 HIT_S = 0.4
+# The faults whose stalls are shorter, with the least time of a stalled pull.
+BRIEF_HIT_S = {"stalls-250": 0.2}
 
 
 class Pull(NamedTuple):
@@ -17,10 +19,6 @@ class Pull(NamedTuple):
     at: float
     seconds: float
     ok: int
-
-    @property
-    def is_slow(self) -> bool:
-        return self.seconds > HIT_S
 
 
 class Request(NamedTuple):
@@ -38,10 +36,6 @@ class Request(NamedTuple):
         at, workload, tokens, first, last, error, is_unsplit, pulls = row
         pulls = [Pull(*it) for it in pulls]
         return cls(at, workload, tokens, first or math.inf, last or math.inf, error, is_unsplit, pulls)
-
-    @property
-    def is_hit(self) -> bool:
-        return any(pull.is_slow for pull in self.pulls)
 
 
 class Heat:
@@ -67,6 +61,12 @@ class Heat:
     def is_on_path(self, request: Request) -> bool:
         return any(pull.pair in self.pairs for pull in request.pulls)
 
+    def is_slow(self, pull: Pull) -> bool:
+        return pull.seconds > (BRIEF_HIT_S.get(self.fault, HIT_S) if pull.pair in self.pairs else HIT_S)
+
+    def hits(self) -> int:
+        return sum(any(map(self.is_slow, it.pulls)) for it in self.during("interactive"))
+
     def _strict_uses(self) -> list[float]:
         pulls = [pull for it in self.requests if it.workload != "batch" for pull in it.pulls]
         return sorted(pull.at for pull in pulls if pull.pair in self.pairs)
@@ -85,7 +85,8 @@ class Heat:
     def first_slow_pull_s(self) -> float | None:
         """The start of the first slow or hanging pull on an affected pair, be it a client's or Seam's own."""
         pulls = [pull for it in self.requests for pull in it.pulls] + [Pull(*it) for it in self.fields["other_pulls"]]
-        slow = [it for it in pulls if it.is_slow and it.pair in self.pairs and it.at + it.seconds > self._start_s()]
+        slow = [it for it in pulls if self.is_slow(it) and it.pair in self.pairs]
+        slow = [it for it in slow if it.at + it.seconds > self._start_s()]
         return min((max(it.at, self._start_s()) for it in slow if it.at < self.during_s), default=None)
 
     def _faulty_parts(self) -> set[str]:

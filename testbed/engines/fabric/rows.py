@@ -67,7 +67,7 @@ class Row:
         return sum(bool(it.error) for heat in self.heats for it in heat.requests)
 
     def hits(self) -> int:
-        return sum(it.is_hit for it in self.during("interactive"))
+        return sum(heat.hits() for heat in self.heats)
 
     def on_path(self, workload: str) -> float:
         """The share of a class that used an affected pair, in the second half of the fault."""
