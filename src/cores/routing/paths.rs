@@ -45,7 +45,7 @@ use remedies::Remedies;
 pub use remedies::{TestReason, TransferTest};
 pub(super) use scales::{MEMORY, RECENT_MS};
 use transfers::Transfers;
-pub(super) use transfers::{Connection, Context, Ending, Owner, PairRecord, Reported, Transfer};
+pub(super) use transfers::{Connection, Context, Ending, Owner, PairRecord, Reported, Resolution, Transfer};
 
 use crate::base::core::Mono;
 

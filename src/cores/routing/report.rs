@@ -13,6 +13,7 @@ mod path_findings;
 mod path_matrix;
 mod path_scores;
 mod record;
+mod resolution;
 mod span;
 mod split_watch;
 mod timing;
