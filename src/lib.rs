@@ -63,7 +63,9 @@ pub mod unstable {
     #[cfg(feature = "agent")]
     pub use crate::compat::log_filter::with_moved_modules;
     pub use crate::cores::console::engines::gateway_overview;
+    pub use crate::cores::console::found::TimedFound;
     pub use crate::cores::console::unknown::{AssumedGbps, known_kv_bytes};
+    pub use crate::cores::console::why::Explanation;
     #[cfg(feature = "agent")]
     pub use crate::engines::mock;
     #[cfg(feature = "agent")]
@@ -85,6 +87,13 @@ pub mod unstable {
     pub mod demo {
         pub use crate::tools::demo::noise::Noise;
         pub use crate::tools::demo::run::{Audience, start, summary};
+    }
+
+    #[cfg(feature = "agent")]
+    pub mod dynamo {
+        pub use crate::io::trace::dynamo::{DynamoTrace, WorkerNames};
+        pub use crate::lab::replay::dynamo::*;
+        pub use crate::lab::timeline::gather::dynamo::feed_timeline;
     }
 
     pub mod engines {
@@ -114,7 +123,7 @@ pub mod unstable {
     }
 
     pub mod pairs {
-        pub use crate::cores::console::pairs::{EnginePair, PairFault, Pairs};
+        pub use crate::cores::console::pairs::{EnginePair, PairFault, Pairs, TransferTimes};
     }
 
     pub mod traffic {

@@ -39,11 +39,11 @@ pub(crate) async fn run(parts: Arc<Parts>, node: NodeName) {
         interval.tick().await;
         let drained = Drained::read(cores, &parts.console.orders);
         cores.metrics.set_drained(drained.names());
-        paths_and_pools(cores, &node, &drained, &mut refused_paths, &mut over_limit).await;
+        engines::update(&parts, &node, &drained, INTERVAL, &mut previous);
+        paths_and_pools(cores, &node, &drained, &previous.pairs.states, &mut refused_paths, &mut over_limit).await;
         leases(cores).await;
         mesh::update(cores, &mut totals).await;
         mesh::update_members(cores, &node, &drained).await;
-        engines::update(&parts, &node, &drained, INTERVAL, &mut previous);
         if let Some(gateway) = parts.gateway.get() {
             for (phase, requests) in gateway.requests_by_phase() {
                 cores.metrics.set("seam_gateway_requests", &[phase.as_str()], requests as f64);
@@ -73,6 +73,7 @@ async fn paths_and_pools(
     cores: &Cores,
     node: &NodeName,
     drained: &Drained,
+    pair_states: &[PathState],
     refused_paths: &mut u64,
     over_limit: &mut BTreeSet<String>,
 ) {
@@ -113,7 +114,7 @@ async fn paths_and_pools(
         cores.metrics.dropped_many("paths", refused - std::mem::replace(refused_paths, refused));
     }
     for &state in PathState::ALL {
-        let paths = lines.iter().filter(|line| line.state == state).count();
+        let paths = lines.iter().map(|line| &line.state).chain(pair_states).filter(|own| **own == state).count();
         cores.metrics.set("seam_paths", &[state.as_str()], paths as f64);
     }
     excluded(cores, &lines, share, over_limit);

@@ -14,7 +14,7 @@ use crate::agent::gateway::{GatewayHandle, Log};
 use crate::agent::kv_network::state::KvNetwork;
 use crate::agent::store::Store;
 use crate::agent::traffic::state::TrafficState;
-use crate::cores::console::found::Found;
+use crate::cores::console::found::TimedFound;
 use crate::cores::nics::Nic;
 use crate::io::metrics::Metrics;
 
@@ -61,9 +61,9 @@ impl Parts {
     }
 
     /// Finds this node's request records and decisions, by client request ID or attempt ID.
-    pub(crate) fn find_requests(&self, names: &[String]) -> Found {
+    pub(crate) fn find_requests(&self, names: &[String]) -> TimedFound {
         let requests = self.gateway_log.find(names);
         let decisions = self.store.named(names);
-        Found { requests, decisions, not_asked: Vec::new() }
+        TimedFound { requests, decisions, not_asked: Vec::new() }
     }
 }

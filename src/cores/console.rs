@@ -25,11 +25,11 @@ mod paths;
 mod refusals;
 mod registry;
 mod report;
-mod series;
+pub(crate) mod series;
 mod text;
 pub(crate) mod traffic;
 pub(crate) mod unknown;
-mod why;
+pub(crate) mod why;
 
 pub(crate) use evidence::Evidence;
 pub use findings::{Finding, Level};

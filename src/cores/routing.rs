@@ -24,6 +24,8 @@ mod paths;
 mod placement;
 mod queue;
 mod recent;
+#[cfg(feature = "agent")]
+pub(crate) mod recorded;
 mod report;
 mod request;
 mod response;
@@ -49,10 +51,11 @@ pub(crate) use placement::OfferedEndpoint;
 pub use placement::{LeaseTerms, PlacementQuery, Weights};
 pub use queue::WaitReason;
 pub use report::{
-    Attempt, Decision, Diagnosis, DownReason, EngineView, NotSplit, PairView, PathChoice, PathFinding, Phase, RankView,
-    RequestRecord, ServingMode, Span, Stage, StageKind, TimedRequest, engine_path, explain,
+    Attempt, Decision, Diagnosis, DownReason, EndpointFault, EngineView, KnownFaults, NotSplit, PairView, PathChoice,
+    PathFinding, Phase, RankView, RequestRecord, ServingMode, Span, Stage, StageKind, StageTimes, TimedRequest,
+    engine_path, explain,
 };
-pub(crate) use report::{Avoidance, CacheView, Coverage, MatrixCell, Topic, summarize};
+pub(crate) use report::{Avoidance, CacheView, Coverage, MatrixCell, Topic, is_id_of, loggable_id};
 pub use request::{
     Additions, BadBody, Class, Extras, Leg, Lookup, Pieces, QueueTerms, RejectReason, Rejection, Request,
     RequestProfile, ResumePlan, Route, Unsplittable,

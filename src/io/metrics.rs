@@ -27,6 +27,7 @@ use crate::base::model::{
     WorkloadName,
 };
 use crate::cores::health::Discard;
+use crate::cores::policy::record::DecisionRecord;
 use crate::cores::routing::PairView;
 use family::{Durations, Family, Grid};
 use gauges::Gauges;
@@ -152,6 +153,15 @@ impl Metrics {
             return Arc::clone(&self.other);
         }
         Arc::clone(workloads.entry(name.clone()).or_insert_with(|| WorkloadMetrics::new(&self.registry, name.as_str())))
+    }
+
+    /// Counts a decision of an agent or of a gateway, and the candidates that it has rejected.
+    pub(crate) fn count_decision(&self, record: &DecisionRecord) {
+        let workload = self.workload(&record.workload.name);
+        workload.decided(record.outcome);
+        for candidate in record.candidates.iter().filter(|candidate| !candidate.admissible) {
+            workload.rejected(candidate.code);
+        }
     }
 
     /// Counts a path state transition.

@@ -6,6 +6,8 @@
 //! turns that are not due yet.
 
 mod builtin;
+pub(crate) mod cell;
+pub(crate) mod dynamo;
 pub(crate) mod fields;
 mod lines;
 mod mix;

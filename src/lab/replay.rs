@@ -24,6 +24,7 @@ mod choices;
 mod class_changes;
 mod columns;
 pub(crate) mod costs;
+pub(crate) mod dynamo;
 pub mod journal;
 mod judge;
 mod known;

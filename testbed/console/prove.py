@@ -70,6 +70,7 @@ def finds_what_is_wrong(page: Page) -> None:
 def shows_the_traffic(page: Page) -> None:
     for title, value in (("Time to first token", r"p50 \d.*p99 \d"), ("Time per token", r"p50 \d"), ("Cache hits", r"\d %")):
         expect(page.locator("figcaption", has_text=title)).to_contain_text(re.compile(value))
+    expect(page.locator("#class-stages")).to_contain_text(re.compile(r"mean first token.*prefill.*transfer.*interactive"))
     expect(page.locator("figure").first.locator(".mark.critical").first).to_be_attached()
     expect(page.locator("#engines p", has_text=DEAD)).to_contain_text("dead")
     expect(page.locator("#basis")).to_contain_text(re.compile("Evidence: .*GFS.*Action: drain it"))
@@ -85,14 +86,14 @@ def explains_a_slow_request(incident: Incident, page: Page) -> None:
     expect(dialog).to_contain_text(re.compile(r"mostly .*prefill on prefill-.*transfer on decode-.*decode on decode-.*lowest cost"))
     dialog.screenshot(path=SHOTS / "waterfall.png")
     dialog.get_by_role("button", name="Explain in full").click()
-    expect(page.locator("#why")).to_contain_text(f"request {MARKUP} at gateway gateway")
+    expect(page.locator("#why")).to_contain_text(f"Request {MARKUP} went to prefill-")
     page.reload()
 
 
 def follows_a_request(page: Page) -> None:
     page.get_by_label("Request or decision id").fill(MARKUP)
     page.keyboard.press("Enter")
-    expect(page.locator("#why")).to_contain_text(f"request {MARKUP} at gateway gateway")
+    expect(page.locator("#why")).to_contain_text(f"Request {MARKUP} went to prefill-")
     expect(page.locator("#explained")).to_contain_text("candidates:")
     page.get_by_text("Recent decisions").click()
     page.locator("#decisions button").first.click()
@@ -236,7 +237,7 @@ def seamctl_agrees(incident: Incident) -> None:
 
     says(rf"^{VERDICT.pattern}\n  Evidence: .*\n  Action: .*\n  Next: seamctl drain {SLOW}", "status", "--all")
     says(rf">{SLOW}/r0/mock +degraded\w+ +\d\d:\d\d +{SLOW}", "paths", "--all")
-    says(r"^request .* prefill on prefill-\d; .* was chosen", "why", MARKUP)
+    says(r"^Request .* went to prefill-\d and decode-", "why", MARKUP)
     says(r"interactive", "decisions", "--all")
     says(r"every host only advises until", "mode", "advise", "--all", "--for", "30m")
     says(r"every host decides as configured", "mode", "normal", "--all")

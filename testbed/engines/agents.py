@@ -68,7 +68,7 @@ class Gateway:
         return view
 
     def explain(self, request_id: str) -> str:
-        return self.seamctl("explain", request_id)
+        return self.seamctl("explain", request_id, "--verbose")
 
     def attempts(self, request_id: str) -> Any:
         [record] = json.loads(self.seamctl("explain", request_id, "--json"))["requests"]

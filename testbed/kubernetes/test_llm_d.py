@@ -134,7 +134,7 @@ class Guide:
         request = uuid.uuid4().hex
         with closing(connect(self.gateway.ip)) as connection:
             complete(connection, 4, {"x-request-id": request}, prompt)
-        explanation = self.namespace.kubectl("exec", self.gateway.name, "--", "seamctl", "explain", request)
+        explanation = self.namespace.kubectl("exec", self.gateway.name, "--", "seamctl", "explain", "-v", request)
         (cached,) = re.findall(r"decode on .*? (\d+) of \d+ cached", " ".join(explanation.split()))
         return int(cached)
 

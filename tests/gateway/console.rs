@@ -72,8 +72,8 @@ async fn any_member_reports_findings_changes_and_routing_explanations() {
     let id = "<b>a/b</b> & c";
     assert_eq!(g0.ask_with(&[("x-request-id", id)], &plain(1)).await.status, 200);
     let why: Why = d1.documented(&format!("/v1/mesh/why?id={}", seam::client::segment(id)), "Why").await;
-    assert!(why.line.starts_with(&format!("request {id} at gateway g0: split")), "{}", why.line);
-    assert!(why.line.contains("prefill on p0; d0 was chosen") && why.text.contains("2 candidates"), "{why:?}");
+    assert!(why.line.starts_with(&format!("Request {id} went to p0 and d0, and had")), "{}", why.line);
+    assert!(why.text.contains("prefill on p0, decode on d0") && why.text.contains("2 candidates"), "{why:?}");
     assert_eq!(d1.client.get::<Why>("/v1/mesh/why?id=none").await.unwrap_err().status(), Some(404));
 
     let Decisions { decisions, .. } = d1.documented("/v1/mesh/decisions?class=interactive", "MeshDecisions").await;

@@ -1,5 +1,6 @@
 //! A gateway's journal, read with `seamctl`: replay, other rules, the exported trace, and what it must not hold.
 
+mod agreement;
 mod incident;
 
 use std::collections::BTreeSet;

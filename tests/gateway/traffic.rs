@@ -1,14 +1,15 @@
 //! The gateways' traffic as the console gets it: figures by model, and each request's stages.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use seam::unstable::routing::EngineRole::Both;
+use seam::unstable::routing::EngineRole::{Both, Decode, Prefill};
 use seam::unstable::routing::TimedRequest;
 use seam::unstable::traffic::MeshTraffic;
 use serde_json::json;
 
 use crate::direct::aggregated;
-use crate::engines::{Engine, Options};
+use crate::engines::{Engine, Options, options};
 use crate::mesh::{Host, Mesh, PLAIN, end, plain, with};
 use crate::streams::{OUTPUT_TOKENS, Stream};
 use crate::support::common::until;
@@ -30,6 +31,30 @@ fn stages(request: &TimedRequest) -> Vec<&str> {
     request.stages.iter().map(|stage| stage.kind.as_str()).filter(|kind| *kind != "queue").collect()
 }
 
+#[track_caller]
+fn assert_stages_add_up(request: &TimedRequest) {
+    let stages: BTreeMap<String, f64> = serde_json::from_value(json!(request.stage_ms)).unwrap();
+    assert!((stages.values().sum::<f64>() - request.first_byte_ms.unwrap()).abs() < 0.1, "{request:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failed_attempt_is_a_stage_of_the_first_token() {
+    let [p0, d0, d1] = [(); 3].map(|()| Engine::start(options()).unwrap());
+    let gateway = Host::direct(&[(&p0, Prefill), (&d0, Decode), (&d1, Decode)], &["gateway.local=false"]).await;
+    d0.set_faults(|faults| faults.error_status = Some(500));
+    let mut sent = 0;
+    until("a request has been retried", async || {
+        sent += 1;
+        assert_eq!(gateway.ask(PLAIN, &with(plain(sent), &json!({"stream": true}))).await.status, 200);
+        let request = traffic(&gateway, "sort=newest", sent.min(20)).await.requests.remove(0);
+        assert_stages_add_up(&request);
+        assert_eq!(request.stage_ms.retry.is_some(), request.tries.len() > 1, "{request:?}");
+        request.tries.len() > 1
+    })
+    .await;
+    gateway.ends().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn any_member_shows_the_requests_of_all_gateways_with_their_stages() {
     let mut mesh = Mesh::new();
@@ -44,6 +69,16 @@ async fn any_member_shows_the_requests_of_all_gateways_with_their_stages() {
     assert_eq!((stages(plain_one), plain_one.output_tokens), (vec!["prefill", "transfer_and_decode"], 6));
     assert!(streamed.per_token_ms.is_some() && plain_one.per_token_ms.is_none());
     assert_eq!(streamed.stages.last().unwrap().attempt, streamed.tries.last().unwrap().name);
+    for request in &all.requests {
+        assert_stages_add_up(request);
+    }
+    assert!(streamed.stage_ms.transfer.is_some() && plain_one.stage_ms.first_step.is_none(), "{all:?}");
+    let means = &all.stage_ms_by_class[&streamed.workload];
+    assert!((means["prefill"] - streamed.stage_ms.prefill.unwrap()).abs() < 0.02, "only the stream counts: {all:?}");
+    g0.shows("seam_gateway_stage_seconds_count{workload=\"interactive\",stage=\"transfer\"} 1").await;
+    let without_streams = g1.client.text("/metrics").await.unwrap();
+    let mut first_tokens = without_streams.lines().filter(|line| line.contains("first_token_seconds_count"));
+    assert!(first_tokens.all(|line| line.ends_with(" 0")), "{without_streams}");
     assert_eq!((all.gateways.len(), all.engines.len(), all.step_ms), (2, 2, 5_000));
     assert!(all.models["tiny"].requests_per_s > 0.0 && all.models["tiny"].first_token_p99_ms.is_some());
     assert!(traffic(&p0, "model=other", 0).await.points.iter().all(|(_, figures)| figures.requests_per_s == 0.0));

@@ -136,7 +136,7 @@ async fn seamctl(url: &str, args: &[&str]) -> (i32, String, String) {
 async fn tables_fit_a_hundred_columns_and_say_what_to_look_at_next() {
     let url = agent().await;
     let mut all = String::new();
-    let cases: [&[&str]; 9] = [
+    let cases: [&[&str]; 10] = [
         &["status"],
         &["members"],
         &["paths"],
@@ -146,6 +146,7 @@ async fn tables_fit_a_hundred_columns_and_say_what_to_look_at_next() {
         &["undrain"],
         &["decisions", "--limit", "5", "--class", "interactive", "--outcome", "admitted"],
         &["explain", "what-if.0.7"],
+        &["explain", "what-if.0.7", "--verbose"],
     ];
     for args in cases {
         let (status, out, err) = seamctl(&url, args).await;

@@ -3,6 +3,7 @@
 
 mod command;
 mod document;
+mod dynamo;
 mod output;
 mod published;
 mod reading;

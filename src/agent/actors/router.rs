@@ -216,12 +216,12 @@ impl RouterHandle {
         report
     }
 
-    /// Adds the length of a request's response to the journal, if there is one.
-    pub(crate) fn record_response(&self, request: u64, output_tokens: u64) {
+    /// Adds the length and the ids of a request's response to the journal, if there is one.
+    pub(crate) fn record_response(&self, request: u64, output_tokens: u64, ids: Vec<String>) {
         if self.key.get().is_some()
             && let Some(recorder) = &mut self.lock().recorder
         {
-            recorder.record(RoutingEntry::Response { request, output_tokens }, self.clock.now().mono);
+            recorder.record(RoutingEntry::Response { request, output_tokens, ids }, self.clock.now().mono);
         }
     }
 

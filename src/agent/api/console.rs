@@ -19,6 +19,7 @@ use crate::agent::service::orders::OrderOutcome;
 use crate::base::model::{NodeName, WorkloadName};
 use crate::cores::console::pairs::Pairs;
 use crate::cores::console::traffic::{MAX_MINUTES, MeshTraffic, Sort, TrafficQuery};
+use crate::cores::console::why::Explanation;
 use crate::cores::console::{Decisions, Paths, Why};
 
 type Api = State<Arc<ApiState>>;
@@ -110,8 +111,8 @@ struct WhyQuery {
 
 pub(super) async fn why(State(api): Api, uri: Uri) -> Result<Json<Why>, Refusal> {
     let WhyQuery { id } = query(&uri)?;
-    let found = api.service.request(id.trim()).await?;
-    Why::of(id.trim(), &found).map(Json).map_err(Refusal::not_found)
+    let found = api.service.timed_request(id.trim()).await?;
+    Explanation::of(id.trim(), &found).map(|it| Json(it.into_why())).map_err(Refusal::not_found)
 }
 
 pub(super) async fn order(State(api): Api, request: Request) -> Result<Json<OrderOutcome>, Refusal> {

@@ -25,12 +25,8 @@ impl PolicyEffects {
 
     fn record_decision(&self, record: &Arc<DecisionRecord>) {
         self.executor.cores.metrics.decision_took(self.step_duration);
-        let workload = self.executor.cores.metrics.workload(&record.workload.name);
-        workload.decided(record.outcome);
+        self.executor.cores.metrics.count_decision(record);
         self.executor.cores.metrics.decided(record.outcome);
-        for candidate in record.candidates.iter().filter(|candidate| !candidate.admissible) {
-            workload.rejected(candidate.code);
-        }
         if let Some(journal) = self.executor.cores.journal.get() {
             journal.decided(record);
         }

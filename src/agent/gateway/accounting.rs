@@ -1,5 +1,6 @@
 //! What is reported about a request: its record, its metrics, its span and its log line.
 
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
@@ -14,10 +15,11 @@ use super::state::Gateway;
 use super::{log, traces};
 use crate::cores::console::traffic::Counts;
 use crate::cores::routing::{
-    Attempt, Cause, RequestProfile, RequestRecord, ServingMode, Span, Stage, StageKind, TimedRequest, Trace,
-    Unsplittable,
+    Attempt, Cause, RequestProfile, RequestRecord, ServingMode, Span, Stage, StageKind, StageTimes, TimedRequest,
+    Trace, Unsplittable,
 };
 use crate::engines::aborts::ABORTED;
+use crate::engines::connector::Connector;
 
 /// The tracing target of the gateway's per-request log line.
 pub const REQUEST_LOG: &str = "seam::agent::serve::gateway::account";
@@ -96,6 +98,10 @@ pub(super) struct Accounting {
     gateway: Arc<Gateway>,
     entry: log::Entry,
     arrived: Instant,
+    /// The time at which the gateway had read and parsed the request.
+    pub(super) received: Instant,
+    /// The id that the gateway has made for a client that sent none, until a request to the router has it as its name.
+    generated_id: Option<String>,
     /// Set for one part of a request that is served in parts. A part adds its attempts, and is not counted itself.
     choice: Option<usize>,
     /// Set for the continuation of a stream. Like a part, it only adds its attempts.
@@ -117,6 +123,7 @@ impl Accounting {
         caller: &Caller,
         (demand, is_known_model): (&RequestProfile, bool),
         span: Option<Span>,
+        received: Instant,
     ) -> Self {
         let entry = gateway.log.add(RequestRecord {
             request_id: id.to_owned(),
@@ -135,11 +142,14 @@ impl Accounting {
             total_ms: None,
             tries: Vec::new(),
         });
+        log::lock(&entry).is_streamed = demand.is_streamed;
         let arrived = gateway.cores.clock.instant(caller.arrived.mono);
         Self {
             gateway: gateway.clone(),
             entry,
             arrived,
+            received,
+            generated_id: if caller.id.is_none() { Some(id.to_owned()) } else { None },
             choice: None,
             is_continuation: false,
             is_streamed: demand.is_streamed,
@@ -150,8 +160,25 @@ impl Accounting {
         }
     }
 
-    pub(super) fn for_choice(&self, index: usize) -> Self {
-        self.subordinate(Some(index), false)
+    pub(super) fn for_choice(&mut self, index: usize) -> Self {
+        let mut part = self.subordinate(Some(index), false);
+        part.generated_id = self.generated_id.take();
+        part
+    }
+
+    /// The id in the response, if the gateway has made it. One request has it as its name, so that journals have it too.
+    pub(super) fn take_generated_id(&mut self) -> Option<String> {
+        self.generated_id.take()
+    }
+
+    /// The client's id, unless it equals the form that the request's name has of it.
+    pub(super) fn client_id_unless(&self, logged: &str) -> Option<String> {
+        let record = self.record();
+        if record.request_id == logged { None } else { Some(record.request_id.clone()) }
+    }
+
+    pub(super) fn set_response_id(&self, id: &str) {
+        self.record().response_id.get_or_insert_with(|| id.to_owned());
     }
 
     pub(super) fn for_continuation(&self) -> Self {
@@ -177,10 +204,34 @@ impl Accounting {
         self.is_streamed
     }
 
-    /// Records a stage that ends now.
-    pub(super) fn add_stage(&self, kind: StageKind, attempt: &str, began: Instant) {
-        let start_ms = millis(began - self.arrived);
-        let end_ms = millis(self.arrived.elapsed());
+    /// Records the stages of an attempt, unless the client's response has begun. The last attempt to report before that
+    /// is the one that the client has waited for. Call this before its [`add_trace`](Self::add_trace).
+    pub(super) fn set_stage_times(&self, times: StageTimes, attempt: &str, connector: Option<Connector>) {
+        let mut record = self.record();
+        if record.first_byte_ms.is_none() && record.ended.is_none() {
+            record.stage_ms = times;
+            record.connector = connector;
+            attempt.clone_into(&mut record.timed_attempt);
+        }
+    }
+
+    /// Takes the time that a decode engine gives for the KV transfer of this attempt, in milliseconds.
+    pub(super) fn set_transfer_time(&self, attempt: &str, ms: f64) {
+        let mut record = self.record();
+        if record.timed_attempt == attempt {
+            record.stage_ms.split_decode_leg(ms);
+        }
+    }
+
+    /// Makes the stages add up to the time since the request's arrival.
+    fn complete_stages(&self, times: &mut StageTimes, elapsed: Duration) {
+        times.receive = Some((self.received - self.arrived).as_secs_f64() * 1e3);
+        times.extend_to(elapsed.as_secs_f64() * 1e3);
+    }
+
+    pub(super) fn add_stage(&self, kind: StageKind, attempt: &str, time: Range<Instant>) {
+        let start_ms = millis(time.start - self.arrived);
+        let end_ms = millis(time.end - self.arrived);
         let stages = &mut self.record().stages;
         if stages.len() < MAX_STAGES {
             stages.push(Stage { kind, attempt: attempt.to_owned(), start_ms, end_ms });
@@ -222,12 +273,19 @@ impl Accounting {
         let gaps = request.output_tokens.saturating_sub(1);
         let has_token_time = self.is_streamed && !self.has_choices && gaps > 0;
         request.per_token_ms = if has_token_time { decode_ms.map(|ms| ms / gaps as f64) } else { None };
+        let has_first_token = self.is_streamed && (200..300).contains(&request.status);
+        if has_first_token {
+            self.gateway.cores.metrics.gateway_stages(&request.workload, &request.stage_ms);
+        }
         let usage @ [prompt_tokens, cached_tokens, _] = usage(request).unwrap_or_default();
         self.count_traffic(|counts| {
             counts.requests += 1;
             counts.errors += u64::from(request.is_failed);
             counts.prompt_tokens += prompt_tokens;
             counts.cached_tokens += cached_tokens;
+            if has_first_token {
+                counts.record_stages(&request.workload, &request.stage_ms);
+            }
             request.per_token_ms.into_iter().for_each(|ms| counts.per_token.record(ms));
         });
         if usage != [0; 3] {
@@ -248,6 +306,8 @@ impl Accounting {
             gateway,
             entry,
             arrived: self.arrived,
+            received: self.received,
+            generated_id: None,
             choice,
             is_continuation,
             is_streamed: self.is_streamed,
@@ -258,8 +318,11 @@ impl Accounting {
         }
     }
 
-    pub(super) fn add_trace(&self, Trace { mode, not_split, attempts, .. }: Trace) {
+    pub(super) fn add_trace(&self, Trace { mode, not_split, attempts, faults, .. }: Trace) {
         let mut record = self.record();
+        if attempts.last().is_some_and(|last| last.name == record.timed_attempt) {
+            record.faults = faults;
+        }
         if record.way != Some(ServingMode::Split) && !self.is_continuation {
             (record.way, record.why) = ((!attempts.is_empty()).then_some(mode).or(record.way), not_split);
         }
@@ -286,14 +349,17 @@ impl Accounting {
         let elapsed = self.arrived.elapsed();
         let mut record = self.record();
         (record.status, record.first_byte_ms) = (status.as_u16(), Some(millis(elapsed)));
+        self.complete_stages(&mut record.stage_ms, elapsed);
         let metrics = &self.gateway.cores.metrics;
         metrics.gateway_answered(&record.workload, record.status, record.way, record.why);
-        if status.is_success() {
+        // A response that is not streamed begins when it is complete, which says nothing about its first token.
+        let first_token = if status.is_success() && self.is_streamed { Some(elapsed) } else { None };
+        if first_token.is_some() {
             metrics.gateway_first_token(&record.workload, elapsed);
             self.count_traffic(|counts| counts.record_first_token(&record.workload, millis(elapsed)));
         }
         if let Some(model) = &self.model {
-            metrics.count_model_response(model, record.status, status.is_success().then_some(elapsed));
+            metrics.count_model_response(model, record.status, first_token);
         }
     }
 
@@ -305,6 +371,9 @@ impl Accounting {
         }
         let elapsed = self.arrived.elapsed();
         let metrics = &self.gateway.cores.metrics;
+        if record.first_byte_ms.is_none() {
+            self.complete_stages(&mut record.stage_ms, elapsed);
+        }
         metrics.gateway_took(&record.workload, elapsed);
         if ending.is_broken() {
             metrics.gateway_unfinished(&record.workload, "broken");
@@ -342,6 +411,15 @@ impl Accounting {
             cached_tokens = usage.map(|[_, cached, _]| cached),
             output_tokens = usage.map(|[.., output]| output),
             class = record.workload.as_str(),
+            receive_ms = record.stage_ms.receive,
+            queue_ms = record.stage_ms.queue,
+            retry_ms = record.stage_ms.retry,
+            prefill_ms = record.stage_ms.prefill,
+            transfer_ms = record.stage_ms.transfer,
+            first_step_ms = record.stage_ms.first_step,
+            decode_ms = record.stage_ms.decode,
+            transfer_and_decode_ms = record.stage_ms.transfer_and_decode,
+            prefill_and_decode_ms = record.stage_ms.prefill_and_decode,
             "request"
         );
     }

@@ -1,7 +1,6 @@
 //! Stores the router's choices of paths as decision records. They are built here, outside the router's lock.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::caller::Caller;
 use crate::agent::actors::handles::Cores;
@@ -16,25 +15,24 @@ pub(super) struct Decisions {
     store: Arc<Store>,
     node: NodeName,
     generation: Generation,
-    next: AtomicU64,
 }
 
 impl Decisions {
     pub(super) fn new(cores: Arc<Cores>, store: Arc<Store>, node: NodeName, generation: Generation) -> Self {
-        Self { cores, store, node, generation, next: AtomicU64::new(DecisionId::FIRST_OF_GATEWAY) }
+        Self { cores, store, node, generation }
     }
 
     /// Also links each attempt to its record, unless it has an agent's.
-    pub(super) fn record(&self, config: &AgentConfig, caller: &Caller, trace: &mut Trace) {
+    pub(super) fn record(&self, config: &AgentConfig, caller: &Caller, request: u64, trace: &mut Trace) {
         let Some((workload, _)) = &caller.definition else { return };
-        for choice in &trace.choices {
-            let input = self.next.fetch_add(1, Ordering::Relaxed);
-            let id = DecisionId { node: self.node.clone(), generation: self.generation, input };
+        for (index, choice) in trace.choices.iter().enumerate() {
+            let id = DecisionId::of_gateway(self.node.clone(), self.generation, request, index);
             if let Some(attempt) = trace.attempts.iter_mut().find(|it| it.name == choice.attempt) {
                 attempt.decision.get_or_insert_with(|| id.clone());
             }
             let record = choice.record(id, workload, &config.policy.thresholds);
             let record = Arc::new(DecisionRecord { traceparent: caller.traceparent(), ..record });
+            self.cores.metrics.count_decision(&record);
             if let Some(journal) = self.cores.journal.get() {
                 journal.decided(&record);
             }

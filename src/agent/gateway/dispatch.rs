@@ -128,7 +128,7 @@ impl<'a> Resource<'a> {
 
 /// The entry point for every HTTP request: authenticates the client, and dispatches by method and path.
 pub(super) async fn handle(gateway: Arc<Gateway>, mut request: Request) -> Result<Response, Infallible> {
-    let id = headers::request_id(request.headers()).unwrap_or_else(|| gateway.next_request().1);
+    let id = headers::request_id(request.headers()).unwrap_or_else(|| gateway.request_name(gateway.next_number()));
     let method = request.method().clone();
     let uri = request.uri().clone();
     let is_http1 = request.version() < Version::HTTP_2;

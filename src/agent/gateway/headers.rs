@@ -44,20 +44,11 @@ static SESSION: [HeaderName; 6] = [
 const MAX_TENANT_CHARS: usize = 64;
 /// A longer request id is ignored.
 const MAX_ID: usize = 1_024;
-/// The maximum length of a client's id inside an attempt id. With the node name and counters added, it fits the limit
-/// of 256 bytes.
-const MAX_LOGGED_ID: usize = 128;
 
 /// The client's id for a request.
 pub(super) fn request_id(headers: &HeaderMap) -> Option<String> {
     let id = headers.get(REQUEST_ID)?.to_str().ok()?.trim();
     (!id.is_empty() && id.len() <= MAX_ID).then(|| id.to_owned())
-}
-
-/// The client's request id, truncated, and with characters replaced that are special in logs, URLs or KV transfer ids.
-pub(super) fn loggable_request_id(headers: &HeaderMap) -> Option<String> {
-    let plain = |letter: char| if letter.is_ascii_alphanumeric() || "-_.:".contains(letter) { letter } else { '_' };
-    Some(request_id(headers)?.chars().take(MAX_LOGGED_ID).map(plain).collect())
 }
 
 /// The client's key for its session.

@@ -7,6 +7,7 @@ use axum::http::header::{ACCEPT_ENCODING, CONTENT_TYPE};
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
+use tokio::time::Instant;
 
 use super::accounting::{self, Accounting};
 use super::caller::{Caller, ReplacedKey};
@@ -20,7 +21,7 @@ use super::state::Gateway;
 use super::{body, broadcast, choices, forms, headers, llm_d, respond, traces};
 use crate::base::core::Mono;
 use crate::base::model::Workload;
-use crate::cores::routing::{Class, QueueTerms, Request, RequestProfile, Route};
+use crate::cores::routing::{Class, QueueTerms, Request, RequestProfile, Route, loggable_id};
 use crate::io::config::GatewayOptions;
 
 const WORKLOAD: &str = "x-seam-workload";
@@ -40,13 +41,14 @@ pub(super) async fn serve(
         Ok(accepted) => accepted,
         Err(error) => return accounting::refuse(&gateway, id, (route.path(), client.map(|it| it.label)), error),
     };
+    let received = Instant::now();
     if !gateway.handle.knows_drains() {
         Box::pin(await_drains(&gateway, caller.deadline)).await;
     }
     let span = traces::begin(&gateway, &mut caller.headers);
     request.demand.is_key_removed = caller.name.is_some();
     let is_known_model = gateway.cores.router.read_router(|router| router.fleet().prepare(&mut request.demand));
-    let mut accounting = Accounting::open(&gateway, id, &caller, (&request.demand, is_known_model), span);
+    let mut accounting = Accounting::open(&gateway, id, &caller, (&request.demand, is_known_model), span, received);
     if let Some(line) = caller.line.take_if(|line| broadcast::applies(&gateway, route, line)) {
         // A client that disconnects must not leave only some of the engines changed.
         let task = tokio::spawn(async move {
@@ -127,7 +129,7 @@ async fn accept(
     let names = ClientNames { of_key: name_in_file, in_records: label.as_deref() };
     let (workload, class) = class(gateway, &headers, names, &request.demand)?;
     let deadline = headers.get(DEADLINE).map(deadline_ms).transpose()?.map(|ms| arrived.mono.plus_ms(ms));
-    let id = headers::loggable_request_id(&headers);
+    let id = headers::request_id(&headers).as_deref().map(loggable_id);
     let limits = gateway.config.borrow().limits(&workload);
     let terms = queue_terms(gateway, &headers, &workload, class);
     Ok((

@@ -1,7 +1,7 @@
 //! What a gateway remembers for operators: the newest requests, the failures of the last minute, and the traffic of the
 //! last hour.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -9,9 +9,11 @@ use tokio::time::Instant;
 
 use crate::agent::clock::wall_ms;
 use crate::agent::settings::millis;
+use crate::base::model::NodeName;
 use crate::cores::console::failures::{Failures, LastFailure};
+use crate::cores::console::pairs::TransferTimes;
 use crate::cores::console::traffic::{Counts, GatewayTraffic, Series, TrafficQuery};
-use crate::cores::routing::{Attempt, Finding, Part, RequestRecord, TimedRequest};
+use crate::cores::routing::{Attempt, Finding, Part, RequestRecord, TimedRequest, is_id_of};
 use crate::io::metrics::Metrics;
 
 /// The maximum number of records kept. Each takes a few KB.
@@ -19,6 +21,8 @@ const MAX_REQUESTS: usize = 10_000;
 /// Failures count for this long.
 const WINDOW: Duration = Duration::from_secs(60);
 const BUCKET: Duration = Duration::from_secs(1);
+/// A transfer counts toward its pair's percentiles for this long.
+const TRANSFERS_WINDOW: Duration = Duration::from_secs(300);
 const MAX_ERROR_CHARS: usize = 300;
 
 /// One request, whose record grows until it is over.
@@ -43,16 +47,37 @@ impl Log {
         entry
     }
 
-    /// The requests with one of these request or attempt ids, newest first.
-    pub(crate) fn find(&self, names: &[String]) -> Vec<RequestRecord> {
+    /// The requests with one of these request, response or attempt ids, newest first.
+    pub(crate) fn find(&self, names: &[String]) -> Vec<TimedRequest> {
         let entries = self.newest_first();
         let records = entries.iter().filter_map(|entry| {
             let record = lock(entry);
-            let named =
-                names.contains(&record.request_id) || record.tries.iter().any(|attempt| names.contains(&attempt.name));
-            named.then(|| record.record.clone())
+            let is_its_id = |id: &String| {
+                record.request_id == *id
+                    || record.response_id.as_ref() == Some(id)
+                    || record.tries.iter().any(|attempt| is_id_of(id, &attempt.name))
+            };
+            if names.iter().any(is_its_id) { Some(record.clone()) } else { None }
         });
         records.take(100).collect()
+    }
+
+    /// The times of the recent KV transfers of each prefill and decode engine.
+    pub(crate) fn transfer_times(&self) -> BTreeMap<(NodeName, NodeName), TransferTimes> {
+        let since_ms = wall_ms().saturating_sub(millis(TRANSFERS_WINDOW));
+        let mut times = BTreeMap::<_, Vec<f64>>::new();
+        for entry in self.newest_first() {
+            let request = lock(&entry);
+            if request.ts >= since_ms
+                && (200..300).contains(&request.status)
+                && !request.has_transfer_in_prefill()
+                && let Some(ms) = request.stage_ms.transfer
+                && let Some(pair) = request.timed().and_then(|it| it.prefill.clone().zip(it.decode.clone()))
+            {
+                times.entry(pair).or_default().push(ms);
+            }
+        }
+        times.into_iter().filter_map(|(pair, times_ms)| Some((pair, TransferTimes::of(times_ms)?))).collect()
     }
 
     /// The ids of the requests that the endpoints of a finding have served since their last pass, newest first.

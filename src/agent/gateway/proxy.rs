@@ -5,6 +5,7 @@ mod copies;
 mod lingering;
 mod moves;
 mod sequential;
+mod stage_clock;
 mod stages;
 
 use std::sync::Arc;
@@ -30,10 +31,15 @@ use crate::base::model::RequestId;
 use crate::cores::policy::forecast::Forecast;
 use crate::cores::routing::{
     Cause, Failure, Input, Leg, NoPlacement, Output, Phase, Placement, PlacementQuery, RejectReason, Rejection,
-    Request, RequestProfile, Route, StageKind, Step, StepResult, Target, Usage, response_key,
+    Request, RequestProfile, Route, StageKind, Step, StepResult, Target, Usage, is_id_of, response_key,
 };
-use crate::engines::signals::PromptCounts;
+use crate::engines::connector::Connector;
+use crate::engines::signals::{PromptCounts, response_id};
 use crate::io::config::GatewayOptions;
+use stage_clock::StageClock;
+
+/// A longer id in a response is not kept.
+const MAX_RESPONSE_ID_BYTES: usize = 512;
 
 /// A request in flight. Dropping it at any point releases all that it holds.
 pub(super) struct Proxy {
@@ -47,6 +53,12 @@ pub(super) struct Proxy {
     phase: Option<Phase>,
     /// The current stage, and its start.
     stage: Option<(StageKind, Instant)>,
+    /// `None` once the stages have been reported.
+    clock: Option<StageClock>,
+    /// The KV connector of the current attempt, if that is split.
+    connector: Option<Connector>,
+    /// The ids by which the client knows the request, and which do not follow from its name. They go into the journal.
+    other_ids: Vec<String>,
     placement: Option<HeldPlacement>,
     kv: Option<HeldKv>,
     lease: Option<Arc<ActiveLease>>,
@@ -150,10 +162,11 @@ impl Proxy {
         gateway: Arc<Gateway>,
         caller: Arc<Caller>,
         demand: &RequestProfile,
-        accounting: Accounting,
+        mut accounting: Accounting,
         body_memory: Claim,
     ) -> (Box<Self>, String) {
-        let (id, mut name) = gateway.next_request();
+        let id = gateway.next_number();
+        let mut name = accounting.take_generated_id().unwrap_or_else(|| gateway.request_name(id));
         // Append the client's id after the unique part, so that no client can make its id a prefix of another request's
         // id: engines abort requests by prefix.
         name.extend(caller.id.iter().flat_map(|id| ["-", id]));
@@ -163,6 +176,9 @@ impl Proxy {
             id,
             caller,
             body_memory,
+            clock: Some(StageClock::new(accounting.received)),
+            connector: None,
+            other_ids: Vec::new(),
             accounting,
             phase: None,
             stage: None,
@@ -376,19 +392,37 @@ impl Proxy {
             self.gateway.cores.router.step(Input::Invalid(self.id));
         }
         self.begin_response();
-        if self.route == Route::Responses
-            && parts.status.is_success()
-            && let Some(key) = first.as_ref().and_then(Frame::data_ref).and_then(|start| response_key(start))
+        self.other_ids.extend(self.caller.id.as_deref().and_then(|logged| self.accounting.client_id_unless(logged)));
+        if parts.status.is_success()
+            && !self.route.is_auxiliary()
+            && let Some(start) = first.as_ref().and_then(Frame::data_ref)
         {
-            self.gateway.cores.router.step(Input::Stored(self.id, key));
+            self.record_response_id(start);
         }
         self.accounting.first_byte(parts.status);
     }
 
+    fn record_response_id(&mut self, start: &[u8]) {
+        let is_stored = self.route == Route::Responses;
+        if is_stored && let Some(key) = response_key(start) {
+            self.gateway.cores.router.step(Input::Stored(self.id, key));
+        }
+        let id = response_id(start).and_then(|id| str::from_utf8(id).ok());
+        if let Some(id) = id.filter(|id| id.len() <= MAX_RESPONSE_ID_BYTES && !is_id_of(id, &self.attempt)) {
+            self.accounting.set_response_id(id);
+            // The id of a stored response gives access to it, so it is not written to disk.
+            if !is_stored {
+                self.other_ids.push(id.to_owned());
+            }
+        }
+    }
+
     /// Reports that the response has begun, and frees what only an attempt needs.
     fn begin_response(&mut self) {
-        self.record_trace(self.gateway.cores.router.step(Input::FirstByte(self.id)));
+        let routed = self.gateway.cores.router.step(Input::FirstByte(self.id));
         self.set_stage(self.accounting.is_streamed().then_some(StageKind::Decode));
+        self.report_stages();
+        self.record_trace(routed);
         (self.kv, self.last_error) = (None, None);
         self.body_memory.release();
     }
@@ -473,9 +507,13 @@ impl Proxy {
         (self.placement, self.kv, self.lease) = (None, None, None);
         self.set_phase(None);
         self.set_stage(None);
+        self.report_stages();
+        if self.output_tokens > 0 || !self.other_ids.is_empty() {
+            let ids = std::mem::take(&mut self.other_ids);
+            self.gateway.cores.router.record_response(self.id, self.output_tokens, ids);
+        }
         if self.output_tokens > 0 {
             self.accounting.add_output_tokens(self.output_tokens);
-            self.gateway.cores.router.record_response(self.id, self.output_tokens);
             if self.has_waited {
                 self.gateway.cores.router.step(Input::Generated(self.id, self.output_tokens));
             }

@@ -19,7 +19,7 @@ use crate::agent::actors::handles::Cores;
 use crate::agent::engine::admin::EngineAdmin;
 use crate::agent::http::EngineClient;
 use crate::base::model::{NodeName, Workload, WorkloadName};
-use crate::cores::routing::{EngineId, RequestProfile, RequestRecord, ResumeMode, Span};
+use crate::cores::routing::{EngineId, RequestProfile, ResumeMode, Span, TimedRequest};
 use crate::io::config::{AgentConfig, GatewayConfig, GatewayOptions};
 
 /// A running gateway.
@@ -57,7 +57,7 @@ pub(super) struct Gateway {
     /// The KiB that are kept in order to resume streams.
     pub(super) transcript_memory: Arc<Pool>,
     pub(super) requests: AtomicU64,
-    pub(super) spans: mpsc::Sender<(Span, RequestRecord)>,
+    pub(super) spans: mpsc::Sender<(Span, TimedRequest)>,
     /// `None` in a gateway that serves clients.
     pub(super) probes: Option<Mutex<ProbeLog>>,
 }
@@ -67,10 +67,14 @@ pub(super) struct Gateway {
 pub(super) struct FromEngine;
 
 impl Gateway {
-    /// Allocates a request id that is unique in this gateway, and a request name that is unique across all gateways.
-    pub(super) fn next_request(&self) -> (u64, String) {
-        let number = self.requests.fetch_add(1, Ordering::Relaxed);
-        (number, [self.name_prefix.as_str(), &number.to_string()].concat())
+    /// Allocates a number that is unique in this gateway.
+    pub(super) fn next_number(&self) -> u64 {
+        self.requests.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// The name of the request with this number, which is unique across all gateways.
+    pub(super) fn request_name(&self, number: u64) -> String {
+        [self.name_prefix.as_str(), &number.to_string()].concat()
     }
 
     pub(super) fn probe_log(&self) -> Option<MutexGuard<'_, ProbeLog>> {

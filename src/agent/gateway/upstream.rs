@@ -119,7 +119,7 @@ impl Upstream {
         if let Some(ms) = found.queue_ms
             && std::mem::take(&mut proxy.awaits_transfer_time)
         {
-            proxy.gateway.cores.router.step(Input::TransferTime(proxy.id, ms.into()));
+            proxy.record_transfer_time(ms);
         }
         if self.counts_output {
             proxy.output_tokens = output_tokens::count_after(proxy.output_tokens, data, found.output_tokens);

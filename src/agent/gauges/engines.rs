@@ -21,7 +21,7 @@ type Avoided = BTreeMap<(NodeName, u32), &'static str>;
 pub(super) struct Previous {
     avoided: Avoided,
     checks: super::checks::Logged,
-    pairs: super::pairs::Previous,
+    pub(super) pairs: super::pairs::Previous,
     forgotten: [u64; 6],
     waits: [u64; WaitReason::ALL.len()],
 }

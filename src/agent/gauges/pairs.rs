@@ -1,6 +1,7 @@
 //! The gauges and counters of the gateway's KV paths, and a log line and an event when one turns gray or recovers.
 
 use crate::agent::parts::Parts;
+use crate::base::model::PathState;
 use crate::cores::console::Kind;
 use crate::cores::routing::PathFinding;
 
@@ -9,6 +10,8 @@ use crate::cores::routing::PathFinding;
 pub(super) struct Previous {
     findings: Vec<PathFinding>,
     hedges: u64,
+    /// The state of each pair that no agent counts among its paths.
+    pub(super) states: Vec<PathState>,
 }
 
 pub(super) fn update(parts: &Parts, previous: &mut Previous) {
@@ -18,8 +21,9 @@ pub(super) fn update(parts: &Parts, previous: &mut Previous) {
         cores.router.read(|fleet, _| (fleet.pair_views(), fleet.path_findings(), fleet.paths.remedies.hedges.count));
     cores.metrics.gateway_hedged(hedges - std::mem::replace(&mut previous.hedges, hedges));
     // The prefill host's agent exports the others.
-    let without_agents = views.into_iter().filter(|view| view.hosts.is_none());
-    cores.metrics.pairs(without_agents.collect());
+    let without_agents = Vec::from_iter(views.into_iter().filter(|view| view.hosts.is_none()));
+    previous.states = without_agents.iter().map(|view| view.health.state).collect();
+    cores.metrics.pairs(without_agents);
 
     let scores = cores.router.read(|fleet, _| fleet.engine_scores()).into_iter();
     let series = scores.map(|(engine, host, gfs)| (vec![engine.to_string(), host.to_string()], gfs));

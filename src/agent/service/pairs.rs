@@ -41,6 +41,10 @@ impl ServiceInner {
     pub(super) async fn engine_paths(&self, from: Option<&NodeName>, to: Option<&NodeName>) -> Vec<PathDetail> {
         let Pairs { mut pairs, .. } = self.all_pairs(None).await;
         pairs.retain(|it| from.is_none_or(|from| *from == it.prefill) && to.is_none_or(|to| *to == it.decode));
+        // A query for one destination asks for the rules behind its state, which the agents' path has.
+        if to.is_some() {
+            pairs.retain(|it| !it.is_covered_by_agents());
+        }
         pairs.iter().filter_map(EnginePair::detail).collect()
     }
 
@@ -57,6 +61,10 @@ impl ServiceInner {
             };
             (Vec::from_iter(cells.into_iter().map(|cell| reporter.pair(fleet, cell))), omitted)
         });
+        let times = self.parts.gateway_log.transfer_times();
+        for pair in pairs.iter_mut().filter(|it| it.prefill_rank.or(it.decode_rank).is_none()) {
+            pair.transfers = times.get(&(pair.prefill.clone(), pair.decode.clone())).copied();
+        }
         let book = self.parts.console.orders.book();
         for (order, until) in book.holding(reporter.now.mono).filter(|(order, _)| order.action == Action::TakeOut) {
             let Some(ends) = order.host.clone().zip(order.to.clone()) else { continue };

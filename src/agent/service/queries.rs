@@ -25,7 +25,10 @@ impl Service {
         let mesh = inner.cores.mesh.get().ok_or(ServiceError::ShuttingDown)?;
         let config = inner.config.borrow().clone();
         let paths = self.rail_paths().await?;
-        let in_state = |state: PathState| paths.iter().filter(|path| path.health.state == state).count();
+        let pairs = inner.cores.router.read(|fleet, _| fleet.pair_views());
+        let of_pairs = pairs.iter().filter(|pair| pair.hosts.is_none()).map(|pair| pair.health.state);
+        let all = Vec::from_iter(paths.iter().map(|path| path.health.state).chain(of_pairs));
+        let in_state = |state: PathState| all.iter().filter(|own| **own == state).count();
         let states = PathState::ALL.iter().map(|&state| (state.as_str().to_owned(), count(in_state(state))));
         let leases = self.leases().await?;
         let members = mesh.members().await;
@@ -84,8 +87,18 @@ impl Service {
     /// # Errors
     /// The agent is overloaded or shutting down.
     pub async fn paths(&self) -> Result<Vec<PathLine>, ServiceError> {
+        let inner = self.inner()?;
         let mut paths = self.rail_paths().await?;
-        paths.extend(self.inner()?.own_pairs(None).pairs.iter().filter_map(EnginePair::line));
+        let mut pairs = inner.own_pairs(None).pairs;
+        pairs.retain(|it| !it.is_covered_by_agents());
+        if !pairs.is_empty() {
+            // The row of a rail must not repeat the fault of a pair that has its own.
+            let probed = inner.probed_health().await;
+            for line in &mut paths {
+                line.health = probed.get(&line.path).copied().unwrap_or(line.health);
+            }
+        }
+        paths.extend(pairs.iter().filter_map(EnginePair::line));
         Ok(paths)
     }
 

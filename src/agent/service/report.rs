@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{DecisionFilter, Service, ServiceError, ServiceInner, overloaded};
 use crate::agent::pair_reports;
 use crate::base::api::{EngineLine, OverrideLine};
-use crate::base::model::{NodeName, PathHealth, RailName, Reason};
+use crate::base::model::{NodeName, PathHealth, PathId, RailName, Reason};
 use crate::cores::console::failures::{Failures, WrongOutput};
 use crate::cores::console::{Cell, CellReading, Doubt, PathDetail, Refusal, Report, reading};
 use crate::cores::nics::Nic;
@@ -127,7 +127,21 @@ impl Service {
     pub(crate) async fn path_details(&self, to: Option<NodeName>) -> Result<Vec<PathDetail>, ServiceError> {
         let (inner, cores) = self.inner().map(|inner| (inner, &inner.cores))?;
         let mut paths = inner.path_details(to.clone()).await?;
-        let (Some(health), Some(_)) = (cores.health.get(), to) else { return Ok(paths) };
+        let Some(health) = cores.health.get() else { return Ok(paths) };
+        if to.is_none() {
+            // The list has the engines' pair in a row of its own, so this row must not repeat that pair's fault.
+            let probed = inner.probed_health().await;
+            for detail in &mut paths {
+                if let Some(own) = probed.get(&detail.path) {
+                    detail.health = *own;
+                    if !own.state.is_degraded() {
+                        detail.blame = None;
+                        detail.since_ms = None;
+                    }
+                }
+            }
+            return Ok(paths);
+        }
         let config = inner.config.borrow().clone();
         let newest =
             |class| inner.parts.store.find(&DecisionFilter { class: Some(class), limit: 1, ..Default::default() });
@@ -154,6 +168,17 @@ impl Service {
 impl ServiceInner {
     pub(super) fn reported_transfers(&self) -> BTreeMap<NodeName, PathHealth> {
         pair_reports::by_destination(&self.parts, &self.config.borrow())
+    }
+
+    /// What this host's own probes have measured on the paths whose transfers a gateway reports as gray.
+    pub(super) async fn probed_health(&self) -> BTreeMap<PathId, PathHealth> {
+        let reported = self.reported_transfers();
+        let Some(health) = self.cores.health.get() else { return BTreeMap::new() };
+        let read = health.read(move |core, _| {
+            let limited = core.paths().filter(|(path, _)| reported.contains_key(&path.destination));
+            limited.map(|(path, health)| (path.clone(), health)).collect()
+        });
+        read.await.ok().flatten().unwrap_or_default()
     }
 
     async fn path_details(&self, to: Option<NodeName>) -> Result<Vec<PathDetail>, ServiceError> {

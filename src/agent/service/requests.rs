@@ -1,9 +1,11 @@
 //! Looks up a request across the mesh: its gateway has the attempts, and each attempt's prefill host has the decision.
 
+use std::collections::BTreeSet;
+
 use super::{Service, ServiceError};
 use crate::agent::rpc::Rpc;
 use crate::agent::rpc::client::{RpcResult, call_all};
-use crate::cores::console::found::Found;
+use crate::cores::console::found::{Found, TimedFound};
 
 impl Service {
     /// Finds a request by its request id or by the name of one of its attempts. Queries every member; an unresponsive
@@ -12,8 +14,13 @@ impl Service {
     /// # Errors
     /// The agent is shutting down.
     pub async fn request(&self, name: &str) -> Result<Found, ServiceError> {
+        self.timed_request(name).await.map(TimedFound::into_released)
+    }
+
+    /// As [`request`](Self::request), with the stages. The id of a decision finds its request too.
+    pub(crate) async fn timed_request(&self, name: &str) -> Result<TimedFound, ServiceError> {
         let (inner, cores) = self.inner().map(|inner| (inner, &inner.cores))?;
-        let mut found = Found::default();
+        let mut found = TimedFound::default();
         let mut known: Vec<String> = Vec::new();
         let mut pending = vec![name.to_owned()];
         // Gateways return the attempt names, under which prefill hosts store the decisions.
@@ -27,10 +34,19 @@ impl Service {
                 }
             }
             known.append(&mut pending);
-            let attempts = found.requests.iter().flat_map(|request| &request.tries).map(|attempt| &attempt.name);
-            pending = attempts.filter(|name| !known.contains(name)).cloned().collect();
+            let attempts = found.requests.iter().flat_map(|request| &request.tries).map(|attempt| &*attempt.name);
+            let decided = found.decisions.iter().filter_map(|record| record.request_id.as_ref()).map(|id| id.as_str());
+            // Other callers of an agent may use one id for many decisions, which are no part of this one.
+            let decided = decided.filter(|id| has_attempt_number(id));
+            let names = BTreeSet::from_iter(attempts.chain(decided));
+            pending = names.into_iter().filter(|name| known.iter().all(|it| it != name)).map(str::to_owned).collect();
         }
         found.not_asked.sort();
         Ok(found)
     }
+}
+
+/// Whether an id has the form of a gateway's name for an attempt.
+fn has_attempt_number(id: &str) -> bool {
+    id.rsplit_once('.').is_some_and(|(_, number)| number.parse::<u32>().is_ok())
 }

@@ -239,6 +239,18 @@ pub struct PathId {
     pub backend: BackendKind,
 }
 
+impl PathId {
+    /// Whether the engines move the bytes. The backend is then `nixl` for every connector.
+    pub(crate) fn is_between_engines(&self) -> bool {
+        self.backend == BackendKind::Nixl && self.rail.is_of_engines()
+    }
+
+    /// The name of a path between engines, with their connector in place of the backend.
+    pub(crate) fn with_connector(&self, connector: &str) -> String {
+        format!("{}>{}/{}/{connector}", self.source, self.destination, self.rail)
+    }
+}
+
 impl fmt::Display for PathId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}>{}/{}/{}", self.source, self.destination, self.rail, self.backend)
@@ -343,6 +355,14 @@ impl DecisionId {
     /// A gateway numbers its decisions from here, far above those of the policy on the same host.
     pub(crate) const FIRST_OF_GATEWAY: u64 = 1_000_000_000_000;
 
+    /// The id of one of a request's decisions in a gateway. It follows from the request's number there, so a replay
+    /// gives the same id. A router keeps fewer than ten decisions for each request.
+    #[cfg_attr(not(feature = "agent"), allow(dead_code, reason = "only the agent runs a gateway"))]
+    pub(crate) fn of_gateway(node: NodeName, generation: Generation, request: u64, index: usize) -> Self {
+        let number = request.saturating_mul(10).saturating_add(index as u64);
+        Self { node, generation, input: Self::FIRST_OF_GATEWAY.saturating_add(number) }
+    }
+
     pub(crate) fn is_of_gateway(&self) -> bool {
         self.input >= Self::FIRST_OF_GATEWAY
     }
@@ -355,6 +375,10 @@ impl PoolName {
 }
 
 impl RailName {
+    fn is_of_engines(&self) -> bool {
+        self.as_str() == ENGINE_RAIL || self.as_str().starts_with("rank") && self.as_str().contains("-rank")
+    }
+
     /// The rail between two engines, or between these ranks of them.
     pub(crate) fn between_ranks(from: Option<u32>, to: Option<u32>) -> Self {
         match from.or(to) {

@@ -1,13 +1,13 @@
 //! `seamctl decisions`, `why`, `explain` and `route`: list, explain and request routing decisions.
 
 use clap::Args;
-use seam::api::{Found, RouteRequest, Status};
+use seam::api::{RouteRequest, Status};
 use seam::client::{Client, segment};
 use seam::config::parse_size;
-use seam::console::Why;
 use seam::model::{DecisionId, ModelName, NodeName, Outcome, RequestId, Role, WorkloadName};
 use seam::policy::explain::explain;
 use seam::policy::record::DecisionRecord;
+use seam::unstable::{Explanation, TimedFound};
 use serde_json::Value;
 
 use crate::exit::{Failure, print, print_json};
@@ -41,10 +41,20 @@ pub(crate) struct Decisions {
     json: bool,
 }
 
-/// The flags of `seamctl why` and `seamctl explain`.
+/// The flags of `seamctl explain`.
 #[derive(Args)]
 pub(crate) struct Explain {
-    /// A decision ID (NODE.GENERATION.NUMBER) or a request's x-request-id, from any host.
+    #[command(flatten)]
+    lookup: Lookup,
+    /// Also print every attempt and candidate, with the costs that were compared.
+    #[arg(long, short)]
+    verbose: bool,
+}
+
+/// The flags of `seamctl why`, which `seamctl explain` has too.
+#[derive(Args)]
+pub(crate) struct Lookup {
+    /// A response's x-request-id or the id in its body, or a decision ID (NODE.GENERATION.NUMBER), from any host.
     #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
     id: String,
     #[command(flatten)]
@@ -148,9 +158,10 @@ impl Decisions {
                 record.outcome.to_string(),
                 record.chosen.as_ref().map_or_else(|| "-".to_owned(), target),
                 record.candidates.len().to_string(),
+                or_dash(record.request_id.as_ref()),
             ]
         });
-        let text = unwrapped(["decision", "time (UTC)", "class", "outcome", "chosen", "out of"], rows);
+        let text = unwrapped(["decision", "time (UTC)", "class", "outcome", "chosen", "out of", "request"], rows);
         let example = records.first().map_or_else(|| "ID".to_owned(), |record| record.id.to_string());
         print(&format!("{text}\n{}. Next: seamctl explain {example}\n", count(records.len(), "decision")))
     }
@@ -193,48 +204,49 @@ impl Decisions {
     }
 }
 
-impl Explain {
+impl Lookup {
     pub(crate) async fn why(self) -> Result<(), Failure> {
         let client = self.agent.client()?;
         crate::mesh::why(&client, &self.id, self.json).await?;
         if self.json { Ok(()) } else { print(&crate::check::warning(&client, &self.id).await) }
     }
+}
 
+impl Explain {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let client = self.agent.client()?;
+        let Lookup { id, agent, json } = &self.lookup;
+        let client = agent.client()?;
+        let mut own_decision = None;
         let mut unknown_here = None;
-        if self.id.parse::<DecisionId>().is_ok() {
-            match client.get::<Value>(&format!("/v1/decisions/{}", segment(&self.id))).await {
-                Ok(record) => return self.show(record),
+        if id.parse::<DecisionId>().is_ok() {
+            match client.get::<Value>(&format!("/v1/decisions/{}", segment(id))).await {
+                Ok(record) if *json => return print_json(&record),
+                Ok(record) => own_decision = Some(serde_json::from_value(record).map_err(Failure::failed)?),
                 // Another agent may have made the decision.
                 Err(error) if error.status() == Some(404) => unknown_here = Some(error),
                 Err(error) => return Err(error.into()),
             }
         }
-        let found: Found = match client.get(&format!("/v1/requests/{}", segment(&self.id))).await {
-            Ok(found) => found,
+        let found = match (client.get::<TimedFound>(&format!("/v1/requests/{}", segment(id))).await, own_decision) {
+            (Ok(found), _) => found,
             // A 0.1 agent knows only its own decisions.
-            Err(error) => return Err(unknown_here.unwrap_or(error).into()),
+            (Err(_), Some(record)) => TimedFound { decisions: vec![record], ..TimedFound::default() },
+            (Err(error), None) => return Err(unknown_here.unwrap_or(error).into()),
         };
-        let why = Why::of(&self.id, &found).map_err(|unknown| Failure::failed(anyhow::anyhow!(unknown)))?;
-        if self.json {
-            return print_json(&found);
+        let Explanation { answer, details, .. } =
+            Explanation::of(id, &found).map_err(|unknown| Failure::failed(anyhow::anyhow!(unknown)))?;
+        if *json {
+            return print_json(&found.to_json().map_err(Failure::failed)?);
         }
-        let id = found.requests.first().map_or(&self.id, |request| &request.request_id);
-        let warning = crate::check::warning(&client, id).await;
-        print(&format!("{}{warning}Next: seamctl engines, seamctl paths\n", printable(&why.text)))
-    }
-
-    fn show(&self, record: Value) -> Result<(), Failure> {
-        if self.json {
-            return print_json(&record);
-        }
-        let record: DecisionRecord = serde_json::from_value(record).map_err(Failure::failed)?;
-        print(&format!(
-            "{}\nNext: seamctl paths, seamctl decisions --class {}\n",
-            explain(&record),
-            record.workload.name
-        ))
+        let warning = match found.requests.first() {
+            Some(request) => crate::check::warning(&client, &request.request_id).await,
+            None => String::new(),
+        };
+        let (text, next) = match self.verbose {
+            true => (format!("{answer}\n{details}"), "seamctl engines, seamctl paths"),
+            false => (answer, "--verbose shows every attempt and candidate; seamctl status shows the present faults"),
+        };
+        print(&format!("{}{warning}Next: {next}\n", printable(&text)))
     }
 }
 

@@ -95,9 +95,9 @@ enum Command {
     Paths(mesh::Scope),
     /// List recent routing decisions, newest first.
     Decisions(decisions::Decisions),
-    /// Explain in one line where a request went and why; queries every host.
-    Why(decisions::Explain),
-    /// Explain a request or decision in full: what was chosen, and why the other candidates were not.
+    /// Say in one sentence where a request went, and what took its time; queries every host.
+    Why(decisions::Lookup),
+    /// Explain where a request went, where its time went, and what was avoided and why.
     Explain(decisions::Explain),
     /// Ask an agent to choose a KV transfer path, as a gateway would.
     Route(decisions::Route),

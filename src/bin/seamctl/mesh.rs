@@ -172,6 +172,7 @@ pub(crate) async fn paths(flags: QueryFlags) -> Result<(), Failure> {
     let (paths, assumed) = tokio::join!(get(&client, "/v1/mesh/paths", flags.json), assumed);
     let Some(Paths { mut paths, not_asked }) = paths? else { return Ok(()) };
     let assumed = assumed.unwrap_or_default().assumed_gbps;
+    let pairs = pairs::EnginePairs::fetch(&client).await;
     paths.sort_by_key(|path| std::cmp::Reverse((path.health.state, path.overridden.is_some())));
     let rows = paths.iter().map(|detail| {
         let path = &detail.path;
@@ -193,7 +194,7 @@ pub(crate) async fn paths(flags: QueryFlags) -> Result<(), Failure> {
         });
         let overridden = detail.overridden.as_ref();
         [
-            path.to_string(),
+            pairs.name(path),
             format!("{state}{doubt}"),
             or_dash(detail.since_ms.map(clock)),
             or_dash(fault),
@@ -213,7 +214,7 @@ pub(crate) async fn paths(flags: QueryFlags) -> Result<(), Failure> {
     });
     let text = unwrapped(["path", "state", "since", "fault at", "gfs", "p99", "loss", "bandwidth", "override"], rows);
     let found = count(paths.len(), "path");
-    let notes = pairs::notes(&client).await;
+    let notes = pairs.notes();
     print(&format!(
         "{text}\n{notes}{}{found}, the worst first; times in UTC. Next: seamctl status --all\n",
         unresponsive_note(&not_asked)
@@ -228,9 +229,16 @@ pub(crate) async fn decisions(client: &Client, query: &str, json: bool) -> Resul
     };
     let rows = decisions.iter().map(|one| {
         let time = or_dash(one.ts.map(crate::decisions::clock));
-        [one.id.to_string(), time, one.class.to_string(), one.outcome.to_string(), or_dash(one.chosen.as_ref())]
+        [
+            one.id.to_string(),
+            time,
+            one.class.to_string(),
+            one.outcome.to_string(),
+            or_dash(one.chosen.as_ref()),
+            or_dash(one.request_id.as_ref()),
+        ]
     });
-    let text = unwrapped(["decision", "time (UTC)", "class", "outcome", "chosen"], rows);
+    let text = unwrapped(["decision", "time (UTC)", "class", "outcome", "chosen", "request"], rows);
     let example = decisions.first().map_or_else(|| "ID".to_owned(), |one| one.id.to_string());
     print(&format!(
         "{text}\n{}{}. Next: seamctl why {example}\n",
@@ -242,7 +250,7 @@ pub(crate) async fn decisions(client: &Client, query: &str, json: bool) -> Resul
 pub(crate) async fn why(client: &Client, id: &str, json: bool) -> Result<(), Failure> {
     let path = format!("/v1/mesh/why?id={}", segment(id));
     let Some(Why { line, .. }) = get(client, &path, json).await? else { return Ok(()) };
-    print(&format!("{}\nNext: seamctl explain with the same id, for every attempt and candidate\n", printable(&line)))
+    print(&format!("{}\nNext: seamctl explain with the same id, for its stages and the reasons\n", printable(&line)))
 }
 
 /// Whether the error means that the agent's version lacks the route, rather than that the resource does not exist.

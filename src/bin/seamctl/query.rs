@@ -185,10 +185,11 @@ pub(crate) async fn paths(flags: QueryFlags) -> Result<(), Failure> {
     if paths.iter().all(|line| line.pool.is_none()) && crate::mesh::is_gateway_of_mesh(&client).await {
         return crate::mesh::paths(flags).await;
     }
+    let pairs = crate::mesh::pairs::EnginePairs::fetch(&client).await;
     let rows = paths.iter().map(|line| {
         let health = &line.health;
         [
-            line.path.to_string(),
+            pairs.name(&line.path),
             health.state.to_string(),
             format!("{:.3}", health.gfs),
             format!("{:.2}", health.p99_latency_ms),
@@ -200,7 +201,7 @@ pub(crate) async fn paths(flags: QueryFlags) -> Result<(), Failure> {
     });
     let text = unwrapped(["path", "state", "gfs", "p99", "jitter", "drop %", "samples", "age"], rows);
     let found = count(paths.len(), "path");
-    let notes = crate::mesh::pairs::notes(&client).await;
+    let notes = pairs.notes();
     print(&format!(
         "{text}\n{notes}{found}; p99 and jitter in milliseconds. Next: seamctl decisions, seamctl explain ID\n"
     ))

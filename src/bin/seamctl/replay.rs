@@ -2,6 +2,7 @@
 
 mod classes;
 mod config;
+pub(crate) mod dynamo;
 mod files;
 mod import;
 mod journal;
@@ -16,9 +17,10 @@ use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
-use seam::model::{Profile, RequestId};
+use seam::model::Profile;
 use seam::replay::{Placed, ReplayError, Settings, Sink, Summary};
 use seam::rivals::{Choosable, Policy};
+use seam::unstable::dynamo::DynamoTrace;
 
 use crate::exit::{Failure, print, print_json};
 use crate::number::integer;
@@ -36,7 +38,7 @@ const DEFAULT_SEED: u64 = 1;
 #[derive(Args)]
 pub(crate) struct Replay {
     /// CSV request traces, plain or gzip, read as one sequence; `-` is standard input. Or the journals of agents
-    /// and gateways, as files or directories. The kind is detected from the content.
+    /// and gateways, or the request trace of Dynamo's frontend, as files or directories. The kind is detected from the content.
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
     /// A policy to compare; repeatable. For a trace, the default is all: seam, lowest_latency, binary_health_only,
@@ -71,13 +73,18 @@ pub(crate) struct Replay {
     /// Replay the journals' inputs, and fail unless every output matches the recorded one.
     #[arg(long, conflicts_with_all = ["policies", "profile", "config", "set", "explain", "at", "trace", "rivals_see", "seed"])]
     verify: bool,
-    /// Show this request's recorded decisions, and what would be decided instead. A client's x-request-id works.
-    #[arg(long, value_name = "REQUEST")]
-    explain: Option<RequestId>,
+    /// Show this request's recorded decisions, and what would be decided instead. A response's x-request-id
+    /// works, and so does the id in its body.
+    #[arg(long, value_name = "REQUEST", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    explain: Option<String>,
     /// If that request has several decisions, show the one nearest to this time: a date such as 2026-05-02T09:00:03Z,
     /// or milliseconds since 1970.
     #[arg(long, value_name = "TIME", allow_negative_numbers = true)]
     at: Option<String>,
+    /// Name the workers of Dynamo's trace by this file: the frontend's answer to GET /health, or a JSON object of
+    /// ids and names [default: their ids].
+    #[arg(long, value_name = "FILE")]
+    workers: Option<PathBuf>,
     #[command(flatten)]
     requests: import::Requests,
 }
@@ -101,6 +108,12 @@ impl From<RivalsSee> for Choosable {
 
 impl Replay {
     pub(crate) fn run(self) -> Result<(), Failure> {
+        if let Some(trace) = DynamoTrace::find(&self.files) {
+            return self.run_on_dynamo(&trace);
+        }
+        if self.workers.is_some() {
+            return Err(dynamo::workers_without_trace());
+        }
         if journal::are_given(&self.files)? {
             return journal::run(&self);
         }
@@ -135,6 +148,27 @@ impl Replay {
             return print_json(&report);
         }
         print(&self.text(&report, &written))
+    }
+
+    fn run_on_dynamo(&self, trace: &DynamoTrace) -> Result<(), Failure> {
+        let others = [
+            ("--policy", !self.policies.is_empty()),
+            ("--profile", self.profile.is_some()),
+            ("--config", self.config.is_some()),
+            ("--set", !self.set.is_empty()),
+            ("--rivals-see", self.rivals_see.is_some()),
+            ("--seed", self.seed.is_some()),
+            ("--out", self.out.is_some()),
+            ("--verify", self.verify),
+            ("--at", self.at.is_some()),
+            ("--trace", self.requests.trace().is_some()),
+        ];
+        if let Some((option, _)) = others.into_iter().find(|(_, is_given)| *is_given) {
+            return Err(Failure::usage(anyhow::anyhow!(
+                "{option} does not apply to Dynamo's request trace, which takes --workers, --explain and --json"
+            )));
+        }
+        dynamo::run(trace, self.workers.as_deref(), self.explain.as_deref(), self.json)
     }
 
     fn settings(&self, rules: Option<config::Rules>) -> Settings {
@@ -238,20 +272,22 @@ impl Replay {
     }
 }
 
-/// One sentence that compares Seam with the baselines.
+/// Compares Seam with the baseline that did best. The table has the others.
 fn result(summary: &Summary) -> Option<String> {
-    let shares = |is_seam: bool| {
-        let rows = summary.policy_metrics.iter().filter(move |(policy, _)| (*policy == Policy::Seam) == is_seam);
-        rows.filter_map(|(_, metrics)| metrics.strict_healthy_pct)
-    };
-    let seam = shares(true).next()?;
-    let strict = count(summary.strict_requests as usize, "strict request");
-    let baselines = match shares(false).reduce(f64::min).zip(shares(false).reduce(f64::max)) {
-        Some((least, most)) if least < most => format!(", against {least:.1} to {most:.1} % without it"),
-        Some((all, _)) => format!(", against {all:.1} % without it"),
-        None => String::new(),
-    };
-    Some(paragraph(&format!("Seam gave {seam:.1} % of {strict} a healthy pool{baselines}."), 0) + "\n")
+    let (_, seam) = summary.policy_metrics.iter().find(|(policy, _)| *policy == Policy::Seam)?;
+    let mut text = format!(
+        "Seam gave {:.1} % of {} a healthy pool, and refused {} of all {}.",
+        seam.strict_healthy_pct?,
+        count(summary.strict_requests as usize, "strict request"),
+        seam.no_pool_count,
+        count(summary.replay_requests as usize, "request")
+    );
+    let baselines = summary.policy_metrics.iter().filter(|(policy, _)| *policy != Policy::Seam);
+    let shares = baselines.filter_map(|(policy, it)| Some((policy, it.strict_healthy_pct?, it.no_pool_count)));
+    if let Some((policy, share, refused)) = shares.min_by(|a, b| b.1.total_cmp(&a.1).then(a.2.cmp(&b.2))) {
+        text += &format!(" The best baseline, {policy}, gave {share:.1} % a healthy pool, and refused {refused}.");
+    }
+    Some(paragraph(&text, 0) + "\n")
 }
 
 /// Prints the header and Seam's row in bold on a terminal.

@@ -1,4 +1,4 @@
-//! `seamctl timeline`: draws an incident timeline from journals.
+//! `seamctl timeline`: draws an incident timeline from journals, or from Dynamo's request trace.
 
 mod journals;
 
@@ -6,15 +6,16 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use seam::model::RequestId;
 use seam::replay::journal::utc;
 use seam::timeline::{Example, Options, Picture, WIDTH, WIDTHS, parse_time};
-use seam::unstable::routing_log::{feed_timeline, request_time};
+use seam::unstable::dynamo::{self, DynamoTrace};
+use seam::unstable::routing_log::{feed_timeline, recorded_id, request_time};
 
 use crate::exit::{Failure, print};
 use crate::number::integer;
 use crate::output::{self, Output};
-use crate::replay::{open_beside, routing};
+use crate::paint::one_line;
+use crate::replay::{self, open_beside, routing};
 use crate::shell;
 use crate::table::count;
 
@@ -24,7 +25,7 @@ const AROUND_REQUEST_MS: u64 = 30_000;
 /// The flags of `seamctl timeline`.
 #[derive(Args)]
 pub(crate) struct Timeline {
-    /// Journal files or directories, of agents or gateways.
+    /// Journal files or directories, of agents or gateways. Or the request trace of Dynamo's frontend.
     #[arg(value_name = "JOURNAL", required = true)]
     journals: Vec<PathBuf>,
     /// The output: an .svg file, or an .html file that adds a magnifier and details on hover.
@@ -38,10 +39,13 @@ pub(crate) struct Timeline {
     to: Option<u64>,
     /// Draw the minute around the request with this id, such as a client's x-request-id.
     #[arg(long, value_name = "ID", conflicts_with_all = ["from", "to"])]
-    request: Option<RequestId>,
+    request: Option<String>,
     /// Only paths whose name contains this text: a host, a rail, or p0>d1/r0/quic.
     #[arg(long, value_name = "PART")]
     paths: Option<String>,
+    /// Name the workers of Dynamo's trace by this file, as seamctl replay does.
+    #[arg(long, value_name = "FILE")]
+    workers: Option<PathBuf>,
     /// Image width in pixels.
     #[arg(
         long,
@@ -55,17 +59,25 @@ pub(crate) struct Timeline {
 
 impl Timeline {
     pub(crate) fn run(self) -> Result<(), Failure> {
+        if let Some(trace) = DynamoTrace::find(&self.journals) {
+            return self.draw_dynamo(&trace);
+        }
+        if self.workers.is_some() {
+            return Err(replay::dynamo::workers_without_trace());
+        }
         let logs = routing::find(&self.journals)?;
         let history = open_beside(&self.journals, &logs)?;
-        let mut options = Options { from_ms: self.from, to_ms: self.to, paths: self.paths, width: self.width };
+        let mut options = self.options();
         let mut example = None;
         if let Some(request) = &self.request {
-            let Some(at) = request_time(&history, &logs, request.as_str()) else {
+            let id =
+                recorded_id(&logs, request).map_err(|error| Failure::usage(anyhow::anyhow!("--request: {error}")))?;
+            let Some(at) = request_time(&history, &logs, id.as_str()) else {
+                let request = one_line(request);
                 return Err(Failure::failed(anyhow::anyhow!("--request: these journals have no request {request}")));
             };
-            options.from_ms = Some(at.saturating_sub(AROUND_REQUEST_MS));
-            options.to_ms = Some(at.saturating_add(AROUND_REQUEST_MS));
-            example = Some(Example { request: request.to_string(), at: utc(at) });
+            options = around(at, options);
+            example = Some(Example { request: id.to_string(), at: utc(at) });
         }
         let mut timeline = seam::timeline::Timeline::new(options).map_err(Failure::usage)?;
         let segments = history.lives().iter().flat_map(|incarnation| &incarnation.segments);
@@ -76,11 +88,7 @@ impl Timeline {
         let (files, not_reproduced) = feed_timeline(&mut timeline, &logs);
         let mut picture = timeline.draw().map_err(Failure::usage)?;
         picture.example = example.or(picture.example);
-        let html = has_extension(&self.out, "html");
-        let mut file = output.begin()?;
-        let text = if html { picture.html() } else { picture.svg.clone() };
-        file.write_all(text.as_bytes()).map_err(|error| output::cannot(&self.out, &self.out, &error))?;
-        output.finish(vec![file])?;
+        self.write(&picture, output)?;
         for damage in damaged {
             eprintln!("seamctl: {damage}");
         }
@@ -90,6 +98,54 @@ impl Timeline {
         }
         print(&closing(&picture, &self.out, &shell::journals(&self.journals, &inputs)))
     }
+
+    fn draw_dynamo(&self, trace: &DynamoTrace) -> Result<(), Failure> {
+        let names = replay::dynamo::worker_names(self.workers.as_deref())?;
+        let mut options = self.options();
+        if let Some(id) = &self.request
+            && let Some(request) = replay::dynamo::replay(trace, &names, Some(id))?.explained.first()
+        {
+            options = around(request.received_ms, options);
+        }
+        let mut timeline = seam::timeline::Timeline::new(options).map_err(Failure::usage)?;
+        let output = Output::file(&self.out, trace.files())?;
+        let report = dynamo::feed_timeline(&mut timeline, trace, &names).map_err(Failure::usage)?;
+        let notes = replay::dynamo::notes(&report);
+        if report.counts.handovers == 0 {
+            eprint!("{notes}");
+            return Err(Failure::usage(anyhow::anyhow!("this trace has no handover to draw")));
+        }
+        let picture = timeline.draw().map_err(Failure::usage)?;
+        self.write(&picture, output)?;
+        let verdict = replay::dynamo::verdict(&report);
+        print(&format!("{verdict}{notes}wrote {}\n{}", self.out.display(), note_on_limit(&picture)))
+    }
+
+    fn options(&self) -> Options {
+        Options { from_ms: self.from, to_ms: self.to, paths: self.paths.clone(), width: self.width }
+    }
+
+    fn write(&self, picture: &Picture, output: Output) -> Result<(), Failure> {
+        let mut file = output.begin()?;
+        let text = if has_extension(&self.out, "html") { picture.html() } else { picture.svg.clone() };
+        file.write_all(text.as_bytes()).map_err(|error| output::cannot(&self.out, &self.out, &error))?;
+        output.finish(vec![file])?;
+        Ok(())
+    }
+}
+
+/// Limits the picture to the minute around a request.
+fn around(at_ms: u64, options: Options) -> Options {
+    let from_ms = Some(at_ms.saturating_sub(AROUND_REQUEST_MS));
+    Options { from_ms, to_ms: Some(at_ms.saturating_add(AROUND_REQUEST_MS)), ..options }
+}
+
+fn note_on_limit(picture: &Picture) -> String {
+    if picture.left_out == 0 {
+        return String::new();
+    }
+    let facts = count(usize::try_from(picture.left_out).unwrap_or(usize::MAX), "event");
+    format!("Note: {facts} did not fit; use --from and --to to draw a shorter period in full\n")
 }
 
 fn has_extension(path: &Path, extension: &str) -> bool {
@@ -117,10 +173,7 @@ fn closing(picture: &Picture, out: &Path, journals: &str) -> String {
         picture.folded,
         out.display(),
     );
-    if picture.left_out > 0 {
-        let facts = many(picture.left_out, "event");
-        text.push_str(&format!("Note: {facts} did not fit; use --from and --to to draw a shorter period in full\n"));
-    }
+    text.push_str(&note_on_limit(picture));
     // `replay --at` needs a request ID too, so without an example suggest `--verify`.
     let next = match &picture.example {
         Some(Example { request, at }) => format!("--at {at} --explain {request}"),

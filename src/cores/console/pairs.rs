@@ -8,9 +8,11 @@ use super::text::since;
 use super::{Doubt, PathDetail};
 use crate::base::api::{OverrideLine, PathLine};
 use crate::base::core::{Mono, Now};
-use crate::base::model::{Evidence, NodeName, PathHealth, PathId, WorkloadName};
+use crate::base::model::{Blame, Evidence, NodeName, PathHealth, PathId, WorkloadName};
+use crate::base::stats::quantile;
 use crate::cores::policy::limits::Limits;
 use crate::cores::routing::{Avoidance, Diagnosis, EndpointName, Fleet, MatrixCell, PathFinding, Rules, engine_path};
+use crate::engines::connector::Connector;
 
 /// The most entries in one response.
 pub(crate) const MAX_PAIRS: usize = 4_096;
@@ -43,6 +45,12 @@ pub struct EnginePair {
     /// The hosts of the two engines, if both have agents.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hosts: Option<(NodeName, NodeName)>,
+    /// The engines' KV connector; `None` from gateways up to Seam 0.7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub connector: Option<Connector>,
+    /// The times of the two engines' recent transfers. Entries for ranks lack them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub transfers: Option<TransferTimes>,
     /// The age of the latest timely transfer; `None` if there is no recent one.
     pub age_ms: Option<u64>,
     /// The timely transfers of the two engines that the gateway keeps.
@@ -56,6 +64,25 @@ pub struct EnginePair {
     pub taken_out: Option<OverrideLine>,
 }
 
+/// The stage `transfer` of the recent requests of a pair.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct TransferTimes {
+    /// The number of requests.
+    pub count: usize,
+    /// The median, in milliseconds.
+    pub p50_ms: f64,
+    /// The 99th percentile.
+    pub p99_ms: f64,
+}
+
+impl TransferTimes {
+    pub(crate) fn of(mut times_ms: Vec<f64>) -> Option<Self> {
+        let p50_ms = quantile(&mut times_ms, 0.5)?;
+        let p99_ms = quantile(&mut times_ms, 0.99)?;
+        Some(Self { count: times_ms.len(), p50_ms, p99_ms })
+    }
+}
+
 /// The worst part of a path that is suspect or gray.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PairFault {
@@ -65,6 +92,9 @@ pub struct PairFault {
     pub since_ms: Option<u64>,
     /// What was measured, as text.
     pub evidence: String,
+    /// Where the fault lies, if the path is gray.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub blame: Option<Blame>,
     /// The classes whose limits it exceeds.
     pub inadmissible_for: Vec<WorkloadName>,
 }
@@ -103,6 +133,13 @@ impl EnginePair {
         PathId { rail: rail.parse().unwrap_or(path.rail), ..path }
     }
 
+    /// The path's name for people. Unlike its id, it ends with the real connector.
+    #[must_use]
+    pub fn name(&self) -> String {
+        let path = self.path();
+        self.connector.map_or_else(|| path.to_string(), |connector| path.with_connector(&connector.name()))
+    }
+
     /// The path's figures; `None` if it is not measured.
     #[must_use]
     pub fn health(&self) -> Option<PathHealth> {
@@ -116,14 +153,14 @@ impl EnginePair {
         self.fault.as_ref().map(|fault| fault.health.gfs)
     }
 
-    /// Its figures for a list of paths. The path between two agents stands for their healthy pairs there. A pair that
-    /// is not measured is left out, because every entry has to have a state.
-    fn listed_health(&self) -> Option<PathHealth> {
-        self.health().filter(|health| self.hosts.is_none() || health.state.is_degraded())
+    /// Whether its agents' path stands for it where only one of the two is wanted.
+    pub(crate) fn is_covered_by_agents(&self) -> bool {
+        self.hosts.is_some() && self.health().is_none_or(|health| !health.state.is_degraded())
     }
 
+    /// Its entry in a list of paths. A pair that is not measured is left out, because every entry has to have a state.
     pub(crate) fn line(&self) -> Option<PathLine> {
-        let health = self.listed_health()?;
+        let health = self.health()?;
         let age_ms = if self.fault.is_some() { None } else { self.age_ms };
         Some(PathLine { path: self.path(), pool: None, health, evidence: Evidence::Own, age_ms })
     }
@@ -131,11 +168,11 @@ impl EnginePair {
     pub(crate) fn detail(&self) -> Option<PathDetail> {
         let is_suspect = self.fault.as_ref().is_some_and(|fault| !fault.health.state.is_degraded());
         Some(PathDetail {
-            health: self.listed_health()?,
+            health: self.health()?,
             path: self.path(),
             doubt: if is_suspect { Some(Doubt::Unproven) } else { None },
             since_ms: self.fault.as_ref().and_then(|fault| fault.since_ms),
-            blame: None,
+            blame: self.fault.as_ref().and_then(|fault| fault.blame),
             gbps: 0.0,
             overridden: self.taken_out.clone(),
             samples: Vec::new(),
@@ -152,18 +189,21 @@ pub(crate) struct PathReporter {
 
 impl PathReporter {
     pub(crate) fn pair(&self, fleet: &Fleet, cell: MatrixCell) -> EnginePair {
-        let MatrixCell { path, from, to, hosts, measured_at, samples, fault } = cell;
+        let MatrixCell { path, from, to, hosts, connector, measured_at, samples, fault } = cell;
         EnginePair {
             prefill: from.engine,
             decode: to.engine,
             prefill_rank: from.rank,
             decode_rank: to.rank,
             hosts,
+            connector: Some(connector),
+            transfers: None,
             age_ms: measured_at.map(|at| self.now.mono.ms_since(at)),
             fault: fault.map(|fault| PairFault {
                 health: fault.health,
                 since_ms: fault.since.map(|at| self.wall_ms(at)),
                 evidence: fault.evidence,
+                blame: fault.blame,
                 inadmissible_for: self
                     .classes_where(|limits| !fleet.paths.assess(path, limits.into()).is_admissible)
                     .cloned()
@@ -229,6 +269,6 @@ mod tests {
         ]));
         let Pairs { pairs, .. } = Pairs::merge(vec![one, other], Vec::new());
         let listed = pairs.iter().map(|it| (it.decode.as_str(), it.line().map(|line| line.health.gfs)));
-        assert_eq!(Vec::from_iter(listed), [("d2", Some(0.3)), ("d0", None), ("d1", Some(0.0)), ("d3", None)]);
+        assert_eq!(Vec::from_iter(listed), [("d2", Some(0.3)), ("d0", None), ("d1", Some(0.0)), ("d3", Some(0.0))]);
     }
 }

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::HISTORY_MS;
 use crate::base::model::WorkloadName;
+use crate::cores::routing::StageTimes;
 
 /// The length of one interval, in milliseconds.
 pub(super) const INTERVAL_MS: u64 = 5_000;
@@ -45,7 +46,7 @@ impl Histogram {
     }
 
     /// The duration that this share of all does not exceed, in milliseconds; `None` if there are none.
-    pub(super) fn quantile(&self, share: f64) -> Option<f64> {
+    pub(crate) fn quantile(&self, share: f64) -> Option<f64> {
         let total = self.0.iter().map(|(_, count)| f64::from(*count)).sum::<f64>();
         let mut below = 0.0;
         let (bucket, _) = self.0.iter().find(|(_, count)| {
@@ -53,6 +54,35 @@ impl Histogram {
             below >= share * total
         })?;
         Some((SMALLEST_MS * libm::exp2(f64::from(*bucket) / BUCKETS_PER_DOUBLING) * 100.0).round() / 100.0)
+    }
+}
+
+/// The time that some streams have spent in each stage before their first tokens.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StageSums {
+    streams: u64,
+    /// By the name of the stage, in microseconds.
+    sums_us: BTreeMap<String, u64>,
+}
+
+impl StageSums {
+    fn add(&mut self, stage: &str, us: u64) {
+        match self.sums_us.get_mut(stage) {
+            Some(sum) => *sum = sum.saturating_add(us),
+            None => _ = self.sums_us.insert(stage.to_owned(), us),
+        }
+    }
+
+    pub(super) fn add_all(&mut self, other: &Self) {
+        self.streams = self.streams.saturating_add(other.streams);
+        other.sums_us.iter().for_each(|(stage, us)| self.add(stage, *us));
+    }
+
+    /// The mean milliseconds of each stage. Unlike percentiles, they add up to the mean time to the first token.
+    pub(super) fn means_ms(&self) -> BTreeMap<String, f64> {
+        let mean = |us: u64| (us as f64 / self.streams.max(1) as f64 / 10.0).round() / 100.0;
+        self.sums_us.iter().map(|(stage, us)| (stage.clone(), mean(*us))).collect()
     }
 }
 
@@ -72,16 +102,18 @@ pub struct Counts {
     pub cached_tokens: u64,
     /// The most requests that waited in the gateway at once.
     pub queued: u64,
-    /// The times from arrival to the first byte of a successful response.
+    /// The times from arrival to the first token of a successful stream.
     pub first_token: Histogram,
     /// The same times by class. Only configured classes are served, which limits their number.
     pub first_token_by_class: BTreeMap<WorkloadName, Histogram>,
+    /// The stages of those streams that have ended, by class.
+    pub stages_by_class: BTreeMap<WorkloadName, StageSums>,
     /// Each stream's mean time between tokens.
     pub per_token: Histogram,
 }
 
 impl Counts {
-    /// Counts the time to the first byte of a successful response.
+    /// Counts the time to the first token of a successful stream.
     pub fn record_first_token(&mut self, class: &WorkloadName, ms: f64) {
         let bucket = Histogram::bucket(ms);
         self.first_token.add(bucket, 1);
@@ -89,6 +121,12 @@ impl Counts {
             Some(times) => times.add(bucket, 1),
             None => self.first_token_by_class.entry(class.clone()).or_default().add(bucket, 1),
         }
+    }
+
+    pub(crate) fn record_stages(&mut self, class: &WorkloadName, times: &StageTimes) {
+        let sums = self.stages_by_class.entry(class.clone()).or_default();
+        sums.streams += 1;
+        times.iter().for_each(|(stage, ms)| sums.add(stage, (ms * 1e3).round() as u64));
     }
 
     /// Adds the counts of another model or gateway in the same interval.
@@ -114,6 +152,9 @@ impl Counts {
         self.per_token.add_all(&other.per_token);
         for (class, times) in &other.first_token_by_class {
             self.first_token_by_class.entry(class.clone()).or_default().add_all(times);
+        }
+        for (class, sums) in &other.stages_by_class {
+            self.stages_by_class.entry(class.clone()).or_default().add_all(sums);
         }
     }
 }

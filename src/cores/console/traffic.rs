@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::series::INTERVAL_MS;
-pub use super::series::{Counts, Histogram, Series};
+pub use super::series::{Counts, Histogram, Series, StageSums};
 use crate::base::model::{NodeName, WorkloadName};
 use crate::cores::routing::{EngineView, TimedRequest};
 
@@ -65,7 +65,7 @@ pub struct Figures {
     pub requests_per_s: f64,
     /// Those of them that failed.
     pub errors_per_s: f64,
-    /// The median time to the first byte.
+    /// The median time to the first token of a stream.
     pub first_token_p50_ms: Option<f64>,
     /// Its 99th percentile.
     pub first_token_p99_ms: Option<f64>,
@@ -104,6 +104,10 @@ pub struct MeshTraffic {
     pub points: Vec<(u64, Figures)>,
     /// Each model's figures in the last minute. `""` stands for requests without a known model.
     pub models: BTreeMap<String, Figures>,
+    /// For each class, the mean milliseconds that its streams in the range have spent in each stage before their first
+    /// token. Gateways up to Seam 0.7 do not count here.
+    #[serde(default)]
+    pub stage_ms_by_class: BTreeMap<WorkloadName, BTreeMap<String, f64>>,
     /// The engines of all gateways.
     pub engines: Vec<EngineView>,
     /// The newest failed requests, and then others in the query's order.
@@ -212,6 +216,10 @@ impl MeshTraffic {
             }
             ranked.extend(traffic.requests.into_iter().filter_map(|it| Some((query.rank(&it, now_ms)?, it))));
         }
+        let mut stages = BTreeMap::<WorkloadName, StageSums>::new();
+        for (class, sums) in steps.values().flat_map(|counts| &counts.stages_by_class) {
+            stages.entry(class.clone()).or_default().add_all(sums);
+        }
         let step_ms = query.step_ms();
         let point =
             |start: u64| (start, Figures::of(&steps.remove(&start).unwrap_or_default(), step_ms.min(now_ms - start)));
@@ -223,6 +231,7 @@ impl MeshTraffic {
             step_ms,
             points: starts.map(point).collect(),
             models: models.into_iter().map(|(model, counts)| (model, Figures::of(&counts, minute_ms))).collect(),
+            stage_ms_by_class: stages.into_iter().map(|(class, sums)| (class, sums.means_ms())).collect(),
             engines: engines.into_values().collect(),
             requests: TrafficQuery::notable(ranked).collect(),
             gateways,

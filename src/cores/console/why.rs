@@ -1,10 +1,11 @@
-//! Explains how a request was routed.
+//! Explains how a request was routed: the answer first, and then all attempts and candidates.
+
+mod answer;
 
 use serde::{Deserialize, Serialize};
 
-use super::refusals::passed_over;
+use super::found::{Found, TimedFound};
 use super::text::names;
-use crate::cores::console::found::Found;
 use crate::cores::{policy, routing};
 
 /// `GET /v1/mesh/why`.
@@ -12,7 +13,7 @@ use crate::cores::{policy, routing};
 pub struct Why {
     /// A one-line summary.
     pub line: String,
-    /// Every attempt and candidate, as `seamctl explain` prints them.
+    /// Every attempt and candidate, as `seamctl explain --verbose` prints them.
     pub text: String,
 }
 
@@ -22,25 +23,51 @@ impl Why {
     /// # Errors
     /// A message for the operator, if nothing was found.
     pub fn of(id: &str, found: &Found) -> Result<Self, String> {
-        let not_asked = match &found.not_asked[..] {
-            [] => String::new(),
-            hosts => format!("; not searched (no response, or an older version): {}", names(hosts)),
+        Explanation::of(id, &TimedFound::of(found.clone())).map(Explanation::into_why)
+    }
+}
+
+/// A request or a decision, in three degrees of detail.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Explanation {
+    /// One short sentence.
+    pub sentence: String,
+    /// Where the request went, where its time went, and what it avoided, in the first five lines.
+    pub answer: String,
+    /// Every attempt and candidate.
+    pub details: String,
+}
+
+impl Explanation {
+    /// Explains the newest request that was found for `id`, or else the newest decision.
+    ///
+    /// # Errors
+    /// A message for the operator, if nothing was found.
+    pub fn of(id: &str, found: &TimedFound) -> Result<Self, String> {
+        let not_asked = format!("not searched (no response, or an older version): {}", names(&found.not_asked));
+        let (sentence, mut lines) = match (found.requests.first(), found.decisions.last()) {
+            (Some(request), _) => (answer::sentence(request), answer::of_request(request, &found.decisions)),
+            (None, Some(record)) => (policy::explain::conclusion(record), answer::of_decision(record)),
+            (None, None) => {
+                let not_asked = if found.not_asked.is_empty() { String::new() } else { format!("; {not_asked}") };
+                return Err(format!(
+                    "found no request or decision with id {id}; each agent keeps only its newest 10,000{not_asked}. A \
+                     request's id is in the x-request-id header of its response"
+                ));
+            }
         };
-        let request = found.requests.first().map(routing::summarize);
-        let decision = found.decisions.last().map(|record| {
-            let others = Some(passed_over(record)).filter(|others| !others.is_empty());
-            let others = others.map(|others| format!("; not chosen: {others}")).unwrap_or_default();
-            format!("{}{others}", policy::explain::conclusion(record))
-        });
-        let parts: Vec<String> = request.into_iter().chain(decision).collect();
-        if parts.is_empty() {
-            return Err(format!(
-                "found no request or decision with id {id}; each agent keeps only its newest 10,000{not_asked}. A \
-                 request's id is in the x-request-id header of its response"
-            ));
+        if found.requests.len() > 1 {
+            lines.push(format!("this is the newest of {} requests with this id", found.requests.len()));
         }
-        let requests = found.requests.iter().map(routing::explain);
+        if !found.not_asked.is_empty() {
+            lines.push(not_asked);
+        }
+        let requests = found.requests.iter().map(|request| routing::explain(request));
         let all = requests.chain(found.decisions.iter().map(|record| policy::explain::explain(record)));
-        Ok(Self { line: parts.join("; ") + &not_asked, text: all.map(|text| text + "\n").collect() })
+        Ok(Self { sentence, answer: lines.join("\n  ") + "\n", details: all.map(|text| text + "\n").collect() })
+    }
+
+    pub(crate) fn into_why(self) -> Why {
+        Why { line: self.sentence, text: format!("{}\n{}", self.answer, self.details) }
     }
 }

@@ -59,7 +59,7 @@ pub fn explain_candidate(record: &DecisionRecord, path: &PathId) -> Option<Strin
     record.candidates.iter().find(on_path).map(|candidate| verdict(record, candidate))
 }
 
-fn headline(record: &DecisionRecord) -> String {
+pub(crate) fn headline(record: &DecisionRecord) -> String {
     let request = record.request_id.as_ref().map_or_else(String::new, |id| format!(", request {id}"));
     let node = record.node.as_ref().map_or_else(String::new, |node| format!(" by {node}"));
     let mode = match record.mode {
@@ -318,7 +318,8 @@ fn why_behind(skipped: Skipped, candidate: &CandidateRecord, best: Option<&Candi
     }
 }
 
-fn refusal(record: &DecisionRecord, candidate: &CandidateRecord) -> String {
+/// Why a candidate is not admissible, with the numbers compared.
+pub(crate) fn refusal(record: &DecisionRecord, candidate: &CandidateRecord) -> String {
     let class = &record.workload.name;
     let (Some(observed), Some(limit)) = (candidate.observed, candidate.limit) else {
         return describe_reason(candidate.code).to_owned();
@@ -430,6 +431,9 @@ fn evidence(candidate: &CandidateRecord) -> String {
         text.push_str(match blame {
             Blame::Source => "; blame on the source: several of its paths are degraded, or its NIC is faulty",
             Blame::Destination => "; blame on the destination: several paths to it are degraded, or its NIC is faulty",
+            Blame::Between if candidate.target.path.as_ref().is_some_and(PathId::is_between_engines) => {
+                "; blame on the network between the two engines"
+            }
             Blame::Between if candidate.path_state == PathState::Healthy => "; blame on its rail",
             Blame::Between => "; blame on the path itself: other paths to and from both ends are healthy",
         });
@@ -439,7 +443,7 @@ fn evidence(candidate: &CandidateRecord) -> String {
 
 /// Returns the shortest unambiguous name of the candidate: its host, plus rail and backend if the host has several
 /// paths, or its pool if there is no host.
-fn name(record: &DecisionRecord, candidate: &CandidateRecord) -> String {
+pub(crate) fn name(record: &DecisionRecord, candidate: &CandidateRecord) -> String {
     let target = &candidate.target;
     let Some(node) = &target.node else { return target.pool.to_string() };
     let several = record.candidates.iter().filter(|other| other.target.node.as_ref() == Some(node)).count() > 1;

@@ -19,6 +19,7 @@ mod ends;
 mod estimates;
 mod events;
 mod exchange;
+mod fault_site;
 mod observation;
 mod part;
 mod released;
@@ -37,12 +38,16 @@ pub(super) use estimates::{PathCondition, Suspect};
 pub use events::TestEvent;
 use exchange::Exchange;
 pub(super) use exchange::{SharedMember, SharedSample};
+#[cfg(feature = "agent")]
+pub(super) use observation::{Late, Observation, Outcome, TransferId};
 pub(super) use observation::{Reference, Symptom};
 pub(super) use part::{End, Pair, Part, Path, Side};
 pub(super) use released::SharedPair;
 pub(super) use remedies::Planner;
 use remedies::Remedies;
 pub use remedies::{TestReason, TransferTest};
+#[cfg(feature = "agent")]
+pub(super) use scales::HANGS_AFTER_MS;
 pub(super) use scales::{MEMORY, RECENT_MS};
 use transfers::Transfers;
 pub(super) use transfers::{Connection, Context, Ending, Owner, PairRecord, Reported, Transfer};

@@ -31,7 +31,7 @@ pub(super) use choice::{DecodeSearch, Scope};
 pub(super) use cost::{EXPECTED_TOKENS, Hits, Quote, SPLIT_US, SUSPICION_US, Terms};
 pub(super) use exclusions::Exclusions;
 pub(crate) use offers::OfferedEndpoint;
-pub(super) use pick::{Choice, Pick};
+pub(super) use pick::{Choice, Explanation, Pick};
 pub use query::PlacementQuery;
 pub(super) use recent_prompts::RecentPrompts;
 pub(super) use stalls::StallCost;

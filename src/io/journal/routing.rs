@@ -42,12 +42,15 @@ pub enum RoutingEntry<R = Box<Router>> {
         /// The result, if the input asked for one.
         decision: Option<Decision>,
     },
-    /// The length of a response, which the router does not learn. It precedes the step that ends the request.
+    /// What the router does not learn of a response. It precedes the step that ends the request.
     Response {
         /// The request's number in the steps.
         request: u64,
         /// The tokens of the response, including those before a move.
         output_tokens: u64,
+        /// The ids that the client has got, as far as they do not follow from the request's name.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        ids: Vec<String>,
     },
 }
 

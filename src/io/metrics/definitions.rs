@@ -110,7 +110,12 @@ pub const DEFINITIONS: &[Definition] = &[
         PATH,
         "Ratio of achieved to expected bandwidth in a path's newest large samples, 0 to 1; absent while there are none.",
     ),
-    gauge("seam_paths", None, &["state"], "Paths by state."),
+    gauge(
+        "seam_paths",
+        None,
+        &["state"],
+        "Paths by state. A gateway counts the measured pairs of engines that have no agents.",
+    ),
     counter(
         "seam_path_series_omitted_total",
         None,
@@ -118,7 +123,12 @@ pub const DEFINITIONS: &[Definition] = &[
         "Path updates that were not exported because metrics.max_paths paths already have series.",
     ),
     counter("seam_state_transitions_total", None, &["from", "to"], "Path state transitions."),
-    counter("seam_decisions_total", None, &["workload", "outcome"], "Routing decisions."),
+    counter(
+        "seam_decisions_total",
+        None,
+        &["workload", "outcome"],
+        "Decisions on KV paths, by agents and by gateways.",
+    ),
     counter(
         "seam_candidate_rejections_total",
         None,
@@ -256,7 +266,15 @@ pub const DEFINITIONS: &[Definition] = &[
         "seam_gateway_first_token_seconds",
         &["workload"],
         RESPONSE_BUCKETS,
-        "Time from a request's first byte to the first byte of a successful response.",
+        "Time from a request's arrival to the first token of a successful stream. Responses that are not streamed do not \
+         count.",
+    ),
+    histogram(
+        "seam_gateway_stage_seconds",
+        &["workload", "stage"],
+        RESPONSE_BUCKETS,
+        "Time that a successful stream spent in each stage before its first token, counted when it ends. The \
+          stages add up to the time to that token.",
     ),
     histogram(
         "seam_gateway_seconds",
@@ -354,7 +372,7 @@ pub const DEFINITIONS: &[Definition] = &[
         "seam_gateway_model_first_token_seconds",
         &["model"],
         RESPONSE_BUCKETS,
-        "Time from the arrival of a request for a known model to the first byte of a successful response.",
+        "Time from the arrival of a request for a known model to the first token of a successful stream.",
     ),
     histogram(
         "seam_gateway_model_per_token_seconds",

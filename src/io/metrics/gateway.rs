@@ -8,7 +8,7 @@ use metrics::{Counter, Histogram, Label};
 
 use super::Metrics;
 use crate::base::model::WorkloadName;
-use crate::cores::routing::{NotSplit, ServingMode};
+use crate::cores::routing::{NotSplit, ServingMode, StageTimes};
 
 /// A response's status, serving mode, and reason for not being split.
 type ResponseLabels = (u16, Option<ServingMode>, Option<NotSplit>);
@@ -18,12 +18,19 @@ pub(super) struct Requests {
     class: Label,
     responses: RwLock<BTreeMap<ResponseLabels, Counter>>,
     first_token: OnceLock<Histogram>,
+    stages: [OnceLock<Histogram>; StageTimes::COUNT],
     duration: OnceLock<Histogram>,
 }
 
 impl Requests {
     pub(super) fn new(class: Label) -> Self {
-        Self { class, responses: RwLock::default(), first_token: OnceLock::new(), duration: OnceLock::new() }
+        Self {
+            class,
+            responses: RwLock::default(),
+            first_token: OnceLock::new(),
+            stages: Default::default(),
+            duration: OnceLock::new(),
+        }
     }
 }
 
@@ -57,11 +64,21 @@ impl Metrics {
         responses.write().unwrap_or_else(PoisonError::into_inner).insert((code, mode, not_split), counter);
     }
 
-    /// Records the time from a request's arrival to the first byte of its response.
+    /// Records the time from a request's arrival to the first token of its stream.
     pub fn gateway_first_token(&self, workload: &WorkloadName, elapsed: Duration) {
         let Requests { class, first_token, .. } = &self.workload(workload).requests;
         let make = || self.registry.histogram("seam_gateway_first_token_seconds", vec![class.clone()]);
         first_token.get_or_init(make).record(elapsed.as_secs_f64());
+    }
+
+    /// Records where the time to a stream's first token went.
+    pub(crate) fn gateway_stages(&self, workload: &WorkloadName, times: &StageTimes) {
+        let Requests { class, stages, .. } = &self.workload(workload).requests;
+        for ((stage, ms), histogram) in times.all().into_iter().zip(stages) {
+            let Some(ms) = ms else { continue };
+            let labels = || vec![class.clone(), Label::new("stage", stage)];
+            histogram.get_or_init(|| self.registry.histogram("seam_gateway_stage_seconds", labels())).record(ms / 1e3);
+        }
     }
 
     /// Records the total duration of a request.

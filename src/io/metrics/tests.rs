@@ -25,7 +25,7 @@ fn recorded_metrics_are_rendered_with_their_help() {
     metrics.set("seam_paths", &["healthy"], 3.0);
     let text = metrics.render();
     for line in [
-        "# HELP seam_decisions_total Routing decisions.",
+        "# HELP seam_decisions_total Decisions on KV paths, by agents and by gateways.",
         "# TYPE seam_decisions_total counter",
         "seam_decisions_total{workload=\"batch\",outcome=\"admitted\"} 2",
         "seam_candidate_rejections_total{workload=\"batch\",code=\"rejected_capacity\"} 1",

@@ -11,6 +11,9 @@ use super::{Lines, TraceError};
 /// The supported separators and their names.
 const SEPARATORS: [(char, &str); 3] = [('\t', "tab"), (';', "semicolon"), (',', "comma")];
 
+/// The most lines of titles and comments that are skipped.
+const MAX_LINES_ABOVE_HEADER: usize = 1_000;
+
 /// The fields of one line. The buffers are reused for the next.
 #[derive(Default)]
 pub(crate) struct Fields {
@@ -24,18 +27,58 @@ pub(crate) struct Fields {
 }
 
 impl Fields {
-    /// Reads the header, the first non-blank line, without splitting it. Returns whether there was one.
-    pub(crate) fn read_header(&mut self, lines: &mut Lines) -> Result<bool, TraceError> {
-        self.spans.clear();
+    /// Reads the header without splitting it, and skips any title or comments above it. Returns whether there was a line.
+    ///
+    /// `missing` counts the columns that a line lacks. If every line lacks some, the likeliest header becomes the
+    /// current line, so that the caller's error is about that one. The lines after it are then lost.
+    pub(crate) fn read_header(
+        &mut self,
+        lines: &mut Lines,
+        missing: impl Fn(&Self) -> usize,
+    ) -> Result<bool, TraceError> {
         let mut any = lines.read_line(&mut self.line)?;
         // A file written for spreadsheets may start with a line that names the separator.
         if self.line.len() == "sep=,".len() && self.line.starts_with("sep=") {
             any = lines.read_line(&mut self.line)?;
         }
-        // Take the most frequent separator, since a column name may contain another.
+        let mut likeliest = (usize::MAX, lines.line(), self.line.clone());
+        for _ in 0..=MAX_LINES_ABOVE_HEADER {
+            self.detect_separator();
+            if self.split(lines).is_err() {
+                self.spans.clear();
+            }
+            match missing(self) {
+                0 => return Ok(any),
+                count if count < likeliest.0 => likeliest = (count, lines.line(), self.line.clone()),
+                _ => {}
+            }
+            // Rows above a header must not be skipped silently.
+            let is_row = (0..self.len()).filter(|index| number(&self.decimal(*index)).is_some()).count() >= 3;
+            if is_row || !matches!(lines.read_line(&mut self.line), Ok(true)) {
+                break;
+            }
+        }
+        let (_, number, line) = likeliest;
+        lines.set_line(number);
+        self.line = line;
+        self.detect_separator();
+        Ok(any)
+    }
+
+    /// Takes the most frequent separator, since a column name may contain another.
+    fn detect_separator(&mut self) {
         let count = |(separator, _): &(char, &str)| self.line.matches(*separator).count();
         self.separator = SEPARATORS.into_iter().max_by_key(count).map_or(',', |(separator, _)| separator);
-        Ok(any)
+    }
+
+    /// The number of these columns that the line does not name.
+    pub(crate) fn missing_columns(&self, names: &[&str]) -> usize {
+        names.iter().filter(|name| !(0..self.len()).any(|index| is_alike(self.get(index), name))).count()
+    }
+
+    /// Whether the line is the beginning of a JSON object.
+    pub(super) fn begins_object(&self) -> bool {
+        self.line.trim_start().starts_with('{')
     }
 
     /// Reads and splits the next line with a non-empty field. Returns whether there was one.
@@ -190,7 +233,7 @@ mod tests {
     fn fields(line: &str) -> Result<Vec<String>, String> {
         let mut lines = open_lines("t", Cursor::new(line.to_owned())).unwrap();
         let mut fields = Fields::default();
-        fields.read_header(&mut lines).and_then(|_| fields.split(&lines)).map_err(|error| error.to_string())?;
+        fields.read_header(&mut lines, |_| 0).and_then(|_| fields.split(&lines)).map_err(|error| error.to_string())?;
         Ok((0..fields.len()).map(|index| fields.get(index).to_owned()).collect())
     }
 
@@ -247,7 +290,7 @@ mod tests {
         let text = "a;b;c\n1,5;1.234,5;\"0,25\"\n;;\n\n2.5;;x,y\n";
         let mut lines = open_lines("t", Cursor::new(text)).unwrap();
         let mut fields = Fields::default();
-        assert!(fields.read_header(&mut lines).unwrap());
+        assert!(fields.read_header(&mut lines, |_| 0).unwrap());
         assert!(fields.read(&mut lines).unwrap());
         assert_eq!([0, 1, 2].map(|at| number(&fields.decimal(at))), [Some(1.5), None, Some(0.25)]);
         assert!(fields.read(&mut lines).unwrap());

@@ -3,6 +3,7 @@
 use std::io::{BufRead, BufReader, Cursor, Error, ErrorKind, Read};
 
 use flate2::bufread::MultiGzDecoder;
+use memchr::memchr2;
 
 use super::{MAX_TOKENS, TraceError};
 
@@ -14,18 +15,32 @@ const READ_BYTES: usize = 64 * 1024;
 /// The uncompressed input, as every format reads it.
 type Input = Box<dyn BufRead + Send>;
 
-/// Reads lines of UTF-8 text without their terminators. Skips blank lines, a byte order mark, and CR before LF.
+/// Reads lines of UTF-8 text without their terminators. Skips blank lines and a byte order mark. A line may end
+/// in LF, CRLF or CR.
 pub(crate) struct Lines {
     file: String,
     input: Input,
     gzip: bool,
     line: u64,
+    max_bytes: u64,
+    /// The last line has ended in a CR, so an LF that follows belongs to it.
+    is_after_cr: bool,
 }
 
 impl Lines {
     /// `gzip` says whether `input` is being decompressed.
     fn new(file: &str, input: Input, gzip: bool) -> Self {
-        Self { file: file.to_owned(), input, gzip, line: 0 }
+        Self { file: file.to_owned(), input, gzip, line: 0, max_bytes: MAX_LINE_BYTES, is_after_cr: false }
+    }
+
+    /// Replaces the limit of [`MAX_LINE_BYTES`].
+    pub(super) fn with_max_bytes(self, max_bytes: u64) -> Self {
+        Self { max_bytes, ..self }
+    }
+
+    /// Makes errors refer to an earlier line.
+    pub(super) fn set_line(&mut self, line: u64) {
+        self.line = line;
     }
 
     /// The number of the line that was read last, from 1.
@@ -45,32 +60,17 @@ impl Lines {
             let mut bytes = std::mem::take(text).into_bytes();
             bytes.clear();
             self.line += 1;
-            self.input
-                .by_ref()
-                .take(MAX_LINE_BYTES + 1)
-                .read_until(b'\n', &mut bytes)
-                .map_err(|source| self.unreadable(source))?;
-            if bytes.is_empty() {
+            if !self.read_bytes(&mut bytes).map_err(|source| self.unreadable(source))? {
                 return Ok(false);
             }
-            // A file with CR-only line endings reads as one long line, so check for that before the length.
-            let text_bytes = bytes.trim_ascii_end();
-            if text_bytes.contains(&b'\r') {
-                return Err(self.malformed(
-                    "the line",
-                    "a carriage return (CR) inside the line",
-                    "lines that end in LF or CRLF, not in CR alone",
-                ));
-            }
-            if bytes.len() as u64 > MAX_LINE_BYTES {
-                let allowed = format!("lines of at most {MAX_LINE_BYTES} bytes");
+            if bytes.len() as u64 > self.max_bytes {
+                let allowed = format!("lines of at most {} bytes", self.max_bytes);
                 return Err(self.malformed("the line", "a line that is too long", &allowed));
             }
             *text = match String::from_utf8(bytes) {
                 Ok(text) => text,
                 Err(_) => return Err(self.malformed("the line", "invalid UTF-8", "UTF-8 text")),
             };
-            text.truncate(text.trim_end_matches(['\r', '\n']).len());
             if self.line == 1 && text.starts_with('\u{feff}') {
                 text.drain(..'\u{feff}'.len_utf8());
             }
@@ -78,6 +78,32 @@ impl Lines {
                 return Ok(true);
             }
         }
+    }
+
+    /// Reads up to the end of a line, or until the line is too long. Returns false at the end of the input.
+    fn read_bytes(&mut self, bytes: &mut Vec<u8>) -> std::io::Result<bool> {
+        while bytes.len() as u64 <= self.max_bytes {
+            let buffer = match self.input.fill_buf() {
+                Ok([]) => return Ok(!bytes.is_empty()),
+                Ok(buffer) => buffer,
+                Err(error) if error.kind() == ErrorKind::Interrupted => continue,
+                Err(error) => return Err(error),
+            };
+            if std::mem::take(&mut self.is_after_cr) && buffer.starts_with(b"\n") {
+                self.input.consume(1);
+                continue;
+            }
+            let (text, rest) = buffer.split_at(memchr2(b'\n', b'\r', buffer).unwrap_or(buffer.len()));
+            let terminator = rest.first().copied();
+            let used = text.len() + usize::from(terminator.is_some());
+            bytes.extend_from_slice(text);
+            self.input.consume(used);
+            if terminator.is_some() {
+                self.is_after_cr = terminator == Some(b'\r');
+                break;
+            }
+        }
+        Ok(true)
     }
 
     fn unreadable(&self, source: Error) -> TraceError {

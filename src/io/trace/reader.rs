@@ -42,9 +42,9 @@ impl TraceReader {
     /// The beginning cannot be read, or is none of the known formats.
     pub fn from_reader(name: &str, input: impl Read + Send + 'static) -> Result<Self, TraceError> {
         let mut lines = open_lines(name, input)?;
-        // The first non-blank line determines the format.
+        // The first line that is a JSON object or a known header determines the format.
         let mut first = Fields::default();
-        if !first.read_header(&mut lines)? {
+        if !first.read_header(&mut lines, |line| if line.begins_object() { 0 } else { Table::missing_columns(line) })? {
             return Err(lines.malformed("the file", "no line", "at least one request"));
         }
         let (format, rows) = if first.begins_json() {

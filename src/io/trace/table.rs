@@ -32,6 +32,11 @@ pub(super) struct Table {
 }
 
 impl Table {
+    /// The number of columns that a line lacks to be the header of some format.
+    pub(super) fn missing_columns(line: &Fields) -> usize {
+        FORMATS.iter().map(|(_, names)| line.missing_columns(names)).min().unwrap_or(usize::MAX)
+    }
+
     /// Creates a table from the header in `fields`.
     pub(super) fn new(lines: Lines, mut fields: Fields) -> Result<(TraceFormat, Self), TraceError> {
         fields.split(&lines)?;
@@ -115,6 +120,14 @@ fn sum_of(list: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use crate::io::trace::TraceReader;
+
+    #[test]
+    fn a_title_above_the_header_and_cr_line_ends_are_accepted() {
+        let text =
+            "[Requests, by minute]\r# timestamp in seconds\rtimestamp;input_tokens;output_tokens\r0;7;3\r1;8;2\r";
+        let requests = TraceReader::from_reader("t.csv", text.as_bytes()).unwrap();
+        assert_eq!(Vec::from_iter(requests.map(|request| request.unwrap().input_tokens)), [7, 8]);
+    }
 
     #[test]
     fn openai_column_names_are_read_and_a_missing_column_is_named() {

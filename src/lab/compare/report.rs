@@ -38,11 +38,11 @@ impl Results<'_> {
         self.cases.chunks(plan.faults.len() * plan.loads.len()).map(move |cases| Part { plan, cases, group })
     }
 
-    /// Renders a header and one CSV line per cell. No name contains a comma or a quote, so nothing is escaped.
+    /// Renders a header and one CSV line per cell. No name contains a comma or a quote, so none is quoted.
     #[must_use]
     pub fn to_csv(&self) -> String {
         let text = |(_, value): (String, Value)| match value {
-            Value::String(text) => text,
+            Value::String(text) => crate::io::trace::cell::escape(&text).into_owned(),
             other => other.as_f64().map(|number| number.to_string()).unwrap_or_default(),
         };
         let keys = self.cells().take(1).map(|cell| cell.into_iter().map(|(key, _)| key).collect::<Vec<_>>());

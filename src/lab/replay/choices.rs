@@ -3,9 +3,10 @@
 use std::io::Write;
 
 use super::{Placed, Sink};
+use crate::io::trace::cell::escape;
 
 /// Writes one CSV line per request: `request_id`, `workload`, one column per policy with the pool that it chose (empty
-/// if none), and `seam_outcome`.
+/// if none), and `seam_outcome`. Text that a spreadsheet would run as a formula gets a leading apostrophe.
 pub struct ChoicesCsv<W: Write> {
     out: csv::Writer<W>,
     begun: bool,
@@ -35,7 +36,10 @@ impl<W: Write> Sink for ChoicesCsv<W> {
         }
         let chosen = placed.chosen.iter().map(|pool| pool.unwrap_or_default());
         let first = [placed.request_id, placed.workload.as_str()];
-        self.out.write_record(first.into_iter().chain(chosen).chain([placed.outcome.as_str()]))?;
+        for text in first.into_iter().chain(chosen) {
+            self.out.write_field(escape(text).as_bytes())?;
+        }
+        self.out.write_record([placed.outcome.as_str()])?;
         Ok(())
     }
 }

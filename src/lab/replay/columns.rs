@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use super::timestamp::parse_ms;
+use crate::io::trace::cell::unescape;
 use crate::io::trace::fields::{Fields, is_alike};
 use crate::io::trace::{Lines, TraceError};
 
@@ -67,9 +68,9 @@ pub(super) struct Columns {
 }
 
 impl Columns {
-    /// Reads the header: the first line that is not blank.
+    /// Reads the header, which may follow a title or comments.
     pub(super) fn read(lines: &mut Lines, fields: &mut Fields) -> Result<Self, TraceError> {
-        if !fields.read_header(lines)? {
+        if !fields.read_header(lines, |line| line.missing_columns(&NAMES))? {
             return Err(lines.malformed("the file", "no line", "a header and at least one request"));
         }
         let no_trace = |lines: &Lines, found: &str| {
@@ -122,7 +123,7 @@ impl Columns {
 
     /// The text in a column; empty if there is none.
     pub(super) fn text<'a>(&self, fields: &'a Fields, column: Column) -> &'a str {
-        self.positions.get(column as usize).map_or("", |position| fields.get(*position))
+        unescape(self.positions.get(column as usize).map_or("", |position| fields.get(*position)))
     }
 
     /// The text in a column, with a decimal comma normalised for parsing.

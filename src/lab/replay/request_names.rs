@@ -3,10 +3,49 @@
 //! A gateway names a request `NODE.GENERATION.gNUMBER`, and appends `-ID` if the client sent an id. An agent records
 //! that name with `.ATTEMPT` appended.
 
+use std::collections::BTreeMap;
+
 use super::journal::{History, Life, What};
 use super::routing::{RoutingEntry, RoutingLogs};
-use crate::cores::routing::Input;
+use crate::base::model::{InvalidName, RequestId};
+use crate::cores::routing::{Input, is_id_of, loggable_id};
 use crate::io::journal::{Entry, Said};
+
+/// The id under which journals have the request that a client knows as `id`.
+///
+/// # Errors
+/// The id is empty.
+pub fn recorded_id(logs: &RoutingLogs, id: &str) -> Result<RequestId, InvalidName> {
+    let id = id.trim();
+    // The names of the clients' requests, by the numbers of their requests, copies and continuations in flight.
+    let mut in_flight = BTreeMap::<u64, String>::new();
+    let mut found = None;
+    logs.read(|file, entry| match entry {
+        RoutingEntry::Snapshot { lost: 0, .. } if file.follows_previous => {}
+        RoutingEntry::Snapshot { .. } => in_flight.clear(),
+        RoutingEntry::Step { input, .. } => match input {
+            Input::Begin { request, name, .. } => _ = in_flight.insert(request, name),
+            Input::Copy { request, name, origin }
+            | Input::Hedge { request, name, origin }
+            | Input::Continue { request, name, origin, .. } => {
+                let Some(original) = in_flight.get(&origin).cloned() else { return };
+                // The response of a copy that has won has an id that follows from the copy's name.
+                if without_attempt(id).is_some_and(|id| is_id_of(id, &name)) {
+                    found = Some(original.clone());
+                }
+                in_flight.insert(request, original);
+            }
+            Input::End(request) | Input::Cancel(request) => _ = in_flight.remove(&request),
+            _ => {}
+        },
+        RoutingEntry::Response { request, ids, .. } => {
+            if ids.iter().any(|own| own == id) {
+                found = in_flight.get(&request).cloned();
+            }
+        }
+    });
+    RequestId::new(found.as_deref().unwrap_or(id)).or_else(|_| RequestId::new(&loggable_id(id)))
+}
 
 /// When the first request with this id arrived or was decided, in milliseconds since the Unix epoch.
 #[must_use]
@@ -33,17 +72,22 @@ pub fn request_time(history: &History, logs: &RoutingLogs, id: &str) -> Option<u
 
 /// Whether `id` means the request that a gateway recorded as `name`, or one of its attempts.
 pub(super) fn is_request(name: &str, id: &str) -> bool {
-    name == id || without_attempt(id) == Some(name) || has_client_id(name, id)
+    name == id || without_attempt(id).is_some_and(|id| is_id_of(id, name)) || has_client_id(name, id)
 }
 
 /// Whether `id` means the attempt that an agent recorded as `name`, or its request.
 pub(super) fn is_attempt(name: &str, id: &str) -> bool {
     name == id
+        || client_id_of_attempt(name).is_some() && is_id_of(id, name)
         || without_attempt(name).is_some_and(|name| name == id && client_id(name).is_some() || has_client_id(name, id))
 }
 
 fn has_client_id(name: &str, id: &str) -> bool {
-    client_id(name) == Some(id)
+    client_id(name).is_some_and(|logged| logged == loggable_id(id))
+}
+
+fn client_id_of_attempt(name: &str) -> Option<&str> {
+    client_id(without_attempt(name)?)
 }
 
 /// The client's part of a name, which is empty if it sent no id. Returns `None` if no gateway made the name.
@@ -72,13 +116,14 @@ mod tests {
     fn only_a_whole_id_finds_a_request() {
         let request = "vm-1.gpu.17.g5-chat-9.2";
         let attempt = "vm-1.gpu.17.g5-chat-9.2.1";
-        for id in ["chat-9.2", request, attempt] {
+        for id in ["chat-9.2", request, attempt, "chatcmpl-vm-1.gpu.17.g5-chat-9.2.1"] {
             assert!(is_request(request, id) && is_attempt(attempt, id), "{id}");
         }
         for id in ["9.2", "chat-9", "chat-9.2.1", "vm-1.gpu.17.g5"] {
             assert!(!is_request(request, id) && !is_attempt(attempt, id), "{id}");
         }
         assert!(is_attempt("g0.17.g5.1", "g0.17.g5"));
+        assert!(is_attempt("g0.17.g5-Root_1_abc.1", "Root=1/abc"));
         assert!(!is_attempt("job.1", "job"), "another caller's ids have no attempts");
     }
 }

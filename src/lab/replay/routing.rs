@@ -23,5 +23,5 @@ pub use verify::{Difference, GatewayReport, Verification, verify};
 
 pub use super::class_changes::ClassChanges;
 pub use super::costs::change_classes;
-pub use super::request_names::request_time;
+pub use super::request_names::{recorded_id, request_time};
 pub use crate::io::journal::routing::{ROUTING_EXTENSION, RoutingEntry};

@@ -67,7 +67,7 @@ pub(super) fn draw(facts: &Facts, folded: &Folded<'_>, options: &Options, window
 
 /// The width of the longest name of a lane.
 fn names(facts: &Facts, folded: &Folded<'_>) -> f64 {
-    let shown = folded.groups.values().flat_map(|group| &group.shown).map(|shown| shown.lane.path.to_string());
+    let shown = folded.groups.values().flat_map(|group| &group.shown).map(|shown| shown.lane.name.clone());
     let others = facts.incarnations.iter().map(|incarnation| incarnation.node.to_string());
     let overrides = facts.overrides.keys().map(|(_, target)| target.to_string());
     let names = shown.chain(others).chain(overrides).chain(folded.groups.values().flat_map(paths::names));

@@ -50,6 +50,8 @@ pub(super) struct Facts {
     pub(super) left_out: u64,
     /// Transfer events whose lease predates the journal or was evicted.
     pub(super) unknown_leases: u64,
+    /// What the source has to say about itself, for the notes below the picture.
+    pub(super) notes: Vec<String>,
 }
 
 /// One incarnation of a node.
@@ -103,6 +105,8 @@ pub(super) struct Leased {
 pub(super) struct Lane {
     pub(super) observer: NodeName,
     pub(super) path: PathId,
+    /// The path's name in the picture.
+    pub(super) name: String,
     /// The index of the observer's incarnation that last reported the path.
     pub(super) incarnation: usize,
     /// State changes, by time. `None` means unknown.
@@ -206,6 +210,7 @@ impl Facts {
             changes: 0,
             left_out: 0,
             unknown_leases: 0,
+            notes: Vec::new(),
         }
     }
 
@@ -250,7 +255,8 @@ impl Facts {
         let decisions = Vec::new();
         let transfers = Vec::new();
         let (observer, path) = key.clone();
-        self.lanes.push(Lane { observer, path, incarnation, changes, cut: None, gone, decisions, transfers });
+        let name = path.to_string();
+        self.lanes.push(Lane { observer, path, name, incarnation, changes, cut: None, gone, decisions, transfers });
         self.lane_of.insert(key, self.lanes.len() - 1);
         Some(self.lanes.len() - 1)
     }

@@ -40,7 +40,9 @@ pub(super) struct Shown<'a> {
 }
 
 pub(super) fn fold<'a>(facts: &'a Facts, options: &Options, window: Window) -> Result<Folded<'a>, TimelineError> {
-    let wanted = |lane: &&Lane| options.paths.as_ref().is_none_or(|part| lane.path.to_string().contains(part));
+    let wanted = |lane: &&Lane| {
+        options.paths.as_ref().is_none_or(|part| lane.name.contains(part) || lane.path.to_string().contains(part))
+    };
     if let Some(part) = &options.paths
         && !facts.lanes.iter().any(|lane| wanted(&lane))
     {
@@ -93,7 +95,7 @@ fn trouble(lane: &Lane, spans: &[Span], window: Window) -> Option<u64> {
 
 /// Lists the first few path names, for the error message.
 fn describe_paths(lanes: &[Lane]) -> String {
-    let mut names: Vec<String> = lanes.iter().map(|lane| lane.path.to_string()).collect();
+    let mut names: Vec<String> = lanes.iter().map(|lane| lane.name.clone()).collect();
     names.sort();
     names.dedup();
     let more = names.len().saturating_sub(NAMED);

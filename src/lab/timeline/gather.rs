@@ -1,5 +1,6 @@
 //! Converts journal entries to the timeline's facts.
 
+pub(crate) mod dynamo;
 mod events;
 pub(crate) mod gateway;
 

@@ -131,6 +131,7 @@ mod tests {
         Lane {
             observer: "p0".parse().unwrap(),
             path: "p0>d0/r0/quic".parse().unwrap(),
+            name: "p0>d0/r0/quic".to_owned(),
             incarnation: 0,
             changes: changes.to_vec(),
             cut: None,

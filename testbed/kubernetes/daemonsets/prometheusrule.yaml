@@ -140,13 +140,15 @@ spec:
             runbook: docs/alerts.md#seamagentsgone
         - alert: SeamNoPool
           # Require at least three, so that one refusal at low traffic does not fire the alert. Here and below, `or on`
-          # adds the single classes of a node only while the node as a whole raises no alert.
+          # adds the single classes of a node only while the node as a whole raises no alert. A gateway also counts
+          # its decisions, but serves a request that has no path, so nodes whose policy has decided nothing are left out.
           expr: >-
-            (seam:no_pool:ratio5m > 0.05
+            ((seam:no_pool:ratio5m > 0.05
             and sum by (cluster, namespace, node) (seam:decisions:increase5m{outcome="no_admissible_pool"}) >= 3)
             or on (cluster, namespace, node)
             (sum by (cluster, namespace, node, workload) (seam:decisions:increase5m{outcome="no_admissible_pool"}) >= 3)
-            / sum by (cluster, namespace, node, workload) (seam:decisions:increase5m) > 0.05
+            / sum by (cluster, namespace, node, workload) (seam:decisions:increase5m) > 0.05)
+            unless on (cluster, namespace, node) (seam_decision_seconds_count == 0)
           for: 15s
           labels: {severity: critical}
           annotations:

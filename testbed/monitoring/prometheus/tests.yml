@@ -131,6 +131,14 @@ tests:
               summary: "p0: 100% of lease requests are refused"
               runbook: docs/alerts.md#seamleaserefusalsrising
 
+  - name: no SeamNoPool for the decisions of a gateway
+    interval: 15s
+    input_series:
+      - {series: 'seam_decisions_total{node="g0", workload="batch", outcome="no_admissible_pool"}', values: "0+8x40"}
+      - {series: 'seam_decision_seconds_count{node="g0"}', values: "0x40"}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: SeamNoPool, exp_alerts: []}
+
   - name: SeamAgentsGone when a whole cluster is gone
     interval: 15s
     input_series:

@@ -15,14 +15,21 @@ use crate::support::common::until;
 const BASELINES: &str = "--policy lowest_latency --policy binary_health_only --policy round_robin --rivals-see up";
 
 /// Two tolerant classes that differ only in this limit.
-fn classes(tight_sla: &str, loose_sla: &str) -> String {
+pub(super) fn classes(tight_sla: &str, loose_sla: &str) -> String {
     let common = "criticality = 0.2, latency_sla = '60s', jitter_tolerance = 1.0";
     let class = |name: &str, sla: &str| format!("{{name = '{name}', transfer_sla = '{sla}', {common}}}");
     format!("workloads=[{}, {}]", class("tight", tight_sla), class("loose", loose_sla))
 }
 
-/// Makes the path to `gray` slow and the other decode engine busy, and then sends both classes.
-async fn record(gateway: &Host, agent: Option<&str>, prefill: &Engine, gray: &Engine, busy: &Engine) {
+/// Makes the path to `gray` slow and the other decode engine busy, and then sends both classes. Returns the
+/// number of requests.
+pub(super) async fn record(
+    gateway: &Host,
+    agent: Option<&str>,
+    prefill: &Engine,
+    gray: &Engine,
+    busy: &Engine,
+) -> usize {
     let mut number = 0;
     let mut send = async |class: &str, id: &str| {
         number += 1;
@@ -55,6 +62,7 @@ async fn record(gateway: &Host, agent: Option<&str>, prefill: &Engine, gray: &En
         has_all
     })
     .await;
+    number
 }
 
 /// Replays against the baselines, and with the two classes' limits swapped.

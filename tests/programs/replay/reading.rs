@@ -151,13 +151,10 @@ fn trace_errors_give_file_line_and_column() {
              is_prefill_decode_strict, alternate_count, allowed each of the columns once, in any order",
         ),
         (
-            trace(&[row(&[])]).replace('\n', "\r"),
-            "t.csv, line 1, the line: found a carriage return (CR) inside the line, allowed lines that end in LF or CRLF, not in CR alone",
+            format!("Latencies\r# by pool\r\n{}", without("latency_ms")),
+            "t.csv, line 3, the header: found no column latency_ms",
         ),
-        (
-            format!("{HEADER}\n{}\r{}\r", row(&[]), row(&[("request_id", "r2")])),
-            "t.csv, line 2, the line: found a carriage return (CR) inside the line, allowed lines that end in LF or CRLF, not in CR alone",
-        ),
+        (format!("{}\n{HEADER}\n{}\n", row(&[]), row(&[])), "t.csv, line 1, the first line: found a row and no header"),
         (
             format!("{HEADER},sla_ms\n"),
             "t.csv, line 1, the header: found sla_ms twice, allowed each of the columns once, in any order",
@@ -272,9 +269,32 @@ fn invalid_utf8_endless_lines_and_broken_gzip_are_errors() {
     let error = run(damaged, &reference()).unwrap_err().to_string();
     assert!(error.starts_with("t.csv: found broken gzip (") && error.ends_with("or plain text"), "{error}");
     // An overlong line without a line feed is an error too.
-    let endless = "x\r".repeat(MAX_LINE_BYTES as usize);
+    let endless = "x".repeat(2 * MAX_LINE_BYTES as usize);
     let error = run(endless, &reference()).unwrap_err().to_string();
-    assert!(error.starts_with("t.csv, line 1, the line: found a carriage return (CR) inside the line"), "{error}");
+    assert!(error.starts_with("t.csv, line 1, the line: found a line that is too long"), "{error}");
+}
+
+#[test]
+fn a_title_comments_and_cr_line_ends_change_no_result() {
+    let clean = run(TRACE, &reference()).unwrap();
+    let above = "Router log, \"May\n[export 3]\n;;;\n# columns: timestamp, request_id, pool_id\n\n";
+    for text in [format!("{above}{TRACE}"), TRACE.replace('\n', "\r"), format!("{above}{TRACE}").replace('\n', "\r")] {
+        assert_eq!(run(text, &reference()).unwrap(), clean);
+    }
+}
+
+#[test]
+fn ids_that_look_like_formulas_are_written_as_text_and_read_back() {
+    let choices = |id: &str| {
+        let mut choices = seam::replay::ChoicesCsv::new(Vec::new());
+        let input = std::io::Cursor::new(trace(&[row(&[("request_id", id), ("pool_id", "-a")])]));
+        seam::replay::replay("t.csv", input, reference(), &mut choices).unwrap();
+        String::from_utf8(choices.finish().unwrap()).unwrap()
+    };
+    let written = choices("=1+1");
+    let cells = Vec::from_iter(written.lines().nth(1).unwrap().split(','));
+    assert_eq!((cells[0], cells[2]), ("'=1+1", "'-a"));
+    assert_eq!(choices(cells[0]), written);
 }
 
 #[test]

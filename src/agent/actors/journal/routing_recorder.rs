@@ -58,7 +58,13 @@ impl RoutingRecorder {
 
 /// Estimates an entry's memory, for the limit of the queue.
 fn bytes_of(entry: &RoutingEntry) -> usize {
-    let RoutingEntry::Step { input, .. } = entry else { return size_of::<RoutingEntry>() };
+    let input = match entry {
+        RoutingEntry::Step { input, .. } => input,
+        RoutingEntry::Response { ids, .. } => {
+            return size_of::<RoutingEntry>() + ids.iter().map(String::len).sum::<usize>();
+        }
+        RoutingEntry::Snapshot { .. } => return size_of::<RoutingEntry>(),
+    };
     size_of::<RoutingEntry>()
         + match input {
             Input::Begin { demand, .. } | Input::Continue { demand, .. } => size_of_val(&*demand.blocks),

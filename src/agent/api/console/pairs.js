@@ -13,6 +13,7 @@ function pairCell(pair, where = "") {
   if (!fault && pair.age_ms == null) return { look: "doubted", isBad: false, state: "not measured", more: "" };
   const more = [
     `GFS ${gfsOf(pair).toFixed(2)}`,
+    pair.transfers && !isGray(pair) && `p50 ${duration(pair.transfers.p50_ms)}, p99 ${duration(pair.transfers.p99_ms)}`,
     fault?.since_ms && `since ${clock(fault.since_ms)}`,
     isGray(pair) && fault.health.p99_latency_ms > 0 && `p99 delay ${duration(fault.health.p99_latency_ms)}, jitter ${duration(fault.health.jitter_ms)}`,
   ].filter(Boolean).join(", ");

@@ -14,6 +14,33 @@ function bars(request, stages) {
   return make("div", { className: "stages" }, stages.map(bar));
 }
 
+/** The stages before a first token, in the order in which a request passes them. */
+const STAGES = ["receive", "queue", "retry", "prefill", "transfer", "first_step", "decode", "transfer_and_decode", "prefill_and_decode"];
+const inOrder = (times) => Object.entries(times).sort(([one], [other]) => STAGES.indexOf(one) - STAGES.indexOf(other));
+const sumOf = (times) => Object.values(times).reduce((sum, ms) => sum + ms, 0);
+
+/** Each class's mean first token, divided among its stages. All bars have the scale of the slowest class. */
+function showClassStages(classes = {}) {
+  const rows = Object.entries(classes).sort(([one], [other]) => byName(one, other));
+  $("class-stages").parentElement.hidden = !rows.length;
+  show($("class-stages"), classes, () => {
+    const names = inOrder(Object.assign({}, ...Object.values(classes))).map(([name]) => name);
+    const total_ms = Math.max(...Object.values(classes).map(sumOf));
+    const row = ([name, times]) => {
+      let end_ms = 0;
+      const stages = inOrder(times).map(([kind, ms]) => ({ kind, start_ms: end_ms, end_ms: (end_ms += ms) }));
+      return [name, duration(sumOf(times)), ...names.map((stage) => (stage in times ? duration(times[stage]) : "–")), bars({ total_ms }, stages)];
+    };
+    return table(["class", "mean first token", ...names.map(stageName), "stages"], rows.map(row));
+  });
+}
+
+/** The stages that add up to a request's first byte, as one line. */
+function firstByte({ stage_ms: times = {}, first_byte_ms: ms, is_streamed }) {
+  const parts = inOrder(times).map(([kind, own]) => `${stageName(kind)} ${duration(own)}`);
+  return ms != null && parts.length > 0 && `${is_streamed ? "First token" : "Response"} after ${duration(ms)} = ${parts.join(" + ")}`;
+}
+
 /** The kind of stage that took longest, with its time. */
 function mostly({ stages }) {
   const sums = [...Map.groupBy(stages, (stage) => stage.kind)].map(([kind, all]) => [kind, all.reduce((sum, stage) => sum + took(stage), 0)]);
@@ -51,6 +78,7 @@ function waterfall(request) {
   };
   return [
     stages.length > 0 && make("p", null, make("b", null, `${duration(request.total_ms)} in all, mostly ${mostly(request)}`)),
+    firstByte(request) && make("p", null, firstByte(request)),
     make("p", null, facts.filter(Boolean).join("; ")),
     make("div", { className: "waterfall" }, before, tries.map(attempt)),
     button("Explain in full", "Explain in full", explain),
@@ -66,7 +94,7 @@ function showRequests(requests) {
       request.workload,
       enginesOf(request.tries.at(-1)),
       make("span", { className: request.is_failed ? "tag critical" : "", title: request.ended }, request.is_failed && request.status < 400 ? "broken" : String(request.status || "left")),
-      time(request.first_byte_ms),
+      time(request.is_streamed ? request.first_byte_ms : null),
       time(request.per_token_ms),
       time(request.total_ms),
       bars(request, request.stages),

@@ -51,6 +51,7 @@ async function loadTraffic() {
   const hasTraffic = traffic.requests.length > 0 || traffic.points.some(([, figures]) => Object.values(figures).some((value) => value > 0));
   $("traffic").hidden = $("notable").hidden = !hasTraffic && !$("model").value && !$("range").value;
   showCharts({ ...traffic, points: traffic.points.filter(([ts]) => ts + traffic.step_ms > from) }, newest.history);
+  showClassStages(traffic.stage_ms_by_class);
   showModels(traffic.models);
   showEngines(traffic.engines);
   showOptions($("request-class"), [...classesOf(traffic.points), ...traffic.requests.map((request) => request.workload)]);

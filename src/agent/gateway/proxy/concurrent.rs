@@ -29,6 +29,9 @@ impl Proxy {
             }
             if let Some(ms) = prefill_transfer_ms(response) {
                 self.gateway.cores.router.step(Input::TransferTime(self.id, ms));
+                if let Some(clock) = &mut self.clock {
+                    clock.prefill_transfer_ms = Some(ms as f64);
+                }
             }
             self.gateway.cores.router.step(Input::PrefillDone(self.id));
             self.set_phase(Some(Phase::Answering));

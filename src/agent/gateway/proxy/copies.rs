@@ -3,6 +3,8 @@
 use std::pin::pin;
 use std::sync::Arc;
 
+use tokio::time::Instant;
+
 use super::super::accounting::Accounting;
 use super::super::body;
 use super::super::call::Started;
@@ -27,6 +29,9 @@ impl Origin {
         let accounting = self.accounting.for_continuation();
         let (mut copy, name) =
             Proxy::new(self.gateway.clone(), self.caller.clone(), &request.demand, accounting, permit);
+        if let Some(clock) = &mut copy.clock {
+            clock.begin_copy(Instant::now());
+        }
         let input = if is_hedge {
             tracing::info!(request_id = name, why, "a KV transfer is overdue; hedging the request");
             Input::Hedge { request: copy.id, name, origin: self.id }
@@ -78,6 +83,9 @@ impl Proxy {
                 }
             }
         };
+        if let Some((of_copy, of_original)) = copy.clock.as_mut().zip(self.clock.as_ref()) {
+            of_copy.inherit_queue(of_original);
+        }
         self.release(Input::End(self.id));
         self.end_attempt(format!("{why}; a copy was served instead"));
         std::mem::swap(&mut self.accounting, &mut copy.accounting);

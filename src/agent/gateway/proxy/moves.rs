@@ -144,7 +144,7 @@ impl Proxy {
                 attempt.failed = Some(Attempt::describe_unused(why));
             }
         }
-        self.gateway.decisions.record(&self.gateway.config.borrow(), &self.caller, &mut trace);
+        self.gateway.decisions.record(&self.gateway.config.borrow(), &self.caller, self.id, &mut trace);
         self.accounting.add_trace(trace);
     }
 }

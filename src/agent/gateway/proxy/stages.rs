@@ -25,6 +25,16 @@ impl Proxy {
             Step::Reject(_) => (None, None),
         };
         self.set_stage(stage);
+        if let Some(clock) = &mut self.clock {
+            clock.begin_step(step);
+        }
+        match step {
+            Step::Prefill { prefill, .. } | Step::Concurrent { prefill, .. } => {
+                self.connector = Some(prefill.engine.pairing.connector);
+            }
+            Step::Aggregated { .. } => self.connector = None,
+            Step::Decode { .. } | Step::Wait(_) | Step::Place { .. } | Step::Reject(_) => {}
+        }
         attempt.name.clone_into(&mut self.attempt);
         // A decode engine counts what it has fetched as cached.
         self.has_cache_usage = matches!(step, Step::Prefill { .. } | Step::Aggregated { .. });
@@ -58,9 +68,27 @@ impl Proxy {
 
     /// Ends the current stage, and begins `next`.
     pub(super) fn set_stage(&mut self, next: Option<StageKind>) {
-        if let Some((kind, began)) = std::mem::replace(&mut self.stage, next.map(|kind| (kind, Instant::now()))) {
-            self.accounting.add_stage(kind, &self.attempt, began);
+        let now = Instant::now();
+        let ended = std::mem::replace(&mut self.stage, next.map(|kind| (kind, now)));
+        if let Some(clock) = &mut self.clock {
+            clock.count(ended.map(|(kind, _)| kind), now);
         }
+        if let Some((kind, began)) = ended {
+            self.accounting.add_stage(kind, &self.attempt, began..now);
+        }
+    }
+
+    /// Reports the stages so far as those of the client's request. Later calls have no effect.
+    pub(super) fn report_stages(&mut self) {
+        if let Some(clock) = self.clock.take() {
+            self.accounting.set_stage_times(clock.stop(), &self.attempt, self.connector);
+        }
+    }
+
+    /// Takes the time that the decode engine gives for the KV transfer, in milliseconds.
+    pub(in crate::agent::gateway) fn record_transfer_time(&self, ms: u32) {
+        self.gateway.cores.router.step(Input::TransferTime(self.id, ms.into()));
+        self.accounting.set_transfer_time(&self.attempt, ms.into());
     }
 
     /// The token time of a complete stream, if its engine is of a kind that reports none.

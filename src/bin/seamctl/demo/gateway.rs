@@ -13,9 +13,8 @@ use std::io::Write;
 use std::time::Duration;
 
 use anyhow::anyhow;
-use seam::api::Found;
-use seam::console::Why;
 use seam::unstable::routing::EngineView;
+use seam::unstable::{Explanation, TimedFound};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -149,12 +148,12 @@ async fn narrate(
 async fn explain(seam: &Deployment, ids: &[String]) -> Option<Explained> {
     let mut first = None;
     for id in ids {
-        let Ok(found) = seam.api.get::<Found>(&format!("/v1/requests/{id}")).await else { continue };
-        let Ok(why) = Why::of(id, &found) else { continue };
+        let Ok(found) = seam.api.get::<TimedFound>(&format!("/v1/requests/{id}")).await else { continue };
+        let Ok(why) = Explanation::of(id, &found) else { continue };
         // An attempt also has `failed` set if its stream has moved off the slow engine.
         let failed = found.requests.iter().flat_map(|request| &request.tries).filter(|it| it.failed.is_some());
         let retried = failed.filter_map(|it| it.decode.as_ref()).any(|engine| engine.as_str() == KILLED_ENGINE);
-        let explained = Explained { request_id: id.clone(), retried, text: why.text };
+        let explained = Explained { request_id: id.clone(), retried, text: why.answer };
         if retried {
             return Some(explained);
         }

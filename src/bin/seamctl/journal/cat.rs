@@ -122,8 +122,8 @@ impl Cat {
             RoutingEntry::Step { now, input, decision } => {
                 json!({ "kind": "step", "part": "routing", "now": now, "input": to_json(input)?, "decision": decision })
             }
-            RoutingEntry::Response { request, output_tokens } => {
-                json!({ "kind": "response", "part": "routing", "request": request, "output_tokens": output_tokens })
+            RoutingEntry::Response { request, output_tokens, ids } => {
+                json!({ "kind": "response", "part": "routing", "request": request, "output_tokens": output_tokens, "ids": ids })
             }
         })
     }

@@ -1,23 +1,66 @@
 //! The notes below a table of paths, with what its columns cannot say about the engines' KV transfers.
 
+use std::collections::BTreeMap;
+
 use seam::client::Client;
 use seam::console::names;
+use seam::model::PathId;
 use seam::unstable::pairs::{EnginePair, Pairs};
 
 use super::REQUEST_TIMEOUT;
 use crate::paint::printable;
-use crate::table::count;
+use crate::table::{count, numbers};
 
 /// Maximum faults to describe, the worst first.
 const MAX_FAULTS: usize = 10;
+/// Maximum pairs whose times are listed.
+const MAX_TIMED: usize = 20;
 
-pub(crate) async fn notes(client: &Client) -> String {
-    match tokio::time::timeout(REQUEST_TIMEOUT, client.get("/v1/mesh/pairs")).await {
-        Ok(Ok(pairs)) => printable(&text(&pairs)),
-        // Agents up to Seam 0.6 have no such route.
-        Ok(Err(error)) if error.status() == Some(404) => String::new(),
-        _ => "The agent did not report on KV transfers.\n".to_owned(),
+/// What the gateways report about the pairs of their engines.
+pub(crate) struct EnginePairs {
+    /// `None` if the agent has not responded.
+    pairs: Option<Pairs>,
+    names: BTreeMap<PathId, String>,
+}
+
+impl EnginePairs {
+    pub(crate) async fn fetch(client: &Client) -> Self {
+        let pairs = match tokio::time::timeout(REQUEST_TIMEOUT, client.get::<Pairs>("/v1/mesh/pairs")).await {
+            Ok(Ok(pairs)) => Some(pairs),
+            // Agents up to Seam 0.6 have no such route.
+            Ok(Err(error)) if error.status() == Some(404) => Some(Pairs::default()),
+            _ => None,
+        };
+        let names = pairs.iter().flat_map(|it| &it.pairs).map(|it| (it.path(), it.name())).collect();
+        Self { pairs, names }
     }
+
+    /// The name of a path, which for a pair of engines ends with their connector.
+    pub(crate) fn name(&self, path: &PathId) -> String {
+        self.names.get(path).cloned().unwrap_or_else(|| path.to_string())
+    }
+
+    pub(crate) fn notes(&self) -> String {
+        match &self.pairs {
+            Some(pairs) => printable(&(text(pairs) + &times(&pairs.pairs))),
+            None => "The agent did not report on KV transfers.\n".to_owned(),
+        }
+    }
+}
+
+/// A table of the slowest pairs' transfer times; empty if there are none.
+fn times(pairs: &[EnginePair]) -> String {
+    let mut timed = Vec::from_iter(pairs.iter().filter_map(|it| Some((it, it.transfers?))));
+    if timed.is_empty() {
+        return String::new();
+    }
+    timed.sort_by(|(_, one), (_, other)| other.p99_ms.total_cmp(&one.p99_ms));
+    let rows = timed.iter().take(MAX_TIMED).map(|(pair, times)| {
+        let [p50, p99] = [times.p50_ms, times.p99_ms].map(|ms| format!("{ms:.0} ms"));
+        [format!("{} to {}", pair.prefill, pair.decode), times.count.to_string(), p50, p99]
+    });
+    let which = if timed.len() > MAX_TIMED { "the slowest KV transfers" } else { "KV transfers" };
+    format!("\n{}\n", numbers([&format!("{which}, last 5 minutes"), "requests", "p50", "p99"], rows))
 }
 
 fn text(Pairs { pairs, omitted, not_asked }: &Pairs) -> String {
@@ -44,7 +87,7 @@ fn text(Pairs { pairs, omitted, not_asked }: &Pairs) -> String {
         text += &format!("Not listed: {} of engines.\n", count(*omitted, "more pair"));
     }
     if pairs.iter().any(|it| it.health().is_some()) {
-        text += "Between engines, p99 is the delay that the path adds to a KV transfer.\n";
+        text += "In the row of a path between engines, p99 is the delay that the path adds to a KV transfer.\n";
     }
     text
 }
@@ -55,5 +98,5 @@ fn fault_line(pairs: &[EnginePair]) -> Option<String> {
     let state = if fault.health.state.is_degraded() { "Gray" } else { "Suspect" };
     let classes = names(&fault.inadmissible_for);
     let limits = if classes.is_empty() { classes } else { format!(", over the limits of {classes}") };
-    Some(format!("{state}: {} ({}){limits}.\n", names(pairs.iter().map(EnginePair::path)), fault.evidence))
+    Some(format!("{state}: {} ({}){limits}.\n", names(pairs.iter().map(EnginePair::name)), fault.evidence))
 }

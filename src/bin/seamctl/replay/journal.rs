@@ -128,7 +128,8 @@ fn verify(replay: &Replay, history: &History, logs: &RoutingLogs) -> Result<(), 
             routing: (!logs.is_empty()).then_some(&routed),
         })?;
     } else {
-        let agents = has_files(history).then(|| text::of_report(&report));
+        let gateways = Vec::from_iter(routed.gateways.iter().map(|it| &it.node));
+        let agents = has_files(history).then(|| text::of_report(&report, &gateways));
         print(&paragraphs([agents, (!logs.is_empty()).then(|| routing::verification_text(&routed))]))?;
     }
     match (differences, report.is_damaged()) {
@@ -168,8 +169,13 @@ fn overview(replay: &Replay, history: &History, logs: &RoutingLogs) -> Result<()
         (true, None) => print_json(&serde_json::json!({ "lives": lives, "strays": strays })),
         (true, Some(routed)) => print_json(&serde_json::json!({ "lives": lives, "strays": strays, "routing": routed })),
         (false, _) => {
-            let agents = has_files(history).then(|| text::of_overviews(&lives, &strays));
-            print(&paragraphs([agents, routed.as_ref().map(routing::summary_text)]))
+            let gateways = Vec::from_iter(routed.iter().flat_map(|it| &it.gateways).map(|it| &it.node));
+            let agents = if has_files(history) { Some(text::of_overviews(&lives, &strays, &gateways)) } else { None };
+            let next = match routed {
+                Some(_) => "--policy round_robin or --set gateway.KEY=VALUE shows what the gateway would have chosen",
+                None => "--verify replays the journal and compares every output",
+            };
+            print(&format!("{}Next: {next}\n", paragraphs([routed.as_ref().map(routing::summary_text), agents])))
         }
     }
 }

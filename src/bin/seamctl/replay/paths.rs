@@ -1,5 +1,6 @@
 //! The gateways' KV paths in `seamctl replay`: compares them with those of other policies, and formats the results.
 
+use seam::model::RequestId;
 use seam::policy::explain::explain;
 use seam::replay::journal::utc;
 use seam::replay::retrial::Chooser;
@@ -18,13 +19,17 @@ pub(super) const CANNOT_KNOW: &str = "A replay cannot know how long a request wo
      how that would have changed the load, the caches and the measurements. A fault counts only from its detection.";
 
 /// Returns `None` if no flag concerns a gateway's paths.
-pub(super) fn compare(replay: &Replay, logs: &RoutingLogs, classes: ClassChanges) -> Option<Comparison> {
+pub(super) fn compare(
+    replay: &Replay,
+    logs: &RoutingLogs,
+    classes: ClassChanges,
+    explain: Option<RequestId>,
+) -> Option<Comparison> {
     let is_wanted = replay.policies.iter().any(is_replayed) || replay.explain.is_some() || !classes.is_empty();
     if logs.is_empty() || !is_wanted || replay.requests.trace().is_some() {
         return None;
     }
     let policies = replay.policies.clone();
-    let explain = replay.explain.clone();
     Some(seam::unstable::routing_log::compare(
         logs,
         &ComparisonSettings { policies, view: view(replay), classes, explain },
@@ -86,8 +91,8 @@ pub(super) fn text(replay: &Replay, comparison: &Comparison) -> String {
     }
     notes.push(CANNOT_KNOW.to_owned());
     format!(
-        "{}\n{}\n{}\n{}{}Next: --explain REQUEST shows one request; --config FILE tries other limits for its class\n",
-        paragraph(&(warnings(comparison) + &result(*requests, recorded, choosers)), 0),
+        "{}\n{}\n{}\n{}{}",
+        paragraph(&(warnings(comparison) + &result(comparison, recorded)), 0),
         table("\nchooser", choosers),
         table("\nclass, chooser", &comparison.classes),
         paragraph(&notes.join("\n"), 0),
@@ -111,19 +116,32 @@ fn warnings(comparison: &Comparison) -> String {
     text
 }
 
-/// Compares the gateway with the changed limits, or else with the baseline that did worst.
-fn result(requests: u64, recorded: &PathRow, rows: &[PathRow]) -> String {
+/// Compares the gateway with the changed limits, and with the baseline that did best.
+fn result(comparison: &Comparison, recorded: &PathRow) -> String {
     let on_gray = |row: &PathRow| row.strict.degraded + row.tolerant.degraded;
+    let no_path = |row: &PathRow| row.strict.no_path + row.tolerant.no_path;
     let mut text = format!(
-        "The gateway sent {} of {} over a gray path, {} of them beyond their class's limits.",
+        "The gateway sent {} of {} over a gray path, {} of them beyond their class's limits. It found no path for {} \
+         more, and rejected {} in all.",
         on_gray(recorded),
-        count(requests as usize, "request"),
-        recorded.over_limit
+        count((comparison.requests - no_path(recorded)) as usize, "split request"),
+        recorded.over_limit,
+        no_path(recorded),
+        count(comparison.rejected as usize, "request")
     );
-    if let Some(row) = rows.iter().find(|row| row.chooser == Chooser::Changed) {
-        text += &format!(" With the changed limits, it would have sent {}.", on_gray(row));
-    } else if let Some(row) = rows.iter().skip(1).max_by_key(|row| row.over_limit) {
-        text += &format!(" Under {}, that would have been {} and {}.", row.chooser, on_gray(row), row.over_limit);
+    if let Some(row) = comparison.choosers.iter().find(|row| row.chooser == Chooser::Changed) {
+        text += &format!(" With the changed limits, it would have sent {} over a gray path.", on_gray(row));
+    }
+    let baselines = comparison.choosers.iter().filter(|row| matches!(row.chooser, Chooser::Rival(_)));
+    if let Some(row) = baselines.min_by_key(|row| (row.over_limit + no_path(row), on_gray(row))) {
+        text += &format!(
+            " The best baseline, {}, would have sent {} over a gray path, {} of them beyond the limits, and found no \
+             path for {}.",
+            row.chooser,
+            on_gray(row),
+            row.over_limit,
+            no_path(row)
+        );
     }
     text
 }
@@ -172,8 +190,8 @@ pub(super) fn request_text(request: &ComparedRequest) -> String {
     printable(&text)
 }
 
-fn choice_text(ChosenPath { path, health, verdict, .. }: &ChosenPath) -> String {
-    let Some(path) = path else { return "no path".to_owned() };
+fn choice_text(ChosenPath { name, health, verdict, .. }: &ChosenPath) -> String {
+    let Some(path) = name else { return "no path".to_owned() };
     let Some((health, verdict)) = health.zip(*verdict) else { return format!("{path}, not measured") };
     let mut text = format!("{path}, {}", health.state);
     if health.state.is_degraded() {

@@ -71,15 +71,18 @@ pub(super) fn what_if(replay: &Replay, logs: &RoutingLogs) -> Result<Option<Alte
     Ok((!rules.is_empty()).then(|| alternatives(logs, &rules)))
 }
 
-fn headline(GatewayReport { node, generation, requests, decisions, .. }: &GatewayReport) -> String {
-    let requests = count(*requests as usize, "request");
-    let decisions = count(*decisions as usize, "routing decision");
-    format!("Gateway {node}, incarnation {generation}: {requests}, {decisions}\n")
+fn headline(report: &GatewayReport) -> String {
+    let GatewayReport { node, generation, requests, path_decisions, .. } = report;
+    let mut text = format!("Gateway {node}, incarnation {generation}: {}", count(*requests as usize, "request"));
+    // Only a replay shows the decisions on paths, so their number is known only if that is complete.
+    if report.verified == report.steps {
+        text += &format!(", {} of its own on KV paths", count(*path_decisions as usize, "decision"));
+    }
+    text + "\n"
 }
 
 pub(super) fn summary_text(Verification { gateways, files }: &Verification) -> String {
-    let next = "Next: --policy round_robin or --set gateway.KEY=VALUE shows what the gateway would have chosen\n";
-    gateways.iter().map(headline).collect::<String>() + &problems("Note: ", files) + next
+    gateways.iter().map(headline).collect::<String>() + &problems("Note: ", files)
 }
 
 pub(super) fn verification_text(Verification { gateways, files }: &Verification) -> String {
@@ -135,8 +138,11 @@ pub(super) fn alternatives_text(Alternatives { requests, outcomes, files }: &Alt
     // The first row is the recording itself.
     if let Some(Outcomes { rules, differ, .. }) = outcomes.iter().skip(1).max_by_key(|it| it.differ) {
         let requests = count(*requests as usize, "request");
-        text =
-            paragraph(&format!("The gateway would have routed {differ} of {requests} differently under {rules}."), 0);
+        let headline = format!(
+            "The gateway would have routed {differ} of {requests} differently under {rules}. That counts all requests, \
+             whether they were split or not."
+        );
+        text = paragraph(&headline, 0);
         text.push('\n');
     }
     text += &(numbers(head, outcomes.iter().map(row)) + "\n");
@@ -154,6 +160,5 @@ pub(super) fn alternatives_text(Alternatives { requests, outcomes, files }: &Alt
             let _ = writeln!(text, "  {} {}: {} instead of {}", utc(it.ts), it.name, it.replayed, it.recorded);
         }
     }
-    let next = "Next: seamctl journal export writes these requests as a trace, for seamctl compare and the race\n";
-    printable(&(text + &problems("Note: ", files) + next))
+    printable(&(text + &problems("Note: ", files)))
 }

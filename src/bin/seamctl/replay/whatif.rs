@@ -13,7 +13,7 @@ use seam::replay::retrial::{
 use seam::rivals::Choosable;
 use seam::timeline::parse_time;
 use seam::unstable::routing_log::{
-    Alternatives, ClassChanges, ComparedRequest, Comparison, RoutingLogs, change_classes,
+    Alternatives, ClassChanges, ComparedRequest, Comparison, RoutingLogs, change_classes, recorded_id,
 };
 use serde::Serialize;
 
@@ -22,6 +22,7 @@ use super::journal::text::notable;
 use super::progress::Progress;
 use super::{Replay, classes, config, import, paths, routing};
 use crate::exit::{Failure, print, print_json};
+use crate::paint::one_line;
 use crate::table::{count, numbers, or_dash, paragraph};
 
 /// Maximum changes to print; `--json` has all that were kept.
@@ -34,7 +35,7 @@ pub(super) fn run(
     logs: &RoutingLogs,
     routed: Option<&Alternatives>,
 ) -> Result<(), Failure> {
-    let wanted = wanted(replay)?;
+    let wanted = wanted(replay, logs)?;
     let rules = config::load(replay)?;
     let classes = rules.as_ref().map(|rules| rules.classes.clone()).unwrap_or_default();
     let settings = Settings {
@@ -47,7 +48,7 @@ pub(super) fn run(
     };
     let (report, explained, seen) = replay_journals(history, settings, classes.clone())?;
     let asked = Parameters::of(replay, &report);
-    let compared = paths::compare(replay, logs, classes);
+    let compared = paths::compare(replay, logs, classes, wanted.as_ref().map(|(request, _)| request.clone()));
     let compared = compared.as_ref();
     if let Some((request, at)) = wanted {
         let distance = |time: u64| at.map_or(0, |at| time.abs_diff(at));
@@ -58,6 +59,7 @@ pub(super) fn run(
                 Some(it) if it.not_reproduced > 0 => routing::not_reproduced(it.not_reproduced),
                 _ => "its records are incomplete".to_owned(),
             };
+            let request = one_line(replay.explain.as_deref().unwrap_or_default());
             let message = format!("--explain: no request {request} was decided in these journals, or {why}");
             return Err(Failure::failed(anyhow::anyhow!(message)));
         }
@@ -82,11 +84,13 @@ pub(super) fn run(
         };
         let compared =
             compared.filter(|it| it.with_changed_limits > 0 || routed.is_none() || !replay.policies.is_empty());
-        print(&paragraphs([
-            compared.map(|it| paths::text(replay, it)),
-            agents,
-            routed.map(routing::alternatives_text),
-        ]))?;
+        let next = if report.requests > 0 || compared.is_some_and(|it| it.requests > 0) {
+            "--explain REQUEST shows one request as it was and as it would be; --json has everything"
+        } else {
+            "seamctl journal export writes these requests as a trace, for seamctl compare and the race"
+        };
+        let parts = [compared.map(|it| paths::text(replay, it)), agents, routed.map(routing::alternatives_text)];
+        print(&format!("{}Next: {next}\n", paragraphs(parts)))?;
     }
     if !is_empty {
         return Ok(());
@@ -202,7 +206,7 @@ impl Seen {
 }
 
 /// The request to explain, and when it was decided.
-fn wanted(replay: &Replay) -> Result<Option<(RequestId, Option<u64>)>, Failure> {
+fn wanted(replay: &Replay, logs: &RoutingLogs) -> Result<Option<(RequestId, Option<u64>)>, Failure> {
     let at = match (&replay.at, &replay.explain) {
         (Some(_), None) => {
             return Err(Failure::usage(anyhow::anyhow!(
@@ -214,7 +218,9 @@ fn wanted(replay: &Replay) -> Result<Option<(RequestId, Option<u64>)>, Failure> 
         }
         (None, _) => None,
     };
-    Ok(replay.explain.clone().map(|request| (request, at)))
+    let Some(id) = &replay.explain else { return Ok(None) };
+    let request = recorded_id(logs, id).map_err(|error| Failure::usage(anyhow::anyhow!("--explain: {error}")))?;
+    Ok(Some((request, at)))
 }
 
 fn changed(replay: &Replay, rules: Option<config::Rules>) -> Rules {
@@ -365,22 +371,27 @@ fn text(report: &Report, asked: &Parameters, seen: &Seen) -> String {
         text.push_str(&changes(report));
     }
     text.push_str(&seen.text());
-    text.push_str("Next: --explain REQUEST shows one request as it was and as it would be; --json has everything\n");
     text
 }
 
-/// Compares Seam with the changed rules, or else with the baseline that did worst.
+/// Compares Seam with the changed rules, and with the baseline that did best. A refusal counts like a gray path.
 fn result(rows: &[Row]) -> Option<String> {
-    let seam = rows.iter().find(|row| row.chooser == Chooser::Seam && row.strict > 0)?;
-    let rivals = rows.iter().filter(|row| matches!(row.chooser, Chooser::Rival(_)));
+    let seam = rows.iter().find(|row| row.chooser == Chooser::Seam)?;
+    let mut text = format!(
+        "Seam chose a gray path for {} of {}, and refused {} of all {}.",
+        seam.strict_on_degraded,
+        count(seam.strict as usize, "strict request"),
+        seam.refused,
+        count(seam.requests as usize, "request")
+    );
     let changed = rows.iter().find(|row| row.chooser == Chooser::Changed);
-    let strict = count(seam.strict as usize, "strict request");
-    let mut text = format!("Seam chose a gray path for {} of {strict}", seam.strict_on_degraded);
-    if let Some(other) = changed.or_else(|| rivals.max_by_key(|row| row.strict_on_degraded)) {
-        let name = changed.map_or_else(|| other.chooser.to_string(), |_| "the changed rules".to_owned());
-        text += &format!("; {name} would have done so for {}", other.strict_on_degraded);
+    let baselines = rows.iter().filter(|row| matches!(row.chooser, Chooser::Rival(_)));
+    let best = baselines.min_by_key(|row| (row.strict_on_degraded + row.refused, row.refused));
+    let changed = changed.map(|row| ("The changed rules".to_owned(), row));
+    let best = best.map(|row| (format!("The best baseline, {},", row.chooser), row));
+    for (name, Row { strict_on_degraded, refused, .. }) in changed.into_iter().chain(best) {
+        text += &format!(" {name} would have chosen a gray path for {strict_on_degraded}, and refused {refused}.");
     }
-    text.push('.');
     let chose_gray = |row: &Row| row.strict_on_degraded > 0 || row.tolerant_on_degraded_pct.is_some_and(|it| it > 0.0);
     if !rows.iter().any(chose_gray) {
         text += " The table shows no use of a gray path: the policies avoided it, or there was no detected fault.";
@@ -518,7 +529,24 @@ mod tests {
     fn the_result_compares_seam_with_the_changed_rules() {
         assert_eq!(
             opening(&[row(Chooser::Seam, 1), row(Chooser::Changed, 4)]),
-            "Seam chose a gray path for 1 of 10 strict requests; the changed rules would have done so for 4."
+            "Seam chose a gray path for 1 of 10 strict requests, and refused 0 of all 10 requests. The changed rules \
+             would have chosen a gray path for 4, and refused 0."
+        );
+    }
+
+    #[test]
+    fn the_result_gives_seams_refusals_and_names_the_best_baseline() {
+        use seam::rivals::Policy::{BinaryHealthOnly, CapacityOnly, LowestLatency};
+        let rows = [
+            Row { refused: 6, ..row(Chooser::Seam, 1) },
+            row(Chooser::Rival(CapacityOnly), 9),
+            Row { refused: 5, ..row(Chooser::Rival(BinaryHealthOnly), 0) },
+            row(Chooser::Rival(LowestLatency), 2),
+        ];
+        assert_eq!(
+            opening(&rows),
+            "Seam chose a gray path for 1 of 10 strict requests, and refused 6 of all 10 requests. The best baseline, \
+             lowest_latency, would have chosen a gray path for 2, and refused 0."
         );
     }
 

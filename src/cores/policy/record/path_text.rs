@@ -4,6 +4,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::base::model::PathId;
+use crate::engines::connector::Connector;
 
 #[allow(clippy::ref_option, reason = "the signature that serde calls")]
 pub(super) fn serialize<S: Serializer>(path: &Option<PathId>, serializer: S) -> Result<S::Ok, S::Error> {
@@ -23,5 +24,13 @@ impl Serialize for Text<'_> {
 
 pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<PathId>, D::Error> {
     let text = Option::<String>::deserialize(deserializer)?;
-    text.map(|text| text.parse().map_err(D::Error::custom)).transpose()
+    text.map(|text| text.parse().or_else(|error| with_backend(&text).ok_or(error)).map_err(D::Error::custom))
+        .transpose()
+}
+
+/// `seamctl explain --json` names the engines' connector, which the released type has no backend for.
+fn with_backend(text: &str) -> Option<PathId> {
+    let (path, connector) = text.rsplit_once('/')?;
+    let connector: Connector = serde_json::from_value(connector.into()).ok()?;
+    if connector == Connector::Unknown { None } else { format!("{path}/nixl").parse().ok() }
 }

@@ -40,9 +40,9 @@ use crate::cores::routing::engines::{Admission, EndpointId, EngineId, Target};
 use crate::cores::routing::fleet::Fleet;
 use crate::cores::routing::health::{BreakerKey, BrokenStreams};
 use crate::cores::routing::paths::Needs;
-use crate::cores::routing::placement::Exclusions;
+use crate::cores::routing::placement::{Exclusions, Explanation, Pick};
 use crate::cores::routing::queue::{Charge, ShareClaim, Ticket, WaitReason};
-use crate::cores::routing::report::{Attempt, NotSplit, PathChoice, ServingMode};
+use crate::cores::routing::report::{Attempt, KnownFaults, NotSplit, PathChoice, ServingMode};
 use crate::cores::routing::request::{Class, QueueTerms, RejectReason, Rejection, RequestProfile, Unsplittable};
 use crate::cores::routing::response::Usage;
 use crate::cores::routing::rules::{QueueMode, Rules};
@@ -56,6 +56,7 @@ use crate::base::core::Mono;
 
 /// The most attempts kept in a request's record. One that waits for capacity may have many.
 const MAX_ATTEMPTS: usize = 8;
+const _: () = assert!(MAX_ATTEMPTS <= 10, "`DecisionId::of_gateway` has one digit for the decisions of a request");
 
 const NO_PARTNER: &str = "no decode engine is up that is compatible with a prefill engine (see `seamctl engines`)";
 
@@ -79,6 +80,8 @@ pub(crate) struct RequestState {
     attempts: Vec<Attempt>,
     /// The choices of paths in those attempts, unless an agent has recorded all that mattered.
     choices: Vec<PathChoice>,
+    /// What was known to be faulty when the endpoints of the last attempt were chosen.
+    faults: KnownFaults,
     attempt_count: u32,
     is_traced: bool,
     not_split: Option<NotSplit>,
@@ -232,6 +235,7 @@ impl RequestState {
             counted_as: None,
             attempts: Vec::with_capacity(1),
             choices: Vec::new(),
+            faults: KnownFaults::default(),
             attempt_count: 0,
             is_traced: false,
             not_split: None,
@@ -503,6 +507,7 @@ impl RequestState {
             not_split,
             attempts: std::mem::take(&mut self.attempts),
             choices: std::mem::take(&mut self.choices),
+            faults: std::mem::take(&mut self.faults),
         })
     }
 
@@ -551,7 +556,7 @@ impl RequestState {
         }
         let best = self.choose_aggregated(fleet);
         let (choice, why) = match self.admit(fleet, best) {
-            Ok(Some(pick)) => (pick.choice(&self.demand), pick.explain(&self.demand)),
+            Ok(Some(pick)) => (pick.choice(&self.demand), self.explain(&pick)),
             // Engines that serve only in pairs may still have capacity.
             _ if reason == NotSplit::Short
                 && self.local_costs.is_none()
@@ -589,9 +594,10 @@ impl RequestState {
             },
         );
         self.start_attempt();
+        self.faults = why.faults;
         self.update_attempt(|attempt| {
             attempt.prefill_why = not_split;
-            (attempt.decode, attempt.decode_why) = (Some(target.engine.name.clone()), why);
+            (attempt.decode, attempt.decode_why) = (Some(target.engine.name.clone()), why.text);
         });
         if reason == NotSplit::NoPath {
             self.record_unsplit(fleet);
@@ -603,6 +609,10 @@ impl RequestState {
     fn reject(&mut self, reason: RejectReason, message: String) -> Step {
         self.stage = Stage::Done;
         Step::Reject(Rejection { reason, message })
+    }
+
+    fn explain(&self, pick: &Pick<'_>) -> Explanation {
+        pick.explain(&self.demand, self.failed_decode.needs())
     }
 
     fn start_attempt(&mut self) {

@@ -4,7 +4,7 @@ use crate::base::core::Mono;
 use crate::base::model::{DecisionId, LeaseId, NodeName};
 use crate::cores::routing::engines::Target;
 use crate::cores::routing::placement::PlacementQuery;
-use crate::cores::routing::report::{Attempt, NotSplit, PathChoice, ServingMode};
+use crate::cores::routing::report::{Attempt, KnownFaults, NotSplit, PathChoice, ServingMode};
 use crate::cores::routing::request::Rejection;
 use crate::cores::routing::response::Failure;
 
@@ -124,4 +124,6 @@ pub struct Trace {
     pub attempts: Vec<Attempt>,
     /// Their choices of paths, where no agent has the whole record.
     pub choices: Vec<PathChoice>,
+    /// What was known to be faulty when the endpoints of the last attempt were chosen.
+    pub faults: KnownFaults,
 }

@@ -142,8 +142,9 @@ impl Placer<'_> {
             let rank = if engine.endpoints.len() > 1 { engine.endpoints.get(usize::from(id.rank)) } else { None };
             EndpointName { engine: engine.contact.name.clone(), rank: rank.and_then(|it| it.global_rank) }
         };
-        let blame = self.blame((from, to));
-        let alternates = match blame {
+        let is_clear = self.paths.is_all_clear();
+        let blame = if is_clear { None } else { self.paths.inspect(self.engines.path(from, to)?).fault_site() };
+        let alternates = match self.blame((from, to)) {
             Some(Blame::Source) => prefill.alternates(self.engines.count_engines(prefill, Role::Prefill)),
             _ => decode.alternates(receivers),
         };

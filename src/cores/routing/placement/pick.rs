@@ -5,9 +5,10 @@ use std::fmt::Write as _;
 use super::Placer;
 use super::affinity::PrefixUse;
 use super::cost::Cost;
-use crate::cores::routing::engines::{Admission, Endpoint, EndpointId, Engine, Purpose, Target};
+use crate::cores::routing::engines::{Admission, Endpoint, EndpointId, EndpointName, Engine, Purpose, Target};
 use crate::cores::routing::health::EndpointHealth;
-use crate::cores::routing::paths::Side;
+use crate::cores::routing::paths::{Needs, Side};
+use crate::cores::routing::report::{EndpointFault, KnownFaults};
 use crate::cores::routing::request::{RequestProfile, TOKEN_RATIOS};
 use crate::cores::routing::rules::Policy;
 
@@ -23,6 +24,13 @@ pub(crate) struct Choice {
     pub(crate) purpose: Purpose,
     pub(super) prefix_use: Option<PrefixUse>,
     pub(crate) remembers_prompt: bool,
+}
+
+/// The reason for a pick.
+#[derive(Default)]
+pub(crate) struct Explanation {
+    pub(crate) text: String,
+    pub(crate) faults: KnownFaults,
 }
 
 /// The best candidate, with the numbers that decided.
@@ -115,7 +123,7 @@ impl Pick<'_> {
     }
 
     /// The reason for choosing this endpoint, for `explain`.
-    pub(crate) fn explain(&self, demand: &RequestProfile) -> String {
+    pub(crate) fn explain(&self, demand: &RequestProfile, needs: Needs) -> Explanation {
         let endpoint = self.endpoint;
         let count = self.candidates;
         let mut text = String::with_capacity(160);
@@ -148,18 +156,40 @@ impl Pick<'_> {
         ] {
             text.push_str(if applies { remark } else { "" });
         }
+        let mut faults = KnownFaults { accepted: self.own_faults(demand), ..KnownFaults::default() };
         if self.policy == Policy::Seam {
-            if self.purpose != Purpose::Aggregated
-                && let Some(fault) = self.engine.status.nic_fault(self.id.rank)
-            {
-                let _ = write!(text, "; its NIC {}", fault.text);
+            for fault in &faults.accepted {
+                let _ = write!(text, "; {}", fault.fault);
             }
-            if let Some(path) = self.rank_problem(self.id).or_else(|| self.path_problem(self.engine)) {
-                let _ = write!(text, "; {path}");
+            self.find_avoided(demand, needs, &mut faults);
+            for (index, avoided) in faults.avoided.iter().enumerate() {
+                let _ = write!(text, "{}{avoided}", if index == 0 { "; avoided " } else { ", " });
             }
-            self.write_avoided(demand, &mut text);
+            if faults.more_avoided > 0 {
+                let _ = write!(text, " and {} more", faults.more_avoided);
+            }
         }
-        text
+        Explanation { text, faults }
+    }
+
+    /// The faults of the picked endpoint and of its KV path.
+    fn own_faults(&self, demand: &RequestProfile) -> Vec<EndpointFault> {
+        let mut faults = Vec::new();
+        let mut add = |fault: String| {
+            let has_own_rank = self.engine.endpoints.len() > 1 && self.engine.obeys_rank(demand);
+            let rank = if has_own_rank { self.endpoint.global_rank } else { None };
+            let endpoint = EndpointName { engine: self.engine.contact.name.clone(), rank };
+            faults.push(EndpointFault { endpoint, fault });
+        };
+        if self.purpose != Purpose::Aggregated
+            && let Some(fault) = self.engine.status.nic_fault(self.id.rank)
+        {
+            add(format!("its NIC {}", fault.text));
+        }
+        if let Some(fault) = self.rank_problem(self.id).or_else(|| self.path_problem(self.engine)) {
+            add(fault);
+        }
+        faults
     }
 
     /// What is wrong with the KV path that this leg would take on any rank of `engine`.
@@ -186,27 +216,60 @@ impl Pick<'_> {
         self.placer.paths.exposures_of_rank(side, end).next().map(|it| it.to_string())
     }
 
-    /// Lists the other endpoints for this leg that are unhealthy or slow.
-    fn write_avoided(&self, demand: &RequestProfile, text: &mut String) {
+    /// Whether the faults of its KV paths make an engine costlier for this request than the picked one.
+    fn has_costlier_path(&self, engine: &Engine, tokens: u64, needs: Needs) -> bool {
+        let Placer { paths, .. } = self.placer;
+        let penalty_us = |engine: &Engine| match self.purpose {
+            Purpose::Decode { prefill } => self.placer.penalty_between(prefill, engine, needs).total_us(tokens),
+            _ => paths.penalty_of_end(Side::Prefill, engine.end(None), needs).total_us(tokens),
+        };
+        let has_refused_link = || {
+            let mut links = paths.estimates.link_faults().iter();
+            links.any(|((from, _), fault)| *from == engine.id && !fault.admits(needs.limits))
+        };
+        // The penalty of a pair includes its distance, which is no fault.
+        let distance_us = match self.purpose {
+            Purpose::Decode { prefill } => paths.transfers.extra_us((prefill.engine, engine.id)).saturating_mul(tokens),
+            _ => 0,
+        };
+        penalty_us(engine) > penalty_us(self.engine).max(distance_us) || self.is_prefill() && has_refused_link()
+    }
+
+    /// The same for the faults of one rank.
+    fn has_costlier_rank(&self, id: EndpointId, tokens: u64, needs: Needs) -> bool {
+        let Placer { engines, paths, .. } = self.placer;
+        let penalty_us = |id: EndpointId| {
+            let path = if let Purpose::Decode { prefill } = self.purpose { engines.path(prefill, id) } else { None };
+            Some(paths.penalty_of_rank(engines.by_id(id.engine)?.end(Some(id.rank)), path, needs).total_us(tokens))
+        };
+        penalty_us(id) > penalty_us(self.id)
+    }
+
+    /// Adds the other endpoints for this leg that are unhealthy or slow. A path's fault counts only if it has raised
+    /// the cost, because a class that tolerates it may as well have taken that path.
+    fn find_avoided(&self, demand: &RequestProfile, needs: Needs, faults: &mut KnownFaults) {
         let Placer { now, engines, health, .. } = self.placer;
         let role = if self.purpose == Purpose::Prefill { Role::Prefill } else { Role::Decode };
-        let mut count = 0;
-        let mut add = |name, rank: Option<u32>, problem: &str| {
-            count += 1;
-            if count <= MAX_NAMED {
-                let rank = rank.map_or_else(String::new, |rank| format!(" rank {rank}"));
-                let _ = write!(text, "{}{name}{rank} ({problem})", if count == 1 { "; avoided " } else { ", " });
+        let mut add = |engine: &Engine, rank: Option<u32>, fault: &str| {
+            if faults.avoided.len() < MAX_NAMED {
+                let endpoint = EndpointName { engine: engine.contact.name.clone(), rank };
+                faults.avoided.push(EndpointFault { endpoint, fault: fault.to_owned() });
+            } else {
+                faults.more_avoided += 1;
             }
         };
         for engine in engines.iter().filter(|it| it.has_role(role) && it.serves(demand)) {
             let of_pair =
                 self.purpose.source().map(|from| health.of_pair(now, from, engine.id)).filter(|it| it.is_out());
             let of_engine = of_pair.unwrap_or_else(|| health.of_engine(now, engine));
-            let path = self.path_problem(engine);
+            let mut path = self.path_problem(engine);
+            if path.is_some() && !self.has_costlier_path(engine, demand.tokens, needs) {
+                path = None;
+            }
             if engine.id != self.id.engine
                 && let Some(fault) = of_engine.fault().or(path.as_deref())
             {
-                add(&engine.contact.name, None, fault);
+                add(engine, None, fault);
                 continue;
             }
             for (id, rank) in engine.ranks().filter(|(id, _)| *id != self.id && !engine.is_removed()) {
@@ -216,17 +279,17 @@ impl Pick<'_> {
                 } else {
                     None
                 };
-                let path = self.rank_problem(id);
+                let mut path = self.rank_problem(id);
+                if path.is_some() && !self.has_costlier_rank(id, demand.tokens, needs) {
+                    path = None;
+                }
                 if let Some(problem) =
                     health.of_leg(now, (id, rank), self.purpose).fault().or(slow).or(nic).or(path.as_deref())
                 {
                     let global_rank = if engine.endpoints.len() > 1 { rank.global_rank } else { None };
-                    add(&engine.contact.name, global_rank, problem);
+                    add(engine, global_rank, problem);
                 }
             }
-        }
-        if count > MAX_NAMED {
-            let _ = write!(text, " and {} more", count - MAX_NAMED);
         }
     }
 

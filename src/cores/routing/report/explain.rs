@@ -39,18 +39,6 @@ pub fn explain(request: &RequestRecord) -> String {
     page.text()
 }
 
-/// Describes `request` in one line. Omits the reason for the decode engine if an agent's decision records it.
-pub(crate) fn summarize(request: &RequestRecord) -> String {
-    let Some(last) = request.responder() else { return headline(request) };
-    let failed = request.tries.iter().find_map(|attempt| Some(format!("an attempt failed: {}", attempt.error()?)));
-    let failed =
-        failed.into_iter().chain(request.tries.iter().rfind(|it| it.was_moved()).and_then(|it| it.failed.clone()));
-    let prefill = last.prefill.iter().map(|engine| format!("prefill on {engine}"));
-    let decode = if agents_decision(last).is_none() { last.decode.as_ref() } else { None };
-    let decode = decode.map(|engine| format!("{} on {engine}: {}", last_leg(last), last.decode_why));
-    [headline(request)].into_iter().chain(failed).chain(prefill).chain(decode).collect::<Vec<_>>().join("; ")
-}
-
 /// The label for an attempt's last leg. An attempt in a pool of aggregated engines has no decode leg, and is recognized
 /// by its empty `prefill_why`.
 fn last_leg(attempt: &Attempt) -> &'static str {

@@ -7,7 +7,7 @@ use super::diagnosis::{Diagnosis, Topic};
 use crate::base::model::NodeName;
 use crate::cores::routing::engines::{EndpointId, EngineId};
 use crate::cores::routing::fleet::Fleet;
-use crate::cores::routing::paths::{End, Part, Path, PathCondition, Reference, Side, Suspect, Symptom};
+use crate::cores::routing::paths::{End, Part, Path, PathCondition, Paths, Reference, Side, Suspect, Symptom};
 
 use crate::base::core::Mono;
 
@@ -56,19 +56,29 @@ impl fmt::Display for PathFinding {
     }
 }
 
-impl Suspect {
-    /// The value that all its confirmed late transfers have in common, if they have one.
-    fn common<T: PartialEq>(&self, of: impl Fn(&Path) -> T) -> Option<T> {
-        self.confirmed_paths.first().map(&of).filter(|first| self.confirmed_paths.iter().all(|path| of(path) == *first))
-    }
-}
+/// Names the ends of paths, so that findings read the same whether their transfers come from a gateway or from a file.
+pub(crate) trait PathNames {
+    fn paths(&self) -> &Paths;
 
-impl Fleet {
+    fn engine_name(&self, id: EngineId) -> Option<NodeName>;
+
+    /// `None` if the end is down or silent. That delays transfers too, and has a finding of its own.
+    fn name_of(&self, end: End) -> Option<String>;
+
+    /// The number by which operators know each rank of an engine, with the rank's end.
+    fn ranks_of(&self, id: EngineId) -> Vec<(u32, End)>;
+
+    fn rack_of(&self, end: End) -> Option<&str>;
+
+    fn nic_of(&self, end: End) -> Option<&str>;
+
+    /// What is added to the advice on a fault between many engines, one of which is this one.
+    fn hint_on_racks(&self, end: End) -> &'static str;
+
     /// The gray parts, from NICs to the whole fabric.
-    #[must_use]
-    pub fn path_findings(&self) -> Vec<PathFinding> {
+    fn findings(&self) -> Vec<PathFinding> {
         let mut findings = Vec::<PathFinding>::new();
-        for (part, suspect) in self.paths.estimates.gray_parts() {
+        for (part, suspect) in self.paths().estimates.gray_parts() {
             let new = self.finding_of_part(part, suspect);
             findings.extend(new.filter(|new| findings.iter().all(|known| known.scope != new.scope)));
         }
@@ -77,7 +87,7 @@ impl Fleet {
 
     /// Several gray pairs, and several bad ranks of one engine, get the finding of the wider part.
     fn finding_of_part(&self, part: Part, suspect: &Suspect) -> Option<PathFinding> {
-        let estimates = &self.paths.estimates;
+        let estimates = &self.paths().estimates;
         let last = *suspect.paths.last()?;
         match part {
             Part::Pair(_) => {
@@ -118,14 +128,73 @@ impl Fleet {
 
     /// Names the ranks of an engine whose transfers are gray.
     fn gray_ranks(&self, side: Side, id: EngineId) -> Option<String> {
-        let engine = self.engines.by_id(id)?;
-        let gray = engine.ranks().filter(|(id, _)| {
-            let mut exposures = self.paths.estimates.exposures_of_end(side, engine.end(Some(id.rank)));
-            exposures.any(|it| it.condition == PathCondition::Gray)
+        let gray = self.ranks_of(id).into_iter().filter(|(_, end)| {
+            self.paths().estimates.exposures_of_end(side, *end).any(|it| it.condition == PathCondition::Gray)
         });
-        let numbers = Vec::from_iter(gray.map(|(id, rank)| rank.global_rank.unwrap_or(id.rank.into()).to_string()));
+        let numbers = Vec::from_iter(gray.map(|(number, _)| number.to_string()));
         let ranks = if numbers.len() == 1 { "rank" } else { "ranks" };
-        Some(format!("{ranks} {} of {}", numbers.join(", "), engine.contact.name))
+        Some(format!("{ranks} {} of {}", numbers.join(", "), self.engine_name(id)?))
+    }
+
+    /// `None` if a rank that it would name is down or silent.
+    fn finding(&self, part: Part, suspect: &Suspect, last: Path) -> Option<PathFinding> {
+        let from = suspect.involved_end(part, Side::Prefill);
+        let to = suspect.involved_end(part, Side::Decode);
+        let rack = |hash| self.rack_of([last.from, last.to].into_iter().find(|end| end.rack == Some(hash))?);
+        let is_lost = suspect.harm.is_losing;
+        let between = format!("check the network between them{}", if is_lost { ", and its MTU" } else { "" });
+        let (scope, mut advice) = match (from, to, part, suspect.common(|path| path.racks()).flatten()) {
+            (Some(from), Some(to), ..) => (format!("from {} to {}", self.name_of(from)?, self.name_of(to)?), between),
+            (Some(from), None, ..) => (format!("from {}", self.name_of(from)?), self.advice_on(from)),
+            (None, Some(to), ..) => (format!("to {}", self.name_of(to)?), self.advice_on(to)),
+            (.., Part::Uplink { .. } | Part::Racks(..), Some((one, other))) => {
+                let one = rack(one)?;
+                let other = rack(other)?;
+                (format!("between racks {} and {}", one.min(other), one.max(other)), between)
+            }
+            (.., Part::Uplink { rack: hash }, None) => {
+                (format!("into and out of rack {}", rack(hash)?), "check that rack's uplinks".to_owned())
+            }
+            _ => {
+                let hint = self.hint_on_racks(last.from);
+                ("between many engines".to_owned(), format!("check the switches and uplinks that they share{hint}"))
+            }
+        };
+        if suspect.example.reference == Reference::Compute && !is_lost && suspect.is_steady() {
+            "check that the engines' connector uses RDMA, and has not fallen back to TCP".clone_into(&mut advice);
+        }
+        let symptom = match suspect.example.symptom {
+            Symptom::Slow | Symptom::Overdue if suspect.is_steady() || part.is_fabric() => "slow",
+            Symptom::Slow | Symptom::Overdue => "stalling",
+            Symptom::Hanging => "hanging",
+            Symptom::Failed | Symptom::PossiblyFailed => "failing",
+        };
+        let name = |end: Option<End>| self.engine_name(end?.engine);
+        Some(PathFinding {
+            prefill: name(from),
+            decode: name(to),
+            scope,
+            since: suspect.since,
+            is_lost,
+            example: last,
+            symptom,
+            evidence: suspect.to_string(),
+            advice,
+        })
+    }
+
+    fn advice_on(&self, end: End) -> String {
+        let owner = if end.has_siblings && end.rank.is_some() { "rank" } else { "host" };
+        let nic = self.nic_of(end).map(|nic| format!(" ({nic})")).unwrap_or_default();
+        format!("check that {owner}'s NIC{nic} and the transport that its connector uses")
+    }
+}
+
+impl Fleet {
+    /// The gray parts, from NICs to the whole fabric.
+    #[must_use]
+    pub fn path_findings(&self) -> Vec<PathFinding> {
+        self.findings()
     }
 
     /// What the paths have to say besides their gray parts.
@@ -156,64 +225,15 @@ impl Fleet {
         }
         all
     }
+}
 
-    /// `None` if a rank that it would name is down or silent. That delays transfers too, and has a finding of its own.
-    fn finding(&self, part: Part, suspect: &Suspect, last: Path) -> Option<PathFinding> {
-        let named_end = |side| {
-            let whole = |path: &Path| End { rank: None, ..path.end(side) };
-            match part {
-                // If all its late transfers had one partner, either may be at fault.
-                Part::Nic(..) => suspect.common(|path| path.end(side)),
-                Part::Engine(..) | Part::Pair(_) => suspect.common(whole),
-                Part::Uplink { .. } | Part::Racks(..) | Part::Fabric { .. } => None,
-            }
-        };
-        let from = named_end(Side::Prefill);
-        let to = named_end(Side::Decode);
-        let rack = |hash| {
-            let end = [last.from, last.to].into_iter().find(|end| end.rack == Some(hash))?;
-            self.engines.by_id(end.engine)?.status.rack.as_deref()
-        };
-        let is_lost = suspect.harm.is_losing;
-        let between = format!("check the network between them{}", if is_lost { ", and its MTU" } else { "" });
-        let (scope, mut advice) = match (from, to, part, suspect.common(|path| path.racks()).flatten()) {
-            (Some(from), Some(to), ..) => (format!("from {} to {}", self.name_of(from)?, self.name_of(to)?), between),
-            (Some(from), None, ..) => (format!("from {}", self.name_of(from)?), self.advice_on(from)?),
-            (None, Some(to), ..) => (format!("to {}", self.name_of(to)?), self.advice_on(to)?),
-            (.., Part::Uplink { .. } | Part::Racks(..), Some((one, other))) => {
-                let one = rack(one)?;
-                let other = rack(other)?;
-                (format!("between racks {} and {}", one.min(other), one.max(other)), between)
-            }
-            (.., Part::Uplink { rack: hash }, None) => {
-                (format!("into and out of rack {}", rack(hash)?), "check that rack's uplinks".to_owned())
-            }
-            _ => {
-                let hint = if last.from.rack.is_none() { "; set engines.rack to have the racks named" } else { "" };
-                ("between many engines".to_owned(), format!("check the switches and uplinks that they share{hint}"))
-            }
-        };
-        if suspect.example.reference == Reference::Compute && !is_lost && suspect.is_steady() {
-            "check that the engines' connector uses RDMA, and has not fallen back to TCP".clone_into(&mut advice);
-        }
-        let symptom = match suspect.example.symptom {
-            Symptom::Slow | Symptom::Overdue if suspect.is_steady() || part.is_fabric() => "slow",
-            Symptom::Slow | Symptom::Overdue => "stalling",
-            Symptom::Hanging => "hanging",
-            Symptom::Failed | Symptom::PossiblyFailed => "failing",
-        };
-        let name = |end: Option<End>| Some(self.engines.by_id(end?.engine)?.contact.name.clone());
-        Some(PathFinding {
-            prefill: name(from),
-            decode: name(to),
-            scope,
-            since: suspect.since,
-            is_lost,
-            example: last,
-            symptom,
-            evidence: suspect.to_string(),
-            advice,
-        })
+impl PathNames for Fleet {
+    fn paths(&self) -> &Paths {
+        &self.paths
+    }
+
+    fn engine_name(&self, id: EngineId) -> Option<NodeName> {
+        Some(self.engines.by_id(id)?.contact.name.clone())
     }
 
     fn name_of(&self, end: End) -> Option<String> {
@@ -228,11 +248,24 @@ impl Fleet {
         })
     }
 
-    fn advice_on(&self, end: End) -> Option<String> {
-        let nics = &self.engines.by_id(end.engine)?.status.rank_nics;
-        let owner = if end.has_siblings && end.rank.is_some() { "rank" } else { "host" };
-        let nic = end.rank.and_then(|rank| nics.get(usize::from(rank))).filter(|nic| !nic.is_empty());
-        let nic = nic.map(|nic| format!(" ({nic})")).unwrap_or_default();
-        Some(format!("check that {owner}'s NIC{nic} and the transport that its connector uses"))
+    fn ranks_of(&self, id: EngineId) -> Vec<(u32, End)> {
+        let Some(engine) = self.engines.by_id(id) else { return Vec::new() };
+        engine
+            .ranks()
+            .map(|(id, rank)| (rank.global_rank.unwrap_or(id.rank.into()), engine.end(Some(id.rank))))
+            .collect()
+    }
+
+    fn rack_of(&self, end: End) -> Option<&str> {
+        self.engines.by_id(end.engine)?.status.rack.as_deref()
+    }
+
+    fn nic_of(&self, end: End) -> Option<&str> {
+        let nic = self.engines.by_id(end.engine)?.status.rank_nics.get(usize::from(end.rank?))?;
+        if nic.is_empty() { None } else { Some(nic) }
+    }
+
+    fn hint_on_racks(&self, end: End) -> &'static str {
+        if end.rack.is_none() { "; set engines.rack to have the racks named" } else { "" }
     }
 }

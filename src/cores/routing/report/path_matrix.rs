@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::core::Mono;
-use crate::base::model::{NodeName, PathHealth, Role};
+use crate::base::model::{Blame, NodeName, PathHealth, Role};
 use crate::cores::routing::engines::{EndpointName, Engine, EngineId};
 use crate::cores::routing::fleet::Fleet;
 use crate::cores::routing::paths::{Connection, End, MEMORY, Part, Path, PathCondition, Side};
+use crate::engines::connector::Connector;
 
 /// What is known about the transfers between two engines, or between some of their ranks.
 #[derive(Clone, Debug, PartialEq)]
@@ -16,6 +17,7 @@ pub(crate) struct MatrixCell {
     pub(crate) to: EndpointName,
     /// The hosts of the two engines, if both have agents.
     pub(crate) hosts: Option<(NodeName, NodeName)>,
+    pub(crate) connector: Connector,
     /// The start of its latest timely transfer; `None` if there is no recent one.
     pub(crate) measured_at: Option<Mono>,
     /// The timely transfers of the two engines that are kept.
@@ -30,6 +32,7 @@ pub(crate) struct CellFault {
     /// `None` if only probes have found it.
     pub(crate) since: Option<Mono>,
     pub(crate) evidence: String,
+    pub(crate) blame: Option<Blame>,
 }
 
 impl Fleet {
@@ -108,12 +111,14 @@ impl Fleet {
             from: name(prefill, path.from),
             to: name(decode, path.to),
             hosts: prefill.live_agent().cloned().zip(decode.live_agent().cloned()),
+            connector: prefill.status.pairing.connector,
             measured_at: self.measured_at(path).filter(|at| self.now.since(*at) < MEMORY),
             samples: self.paths.transfers.pair(path.pair()).map_or(0, |it| it.timely_samples(self.now)),
             fault: cause.zip(assessment.health()).map(|((since, evidence), health)| CellFault {
                 health,
                 since,
                 evidence,
+                blame: assessment.fault_site(),
             }),
         })
     }

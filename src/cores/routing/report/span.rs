@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use super::record::RequestRecord;
+use super::timing::TimedRequest;
 
 use crate::base::model::NodeName;
 
@@ -48,13 +49,18 @@ impl Span {
     /// The body of `POST /v1/traces` for these finished requests.
     #[must_use]
     pub fn export(gateway: &NodeName, spans: &[(Self, RequestRecord)]) -> String {
+        Self::export_timed(gateway, &Vec::from_iter(spans.iter().map(|(span, it)| (*span, it.clone().into()))))
+    }
+
+    /// As [`export`](Self::export), with the time of each stage.
+    pub(crate) fn export_timed(gateway: &NodeName, spans: &[(Self, TimedRequest)]) -> String {
         let resource = [text("service.name", "seam"), text("service.instance.id", gateway.as_str())];
         let spans: Vec<Value> = spans.iter().map(|(span, request)| span.of(request)).collect();
         let scope = json!({"scope": {"name": "seam", "version": env!("CARGO_PKG_VERSION")}, "spans": spans});
         json!({"resourceSpans": [{"resource": {"attributes": resource}, "scopeSpans": [scope]}]}).to_string()
     }
 
-    fn of(&self, request: &RequestRecord) -> Value {
+    fn of(&self, request: &TimedRequest) -> Value {
         let last = request.responder().cloned().unwrap_or_default();
         let decision = last.decision.map(|id| id.to_string());
         let texts = [
@@ -87,6 +93,9 @@ impl Span {
             .into_iter()
             .filter(|(_, number)| *number > 0)
             .map(|(key, number)| json!({"key": key, "value": {"intValue": number.to_string()}}));
+        let stages = request.stage_ms.iter();
+        let stages =
+            stages.map(|(stage, ms)| json!({"key": format!("seam.stage.{stage}_ms"), "value": {"doubleValue": ms}}));
         let start_ns = u128::from(request.ts) * 1_000_000;
         json!({
             "traceId": format!("{:032x}", self.trace),
@@ -96,7 +105,7 @@ impl Span {
             "kind": SERVER,
             "startTimeUnixNano": start_ns.to_string(),
             "endTimeUnixNano": start_ns.saturating_add((request.total_ms.unwrap_or(0.0) * 1e6) as u128).to_string(),
-            "attributes": texts.chain(numbers).chain(moves).collect::<Vec<_>>(),
+            "attributes": texts.chain(numbers).chain(stages).chain(moves).collect::<Vec<_>>(),
             "status": {"code": if self.has_failed { ERROR } else { 0 }},
         })
     }

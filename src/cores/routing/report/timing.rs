@@ -4,9 +4,12 @@ use std::ops::{Deref, DerefMut};
 
 use serde::{Deserialize, Serialize};
 
-use super::record::RequestRecord;
+use super::known_faults::KnownFaults;
+use super::record::{Attempt, RequestRecord};
+use super::stage_times::StageTimes;
 
 use crate::base::model::coded;
+use crate::engines::connector::Connector;
 
 coded!(
     /// What a request was waiting for, as the gateway sees it. A stage at an engine includes that engine's own queue.
@@ -39,25 +42,59 @@ pub struct Stage {
     pub end_ms: f64,
 }
 
-/// The released [`RequestRecord`], which cannot gain fields, and the figures that it lacks.
+/// The released [`RequestRecord`], which cannot gain fields, and the figures that it lacks. Older gateways send only
+/// some of those.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TimedRequest {
     /// The attempts and the outcome.
     #[serde(flatten)]
     pub record: RequestRecord,
     /// The request got a 5xx status, or its stream broke.
+    #[serde(default)]
     pub is_failed: bool,
     /// The prompt's tokens, and those of them that were cached: the engine's counts, or else the gateway's estimates.
     pub prompt_and_cached_tokens: Option<(u64, u64)>,
     /// The tokens of the response, over all its choices.
+    #[serde(default)]
     pub output_tokens: u64,
     /// The mean time between the tokens of a stream with one choice, in milliseconds.
     pub per_token_ms: Option<f64>,
-    /// The stages, in the order in which they ended.
+    /// The stages of all attempts, in the order in which they ended. Those of a copy overlap with its original's.
+    #[serde(default)]
     pub stages: Vec<Stage>,
+    /// The client has asked for a stream, so the first byte is its first token.
+    #[serde(default)]
+    pub is_streamed: bool,
+    /// Where the time to the first byte went, or else the time to the request's end.
+    #[serde(default)]
+    pub stage_ms: StageTimes,
+    /// The name of the attempt that gave the first byte, or else of the last one; empty if there was none.
+    #[serde(default)]
+    pub timed_attempt: String,
+    /// The KV connector of that attempt, if it was split.
+    #[serde(default)]
+    pub connector: Option<Connector>,
+    /// What was known to be faulty when its endpoints were chosen.
+    #[serde(default)]
+    pub faults: KnownFaults,
+    /// The id in the body of the response, unless it follows from an attempt's name. It can give access to a stored
+    /// response, so it only serves to find the request.
+    #[serde(skip)]
+    pub(crate) response_id: Option<String>,
 }
 
 impl TimedRequest {
+    /// The attempt that [`stage_ms`](Self::stage_ms) describes.
+    pub(crate) fn timed(&self) -> Option<&Attempt> {
+        self.tries.iter().find(|attempt| attempt.name == self.timed_attempt).or_else(|| self.responder())
+    }
+
+    /// Whether the stage `prefill` includes the KV transfer, because the prefill leg ends with it and has not timed it.
+    pub(crate) fn has_transfer_in_prefill(&self) -> bool {
+        let is_timed = self.stage_ms.first_step.or(self.stage_ms.decode).is_some();
+        !is_timed && self.connector.is_some_and(|it| it.protocol().prefill_awaits_transfer)
+    }
+
     /// Whether the attempt with this name has streamed output to the client.
     pub(crate) fn attempt_has_streamed(&self, name: &str) -> bool {
         self.stages.iter().any(|stage| stage.kind == StageKind::Decode && stage.attempt == name)
@@ -74,6 +111,12 @@ impl From<RequestRecord> for TimedRequest {
             output_tokens: 0,
             per_token_ms: None,
             stages: Vec::new(),
+            is_streamed: false,
+            stage_ms: StageTimes::default(),
+            timed_attempt: String::new(),
+            connector: None,
+            faults: KnownFaults::default(),
+            response_id: None,
         }
     }
 }

@@ -44,7 +44,8 @@ impl Baseline {
         let prefills = prefills.filter_map(|prefill| best_health(partners(prefill.id)).map(|health| (prefill, health)));
         let prefill = self.pick(None, prefills.collect())?;
         let decode = self.pick(Some(prefill.id), partners(prefill.id).collect())?;
-        Some(RankPath { from: prefill.id, to: decode.id, name: engine_path(&prefill.name, &decode.name) })
+        let connector = fleet.engines.by_id(prefill.id.engine)?.status.pairing.connector;
+        Some(RankPath { from: prefill.id, to: decode.id, name: engine_path(&prefill.name, &decode.name), connector })
     }
 
     fn pick(&mut self, prefill: Option<EndpointId>, candidates: Vec<Candidate>) -> Option<OfferedEndpoint> {

@@ -46,6 +46,8 @@ pub struct Comparison {
     pub requests: u64,
     /// The requests that needed no path, or ended before they had one.
     pub not_split: u64,
+    /// The requests of either kind that the gateway answered with an error of its own.
+    pub rejected: u64,
     /// The requests that are left out because this build does not reproduce the log.
     pub not_reproduced: u64,
     /// The requests whose class has other limits than it had in the log.
@@ -124,11 +126,18 @@ pub fn compare(logs: &RoutingLogs, settings: &ComparisonSettings) -> Comparison 
                 comparer.finish(router, &request, &trace);
             }
             (Some(Event::Interrupted), _) => comparer.pending.clear(),
-            (None, _) | (_, None) => {}
+            (Some(Event::Followed(..)) | None, _) | (_, None) => {}
         }
     });
     let (choosers, classes) = comparer.tallies.into_rows().partition(|row| row.workload.is_none());
-    Comparison { choosers, classes, files, not_reproduced: playback.not_reproduced, ..comparer.result }
+    Comparison {
+        choosers,
+        classes,
+        files,
+        not_reproduced: playback.not_reproduced,
+        rejected: playback.rejected,
+        ..comparer.result
+    }
 }
 
 impl Comparer<'_> {
@@ -187,8 +196,10 @@ impl Comparer<'_> {
             name: request.name.clone(),
             at: request.arrival.wall_ms,
             workload: request.class.name.clone(),
-            recorded: request.records(router, &request.class, trace),
-            changed: changed.map(|((_, trace), (class, _))| request.records(router, class, &trace)).unwrap_or_default(),
+            recorded: request.records(router, &request.class, request.id.input, trace),
+            changed: changed
+                .map(|((_, trace), (class, _))| request.records(router, class, request.id.input, &trace))
+                .unwrap_or_default(),
             choices,
         });
     }

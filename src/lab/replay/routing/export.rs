@@ -43,7 +43,7 @@ pub fn export(logs: &RoutingLogs, model: Option<&str>) -> (impl Iterator<Item = 
     let files = logs.read(|file, entry| match entry {
         RoutingEntry::Snapshot { .. } if file.follows_previous => {}
         RoutingEntry::Snapshot { .. } => in_flight.clear(),
-        RoutingEntry::Response { request, output_tokens } => {
+        RoutingEntry::Response { request, output_tokens, .. } => {
             if let Some(request) = in_flight.get(&request).and_then(|at| requests.get_mut(*at)) {
                 request.output_tokens = output_tokens;
             }

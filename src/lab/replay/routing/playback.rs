@@ -14,6 +14,7 @@ use crate::cores::policy::record::DecisionRecord;
 use crate::cores::routing::{
     Decision, EndpointId, Fleet, Input, Output, RequestProfile, Router, Step, Target, Trace, engine_path,
 };
+use crate::engines::connector::Connector;
 
 /// A KV path between two ranks.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,6 +22,7 @@ pub(crate) struct RankPath {
     pub(crate) from: EndpointId,
     pub(crate) to: EndpointId,
     pub(crate) name: PathId,
+    pub(crate) connector: Connector,
 }
 
 /// A client's request. Copies and continuations are left out.
@@ -50,6 +52,8 @@ pub(crate) enum Event {
     Split(Arc<Request>, RankPath),
     /// A request has had its first byte, or has ended without one.
     Routed(Arc<Request>, Option<FirstPath>, Trace),
+    /// The same for a copy or a continuation of this request, with its own number.
+    Followed(Arc<Request>, u64, Trace),
     /// What was known of the paths and the requests in flight is no longer valid.
     Interrupted,
 }
@@ -59,11 +63,20 @@ pub(crate) struct Playback {
     router: Option<Box<Router>>,
     /// Bounded like the router's own requests.
     in_flight: BTreeMap<u64, (Arc<Request>, Option<FirstPath>)>,
+    /// The client's request for each request, copy and continuation that has not ended. It is bounded likewise.
+    origins: BTreeMap<u64, Arc<Request>>,
+    /// The clients' requests that the gateway has answered with an error of its own.
+    pub(crate) rejected: u64,
     /// The requests that were lost to a decision that differs.
     pub(crate) not_reproduced: u64,
 }
 
 impl RankPath {
+    /// The path's name for people, which ends with the real connector.
+    pub(crate) fn label(&self) -> String {
+        self.name.with_connector(&self.connector.name())
+    }
+
     /// The gateway's figures; `None` if the path is not measured.
     pub(crate) fn health(&self, fleet: &Fleet) -> Option<PathHealth> {
         Some(fleet.path_health(self.from, self.to)).filter(|it| it.sample_count > 0 || it.state.is_degraded())
@@ -74,16 +87,17 @@ impl RankPath {
         let (Step::Decode { prefill, decode, .. } | Step::Concurrent { prefill, decode, .. }) = step else {
             return None;
         };
-        Some(Self { from: prefill.endpoint, to: decode.endpoint, name: engine_path(&prefill.into(), &decode.into()) })
+        let name = engine_path(&prefill.into(), &decode.into());
+        Some(Self { from: prefill.endpoint, to: decode.endpoint, name, connector: prefill.engine.pairing.connector })
     }
 }
 
 impl Request {
-    /// The decision records of a trace of this request, whose class was `class`.
-    pub(crate) fn records(&self, router: &Router, class: &Workload, trace: &Trace) -> Vec<DecisionRecord> {
-        // The log does not have the numbers that the gateway gave its records.
-        let id = DecisionId { input: 0, ..self.id.clone() };
-        trace.choices.iter().map(|choice| choice.record(id.clone(), class, router.thresholds())).collect()
+    /// The decision records of a trace, whose class was `class`. `number` is that of this request, or of its copy.
+    pub(crate) fn records(&self, router: &Router, class: &Workload, number: u64, trace: &Trace) -> Vec<DecisionRecord> {
+        let id = |index| DecisionId::of_gateway(self.id.node.clone(), self.id.generation, number, index);
+        let choices = trace.choices.iter().enumerate();
+        choices.map(|(index, choice)| choice.record(id(index), class, router.thresholds())).collect()
     }
 }
 
@@ -99,13 +113,30 @@ impl Playback {
             RoutingEntry::Snapshot { router, config, .. } => {
                 self.router = Some(router.into_router(config));
                 self.in_flight.clear();
+                self.origins.clear();
                 Some(Event::Interrupted)
             }
             RoutingEntry::Step { now, input, decision } => {
                 if let Some(request) = arrival(file, now, &input) {
-                    self.in_flight.insert(request.id.input, (Arc::new(request), None));
+                    let request = Arc::new(request);
+                    self.origins.insert(request.id.input, Arc::clone(&request));
+                    self.in_flight.insert(request.id.input, (request, None));
                 }
-                self.step(now, input, decision)
+                let mut ended = None;
+                match input {
+                    Input::Copy { request, origin, .. }
+                    | Input::Hedge { request, origin, .. }
+                    | Input::Continue { request, origin, .. } => {
+                        self.origins.extend(self.origins.get(&origin).map(|it| (request, Arc::clone(it))));
+                    }
+                    Input::End(request) | Input::Cancel(request) => ended = Some(request),
+                    _ => {}
+                }
+                let event = self.step(now, input, decision);
+                if let Some(request) = ended {
+                    self.origins.remove(&request);
+                }
+                event
             }
             RoutingEntry::Response { .. } => None,
         }
@@ -120,9 +151,14 @@ impl Playback {
         if self.router.is_none() || output.as_ref().and_then(Decision::of) != recorded {
             self.not_reproduced += self.in_flight.values().filter(|(_, path)| path.is_none()).count() as u64;
             self.in_flight.clear();
+            self.origins.clear();
             return self.router.take().map(|_| Event::Interrupted);
         }
         match output? {
+            Output::Step { request, step: Step::Reject(_), .. } => {
+                self.rejected += u64::from(self.in_flight.contains_key(&request));
+                None
+            }
             Output::Step { request, step, .. } => {
                 let (request, first) = self.in_flight.get_mut(&request).filter(|(_, first)| first.is_none())?;
                 let path = RankPath::of(&step)?;
@@ -131,9 +167,10 @@ impl Playback {
                 }
                 Some(Event::Split(Arc::clone(request), path))
             }
-            Output::Routed(request, trace) => {
-                self.in_flight.remove(&request).map(|(request, first)| Event::Routed(request, first, trace))
-            }
+            Output::Routed(number, trace) => match self.in_flight.remove(&number) {
+                Some((request, first)) => Some(Event::Routed(request, first, trace)),
+                None => self.origins.get(&number).map(|origin| Event::Followed(Arc::clone(origin), number, trace)),
+            },
             Output::Reviewed(..) => None,
         }
     }

@@ -68,7 +68,9 @@ fn map_state<R>(entry: RoutingEntry<R>, map: impl FnOnce(R) -> Snapshot) -> Rout
     match entry {
         RoutingEntry::Snapshot { router, config, lost } => RoutingEntry::Snapshot { router: map(router), config, lost },
         RoutingEntry::Step { now, input, decision } => RoutingEntry::Step { now, input, decision },
-        RoutingEntry::Response { request, output_tokens } => RoutingEntry::Response { request, output_tokens },
+        RoutingEntry::Response { request, output_tokens, ids } => {
+            RoutingEntry::Response { request, output_tokens, ids }
+        }
     }
 }
 

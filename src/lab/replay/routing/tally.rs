@@ -22,6 +22,8 @@ pub struct ChosenPath {
     pub chooser: Chooser,
     /// The path, unless it found none.
     pub path: Option<String>,
+    /// The same, with the real connector in place of the backend `nixl`.
+    pub name: Option<String>,
     /// The gateway's figures for the path, if it had any.
     pub health: Option<PathHealth>,
     /// How those figures compare with the class's limits.
@@ -79,7 +81,7 @@ impl ChosenPath {
     pub(super) fn new(chooser: Chooser, path: Option<&RankPath>, fleet: &Fleet, limits: &Limits) -> Self {
         let health = path.and_then(|path| path.health(fleet));
         let verdict = health.map(|health| verdict(limits, &health));
-        Self { chooser, path: path.map(|path| path.name.to_string()), health, verdict }
+        Self { chooser, path: path.map(|path| path.name.to_string()), name: path.map(RankPath::label), health, verdict }
     }
 }
 

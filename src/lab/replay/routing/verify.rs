@@ -8,7 +8,7 @@ use super::logs::{FileReport, LogFile, RoutingLogs};
 use super::snapshot::Snapshot;
 use crate::base::core::Core as _;
 use crate::base::model::{Generation, NodeName};
-use crate::cores::routing::{Decision, Input, Router};
+use crate::cores::routing::{Decision, Input, Output, Router};
 use crate::io::journal::routing::RoutingEntry;
 
 /// The result of [`verify`].
@@ -31,8 +31,10 @@ pub struct GatewayReport {
     pub build: String,
     /// The client requests that began.
     pub requests: u64,
-    /// The recorded decisions.
+    /// The recorded outputs of the router, of which a request has one for each leg.
     pub decisions: u64,
+    /// The gateway's decision records, as far as the steps were replayed. `seamctl decisions` lists the same.
+    pub path_decisions: u64,
     /// The recorded steps.
     pub steps: u64,
     /// The steps that were replayed with the recorded result. Those after a difference in their file are not replayed.
@@ -74,6 +76,7 @@ impl GatewayReport {
             build: header.build.clone(),
             requests: 0,
             decisions: 0,
+            path_decisions: 0,
             steps: 0,
             verified: 0,
             lost: 0,
@@ -107,7 +110,11 @@ pub fn verify(logs: &RoutingLogs) -> Verification {
                 report.decisions += u64::from(recorded.is_some());
                 let Some(running) = &mut router else { return };
                 running.step(now, input, &mut outputs);
-                let replayed = outputs.pop().as_ref().and_then(Decision::of);
+                let output = outputs.pop();
+                if let Some(Output::Routed(_, trace)) = &output {
+                    report.path_decisions += trace.choices.len() as u64;
+                }
+                let replayed = output.as_ref().and_then(Decision::of);
                 if replayed == recorded {
                     report.verified += 1;
                 } else {

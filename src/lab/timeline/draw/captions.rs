@@ -107,6 +107,7 @@ pub(super) fn notes(facts: &Facts, counts: &Counts) -> Vec<String> {
         let paths = plural(counts.crowded_out, "path");
         notes.push(format!("{paths} with trouble got no lane; filter the paths by name to see them."));
     }
+    notes.extend(facts.notes.iter().cloned());
     notes
 }
 
@@ -117,7 +118,7 @@ pub(super) fn description(counts: &Counts, folded: &Folded<'_>, window: Window) 
     shown.sort_by(|one, other| (one.trouble, &one.lane.path).cmp(&(other.trouble, &other.lane.path)));
     for shown in shown.iter().take(DESCRIBED) {
         // Writing to a string cannot fail.
-        let _ = write!(text, " {}:", shown.lane.path);
+        let _ = write!(text, " {}:", shown.lane.name);
         for (number, span) in shown.spans.iter().take(STATES).enumerate() {
             let state = span.state.map_or("not known", |state| state.as_str());
             let comma = if number > 0 { "," } else { "" };

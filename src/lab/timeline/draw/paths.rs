@@ -81,7 +81,7 @@ fn lane(sheet: &mut Sheet, shown: &Shown<'_>, min_width: f64) {
     let within = |transfer: &&Transfer| transfer.from <= window.to && transfer.to >= window.from;
     let transfers: Vec<&Transfer> = lane.transfers.iter().filter(within).collect();
     let failed = transfers.iter().filter(|transfer| matches!(transfer.end, Ended::Failed(_))).count();
-    let name = lane.path.to_string();
+    let name = lane.name.clone();
     let mut summary = plural(lane.decisions.len() as u64, "decision");
     if failed > 0 {
         summary = format!("{} chose, {failed} failed", lane.decisions.len());

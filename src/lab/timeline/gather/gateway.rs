@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::core::Now;
 use crate::base::model::{NodeName, Outcome};
+use crate::cores::policy::record::DecisionRecord;
 use crate::cores::routing::{Fleet, Input, Router, Trace};
 use crate::lab::replay::routing::playback::{Event, FirstPath, Playback, RankPath, Request};
 use crate::lab::replay::routing::{FileReport, RoutingEntry, RoutingLogs};
 use crate::lab::timeline::Timeline;
-use crate::lab::timeline::facts::{Decision, Facts};
+use crate::lab::timeline::facts::{Decision, Ended, Facts, Transfer};
 
 /// Adds routing logs to a timeline that already has all its journals. Returns a report on each file, and the number of
 /// requests that are left out because this build does not reproduce them.
@@ -19,6 +20,7 @@ pub fn feed_timeline(timeline: &mut Timeline, logs: &RoutingLogs) -> (Vec<FileRe
     let mut playback = Playback::default();
     let files = logs.read(|file, entry| {
         let is_tick = matches!(entry, RoutingEntry::Step { input: Input::Tick, .. });
+        let has_arrived = matches!(entry, RoutingEntry::Step { input: Input::FirstByte(_), .. });
         match &entry {
             RoutingEntry::Snapshot { .. } => lanes.facts.start_segment(file.header),
             RoutingEntry::Step { now, .. } => lanes.advance_to(*now),
@@ -27,7 +29,14 @@ pub fn feed_timeline(timeline: &mut Timeline, logs: &RoutingLogs) -> (Vec<FileRe
         match (playback.follow(file, entry), playback.router()) {
             (Some(Event::Interrupted), _) => lanes.forget(),
             (Some(Event::Routed(request, Some(first), trace)), Some(router)) => {
+                lanes.add_transfer(&request, &first, has_arrived && trace.attempts.len() == 1);
                 lanes.add(router, &request, first, &trace)
+            }
+            (Some(Event::Routed(request, None, trace)), Some(router)) => {
+                lanes.add_records(&request.records(router, &request.class, request.id.input, &trace))
+            }
+            (Some(Event::Followed(request, number, trace)), Some(router)) => {
+                lanes.add_records(&request.records(router, &request.class, number, &trace))
             }
             (_, Some(router)) if is_tick => lanes.update(router.fleet()),
             _ => {}
@@ -75,8 +84,27 @@ impl Lanes<'_> {
         }
     }
 
+    fn add_records(&mut self, records: &[DecisionRecord]) {
+        records.iter().for_each(|record| self.facts.decided(self.incarnation, self.at, record));
+    }
+
+    /// Adds the first transfer of a request whose response has just begun, or that has ended without one.
+    fn add_transfer(&mut self, request: &Request, first: &FirstPath, has_arrived: bool) {
+        let Some(lane) = self.facts.lane(&request.id.node, &first.path.name, self.incarnation) else { return };
+        let from = self.time_of(first.at);
+        let end = if has_arrived { Ended::Delivered } else { Ended::Unknown };
+        let is_kept = self.facts.is_requested(from) && self.facts.reserve_event();
+        if let Some(lane) = self.facts.lanes.get_mut(lane) {
+            lane.name = first.path.label();
+            if is_kept {
+                lane.transfers.push(Transfer { from, to: self.at.max(from), end });
+            }
+        }
+    }
+
     fn add(&mut self, router: &Router, request: &Request, first: FirstPath, trace: &Trace) {
-        let records = request.records(router, &request.class, trace);
+        let records = request.records(router, &request.class, request.id.input, trace);
+        self.add_records(records.get(1..).unwrap_or_default());
         let Some(lane) = self.facts.lane(&request.id.node, &first.path.name, self.incarnation) else { return };
         let state = first.path.health(router.fleet()).map(|health| health.state);
         let outcome = match records.first() {

@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 
 use seam::journal::Part;
-use seam::model::Outcome;
+use seam::model::{NodeName, Outcome};
 use seam::replay::journal::{CoreReport, LifeReport, Note, Noted, Overview, Report, StrayReport, utc};
 
 use crate::table::{count, grid, numbers};
 
 /// Formats the result of `--verify`.
-pub(super) fn of_report(report: &Report) -> String {
+pub(super) fn of_report(report: &Report, gateways: &[&NodeName]) -> String {
     let mut text = String::new();
     for incarnation in &report.lives {
-        text.push_str(&heading(&incarnation.overview));
+        text.push_str(&heading(&incarnation.overview, gateways));
         let rows = incarnation.cores.iter().map(|core| {
             [
                 core.part.to_string(),
@@ -92,10 +92,10 @@ pub(super) fn of_report(report: &Report) -> String {
 }
 
 /// Summarises the journals' contents without replaying them.
-pub(super) fn of_overviews(lives: &[Overview], unplaced: &[StrayReport]) -> String {
+pub(super) fn of_overviews(lives: &[Overview], unplaced: &[StrayReport], gateways: &[&NodeName]) -> String {
     let mut text = String::new();
     for incarnation in lives {
-        text.push_str(&heading(incarnation));
+        text.push_str(&heading(incarnation, gateways));
         let rows = Part::ALL.iter().map(|part| [part.to_string(), incarnation.turns(*part).to_string()]);
         text.push_str(&numbers(["core", "steps"], rows));
         if incarnation.tally.decisions > 0 {
@@ -109,7 +109,6 @@ pub(super) fn of_overviews(lives: &[Overview], unplaced: &[StrayReport]) -> Stri
         text.push_str(&notable);
         text.push('\n');
     }
-    text.push_str("Next: --verify replays the journal and compares every output\n");
     text
 }
 
@@ -134,7 +133,8 @@ fn name(incarnation: &Overview) -> String {
     format!("{}, incarnation {}", incarnation.node, incarnation.generation)
 }
 
-fn heading(incarnation: &Overview) -> String {
+/// The `gateways` have routing logs, which count their decisions.
+fn heading(incarnation: &Overview, gateways: &[&NodeName]) -> String {
     let tally = &incarnation.tally;
     let segments = match (tally.first_segment, tally.last_segment) {
         (Some(first), Some(last)) if first < last => format!("segments {first} to {last}"),
@@ -150,9 +150,12 @@ fn heading(incarnation: &Overview) -> String {
         gaps => format!("{} ({} lost)", count(gaps as usize, "gap"), count(tally.lost_turns as usize, "step")),
     };
     let end = if tally.closed { "clean shutdown" } else { "no end recorded" };
-    let decisions = count(tally.decisions as usize, "decision");
+    let decisions = match tally.decisions {
+        0 if gateways.contains(&&incarnation.node) => String::new(),
+        decisions => format!("{}, ", count(decisions as usize, "decision")),
+    };
     let build = tally.builds.join(", ");
-    format!("{}: {segments}{time}\n{decisions}, {gaps}, {end}; written by Seam {build}\n", name(incarnation))
+    format!("{}: {segments}{time}\n{decisions}{gaps}, {end}; written by Seam {build}\n", name(incarnation))
 }
 
 fn notes(incarnation: &Overview, beside: impl Fn(&Note) -> &'static str) -> String {

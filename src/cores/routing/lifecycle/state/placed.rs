@@ -11,7 +11,7 @@ use crate::cores::routing::fleet::Fleet;
 use crate::cores::routing::health::EndpointHealth;
 use crate::cores::routing::lifecycle::dispatcher::Dispatcher;
 use crate::cores::routing::lifecycle::step::{NoPlacement, Placement};
-use crate::cores::routing::placement::{DecodeSearch, Exclusions, Pick, Scope};
+use crate::cores::routing::placement::{DecodeSearch, Exclusions, Explanation, Pick, Scope};
 
 use crate::base::model::NodeName;
 
@@ -74,7 +74,8 @@ impl RequestState {
             return self.choose_decode(fleet, prefill, (Scope::Any, &context));
         };
         if let Some((other, reason)) = self.better_decode(fleet, prefill.endpoint, &pick) {
-            let why = format!("the agent chose {}, {reason}; {}", placement.node, other.explain(&self.demand));
+            let mut why = self.explain(&other);
+            why.text = format!("the agent chose {}, {reason}; {}", placement.node, why.text);
             return Ok(DecodeChoice { choice: other.choice(&self.demand), why, placement: None });
         }
         // Concurrent legs have computed nothing yet, so the request can wait for a healthy endpoint that is full.
@@ -86,7 +87,10 @@ impl RequestState {
             return Err(format!("the agent chose {}, which has since shown a fault", placement.node));
         }
         let outcome = std::mem::take(&mut placement.why);
-        let why = if pick.has_alternatives() { format!("{outcome}; {}", pick.explain(&self.demand)) } else { outcome };
+        // The agent's record has the other hosts. Only the gateway can describe the faults of their KV paths.
+        let has_news = pick.has_alternatives() || !fleet.paths.is_all_clear();
+        let mut why = if has_news { self.explain(&pick) } else { Explanation::default() };
+        why.text = if pick.has_alternatives() { format!("{outcome}; {}", why.text) } else { outcome };
         Ok(DecodeChoice { choice: pick.choice(&self.demand), why, placement: Some(placement) })
     }
 

@@ -8,6 +8,7 @@ use crate::cores::routing::health::{BreakerKey, MAX_OPEN_MS};
 use crate::cores::routing::lifecycle::dispatcher::Dispatcher;
 use crate::cores::routing::lifecycle::step::Step;
 use crate::cores::routing::placement::{Exclusions, Scope};
+use crate::cores::routing::report::KnownFaults;
 use crate::cores::routing::report::NotSplit;
 use crate::cores::routing::request::{Lookup, RejectReason};
 use crate::cores::routing::response::{Cause, Failure};
@@ -308,6 +309,7 @@ impl RequestState {
         self.failures += 1;
         self.update_attempt(|attempt| attempt.failed = Some(format!("{decode}: {failure}")));
         self.start_attempt();
+        self.faults = KnownFaults::default();
         self.update_attempt(|attempt| {
             attempt.prefill = Some(prefill.engine.name.clone());
             attempt.prefill_why = "it has already computed the prompt".to_owned();

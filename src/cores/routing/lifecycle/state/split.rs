@@ -8,7 +8,7 @@ use crate::cores::routing::lifecycle::abandoned_leg::AbandonedLeg;
 use crate::cores::routing::lifecycle::dispatcher::Dispatcher;
 use crate::cores::routing::lifecycle::outcomes::BACKOFF_MS;
 use crate::cores::routing::lifecycle::step::{NoPlacement, Placement, Step};
-use crate::cores::routing::placement::{Choice, DecodeSearch, Exclusions, PlacementQuery, Scope};
+use crate::cores::routing::placement::{Choice, DecodeSearch, Exclusions, Explanation, PlacementQuery, Scope};
 use crate::cores::routing::queue::WaitReason;
 use crate::cores::routing::report::NotSplit;
 use crate::cores::routing::response::{Cause, Failure};
@@ -23,7 +23,7 @@ const NO_DECODE: &str = "no compatible decode engine has capacity";
 /// The decode endpoint of an attempt, and how it was chosen.
 pub(super) struct DecodeChoice {
     pub(super) choice: Choice,
-    pub(super) why: String,
+    pub(super) why: Explanation,
     /// Set if an agent chose its host.
     pub(super) placement: Option<Placement>,
 }
@@ -52,7 +52,7 @@ impl RequestState {
                 return self.aggregate(fleet, if pick.is_own_fault() { NotSplit::NoPrefill } else { NotSplit::NoPath });
             }
             best => match best.map_or(Ok(None), |best| self.admit(fleet, Some(best))) {
-                Ok(Some(pick)) => (pick.choice(&self.demand), pick.explain(&self.demand)),
+                Ok(Some(pick)) => (pick.choice(&self.demand), self.explain(&pick)),
                 Ok(None) => return self.aggregate(fleet, NotSplit::NoPrefill),
                 Err(WaitReason::Cache) if self.prefers_aggregated(fleet, EndpointHealth::Usable, true) => {
                     return self.aggregate(fleet, NotSplit::NoPrefill);
@@ -67,8 +67,9 @@ impl RequestState {
         self.not_split = None;
         self.objections = None;
         self.start_attempt();
+        self.faults = why.faults;
         self.update_attempt(|attempt| {
-            (attempt.prefill, attempt.prefill_why) = (Some(prefill.engine.name.clone()), why)
+            (attempt.prefill, attempt.prefill_why) = (Some(prefill.engine.name.clone()), why.text)
         });
         let Some(query) = self.ask_agent(fleet, &prefill) else {
             return self.split_without_agent(fleet, prefill, (Scope::Any, ""));
@@ -322,8 +323,9 @@ impl RequestState {
         fleet.reserve(&self.demand, &choice, Some(prefill));
         let target = choice.target;
         let is_placed = placement.is_some();
+        self.faults.extend(why.faults);
         self.update_attempt(|attempt| {
-            (attempt.decode, attempt.decode_why) = (Some(target.engine.name.clone()), why);
+            (attempt.decode, attempt.decode_why) = (Some(target.engine.name.clone()), why.text);
             (attempt.decision, attempt.lease) = placement.map_or((None, None), |it| (it.decision, it.lease));
         });
         (target, is_placed)
@@ -341,11 +343,10 @@ impl RequestState {
         let pick = fleet.placer().choose_decode(self.decode_search(prefill.endpoint, &excluded, scope));
         let pick = pick.filter(|pick| !self.prefers_aggregated(fleet, pick.verdict, false));
         let pick = pick.ok_or_else(|| if context.is_empty() { NO_DECODE } else { context }.to_owned())?;
-        let why = if context.is_empty() {
-            pick.explain(&self.demand)
-        } else {
-            format!("{context}; {}", pick.explain(&self.demand))
-        };
+        let mut why = self.explain(&pick);
+        if !context.is_empty() {
+            why.text = format!("{context}; {}", why.text);
+        }
         Ok(DecodeChoice { choice: pick.choice(&self.demand), why, placement: None })
     }
 

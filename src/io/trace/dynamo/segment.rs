@@ -1,0 +1,76 @@
+//! One file of Dynamo's request trace.
+
+use std::fs::File;
+use std::io::ErrorKind;
+use std::path::Path;
+
+use super::record::Record;
+use crate::io::trace::{Lines, TraceError, open_lines};
+
+/// A line has a hash for each block of its prompt, so those of long prompts are longer than other traces allow.
+const MAX_LINE_BYTES: u64 = 16 * 1024 * 1024;
+
+/// What the files hold besides their requests.
+#[derive(Debug, Default)]
+pub(crate) struct Remainder {
+    /// Lines of another schema or type of event.
+    pub(crate) other_events: u64,
+    /// The files that end in the middle of a record, as one does while the frontend writes it.
+    pub(crate) cut_files: Vec<String>,
+}
+
+pub(super) struct Segment {
+    name: String,
+    lines: Lines,
+    line: String,
+}
+
+/// Whether this is a regular file whose first line is one of Dynamo's events.
+pub(super) fn is_dynamos(path: &Path) -> bool {
+    if !path.is_file() {
+        return false;
+    }
+    let Ok(mut segment) = Segment::open(path) else { return false };
+    let has_line = segment.lines.read_line(&mut segment.line).unwrap_or(false);
+    has_line && segment.line.trim_start().starts_with('{') && segment.line.contains("\"dynamo.")
+}
+
+impl Segment {
+    pub(super) fn open(path: &Path) -> Result<Self, TraceError> {
+        let name = path.display().to_string();
+        let file = File::open(path).map_err(|source| TraceError::Io { file: name.clone(), source })?;
+        let lines = open_lines(&name, file)?.with_max_bytes(MAX_LINE_BYTES);
+        Ok(Self { name, lines, line: String::new() })
+    }
+
+    pub(super) fn next_record(&mut self, remainder: &mut Remainder) -> Result<Option<Record>, TraceError> {
+        while self.next_line(remainder)? {
+            match Record::parse(&self.line) {
+                Ok(Some(record)) => return record.check(&self.lines).map(|()| Some(record)),
+                Ok(None) => remainder.other_events += 1,
+                Err(error) => {
+                    let found =
+                        format!("\"{}\" ({error})", self.line.chars().take(40).collect::<String>().escape_debug());
+                    let malformed =
+                        self.lines.malformed_untruncated("the line", found, "an event of Dynamo's request trace");
+                    if !error.is_eof() || self.next_line(&mut Remainder::default())? {
+                        return Err(malformed);
+                    }
+                    remainder.cut_files.push(self.name.clone());
+                    break;
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    fn next_line(&mut self, remainder: &mut Remainder) -> Result<bool, TraceError> {
+        match self.lines.read_line(&mut self.line) {
+            Err(TraceError::Gzip { source, .. }) if source.kind() == ErrorKind::UnexpectedEof => {
+                remainder.cut_files.push(self.name.clone());
+                Ok(false)
+            }
+            result => result,
+        }
+    }
+}

@@ -1,0 +1,41 @@
+//! Decides what one handover says about its path.
+
+use super::report::Verdict;
+use super::requests::{Handover, Request};
+use super::slots::SlotSince;
+use crate::cores::routing::recorded::Measured;
+
+/// A handover is late if it takes this many times the usual time, and this many milliseconds more. The slack is for the
+/// decode worker's steps and the frontend's own delays, which the trace does not show.
+const LATE_FACTOR: f64 = 2.0;
+const SLACK_MS: f64 = 100.0;
+
+/// Also returns what the paths are to be told, if anything.
+pub(super) fn judge(
+    request: &Request,
+    slot: SlotSince,
+    usual_ms: Option<f64>,
+    has_peers: bool,
+) -> (Verdict, Option<Measured>) {
+    let tokens = request.tokens;
+    let limit_ms = LATE_FACTOR * usual_ms.unwrap_or(0.0) + SLACK_MS;
+    match (request.handover, usual_ms, slot) {
+        (Handover::NotTimed, ..) => (Verdict::NotTimed, None),
+        (Handover::Lost, _, Some(since_ms)) => {
+            (Verdict::Lost, Some(Measured::Lost { tokens, took_ms: request.ended_ms - since_ms, limit_ms }))
+        }
+        (Handover::Lost, _, None) => (Verdict::LostInFullWorker, None),
+        (Handover::Took(_), None, _) => (Verdict::Unclear, None),
+        (Handover::Took(ms), ..) if ms <= limit_ms - SLACK_MS / 2.0 => {
+            (Verdict::Timely, Some(Measured::Timely { tokens: request.new_tokens }))
+        }
+        // A handover just below the limit must not clear a path whose others are just above it.
+        (Handover::Took(ms), ..) if ms <= limit_ms => (Verdict::Unclear, None),
+        (Handover::Took(took_ms), Some(usual_ms), Some(since_ms))
+            if request.began_ms + took_ms - since_ms > limit_ms =>
+        {
+            (Verdict::Late, Some(Measured::Slow { tokens, took_ms, usual_ms, limit_ms, has_peers }))
+        }
+        (Handover::Took(_), ..) => (Verdict::FullWorker, None),
+    }
+}
