@@ -157,7 +157,7 @@ class Incident:
             left, stayed = self.pairs(steady), self.pairs(patient)
             expect(left == ["p0>d1"] * len(steady), "steady leaves the jittery path", left)
             expect(GRAY_PAIR in stayed, "patient stays on it", stayed)
-            reason = self.check_reason(self.seamctl("explain", steady[-1]))
+            reason = self.check_reason(self.seamctl("explain", "--verbose", steady[-1]))
         decider = P0.name if self.has_agents else "gateway"
         replayed = self.seamctl("replay", decider, "--explain", steady[-1])
         expect(reason in " ".join(replayed.split()), "the replay gives the same reason", replayed)

@@ -172,5 +172,5 @@ def _explain(program: Path, apis: Sequence[str], answers: list[Response], folder
     worst = sorted(range(len(answers)), key=lambda at: (not answers[at].error, -(answers[at].first_s or 0)))
     with (folder / "explain.txt").open("w") as out:
         for number in worst[:EXPLAINED_REQUESTS]:
-            command = [str(program.with_name("seamctl")), "explain", "--agent", apis[number % len(apis)]]
+            command = [str(program.with_name("seamctl")), "explain", "-v", "--agent", apis[number % len(apis)]]
             subprocess.run([*command, f"fabric-{number}"], stdout=out, stderr=out, timeout=30, check=False)

@@ -131,7 +131,8 @@ def run(args: argparse.Namespace, logs: Path) -> dict[str, Any]:
         (logs / "metrics.txt").write_text(get(f"{API}/metrics") or "")
         with (logs / "explain.txt").open("w") as out:
             for it in requests:
-                subprocess.run([args.programs / "seamctl", "explain", it.id], stdout=out, stderr=out, check=False)
+                command = [args.programs / "seamctl", "explain", "-v", it.id]
+                subprocess.run(command, stdout=out, stderr=out, check=False)
     add_routes(requests, logs)
     return {
         "engine": args.engine,
