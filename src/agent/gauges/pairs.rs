@@ -29,12 +29,6 @@ pub(super) fn update(parts: &Parts, previous: &mut Previous) {
     let series = scores.map(|(engine, host, gfs)| (vec![engine.to_string(), host.to_string()], gfs));
     cores.metrics.replace("seam_gateway_engine_gfs", series);
 
-    let resolutions = cores.router.read(|fleet, _| fleet.resolutions());
-    let usual = resolutions.iter().map(|(model, it)| (vec![model.clone()], it.usual_ms as f64 / 1e3));
-    cores.metrics.replace("seam_gateway_usual_handover_seconds", usual);
-    let least = resolutions.iter().map(|(model, it)| (vec![model.clone()], it.least_stall_ms as f64 / 1e3));
-    cores.metrics.replace("seam_gateway_least_visible_stall_seconds", least);
-
     let record = |finding: &PathFinding, text: String| {
         if let Some(engine) = finding.prefill.as_ref().or(finding.decode.as_ref()) {
             history.record_shared(engine, Kind::Other, text);

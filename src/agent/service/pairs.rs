@@ -99,7 +99,6 @@ impl ServiceInner {
             let of_path = |finding: &PathFinding| reporter.diagnose(fleet, rules, finding);
             let mut all = fleet.diagnoses(&self.node, wrong, |engine| last_errors.get(engine), of_path);
             all.extend(fleet.ignored_faults(&self.node, rules));
-            all.extend(fleet.unseen_limits(&reporter.classes));
             all
         })
     }

@@ -50,7 +50,7 @@ pub use remedies::{TestReason, TransferTest};
 pub(super) use scales::HANGS_AFTER_MS;
 pub(super) use scales::{MEMORY, RECENT_MS};
 use transfers::Transfers;
-pub(super) use transfers::{Connection, Context, Ending, Owner, PairRecord, Reported, Resolution, Transfer};
+pub(super) use transfers::{Connection, Context, Ending, Owner, PairRecord, Reported, Transfer};
 
 use crate::base::core::Mono;
 

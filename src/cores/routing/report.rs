@@ -15,7 +15,6 @@ mod path_matrix;
 mod path_scores;
 mod record;
 mod request_ids;
-mod resolution;
 mod span;
 mod split_watch;
 mod stage_times;

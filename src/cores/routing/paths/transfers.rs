@@ -6,11 +6,8 @@
 //!                  ▼                                               ▼
 //!             Observation                             groups.rs ─▶ inquiries.rs: one sender at a time
 //! ```
-//!
-//! A limit consists of the usual time (`baseline.rs`) and of the delay that healthy transfers have too (`delays.rs`).
 
 mod baseline;
-mod delays;
 mod endings;
 mod groups;
 mod handshakes;
@@ -32,7 +29,6 @@ use super::observation::Observation;
 use super::part::{Pair, Path, pairs_from};
 use super::scales::{MAX_BESIDE, MEMORY, RECENT_MS};
 use crate::cores::routing::engines::{EndpointId, EngineId, Engines};
-pub(crate) use delays::Resolution;
 use groups::Groups;
 pub(super) use groups::{FailureRange, Member};
 use inquiries::Inquiries;

@@ -63,7 +63,7 @@ impl Paths {
             true if is_slow => (CLASS_WEIGHT * token_delay_us, REFUSED_US as f64),
             true if is_gray || is_acute => (0.0, CLASS_WEIGHT * delay_us + REFUSED_US as f64),
             // At worst it stalls now and then, which is not worth a long queue elsewhere.
-            true => (0.0, (CLASS_WEIGHT * delay_us).min(REFUSED_US as f64 / CLASS_WEIGHT)),
+            true => (0.0, delay_us.min(REFUSED_US as f64) / CLASS_WEIGHT),
             false if needs.limits.is_strict() && is_slow => (token_delay_us, 0.0),
             false if needs.limits.is_strict() => (0.0, suspect.harm.late_share * delay_us),
             false if is_slow && is_gray => (token_delay_us / CLASS_WEIGHT, 0.0),

@@ -76,16 +76,9 @@ impl Engine {
 }
 
 impl Suspect {
-    /// Short prompts get tests of their own size, because a stall shows at any size and takes many tests to find. Once
-    /// they are steadily late, the path may lack bandwidth, and only a large test shows its repair.
     fn test_tokens(&self) -> u64 {
-        let tokens = self.revealing_tokens.clamp(1, TEST_TOKENS.1);
-        let is_slow = self.is_steady() && self.paths.len() >= MIN_SAMPLES;
-        if tokens < LARGE_TOKENS && !is_slow && !self.harm.is_losing {
-            tokens.next_multiple_of(LARGE_TOKENS / 4)
-        } else {
-            (tokens * 3 / 2 / LARGE_TOKENS * LARGE_TOKENS).clamp(TEST_TOKENS.0, TEST_TOKENS.1)
-        }
+        (self.revealing_tokens.min(TEST_TOKENS.1) * 3 / 2 / LARGE_TOKENS * LARGE_TOKENS)
+            .clamp(TEST_TOKENS.0, TEST_TOKENS.1)
     }
 
     /// The budget and the interval of its tests.

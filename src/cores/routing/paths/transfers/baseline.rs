@@ -13,12 +13,12 @@ use crate::cores::routing::paths::scales::{HANGS_AFTER_MS, LARGE_TOKENS, MIN_SAM
 
 /// The samples that a pair keeps. A model keeps three times as many.
 pub(super) const OWN_SAMPLES: usize = 16;
-/// An estimate of an engine's work, such as computing a prompt, may be too low by this factor.
-pub(super) const WORK_FACTOR: u64 = 2;
-/// A pair may be farther away than its peers, and take up to this multiple of their time.
+/// A transfer is late at this multiple of the pair's usual time, or of the time to compute its prompt.
+pub(super) const LATE_FACTOR: u64 = 2;
+/// The same for the time of its peers, which may be nearer to each other.
 const PEER_FACTOR: u64 = 3;
 /// A transfer that takes less than this many milliseconds is not compared with computing its prompt.
-const MIN_COMPUTE_LIMIT_MS: u64 = 600;
+const MIN_COMPUTE_LIMIT_MS: u64 = 500;
 
 /// The size of a transfer.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -137,34 +137,20 @@ pub(super) struct Limit {
 }
 
 impl Limit {
-    /// The limit of a transfer about which nothing is known.
-    pub(super) const UNKNOWN: Self = Self { ms: HANGS_AFTER_MS, reference: Reference::None, usual_ms: 0 };
-
-    /// The lowest of the limits that are known. `margin_ms` gives the delay that healthy transfers of a usual time have
-    /// too. All times are in milliseconds.
-    pub(super) fn of(
-        own_ms: Option<u64>,
-        peers_ms: Option<u64>,
-        compute_ms: Option<u64>,
-        margin_ms: impl Fn(u64) -> u64,
-    ) -> Self {
-        let of_past = |usual_ms: u64| {
-            // A past that is faster than the healthy peers are now is wrong, or was lucky.
-            let usual_ms = usual_ms.max(peers_ms.unwrap_or(0));
-            Self { ms: usual_ms.saturating_add(margin_ms(usual_ms)), reference: Reference::Past, usual_ms }
-        };
-        let of_peers = |usual_ms: u64| {
-            // A pair that is farther away than its peers is not gray while it clearly beats computing the prompt.
-            let far_ms = usual_ms.saturating_mul(PEER_FACTOR).max(compute_ms.unwrap_or(0) / 2);
-            let ms = far_ms.saturating_add(margin_ms(usual_ms).saturating_sub(usual_ms));
-            Self { ms, reference: Reference::Peers, usual_ms }
-        };
-        let of_compute = |usual_ms: u64| {
-            let ms = usual_ms.saturating_mul(WORK_FACTOR).max(MIN_COMPUTE_LIMIT_MS);
-            Self { ms, reference: Reference::Compute, usual_ms }
-        };
-        let limits = [own_ms.map(of_past), peers_ms.map(of_peers), compute_ms.map(of_compute)];
-        limits.into_iter().flatten().min_by_key(|it| it.ms).unwrap_or(Self::UNKNOWN)
+    /// The lowest of the limits that are known. All times are in milliseconds.
+    pub(super) fn of(own_ms: Option<u64>, peers_ms: Option<u64>, compute_ms: Option<u64>) -> Self {
+        let limit = |reference, usual_ms, ms| Self { ms, reference, usual_ms };
+        // A pair that is farther away than its peers is not gray while it clearly beats computing the prompt.
+        let far_ms = compute_ms.unwrap_or(0) / 2;
+        // A past that is faster than the healthy peers are now is wrong, or was lucky.
+        let own_ms = own_ms.map(|ms| ms.max(peers_ms.unwrap_or(0)));
+        let limits = [
+            own_ms.map(|ms| limit(Reference::Past, ms, ms.saturating_mul(LATE_FACTOR))),
+            peers_ms.map(|ms| limit(Reference::Peers, ms, ms.saturating_mul(PEER_FACTOR).max(far_ms))),
+            compute_ms
+                .map(|ms| limit(Reference::Compute, ms, ms.saturating_mul(LATE_FACTOR).max(MIN_COMPUTE_LIMIT_MS))),
+        ];
+        limits.into_iter().flatten().min_by_key(|it| it.ms).unwrap_or(limit(Reference::None, 0, HANGS_AFTER_MS))
     }
 }
 
@@ -204,11 +190,11 @@ mod tests {
             (Some(100), Some(100), Some(1_000), (200, Reference::Past), "it is like its peers"),
             (Some(900), Some(100), Some(400), (300, Reference::Peers), "it has been slow from the start"),
             (Some(900), Some(100), Some(10_000), (1_800, Reference::Past), "it is only farther away"),
-            (Some(900), Some(900), Some(50), (600, Reference::Compute), "all pairs are slow"),
+            (Some(900), Some(900), Some(50), (500, Reference::Compute), "all pairs are slow"),
             (Some(10), Some(100), Some(1_000), (200, Reference::Past), "its peers contradict its past"),
             (None, None, None, (4_000, Reference::None), "nothing is known"),
         ] {
-            let Limit { ms, reference, .. } = Limit::of(own, peers, compute, |usual_ms| usual_ms);
+            let Limit { ms, reference, .. } = Limit::of(own, peers, compute);
             assert_eq!((ms, reference), expected, "{why}");
         }
     }

@@ -84,7 +84,6 @@ impl Transfers {
             self.record_handshake(cx.now, &transfer, ms);
         }
         self.report_reading(cx, estimates, &mut transfer);
-        self.add_to_delays(cx.now, estimates, &transfer);
         let is_open = transfer.late().is_some() || transfer.reported == Reported::Nothing && !transfer.is_timed();
         if is_open && transfer.has_ended(Ending::Arrived) && transfer.engine_report.own_ms.is_none() {
             if self.untimed.len() < MAX_PAIRS {
@@ -175,9 +174,8 @@ impl Transfers {
             Outcome::Timely { tokens } => {
                 record.observed_at = record.observed_at.max(Some(began));
                 record.timely_at = record.timely_at.max(Some(began));
-                let model = self.models.entry(path.model).or_default();
-                model.timely_at = model.timely_at.max(began);
                 if tokens >= LARGE_TOKENS {
+                    let model = self.models.entry(path.model).or_default();
                     model.confirmed_at = model.confirmed_at.max(began);
                 }
             }

@@ -6,7 +6,6 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::baseline::Samples;
-use super::delays::Delays;
 use crate::cores::routing::paths::part::Path;
 use crate::cores::routing::paths::scales::MEMORY;
 
@@ -88,11 +87,6 @@ pub(super) struct RankRecord {
 pub(super) struct ModelRecord {
     /// The latest timely transfers of all pairs.
     pub(super) samples: Samples,
-    pub(super) delays: Delays,
-    /// The time of the engine's own steps in the latest of those delays, in milliseconds.
-    pub(super) steps_ms: u64,
-    /// The start of the latest timely transfer.
-    pub(super) timely_at: Mono,
     /// The last time that a large timely transfer has agreed with the samples, or that they were dropped.
     pub(super) confirmed_at: Mono,
     /// The times of the latest handshakes in milliseconds, and the end of the last.

@@ -4,15 +4,19 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::baseline::{Limit, Size, WORK_FACTOR};
-use super::delays::UNRANKED_MARGIN_MS;
+use super::baseline::{LATE_FACTOR, Limit, Size};
 use crate::cores::routing::engines::EndpointId;
 use crate::cores::routing::paths::observation::{Late, Observation, Outcome, Symptom, TransferId};
 use crate::cores::routing::paths::part::Path;
-use crate::cores::routing::paths::scales::{HANGS_AFTER_MS, RECENT_MS};
+use crate::cores::routing::paths::scales::{HANGS_AFTER_MS, LARGE_TOKENS, RECENT_MS};
 
 use crate::base::core::Mono;
 use crate::engines::Fetches;
+
+/// The allowance for an engine's server and for the network to it, in milliseconds.
+pub(super) const SLACK_MS: u64 = 100;
+/// A small transfer shows nothing but a hang, so it gets this many milliseconds instead.
+const SMALL_SLACK_MS: u64 = 1_000;
 
 /// What a transfer belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -122,15 +126,11 @@ pub(crate) struct Transfer {
     pub(super) limit: Limit,
     /// The limit for `new_tokens` alone, in milliseconds. A transfer between the two limits shows nothing.
     pub(super) timely_ms: u64,
-    /// The usual time for `new_tokens` alone, in milliseconds; `None` if no transfer has shown it.
-    pub(super) moved_ms: Option<u64>,
     pub(crate) handshake: Option<Handshake>,
     /// The pauses of the gateway itself, in milliseconds.
     pub(super) paused_ms: u64,
     /// The expected time of the engine's own steps and of other prompts there, in milliseconds.
     pub(super) engine_ms: u64,
-    /// The part of that time which the steps take.
-    pub(super) steps_ms: u64,
     /// The longest time that the rest of an unstreamed response may take, in milliseconds.
     pub(super) response_ms: Option<u64>,
 }
@@ -176,14 +176,10 @@ impl Transfer {
         self.limit.usual_ms.saturating_add(self.engine_ms)
     }
 
-    /// The part of a limit of the baseline that applies to it, in milliseconds.
-    pub(super) fn own_part_ms(&self, limit_ms: u64) -> u64 {
-        if self.lacks_prefill() { limit_ms.min(limit_ms.midpoint(UNRANKED_MARGIN_MS)) } else { limit_ms }
-    }
-
-    /// The expected time of the other prompts that its engine computes meanwhile, in milliseconds.
-    pub(super) fn prompts_ms(&self) -> u64 {
-        self.engine_ms.saturating_sub(self.steps_ms)
+    /// A limit of the baseline with the slack, in milliseconds.
+    pub(super) fn with_slack(&self, limit_ms: u64) -> u64 {
+        let slack_ms = if self.size.tokens < LARGE_TOKENS { SMALL_SLACK_MS } else { SLACK_MS };
+        slack_ms.saturating_add(if self.lacks_prefill() { limit_ms / LATE_FACTOR } else { limit_ms })
     }
 
     /// Whether its time lacks the computing of the prompt, which the baseline includes.
@@ -194,13 +190,12 @@ impl Transfer {
     /// The most that the engine's other work and the gateway's pauses explain, in milliseconds.
     pub(super) fn allowance_ms(&self) -> u64 {
         let catching_up_ms = self.paused_ms.min(HANGS_AFTER_MS);
-        let work_ms = self.prompts_ms().saturating_mul(WORK_FACTOR).saturating_add(self.steps_ms);
-        work_ms.saturating_add(self.paused_ms).saturating_add(catching_up_ms)
+        self.engine_ms.saturating_mul(LATE_FACTOR).saturating_add(self.paused_ms).saturating_add(catching_up_ms)
     }
 
     /// The time after which it is late unless its ranks shake hands, in milliseconds.
     pub(super) fn limit_ms(&self) -> u64 {
-        self.own_part_ms(self.limit.ms).saturating_add(self.allowance_ms())
+        self.with_slack(self.limit.ms).saturating_add(self.allowance_ms())
     }
 
     pub(crate) fn due(&self) -> Mono {

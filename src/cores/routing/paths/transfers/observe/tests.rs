@@ -37,13 +37,11 @@ fn transfer(signal: Signal, ending: Ending, took_ms: u64) -> Transfer {
         size: Size { tokens: 2_048, beside_tokens: 0 },
         new_tokens: 2_048,
         is_prompt_cached: false,
-        limit: Limit::of(Some(USUAL_MS), None, None, |usual_ms| 2 * usual_ms),
-        timely_ms: 3 * USUAL_MS,
-        moved_ms: Some(USUAL_MS),
+        limit: Limit::of(Some(USUAL_MS), None, None),
+        timely_ms: 2 * USUAL_MS,
         handshake: None,
         paused_ms: 0,
         engine_ms: 0,
-        steps_ms: 0,
         response_ms: None,
     }
 }
