@@ -101,12 +101,13 @@ async fn cache_hits_moves_and_errors_reach_the_console_and_the_metrics() {
     let engines = [(); 2].map(|()| Engine::start(options.clone()).unwrap());
     let gateway = Host::direct(&[(&engines[0], Both), (&engines[1], Both)], &[]).await;
     let mut reported = (0, 0);
-    for _ in 0..2 {
+    // The first output checks can make the other engine cheaper once. The third request then finds its prompt anywhere.
+    for _ in 0..3 {
         let usage = &gateway.ask(PLAIN, &plain(1)).await.json()["usage"];
         reported.0 += usage["prompt_tokens"].as_u64().unwrap();
         reported.1 += usage["prompt_tokens_details"]["cached_tokens"].as_u64().unwrap();
     }
-    let ratio = traffic(&gateway, "", 2).await.models["tiny"].cache_hit_ratio;
+    let ratio = traffic(&gateway, "", 3).await.models["tiny"].cache_hit_ratio;
     assert!(reported.1 > 0 && ratio == Some(reported.1 as f64 / reported.0 as f64), "{ratio:?}, {reported:?}");
     gateway.shows(&format!(r#"seam_gateway_model_cached_tokens_total{{model="tiny"}} {}"#, reported.1)).await;
 

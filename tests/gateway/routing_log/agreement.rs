@@ -54,7 +54,8 @@ async fn live_facts(deciders: &[&Host], [prefill, gray]: [&str; 2], requests: us
     let gray_rows = Vec::from_iter(paths.lines().filter(|row| row.starts_with(' ') && row.contains(state)));
     assert!(matches!(gray_rows[..], [row] if row.contains(&format!("{prefill}>{gray}/"))), "{paths}");
     if let [gateway] = deciders {
-        assert_eq!(metric(gateway, &format!("seam_paths{{state=\"{state}\"}}")).await, 1);
+        // The gauges follow the router at an interval.
+        gateway.shows(&format!("seam_paths{{state=\"{state}\"}} 1")).await;
         assert_eq!(metric(gateway, "seam_paths{").await, 2);
     }
 
