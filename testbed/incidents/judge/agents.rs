@@ -5,11 +5,13 @@ use std::collections::BTreeMap;
 use super::{Comparison, Detail, Loss, allowed, seconds};
 use crate::incident::{Agents, Fault, FaultKind};
 use crate::play::{Ending, Play};
-use crate::world::{MS, SECOND, Time};
+use crate::world::{Call, MS, SECOND, Time};
 
 /// The mean answer may take this many times as long with agents, plus `SLOWER_BY`.
 const SLOWER_TIMES: f64 = 1.25;
 const SLOWER_BY: Time = 500 * MS;
+/// A gateway needs about this long to find a bad KV path, from the first transfer over it.
+const FINDING_TAKES: Time = 5 * SECOND;
 /// Without any fault, a class's mean first token may take this many times as long, plus `LATER_BY`.
 const LATER_TIMES: f64 = 1.1;
 const LATER_BY: Time = 100 * MS;
@@ -41,7 +43,8 @@ impl Comparison<'_> {
         }
         let served = self.requests().filter(|request| self.is_served_by_both(*request)).count().max(1) as u64;
         let (our_mean, their_mean) = (ours.time / served, theirs.time / served);
-        if our_mean > (their_mean as f64 * SLOWER_TIMES) as Time + SLOWER_BY {
+        if our_mean > (their_mean as f64 * SLOWER_TIMES) as Time + SLOWER_BY && !self.was_idle_when_other_found_fault()
+        {
             let detail = format!("{served} answers took {} each against {}", seconds(our_mean), seconds(their_mean));
             losses.insert(Loss::AgentSlower, Detail::time(our_mean, detail));
         }
@@ -89,6 +92,27 @@ impl Comparison<'_> {
         self.incident.agents == Some(Agents::Reporting)
             && faults().any(|it| it.kind.is_of_path())
             && faults().any(|it| it.kind == FaultKind::Crash && restarts_alone(it))
+    }
+
+    /// Only a transfer reveals a bad path. If the play with agents had finished its backlog when the fault began, and the
+    /// other had not, then only the other knows of the fault when the next burst comes.
+    fn was_idle_when_other_found_fault(&self) -> bool {
+        self.faults().filter(|fault| fault.kind.is_of_path()).any(|fault| {
+            let is_transfer = |call: &&Call| {
+                let is_of_pool = call.request.is_some_and(|at| self.theirs.requests[at].pool == self.pool);
+                is_of_pool && call.source.is_some() && fault.covers(call.sent_at)
+            };
+            let Some(met_at) = self.theirs.world.calls.iter().filter(is_transfer).map(|it| it.sent_at).min() else {
+                return false;
+            };
+            let is_open = |request: usize| {
+                let outcome = &self.ours.outcomes[request];
+                outcome.sent_at.is_some_and(|at| at < met_at + FINDING_TAKES)
+                    && outcome.ending == Some(Ending::Served)
+                    && outcome.first_byte_at.is_some_and(|at| at >= fault.from_s * SECOND)
+            };
+            !self.requests().any(is_open)
+        })
     }
 
     /// The mean answer hides a wait that is short beside the output, or that only one class has.
