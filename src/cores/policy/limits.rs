@@ -62,6 +62,7 @@ impl Limits {
     }
 
     /// The `jitter_tolerance` that allows this jitter.
+    #[cfg(any(feature = "agent", test))]
     pub(crate) fn tolerance_for(jitter_ms: f64) -> f64 {
         jitter_ms / (jitter_ms + HALF_SCALE_MS)
     }
