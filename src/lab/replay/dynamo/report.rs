@@ -118,7 +118,7 @@ pub struct Finding {
     pub from_ms: u64,
     /// The time at which timely transfers last cleared it; `None` if it lasts to the end.
     pub cleared_ms: Option<u64>,
-    /// How often it was found anew.
+    /// The number of times that this finding was raised.
     pub times: u64,
 }
 
