@@ -21,6 +21,7 @@ use super::observation::{Late, Observation, Outcome, Symptom, TransferId};
 use super::part::{End, Pair, Part, Path, Side, is_end_of};
 use crate::cores::routing::engines::EngineId;
 use evidence::Evidence;
+pub(crate) use evidence::RankOutlook;
 pub(crate) use suspect::{PathCondition, Suspect};
 
 use crate::base::core::Mono;
@@ -221,9 +222,8 @@ impl Estimates {
         part.section_on(path).is_none_or(|section| self.evidence.is_section_late(part, section).is_some())
     }
 
-    /// Whether the latest transfer of a rank among several was late, and began after this time.
-    pub(crate) fn is_rank_late(&self, side: Side, end: End, since: Mono) -> bool {
-        self.evidence.is_late_since(Part::Engine(side, end.engine), Part::Nic(side, end.endpoint()), since)
+    pub(crate) fn rank_outlook(&self, side: Side, end: End, since: Mono) -> RankOutlook {
+        self.evidence.rank_outlook(Part::Engine(side, end.engine), Part::Nic(side, end.endpoint()), since)
     }
 
     pub(crate) fn worst(&self, path: Path) -> Option<Exposure<'_>> {

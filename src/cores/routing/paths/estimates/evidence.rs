@@ -52,6 +52,14 @@ enum Cause {
     Repaired(Part),
 }
 
+/// What the transfers of one rank among several have shown since a fault began, the least promising first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum RankOutlook {
+    Late,
+    Unknown,
+    Timely,
+}
+
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Entry {
     id: TransferId,
@@ -66,6 +74,9 @@ struct Entry {
     /// The counts at its time: of all transfers, and of the timely ones of each of its parts.
     transfers: u64,
     timely: Vec<u64>,
+    /// The engines whose faults seemed to spare its ranks. Those faults do not explain it, which tells bad senders from
+    /// bad receivers.
+    spared_by: Vec<Part>,
 }
 
 /// The timely transfers of a part that could have shown its fault.
@@ -94,6 +105,20 @@ pub(super) struct Evidence {
 impl Entry {
     fn seen_at(&self) -> Mono {
         self.began.plus(self.late.took)
+    }
+
+    /// The section of a wide part that it shows to be late. Failed fetches make engines compute prompts, which delays
+    /// good transfers too, so only a confirmed delay counts against a rank that seemed spared.
+    fn late_section(&self, part: Part) -> Option<Part> {
+        if self.late.is_confirmed || !self.spared_by.contains(&part) { part.section_on(self.path) } else { None }
+    }
+
+    fn add_to_reach(&self, tallies: &mut BTreeMap<Part, Tally>) {
+        for part in self.path.parts() {
+            if let Some((tally, section)) = tallies.get_mut(&part).zip(self.late_section(part)) {
+                tally.reach.add_late(section, self.began, self.id);
+            }
+        }
     }
 }
 
@@ -132,8 +157,20 @@ impl Evidence {
         self.tallies.get(&part)?.reach.is_late(section, self.suspects.get(&part)?.since)
     }
 
-    pub(super) fn is_late_since(&self, part: Part, section: Part, since: Mono) -> bool {
-        self.tallies.get(&part).is_some_and(|tally| tally.reach.is_late(section, since) == Some(true))
+    pub(super) fn rank_outlook(&self, engine: Part, rank: Part, since: Mono) -> RankOutlook {
+        let Some(Tally { reach, .. }) = self.tallies.get(&engine) else { return RankOutlook::Unknown };
+        let Some(timely_at) = reach.timely_since(rank, since) else {
+            return if reach.is_late(rank, since) == Some(true) { RankOutlook::Late } else { RankOutlook::Unknown };
+        };
+        // One late transfer may have been its partner's fault, or noise.
+        let late = self.entries.iter().filter(|it| it.began >= timely_at && it.path.crosses(rank));
+        if late.count() > 1 { RankOutlook::Late } else { RankOutlook::Timely }
+    }
+
+    /// Whether the suspected fault of an engine has let the latest transfer of this path's rank pass.
+    fn has_spared(&self, part: Part, path: Path) -> bool {
+        let is_partial = !part.is_fabric() && self.suspects.get(&part).is_some_and(|it| it.is_partial);
+        is_partial && part.section_on(path).is_some_and(|rank| self.is_section_late(part, rank) == Some(false))
     }
 
     pub(super) fn last_late(&self, pair: Pair) -> Option<Mono> {
@@ -152,6 +189,7 @@ impl Evidence {
         }
         let stall = self.entries.iter().skip_while(|it| !self.may_have_stalled(it, path, began));
         let stalled_with = stall.filter(|it| it.path.shares_nic_with(path)).count() as u32;
+        let spared_by = path.parts().filter(|part| self.has_spared(*part, path)).collect();
         let count = |part: Part| {
             let new = Tally {
                 timely: 0,
@@ -161,16 +199,16 @@ impl Evidence {
             };
             let tally = self.tallies.entry(part).or_insert(new);
             tally.last_late = tally.last_late.max(began);
-            if let Some(section) = part.section_on(path) {
-                tally.reach.add_late(section, began, id);
-            }
             tally.timely
         };
         let timely = path.parts().map(count).collect();
         self.transfers += 1;
         let cause = Cause::Unknown;
         let transfers = self.transfers;
-        self.entries.push(Entry { id, path, began, late, cause, stalled_with, stalled_at: began, transfers, timely });
+        let entry =
+            Entry { id, path, began, late, cause, stalled_with, stalled_at: began, transfers, timely, spared_by };
+        entry.add_to_reach(&mut self.tallies);
+        self.entries.push(entry);
     }
 
     /// Whether the stall of `first` may delay a transfer at this time. A NIC that has been timely has not stalled.
@@ -196,6 +234,9 @@ impl Evidence {
             known.stalled_with > 0 && !self.entries.iter().any(|it| self.may_have_stalled(it, known.path, blocked_at));
         if let Some(entry) = self.entries.iter_mut().rfind(|it| it.id == id) {
             entry.late = late;
+            if !entry.spared_by.is_empty() {
+                entry.add_to_reach(&mut self.tallies);
+            }
             if has_outlasted {
                 entry.stalled_with = 0;
                 entry.stalled_at = blocked_at;
@@ -210,7 +251,7 @@ impl Evidence {
             if let Some((tally, section)) = self.tallies.get_mut(&part).zip(part.section_on(path)) {
                 tally.reach.withdraw(section, id);
                 let earlier =
-                    self.entries.iter().rfind(|it| it.path.crosses(part) && part.section_on(it.path) == Some(section));
+                    self.entries.iter().rfind(|it| it.path.crosses(part) && it.late_section(part) == Some(section));
                 earlier.into_iter().for_each(|it| tally.reach.add_late(section, it.began, it.id));
             }
         }
@@ -314,7 +355,8 @@ impl Evidence {
             let is_repaired = matches!(entry.cause, Cause::Repaired(_));
             for (part, &timely) in entry.path.parts().zip(&entry.timely) {
                 let (events, is_unresolved) = of_parts.entry(part).or_default();
-                if !is_repaired || entry.cause == Cause::Repaired(part) {
+                let is_open = !is_repaired || entry.cause == Cause::Repaired(part);
+                if is_open && !entry.spared_by.contains(&part) {
                     events.push((at, Event { timely, chance }));
                     *is_unresolved = !is_repaired;
                 }

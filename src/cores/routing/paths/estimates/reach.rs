@@ -62,6 +62,11 @@ impl Reach {
         if late_at.max(*timely_at)? >= since { Some(late_at >= *timely_at) } else { None }
     }
 
+    /// The start of the section's latest timely transfer, if that was after this time.
+    pub(super) fn timely_since(&self, section: Part, since: Mono) -> Option<Mono> {
+        self.sections.get(&section)?.timely_at.filter(|at| *at >= since)
+    }
+
     /// Whether the fault spares this section, while most of its late transfers were on sections that are still late.
     pub(super) fn spares(&self, part: Part, suspect: &Suspect, section: Part) -> bool {
         let is_late = |section: Part| self.is_late(section, suspect.since) == Some(true);

@@ -12,7 +12,7 @@ use crate::base::model::Role;
 use crate::cores::routing::engines::{EndpointId, Engine, Engines, Target};
 use crate::cores::routing::health::{CheckTarget, Checker, Checks};
 use crate::cores::routing::paths::Paths;
-use crate::cores::routing::paths::estimates::{Exposure, PathCondition, Suspect};
+use crate::cores::routing::paths::estimates::{Exposure, PathCondition, RankOutlook, Suspect};
 use crate::cores::routing::paths::part::{End, Pair, Part, Path, Side};
 use crate::cores::routing::paths::scales::{HANGS_AFTER_MS, LARGE_TOKENS, MIN_SAMPLES, RECENT_MS, TEST_TOKENS};
 use crate::cores::routing::paths::transfers::Transfer;
@@ -272,7 +272,7 @@ impl<'a> Planner<'a> {
         engine.is_some_and(|it| self.checker.check_partners(it, side == Side::Prefill).count() > 1)
     }
 
-    /// If a gray pair or engine has been steadily late, the paths between its ranks that have not. Requests need one
+    /// If a gray pair or engine has been steadily late, the paths between its ranks that may work. Requests need one
     /// such path, and none of them looks for it.
     fn untried_ranks(&self, part: Part, suspect: &Suspect) -> Vec<Path> {
         let is_cut = suspect.condition == PathCondition::Gray && suspect.timely_since == 0 && suspect.is_steady();
@@ -281,13 +281,11 @@ impl<'a> Planner<'a> {
             return Vec::new();
         }
         let Some(last) = suspect.paths.last() else { return Vec::new() };
-        let untried = |side: Side| {
-            let engine = self.engines.by_id(last.end(side).engine).filter(|it| it.endpoints.len() > 1);
-            let ends = engine.into_iter().flat_map(|it| it.ranks_up().map(|(id, _)| it.end(Some(id.rank))));
-            Vec::from_iter(ends.filter(|end| !self.paths.estimates.is_rank_late(side, *end, suspect.since)))
-        };
-        let senders = untried(Side::Prefill);
-        let receivers = untried(Side::Decode);
+        let (senders, of_senders) = self.likeliest_ranks(Side::Prefill, last.from, suspect.since);
+        let (receivers, of_receivers) = self.likeliest_ranks(Side::Decode, last.to, suspect.since);
+        if of_senders.max(of_receivers) == RankOutlook::Late {
+            return Vec::new();
+        }
         // Each path gets other ends where there are enough, so that their tests can run at once.
         let path = |at: usize| Path {
             from: senders.get(at % senders.len().max(1)).copied().unwrap_or(last.from),
@@ -295,6 +293,17 @@ impl<'a> Planner<'a> {
             ..*last
         };
         (0..senders.len().max(receivers.len())).map(path).collect()
+    }
+
+    /// The ranks of this end's engine that are likeliest to work, with their outlook. There are none if it has no siblings.
+    fn likeliest_ranks(&self, side: Side, end: End, since: Mono) -> (Vec<End>, RankOutlook) {
+        let engine = self.engines.by_id(end.engine).filter(|it| it.endpoints.len() > 1);
+        let mut ends =
+            Vec::from_iter(engine.into_iter().flat_map(|it| it.ranks_up().map(|(id, _)| it.end(Some(id.rank)))));
+        let outlook = |end: &End| self.paths.estimates.rank_outlook(side, *end, since);
+        let best = ends.iter().map(outlook).max().unwrap_or(RankOutlook::Late);
+        ends.retain(|end| outlook(end) == best);
+        (ends, best)
     }
 
     /// The paths on which a part can be tested. The best crosses no other suspect, needs no handshake, and has not been

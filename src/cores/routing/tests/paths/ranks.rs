@@ -223,3 +223,13 @@ fn several_hanging_ranks_are_one_steady_finding_and_are_all_avoided() {
     assert!(cluster.finding().contains("ranks 1, 2, 3, 4, 5, 6, 7 of p0"), "{}", cluster.finding());
     assert!(cluster.served.iter().all(|(.., ms)| *ms == USUAL_MS), "{:?}", cluster.served);
 }
+
+#[test]
+fn the_one_good_rank_of_a_decode_engine_is_found_and_used() {
+    let hangs: Network = |_, to, _| Some(if to == "d0 rank 5" { USUAL_MS } else { 300_000 });
+    let mut cluster = Cluster::warm(&["p0", "d0"], 8);
+    cluster.run(15, hangs);
+    cluster.run(10, hangs);
+    assert!(cluster.finding().contains("ranks 0, 1, 2, 3, 4, 6, 7 of d0"), "{}", cluster.finding());
+    assert_eq!(Vec::from_iter(cluster.served.iter().map(|(.., ms)| *ms)), [USUAL_MS; 40]);
+}

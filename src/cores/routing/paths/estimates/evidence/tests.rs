@@ -149,6 +149,63 @@ fn the_faulty_parts_are_gray_and_no_others() {
     }
 }
 
+const SENDER: Part = Part::Engine(Side::Prefill, EngineId(0));
+const RECEIVER: Part = Part::Engine(Side::Decode, EngineId(100));
+
+/// One pair of engines with eight ranks each.
+impl Fleet {
+    /// Lets enough time pass that no earlier stall explains the next transfer.
+    fn next_between(&mut self, from: u16, to: u16) -> Path {
+        self.now = self.now.plus(2 * ONE_STALL);
+        let path = self.path();
+        Path { from: End { rank: Some(from), ..path.from }, to: End { rank: Some(to), ..path.to }, ..path }
+    }
+
+    fn late_between(&mut self, from: u16, to: u16, late: Late) {
+        let path = self.next_between(from, to);
+        self.add_late(path, late);
+    }
+
+    fn timely_between(&mut self, from: u16, to: u16) {
+        let path = self.next_between(from, to);
+        self.evidence.add_timely(path, self.now, 2_048);
+        self.evidence.update(self.now);
+    }
+
+    /// Only the two ranks 0 have been timely, with each other, so the other ranks of either engine may be the bad ones.
+    fn with_one_good_path() -> Self {
+        let mut fleet = Self::warm(0, (1, 8, 1), 0.0);
+        (1..8).for_each(|rank| fleet.late_between(rank, rank, late(1_000)));
+        (0..4).for_each(|_| fleet.timely_between(0, 0));
+        fleet
+    }
+}
+
+#[test]
+fn a_late_transfer_of_a_rank_that_seemed_spared_moves_the_blame_to_the_other_engine() {
+    for ((from, to), expected) in [((3, 0), SENDER), ((0, 3), RECEIVER)] {
+        let mut fleet = Fleet::with_one_good_path();
+        fleet.late_between(from, to, late(1_000));
+        assert_eq!(fleet.gray(), [expected]);
+        assert!(fleet.evidence.suspects[&expected].is_partial);
+    }
+}
+
+#[test]
+fn a_rank_stays_spared_until_its_delay_is_confirmed_and_is_then_tested_first() {
+    let mut fleet = Fleet::with_one_good_path();
+    fleet.late_between(3, 0, late(1_000));
+    fleet.late_between(0, 5, Late { is_confirmed: false, ..late(1_000) });
+    assert!(fleet.evidence.suspects[&SENDER].is_partial);
+    fleet.evidence.revise(TransferId { gateway: 0, number: fleet.now.0 }, late(1_000));
+    let nic = |rank| Part::Nic(Side::Prefill, EndpointId { engine: EngineId(0), rank });
+    assert_eq!(fleet.evidence.is_section_late(SENDER, nic(0)), Some(true));
+    let outlook = |fleet: &Fleet, rank| fleet.evidence.rank_outlook(SENDER, nic(rank), Mono(0));
+    assert_eq!([outlook(&fleet, 0), outlook(&fleet, 1)], [RankOutlook::Timely, RankOutlook::Late]);
+    fleet.late_between(0, 6, late(1_000));
+    assert_eq!(outlook(&fleet, 0), RankOutlook::Late);
+}
+
 #[test]
 fn one_stall_is_no_finding_however_many_transfers_it_delays() {
     let mut fleet = Fleet::warm(0, (4, 1, 1), 0.0);
