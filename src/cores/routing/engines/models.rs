@@ -71,7 +71,7 @@ impl Engines {
 
     /// Whether an engine whose models are not known should get this one. A server without a list may answer under any
     /// name, so it gets none that is known to be another engine's.
-    fn may_be_unlisted(&self, model: &str) -> bool {
+    pub(crate) fn may_be_unlisted(&self, model: &str) -> bool {
         let is_known =
             || self.catalog.has_had_engine(model) || matches!(self.catalog.lookup(model), Some(Lookup::Alias(_)));
         let mut engines = self.iter().filter(|it| it.is_up() || it.is_resting());

@@ -160,7 +160,7 @@ fn ratio(amount: f64, capacity: f64) -> f64 {
 
 impl Engines {
     /// The base model of the engines that list this model, adapter or alias.
-    fn base_model_of(&self, model: Option<&str>) -> Option<&str> {
+    pub(crate) fn base_model_of(&self, model: Option<&str>) -> Option<&str> {
         self.iter().filter(|engine| engine.has_model(model)).find_map(Engine::base_model)
     }
 }

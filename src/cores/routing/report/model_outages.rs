@@ -1,7 +1,7 @@
 //! Finds the models that the gateway should be able to serve, and cannot.
 //!
 //! A model whose engines were drained, removed or scaled to zero may be unwanted, so it counts as down only while its
-//! requests are rejected. Any other model counts as down whether or not it has requests.
+//! requests wait or are rejected. Any other model counts as down whether or not it has requests.
 
 use std::collections::BTreeMap;
 
@@ -20,14 +20,14 @@ struct Deployment<'a> {
     engines: Vec<&'a Engine>,
     /// The engines that were removed because their pods are not ready, unless they are drained.
     unready_pods: Vec<&'a NodeName>,
-    has_rejections: bool,
+    has_unserved_requests: bool,
 }
 
 impl Fleet {
     /// Whether each base model can be served. Those that are absent on purpose are left out.
     pub(crate) fn model_availability(&self) -> Vec<(String, bool)> {
         let all = self.deployments().into_iter();
-        all.filter_map(|(model, deployment)| Some((model.to_owned(), self.is_available(&deployment)?))).collect()
+        all.filter_map(|(model, deployment)| Some((model.to_owned(), self.is_available(model, &deployment)?))).collect()
     }
 
     /// The models that are down while others are served. If all are, the engines' own findings say enough.
@@ -35,7 +35,7 @@ impl Fleet {
         if !self.can_serve(self.checks.may_aggregate) {
             return Vec::new();
         }
-        let down = self.deployments().into_iter().filter(|(_, it)| self.is_available(it) == Some(false));
+        let down = self.deployments().into_iter().filter(|(model, it)| self.is_available(model, it) == Some(false));
         down.map(|(model, deployment)| Diagnosis { is_critical: true, ..outage(model, &deployment) }).collect()
     }
 
@@ -51,14 +51,17 @@ impl Fleet {
                 all.entry(model).or_default().unready_pods.push(name);
             }
         }
-        for model in self.demand.rejected_models() {
-            all.entry(model).or_default().has_rejections = true;
+        let waiting = self.queue.backlogs(&self.engines).filter_map(|(model, _)| model);
+        for model in self.demand.rejected_models().chain(waiting) {
+            // While no engine listed it, an alias or an adapter could not be told from a base model.
+            let model = self.engines.base_model_of(Some(model)).unwrap_or(model);
+            all.entry(model).or_default().has_unserved_requests = true;
         }
         all
     }
 
-    fn is_available(&self, deployment: &Deployment<'_>) -> Option<bool> {
-        let Deployment { engines, unready_pods, has_rejections } = deployment;
+    fn is_available(&self, model: &str, deployment: &Deployment<'_>) -> Option<bool> {
+        let Deployment { engines, unready_pods, has_unserved_requests } = deployment;
         if self.health.can_serve(self.now, engines.iter().copied(), self.checks.may_aggregate) {
             return Some(true);
         }
@@ -66,8 +69,8 @@ impl Fleet {
             self.engines.restrictions.drains(engine)
                 || engine.status.draining && !self.engines.is_unready_pod(&engine.address)
         };
-        let is_wanted = *has_rejections || !unready_pods.is_empty() || !engines.iter().all(is_drained);
-        let may_be_hidden = self.engines.engines_with_hidden_models().next().is_some();
+        let is_wanted = *has_unserved_requests || !unready_pods.is_empty() || !engines.iter().all(is_drained);
+        let may_be_hidden = engines.is_empty() && self.engines.may_be_unlisted(model);
         if is_wanted && !may_be_hidden { Some(false) } else { None }
     }
 }
@@ -76,7 +79,7 @@ fn outage(model: &str, Deployment { engines, unready_pods, .. }: &Deployment<'_>
     let line = format!("the model {model} has no engine that can serve it");
     let found = match unready_pods.as_slice() {
         [] if engines.is_empty() => Diagnosis::new(Topic::Host, line)
-            .with_evidence("its requests are rejected")
+            .with_evidence("clients still ask for it")
             .with_advice("start an engine for it"),
         [] => Diagnosis::new(Topic::Host, line).with_advice("run seamctl engines"),
         pods => {

@@ -144,3 +144,33 @@ fn a_model_that_was_removed_is_down_only_while_clients_ask_for_it() {
     assert_eq!(is_small_up(gateway.after(599_000)), Some(false));
     assert_eq!(is_small_up(gateway.after(1_000)), None);
 }
+
+#[test]
+fn a_model_is_down_while_its_requests_wait_for_an_engine_to_start() {
+    let (mut gateway, _) = two_models();
+    gateway.send(Input::ConfiguredModels(["small".to_owned()].into()));
+    gateway.send(Input::EngineRemoved(name("w1")));
+    assert_eq!(is_small_up(gateway.at(20_000)), None);
+    // The class's own wait is enough, without `gateway.wait`.
+    gateway.terms.wait_ms = Some(3_600_000);
+    gateway.begin(&RequestProfile { model: Some("small".into()), ..short() }, "wait");
+    assert_eq!(is_small_up(&gateway), Some(false));
+}
+
+#[test]
+fn a_rejected_name_is_not_down_once_an_engine_serves_it_as_a_second_name() {
+    let (mut gateway, _) = two_models();
+    gateway.send(Input::EngineRemoved(name("w1")));
+    gateway.at(20_000).route(&RequestProfile { model: Some("small".into()), ..short() });
+    gateway.poll("w2", EngineStatus { models: vec![model("first"), model("small")], ..worker() });
+    let availability = gateway.fleet().model_availability();
+    assert!(availability.iter().all(|(_, is_up)| *is_up), "{availability:?}");
+}
+
+#[test]
+fn an_engine_without_a_model_list_hides_no_outage_of_another_engines_model() {
+    let (mut gateway, _) = two_models();
+    gateway.poll("w2", EngineStatus { models: Vec::new(), lacks_model_list: true, ..worker() });
+    gateway.change("w1", |status| status.state = State::Dead);
+    assert_eq!(is_small_up(&gateway), Some(false));
+}
