@@ -55,6 +55,17 @@ fn nothing_is_preempted_against_a_set_limit_or_a_least_share_or_without_a_priori
 }
 
 #[test]
+fn nothing_is_preempted_where_a_request_without_a_priority_would_go_first() {
+    let mut gateway = Gateway::direct([("w0", preempting())]);
+    let messages = RequestProfile { route: Route::Messages, ..short() };
+    for (demand, class) in [(&short(), BATCH), (&short(), BATCH), (&short(), BATCH), (&messages, INTERACTIVE)] {
+        let (request, _) = gateway.begin_as(demand, class, None);
+        gateway.send(Input::FirstByte(request));
+    }
+    assert_eq!(started(gateway, &short(), INTERACTIVE), 0);
+}
+
+#[test]
 fn an_open_engine_comes_before_a_preemption() {
     let mut gateway = full_of_batch(preempting(), None);
     gateway.poll("w1", preempting());

@@ -27,6 +27,10 @@ impl RequestState {
     }
 
     pub(super) fn engine_priority(&self) -> EnginePriority {
+        if self.demand.route == Route::Messages {
+            // SGLang takes no priority on this route, and preempts a request without one first.
+            return EnginePriority { urgency: 0, is_protected: true };
+        }
         EnginePriority { urgency: self.class.urgency, is_protected: self.terms.share.is_some_and(|share| share > 0.0) }
     }
 }
