@@ -126,6 +126,7 @@ struct Lane {
     clients: BTreeMap<u64, Client>,
     /// The sequence number of its first request. Earlier charges belong to a lane that has emptied since.
     opened: u64,
+    kib: u64,
     ratio: OutputRatio,
     /// The time at which the last served request was due.
     clock: u64,
@@ -143,7 +144,7 @@ struct Lane {
 pub(crate) struct Queue {
     /// No lane is empty.
     lanes: BTreeMap<LaneId, Lane>,
-    /// Each client's backlog in KiB. The last is shed first: the largest one of the least urgent class.
+    /// Each client's backlog in KiB. Within a class, the largest is last, and is shed first.
     backlogs: BTreeSet<(Reverse<u8>, u64, LaneId, u64)>,
     kib: u64,
     /// The requests that have been shed, and do not know it yet.
@@ -193,9 +194,24 @@ impl Queue {
         ticket
     }
 
-    /// Sheds the last request of the largest backlog in the least urgent class, and returns it.
+    /// A lane of the least urgent class that takes more of the queue than its reserve. A class that could not wait at
+    /// all would not get its least share.
+    fn lane_over_reserve(&self) -> Option<LaneId> {
+        let mut kib_by_class = BTreeMap::<Reverse<u8>, u64>::new();
+        for (id, lane) in self.lanes.iter().rev() {
+            let kib = kib_by_class.entry(id.urgency).or_default();
+            *kib += lane.kib;
+            if *kib as f64 > lane.claim.map_or(0.0, |claim| claim.share) * self.kib as f64 {
+                return Some(*id);
+            }
+        }
+        None
+    }
+
+    /// Sheds the last request of the largest backlog in the least urgent class over its reserve, and returns it.
     pub(crate) fn shed_one(&mut self) -> Option<u64> {
-        let &(.., lane, client) = self.backlogs.last()?;
+        let of_class = self.lane_over_reserve().or(self.lanes.keys().next_back().copied())?;
+        let &(.., lane, client) = self.backlogs.range(..=(of_class.urgency, u64::MAX, of_class, 0)).next_back()?;
         let position = *self.lanes.get(&lane)?.clients.get(&client)?.waiting.last_key_value()?.0;
         let (request, _) = self.remove(Ticket { lane, client, position }, false)?;
         self.shed.insert(request);
@@ -266,8 +282,10 @@ impl Queue {
             own.account.clock = lane.clock;
         }
         self.kib -= own.kib;
+        lane.kib -= own.kib;
         change(&mut own);
         self.kib += own.kib;
+        lane.kib += own.kib;
         if let Some(due) = own.due() {
             lane.turns.insert(due, client);
             self.backlogs.insert((id.urgency, own.kib, id, client));

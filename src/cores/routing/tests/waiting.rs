@@ -55,6 +55,17 @@ fn the_limit_on_requests_sheds_the_least_urgent_waiter() {
 }
 
 #[test]
+fn a_full_queue_leaves_a_class_its_reserve() {
+    let mut gateway = full(worker(), Rules::default());
+    gateway.send(Input::RequestLimit(9));
+    gateway.terms.share = Some(0.2);
+    let [_, second] = [(); 2].map(|()| gateway.begin_as(&short(), Class { urgency: 20, leaves: 0.0 }, None).0);
+    gateway.terms.share = Some(0.0);
+    let urgent = [(); 5].map(|()| gateway.begin_as(&short(), Class { urgency: 70, leaves: 0.0 }, None).0);
+    assert_eq!(gateway.hand_off(), [second, urgent[4]]);
+}
+
+#[test]
 fn a_gateway_that_stops_answers_all_that_it_holds() {
     let mut gateway = full(worker(), Rules::default());
     let waiting = [(); 3].map(|()| gateway.begin(&short(), "wait"));
