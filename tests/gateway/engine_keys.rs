@@ -112,3 +112,19 @@ async fn an_engine_that_rejects_the_key_of_the_gateway_is_named_and_no_client_ge
         gateway.ends().await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_401_of_a_route_without_a_prompt_is_the_clients_only_if_the_key_is() {
+    let reject = async |path: String, _| if path == "/version" { Some(scripted::json(401, &json!({}))) } else { None };
+    let engine = Scripted::start(aggregated(), reject).await;
+    for (has_own_key, expected) in [(true, 502), (false, 401)] {
+        let mut source = ConfigSource::default();
+        source.add_engine(&engine.url.parse().unwrap(), EngineRole::Both, None, None);
+        if has_own_key {
+            source.set_engine_key(Secret(KEY.to_owned()));
+        }
+        let gateway = Host::from_flags(source, &["gateway.output_check=off"]).await;
+        assert_eq!(get(&gateway.url(), "/version").await.unwrap().status, expected);
+        gateway.ends().await;
+    }
+}

@@ -52,6 +52,7 @@ pub(super) async fn serve(
     let calls = Vec::from_iter(engines.into_iter().map(|engine| async move {
         let body = Full::new(request.body(Leg::Aggregated, Additions::default()));
         let response = Box::pin(sender.send_body(&engine, target, body)).await;
+        let response = response.and_then(|response| sender.check_key(response));
         (engine, response.map(call::to_client).into_response())
     }));
     let mut responses = stream::iter(calls).buffer_unordered(MAX_IN_FLIGHT);

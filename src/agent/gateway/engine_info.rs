@@ -47,7 +47,7 @@ pub(super) async fn get(
 /// client, since an error may quote the engine's settings too.
 async fn ask(request: &PassThrough<'_>, engine: &Contact, names: &[&str]) -> Result<Option<Value>, GatewayError> {
     for path in names {
-        let response = request.send(engine, path).await?;
+        let response = request.check_key(request.send(engine, path).await?)?;
         let status = response.status();
         let failed =
             |status, code, what| GatewayError::new(status, code, format!("GET {path}: the engine returned {what}"));

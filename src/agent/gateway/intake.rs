@@ -19,7 +19,6 @@ use super::request_line::RequestLine;
 use super::shares::Claim;
 use super::state::Gateway;
 use super::{body, broadcast, choices, forms, headers, llm_d, respond, traces};
-use crate::base::core::Mono;
 use crate::base::model::Workload;
 use crate::cores::routing::{Class, QueueTerms, Request, RequestProfile, Route, loggable_id};
 use crate::io::config::GatewayOptions;
@@ -42,8 +41,10 @@ pub(super) async fn serve(
         Err(error) => return accounting::refuse(&gateway, id, (route.path(), client.map(|it| it.label)), error),
     };
     let received = Instant::now();
-    if !gateway.handle.knows_drains() {
-        Box::pin(await_drains(&gateway, caller.deadline)).await;
+    if !gateway.handle.knows_drains()
+        && let Err(error) = Box::pin(await_drains(&gateway, &caller)).await
+    {
+        return accounting::refuse(&gateway, id, (route.path(), caller.label), error);
     }
     let span = traces::begin(&gateway, &mut caller.headers);
     request.demand.is_key_removed = caller.name.is_some();
@@ -84,13 +85,22 @@ pub(super) async fn serve(
     }
 }
 
-/// Holds a request that could otherwise go to a drained engine. The router rejects one whose deadline has passed.
-async fn await_drains(gateway: &Gateway, deadline: Option<Mono>) {
+/// Holds a request that could otherwise go to a drained engine, for no longer than it may wait in the queue.
+async fn await_drains(gateway: &Gateway, caller: &Caller) -> Result<(), GatewayError> {
+    let wait_ms = caller.terms.wait_ms.into_iter().chain(caller.terms.ttl_ms).min();
+    let end_of_wait = wait_ms.map(|ms| caller.arrived.mono.plus_ms(ms));
     let known = gateway.handle.await_drains();
-    match deadline {
-        Some(deadline) => _ = tokio::time::timeout_at(gateway.cores.clock.instant(deadline), known).await,
-        None => known.await,
+    let Some(limit) = end_of_wait.into_iter().chain(caller.deadline).min() else {
+        known.await;
+        return Ok(());
+    };
+    let is_known = tokio::time::timeout_at(gateway.cores.clock.instant(limit), known).await.is_ok();
+    // The router rejects a request whose deadline has passed.
+    if is_known || caller.deadline == Some(limit) {
+        return Ok(());
     }
+    let message = "this gateway has just started, and does not know yet which engines are drained";
+    Err(GatewayError::new(StatusCode::SERVICE_UNAVAILABLE, "no_engine", message).retry_later())
 }
 
 async fn accept(

@@ -52,6 +52,16 @@ impl PassThrough<'_> {
         self.send(engine, path).await.map(call::to_client)
     }
 
+    /// Fails if the engine has rejected a key that is the gateway's, so that the client does not take it for its own.
+    pub(super) fn check_key(&self, response: Response<Bytes>) -> Result<Response<Bytes>, GatewayError> {
+        let has_key_flag = || self.gateway.config.borrow().source.engine_key().is_some();
+        if response.status() == StatusCode::UNAUTHORIZED && (self.is_authenticated || has_key_flag()) {
+            let message = "an engine rejects the gateway's API key";
+            return Err(GatewayError::new(StatusCode::BAD_GATEWAY, "engines_failed", message));
+        }
+        Ok(response)
+    }
+
     async fn exchange(&self, engine: &Contact, path: &str, body: Full<Pieces>) -> Result<Response<Bytes>, String> {
         let Self { gateway, method, .. } = self;
         identity::confirm(gateway, engine).await.map_err(|failure| failure.to_string())?;
