@@ -53,7 +53,8 @@ impl Fields {
                 _ => {}
             }
             // Rows above a header must not be skipped silently.
-            let is_row = (0..self.len()).filter(|index| number(&self.decimal(*index)).is_some()).count() >= 3;
+            let numbers = (0..self.len()).filter(|index| number(&self.decimal(*index)).is_some()).count();
+            let is_row = numbers >= 3 && !self.line.trim_start().starts_with('#');
             if is_row || !matches!(lines.read_line(&mut self.line), Ok(true)) {
                 break;
             }

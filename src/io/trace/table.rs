@@ -124,7 +124,7 @@ mod tests {
     #[test]
     fn a_title_above_the_header_and_cr_line_ends_are_accepted() {
         let text =
-            "[Requests, by minute]\r# timestamp in seconds\rtimestamp;input_tokens;output_tokens\r0;7;3\r1;8;2\r";
+            "[Requests, by minute]\r# percentiles,50,90,99\rtimestamp;input_tokens;output_tokens\r0;7;3\r1;8;2\r";
         let requests = TraceReader::from_reader("t.csv", text.as_bytes()).unwrap();
         assert_eq!(Vec::from_iter(requests.map(|request| request.unwrap().input_tokens)), [7, 8]);
     }

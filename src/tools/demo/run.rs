@@ -235,7 +235,8 @@ impl Stage<'_> {
         if let Some(fault) = &fault {
             ending.extend(self.example(&report).await.map(|record| story::decision(&record, &fault.path)));
             let destinations = Vec::from_iter(self.mesh.decode().map(|host| host.spec.name.as_str()));
-            ending.push(story::round_robin(&observations, fault, &destinations));
+            let detected_after_ms = report.gray.as_ref().and_then(|gray| gray.detected_after_ms);
+            ending.push(story::round_robin(&observations, fault, detected_after_ms, &destinations));
         }
         Ok((report, ending))
     }

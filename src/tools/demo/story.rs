@@ -26,22 +26,34 @@ pub(super) fn decision(record: &DecisionRecord, gray: &PathId) -> String {
 }
 
 /// Compares Seam's choices from the start of the fault with those of a source that takes `destinations` in turn.
-pub(super) fn round_robin(observations: &[Observation], fault: &Fault, destinations: &[&str]) -> String {
+pub(super) fn round_robin(
+    observations: &[Observation],
+    fault: &Fault,
+    detected_after_ms: Option<f64>,
+    destinations: &[&str],
+) -> String {
+    let detected_ms = detected_after_ms.map_or(f64::INFINITY, |ms| fault.on_ms + ms);
     let routed = observations.iter().filter_map(|seen| Some((seen.class, seen.routed.as_ref()?)));
     let of_source = routed.filter(|(_, routed)| routed.source == fault.path.source.as_str());
     let mut seam = Share::default();
     let mut in_turn = Share::default();
     let mut refused = 0;
+    let mut before_detection = 0;
     for ((class, routed), destination) in of_source.zip(destinations.iter().cycle()) {
         if class.is_strict() && routed.at_ms >= fault.on_ms {
-            seam.add(routed.chosen.as_ref().is_some_and(|(path, _)| *path == fault.path));
+            let is_on_gray = routed.chosen.as_ref().is_some_and(|(path, _)| *path == fault.path);
+            seam.add(is_on_gray);
+            before_detection += u64::from(is_on_gray && routed.at_ms < detected_ms);
             in_turn.add(*destination == fault.path.destination.as_str());
             refused += u64::from(routed.chosen.is_none());
         }
     }
+    // The line about the detection counts only the later requests.
+    let early =
+        if before_detection > 0 { format!(" ({before_detection} before the detection)") } else { String::new() };
     format!(
         "During the fault, round robin would have sent {} of {}'s {} strict requests over the gray path. Seam sent \
-         {}, and refused {refused}.",
+         {}{early}, and refused {refused}.",
         in_turn.count, fault.path.source, in_turn.of, seam.count
     )
 }

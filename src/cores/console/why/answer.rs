@@ -153,10 +153,19 @@ fn cause(request: &TimedRequest, decisions: &[&DecisionRecord]) -> Option<String
                 text += ", which the prefill engine has not timed separately";
             } else if stage == "transfer" && request.stage_ms.first_step.is_none() {
                 text += &format!(", including the wait and the first step on {decode}");
+            } else if stage == "transfer" && !request.connector.is_some_and(|it| it.protocol().prefill_awaits_transfer)
+            {
+                text += &format!(", including any wait for a place in the batch on {decode}");
             }
             let mut candidates = decisions.iter().flat_map(|record| &record.candidates);
             let measured = candidates.find(|it| it.chosen && it.health.sample_count > 0);
-            if request.faults.accepted.is_empty() {
+            // An agent's probes may have found a fault that the gateway has not seen.
+            let degraded = measured.map(|it| it.path_state).filter(|state| state.is_degraded());
+            if request.faults.accepted.is_empty()
+                && let Some(state) = degraded
+            {
+                text += &format!("; its path was {state}");
+            } else if request.faults.accepted.is_empty() {
                 text += "; no fault of that path was known then";
                 text.extend(
                     measured.and_then(|it| it.predicted_ms).map(|ms| format!(", and {ms:.0} ms were expected")),
@@ -262,7 +271,8 @@ mod tests {
         let expected = [
             "request r (voice) at gateway g0: prefill on p0, decode on d1; status 200, answered",
             "first token after 1000 ms = retry 50 + prefill 100 + transfer 800 + first step 50; the last after 1500 ms",
-            "80 % of that time went to the KV transfer from p0 to d1; it used d1 (its KV path is gray)",
+            "80 % of that time went to the KV transfer from p0 to d1, including any wait for a place in the batch on d1; \
+             it used d1 (its KV path is gray)",
             "avoided d0 rank 1 (stuck)",
             "attempt 1 on p0 and d2 failed: d2: connection refused",
         ];

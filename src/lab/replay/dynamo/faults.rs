@@ -38,7 +38,7 @@ impl Faults {
                 is_loss: fault.is_lost,
                 from_ms: known.map_or(fault.since_ms, |known| known.from_ms),
                 cleared_ms: None,
-                times: known.map_or(0, |known| known.times) + u64::from(is_new),
+                times: known.map_or(1, |known| known.times + u64::from(is_new)),
             };
             self.findings.insert(fault.scope, finding);
         }

@@ -14,7 +14,7 @@ const MIN_WAITS: u64 = 3;
 pub(super) fn add_to(report: &mut Report, figures: &Figures, paths: &RecordedPaths, cut_files: &[String]) {
     let has_slow_path = report.findings.iter().any(|finding| !finding.is_loss);
     report.shows_transfers = match (has_slow_path, report.stages.is_empty()) {
-        (true, _) => Some(true),
+        (true, _) => figures.do_handovers_grow().or(Some(true)),
         (false, true) => Some(false),
         (false, false) => figures.do_handovers_grow(),
     };
