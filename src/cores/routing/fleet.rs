@@ -76,7 +76,9 @@ impl Fleet {
     /// Describes up to five engines that cannot serve, for an error message.
     pub(super) fn problems(&self) -> String {
         let problem = |engine: &Engine| match engine.status.state {
-            State::Up if engine.status.models.is_empty() => Some(format!("{} lists no models", engine.contact.name)),
+            State::Up if engine.status.models.is_empty() => {
+                Some(format!("{} lists no models, and `seamctl status` says why", engine.contact.name))
+            }
             State::Up if engine.status.draining => Some(format!("{} is draining", engine.contact.name)),
             State::Up if engine.ranks().any(|(id, _)| self.checks.is_wrong(id)) => {
                 Some(format!("{} gives wrong output", engine.contact.name))

@@ -145,6 +145,7 @@ fn cause(request: &TimedRequest, decisions: &[&DecisionRecord]) -> Option<String
     let is_pushed = request.has_transfer_in_prefill();
     let is_transfer = if is_pushed { stage == "prefill" } else { stage.starts_with("transfer") };
     match (stage, prefill.zip(decode)) {
+        ("queue", _) if request.timed().is_none() => text += ", and no engine could take the request",
         ("queue", _) => text += ", where it waited for an engine with capacity, or for an agent's choice",
         ("receive" | "retry", _) => {}
         (_, Some((prefill, decode))) if is_transfer => {

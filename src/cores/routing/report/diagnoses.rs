@@ -98,7 +98,8 @@ impl Fleet {
             return None;
         }
         let found = Diagnosis::new(Topic::Errors, format!("{} rejects the gateway's API key", engine.contact.name));
-        Some(found.with_evidence("it returns 401").with_advice("put the engine's current key into engine.token_file"))
+        let advice = "put the engine's current key into engine.token_file, and reload the gateway with SIGHUP";
+        Some(found.with_evidence("it returns 401").with_advice(advice))
     }
 
     /// The worst symptom of an engine that passes its health check.
