@@ -32,8 +32,16 @@ class BuildScriptTest(unittest.TestCase):
         name = self.output("cargo run --quiet")
         self.commit()
         self.assertNotIn("Compiling", self.output("cargo build"))
-        (self.root / "src/new.rs").touch()
+        (self.root / "src/main.rs").write_text('fn main() { print!(env!("SEAM_COMMIT")); }')
         self.assertNotEqual(self.output("cargo run --quiet"), name)
+
+    def test_an_edit_to_a_program_does_not_recompile_the_library(self) -> None:
+        (self.root / "src/lib.rs").touch()
+        (self.root / "src/bin").mkdir()
+        (self.root / "src/bin/other.rs").write_text("fn main() {}")
+        self.output("cargo build")
+        (self.root / "src/bin/other.rs").write_text("fn main() { println!() }")
+        self.assertNotIn("Compiling", self.output("cargo build --lib"))
 
     def test_a_release_build_names_its_commit_unless_the_sources_differ(self) -> None:
         for _ in range(2):

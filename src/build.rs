@@ -2,6 +2,7 @@
 //!
 //! If the sources are not known to match a commit, the build is named by their hash instead, so that two builds with
 //! one name always make the same decisions. A development build does not ask git, so a commit does not recompile it.
+//! Neither does an edit to the two programs, which make no decisions.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -11,13 +12,15 @@ use std::{env, fs};
 const SHORT: usize = 12;
 /// The files that identify a build.
 const SOURCES: [&str; 3] = ["src", "Cargo.toml", "Cargo.lock"];
+const PROGRAMS: &str = "src/bin";
 
 fn main() {
-    for source in SOURCES {
-        println!("cargo::rerun-if-changed={source}");
+    let is_dev = env::var("PROFILE").is_ok_and(|profile| profile == "debug");
+    let watched = if is_dev { library_sources() } else { SOURCES.map(PathBuf::from).to_vec() };
+    for source in watched {
+        println!("cargo::rerun-if-changed={}", source.display());
     }
     println!("cargo::rerun-if-env-changed=SEAM_COMMIT");
-    let is_dev = env::var("PROFILE").is_ok_and(|profile| profile == "debug");
     let commit = env::var("SEAM_COMMIT").ok().filter(|commit| !commit.is_empty()).or_else(packaged);
     let commit = if is_dev { commit } else { commit.or_else(clean) };
     let name = match commit {
@@ -59,9 +62,16 @@ fn git(arguments: &[&str]) -> Option<String> {
     Some(String::from_utf8(output.stdout).ok()?.trim().to_owned())
 }
 
-/// FNV-1a of the names and contents of all sources.
+/// The sources, with `src` replaced by all that it contains besides the programs.
+fn library_sources() -> Vec<PathBuf> {
+    let [src, others @ ..] = SOURCES;
+    let inside = fs::read_dir(src).into_iter().flatten().flatten().map(|entry| entry.path());
+    inside.filter(|path| path != Path::new(PROGRAMS)).chain(others.map(PathBuf::from)).collect()
+}
+
+/// FNV-1a of the names and contents of the library's sources.
 fn hash() -> u64 {
-    let mut files: Vec<PathBuf> = SOURCES.iter().map(PathBuf::from).collect();
+    let mut files = library_sources();
     let mut hash = 0xcbf2_9ce4_8422_2325_u64;
     let mut add = |bytes: &[u8]| {
         for byte in bytes {
