@@ -54,9 +54,8 @@ def all_cases() -> list[Case]:
     healthy = [Case(hosts, *machine, tuple(SIZES)) for hosts in (2, 5) for machine in machines]
     healthy += [Case(5, backend, 400, 0, tuple(SIZES)) for backend in ("nixl", "ucx")]
     faulty = []
+    names = list(SIZES)
     for fault in FAULTS:
-        # A collapse costs a small cache a few milliseconds, which is no fault, so it meets only the larger sizes.
-        names = [name for name in SIZES if fault != "collapse" or name != "small"]
         for number, machine in enumerate(machines):
             # The second term keeps a size from always meeting the same machine.
             sizes = names[(number + number // len(names)) % len(names)]

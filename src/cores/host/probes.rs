@@ -7,6 +7,7 @@
 mod budget;
 mod confirm;
 mod hints;
+mod screening;
 #[cfg(test)]
 mod tests;
 mod verdict;
@@ -29,6 +30,7 @@ use budget::Budget;
 pub(crate) use confirm::Interference;
 use confirm::{BulkFilter, Expected, LatencyFilter, Limits, wire_ms};
 pub use hints::Hints;
+use screening::Screening;
 pub(crate) use verdict::Verdict;
 
 /// The shares of the probe budget for the active set, and for the rotation over the other paths. The rest is for
@@ -76,6 +78,8 @@ pub struct Probe {
     pub warm: bool,
     /// The expected duration; `None` if the result counts without confirmation.
     pub(crate) expected: Option<Expected>,
+    /// The probe only [screens](screening) its path, and gives no sample.
+    is_screening: bool,
     number: u64,
 }
 
@@ -110,7 +114,9 @@ pub struct Prober {
     rng: ChaCha8Rng,
     paths: BTreeMap<PathId, ProbedPath>,
     probes: Budget,
+    /// The bytes of bulk and screening probes together, and those of screening probes alone.
     bytes: Budget,
+    screening_bytes: Budget,
     reviewed: Option<Mono>,
     term: u64,
     term_began: Mono,
@@ -140,6 +146,7 @@ struct ProbedPath {
     bulk_sent: Mono,
     latency: LatencyFilter,
     bandwidth: BulkFilter,
+    screening: Screening,
 }
 
 impl Prober {
@@ -152,6 +159,7 @@ impl Prober {
             paths: BTreeMap::new(),
             probes,
             bytes,
+            screening_bytes: rates.screening_budget(now),
             reviewed: None,
             term: 0,
             term_began: now,
@@ -166,6 +174,7 @@ impl Prober {
     /// Changes the rates. Probes that would be due later than one new interval are rescheduled within it.
     pub fn configure(&mut self, rates: Rates, now: Mono) {
         [self.probes, self.bytes] = rates.budgets(now);
+        self.screening_bytes = rates.screening_budget(now);
         for path in self.paths.values_mut() {
             path.due = path.due.min(random_time_within(now, rates.interval_ms, &mut self.rng));
             path.bulk_due = path.bulk_due.min(random_time_within(now, rates.bulk_interval_ms, &mut self.rng));
@@ -192,6 +201,7 @@ impl Prober {
                 bulk_sent: now,
                 latency: LatencyFilter::default(),
                 bandwidth: BulkFilter::default(),
+                screening: Screening::default(),
             });
             self.paths.insert(spec.id.clone(), tracked);
         }
@@ -258,6 +268,7 @@ impl Prober {
             self.bytes.take(f64::from(bytes) * sent.iter().len() as f64);
             found.extend(sent);
         }
+        found.extend(self.due_screenings(now));
         (found, skipped)
     }
 
@@ -307,6 +318,7 @@ impl Prober {
             self.term_began = self.term_began.plus_ms(EXPLORE_TERM_MS);
         }
         let chosen = self.active_set();
+        let mut is_first = !self.paths.values().any(|path| path.active);
         for (path, tracked) in &mut self.paths {
             let active = chosen.contains(path);
             if active && !tracked.active {
@@ -314,6 +326,10 @@ impl Prober {
                 tracked.responses = 0;
                 tracked.due = random_time_within(now, self.rates.interval_ms, &mut self.rng);
                 tracked.bulk_due = random_time_within(now, self.rates.bulk_interval_ms, &mut self.rng);
+                // No bulk probe can be judged until there is one to compare it with.
+                if std::mem::take(&mut is_first) {
+                    tracked.bulk_due = now;
+                }
             }
             tracked.active = active;
         }
@@ -363,7 +379,7 @@ impl ProbedPath {
         };
         let path = self.spec.clone();
         let warm = self.responses > 0;
-        Some(Probe { path, kind, bytes, deadline_ms, warm, expected, number: *sent })
+        Some(Probe { path, kind, bytes, deadline_ms, warm, expected, is_screening: false, number: *sent })
     }
 }
 

@@ -44,6 +44,9 @@ impl Prober {
 
     /// As [`ended`](Self::ended), but a slow answer is confirmed first. `remote` is what the responder reported.
     pub(crate) fn conclude(&mut self, probe: &Probe, measured: Measured, remote: Interference) -> Verdict {
+        if probe.is_screening {
+            return self.conclude_screening(probe, measured);
+        }
         let measured = probe.expected.map_or(measured, |expected| expected.without_minor_stalls(probe.kind, measured));
         let Some(probed) = self.ended(probe, measured) else { return Verdict::Withhold };
         let is_small = probe.kind == SampleKind::Probe;

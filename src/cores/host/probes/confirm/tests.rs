@@ -43,6 +43,10 @@ struct Bench {
     samples: usize,
     /// A bulk probe's normal duration on this backend.
     bulk_ms: f64,
+    /// The response to each screening probe.
+    screening: Answer,
+    /// The bytes of all bulk and screening probes.
+    bulk_bytes: u64,
 }
 
 impl Bench {
@@ -70,8 +74,19 @@ impl Bench {
         }
         let hints = Hints::default();
         let bulk_ms = if backend == "quic" { 20.0 } else { 0.8 };
-        let mut bench =
-            Self { prober, health, path, hints, now: Mono(0), alarms: Vec::new(), probes: 0, samples: 0, bulk_ms };
+        let mut bench = Self {
+            prober,
+            health,
+            path,
+            hints,
+            now: Mono(0),
+            alarms: Vec::new(),
+            probes: 0,
+            samples: 0,
+            bulk_ms,
+            screening: after(1.0),
+            bulk_bytes: 0,
+        };
         bench.run(60, SampleKind::Probe, |_| None);
         assert_eq!(bench.alarms, []);
         (bench.probes, bench.samples) = (0, 0);
@@ -90,6 +105,13 @@ impl Bench {
         while self.now < end {
             let mut waiting = self.due();
             while let Some(probe) = waiting.pop() {
+                if probe.kind == SampleKind::Bulk {
+                    self.bulk_bytes += u64::from(probe.bytes);
+                }
+                if probe.is_screening {
+                    waiting.extend(self.answer(&probe, self.screening));
+                    continue;
+                }
                 let scripted = (probe.kind == kind).then(|| script(number)).flatten();
                 number += usize::from(probe.kind == kind);
                 let prompt = after(if probe.kind == SampleKind::Probe { SMALL_MS } else { self.bulk_ms });
@@ -328,7 +350,7 @@ fn bulk_probe_timeout_counts_unless_the_responder_was_mostly_stalled() {
 fn a_canary_is_never_repeated_or_withheld() {
     let mut bench = Bench::mesh();
     assert!(bench.hints.canary(Canary { path: bench.path.id.clone(), bytes: 2 << 20, deadline_ms: 250 }));
-    let canary = bench.due().into_iter().find(|probe| probe.kind == SampleKind::Bulk).unwrap();
+    let canary = bench.due().into_iter().find(|probe| probe.bytes == 2 << 20).unwrap();
     assert_eq!(canary.expected, None);
 }
 
@@ -383,4 +405,45 @@ fn a_rail_that_stays_slow_for_hours_becomes_the_norm() {
     let mut bench = proven_verbs();
     bench.run(2 * 3_600, SampleKind::Bulk, |_| Some(after(5.5)));
     assert_eq!((bench.health.paths().next().unwrap().1.state, bench.alarms.len()), (PathState::Healthy, 1));
+}
+
+#[test]
+fn screening_finds_a_collapse_whenever_it_begins_between_two_bulk_probes() {
+    for begins_after_s in 1..=10 {
+        let mut bench = Bench::mesh();
+        bench.run(begins_after_s, SampleKind::Bulk, |_| None);
+        let began = bench.now;
+        // These are the times at 50 Mb/s.
+        bench.screening = after(42.0);
+        bench.run(30, SampleKind::Bulk, |_| Some(after(1_340.0)));
+        assert_eq!(bench.alarms.len(), 1);
+        let found_after_ms = bench.alarms[0].ms_since(began);
+        assert!(found_after_ms < 10_000, "{found_after_ms} ms, if it begins after {begins_after_s} s");
+    }
+}
+
+#[test]
+fn slow_or_lost_screening_probes_degrade_nothing_by_themselves() {
+    for screening in [after(500.0), Answer { ended: Ended::TimedOut, ..after(2_000.0) }] {
+        let mut bench = Bench::mesh();
+        bench.screening = screening;
+        bench.run(120, SampleKind::Bulk, |_| None);
+        assert_eq!(bench.alarms, []);
+    }
+}
+
+#[test]
+fn false_alarms_of_screening_stay_within_the_budget_of_bulk_probes() {
+    let mut bench = Bench::mesh();
+    let began = bench.now;
+    bench.bulk_bytes = 0;
+    for period in 0..200 {
+        bench.screening = after(if period % 2 == 0 { 42.0 } else { 1.0 });
+        bench.run(2, SampleKind::Bulk, |_| None);
+    }
+    let seconds = bench.now.ms_since(began) / 1_000;
+    let scheduled_bytes = seconds * (8 << 20) / 10;
+    assert!(bench.bulk_bytes > 3 * scheduled_bytes / 2, "the false alarms must have caused bulk probes");
+    assert!(bench.bulk_bytes <= (seconds + 6) * (4 << 20), "{} bytes in {seconds} s", bench.bulk_bytes);
+    assert_eq!(bench.alarms, []);
 }

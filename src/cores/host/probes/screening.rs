@@ -1,0 +1,145 @@
+//! Screens each path for a collapse of its bandwidth, between two of its bulk probes.
+//!
+//! Small probes and small KV caches do not show a collapse, and bulk probes are too expensive to be frequent. A
+//! *screening probe* lies between them in size. It never becomes a sample, because it is too short to measure
+//! bandwidth. If it is far slower than usual, it only causes a bulk probe, so a false alarm costs no more than that.
+
+use std::collections::VecDeque;
+
+use super::budget::Budget;
+use super::{Probe, ProbedPath, Prober, Rates, Verdict, jittered};
+use crate::base::core::Mono;
+use crate::base::stats::quantile;
+use crate::cores::health::SampleKind;
+use crate::cores::health::live::is_far_slower;
+use crate::cores::health::pace::MAX_DEADLINE_MS;
+use crate::cores::host::transfers::{Ended, Measured};
+
+/// The size of a screening probe. It takes 20 ms at 100 Mb/s.
+const BYTES: u32 = 256 * 1024;
+/// A path gets this many screening probes in each interval of its bulk probes, if the budget allows it.
+const PER_BULK_INTERVAL: u64 = 8;
+/// Screening may use this share of the budget for bulk probes.
+const BUDGET_SHARE: f64 = 0.25;
+/// A shorter delay than this many milliseconds is common on a busy host.
+const MIN_DELAY_MS: f64 = 15.0;
+/// A slow probe is repeated after this many milliseconds, when a transfer that delayed it has probably ended.
+const REPEAT_AFTER_MS: u64 = 100;
+/// The usual time is the lower quartile of this many probes. Slow ones count too, so a lasting change becomes usual.
+const BASELINE_SIZE: usize = 8;
+
+/// The screening probes of one path.
+#[derive(Debug, Default)]
+pub(super) struct Screening {
+    due: Mono,
+    /// The sequence number of the probe in flight.
+    in_flight: Option<u64>,
+    /// The times of the newest probes, in milliseconds.
+    times_ms: VecDeque<f64>,
+    /// The probe in flight repeats a slow one.
+    is_repeating: bool,
+}
+
+impl Screening {
+    /// Adds the time of a probe, and returns whether it was far slower than usual.
+    fn record(&mut self, ms: f64) -> bool {
+        let usual_ms = quantile(&mut Vec::from(self.times_ms.clone()), 0.25);
+        if !self.is_repeating {
+            self.times_ms.truncate(BASELINE_SIZE - 1);
+            self.times_ms.push_front(ms);
+        }
+        usual_ms.is_some_and(|usual_ms| is_far_slower(ms, usual_ms) && ms - usual_ms >= MIN_DELAY_MS)
+    }
+}
+
+impl Rates {
+    /// Creates the token bucket that keeps screening from starving the bulk probes.
+    pub(super) fn screening_budget(&self, now: Mono) -> Budget {
+        let bytes_per_s = self.bulk_budget_bytes as f64 * BUDGET_SHARE;
+        Budget::full(bytes_per_s, bytes_per_s.max(f64::from(BYTES)), now)
+    }
+}
+
+impl ProbedPath {
+    fn send_screening(&mut self, sent: &mut u64) -> Probe {
+        *sent += 1;
+        self.screening.in_flight = Some(*sent);
+        Probe {
+            path: self.spec.clone(),
+            kind: SampleKind::Bulk,
+            bytes: BYTES,
+            deadline_ms: MAX_DEADLINE_MS,
+            warm: true,
+            expected: None,
+            is_screening: true,
+            number: *sent,
+        }
+    }
+}
+
+impl Prober {
+    /// Returns the screening probes that are due, with paths in use first and then the most overdue.
+    pub(super) fn due_screenings(&mut self, now: Mono) -> Vec<Probe> {
+        // Only `conclude` can end a screening probe, and a prober without limits is not used with it.
+        if self.limits.is_none() {
+            return Vec::new();
+        }
+        let Self { paths, rates, bytes, screening_bytes, sent, rng, .. } = self;
+        screening_bytes.refill(now);
+        let is_due = |path: &&mut ProbedPath| {
+            let is_idle = path.bulk.is_none() && path.screening.in_flight.is_none();
+            // If a bulk probe is hardly larger, it is cheaper to send those more often.
+            let is_worthwhile = rates.bulk_bytes_on(&path.spec) >= 2 * BYTES;
+            path.active && path.screening.due <= now && is_idle && rates.is_proven(path) && is_worthwhile
+        };
+        let mut due: Vec<&mut ProbedPath> = paths.values_mut().filter(is_due).collect();
+        due.sort_by_key(|path| (!path.in_use, path.screening.due));
+        let mut probes = Vec::new();
+        for path in due {
+            if !screening_bytes.has(f64::from(BYTES)) {
+                break;
+            }
+            screening_bytes.take(f64::from(BYTES));
+            bytes.take(f64::from(BYTES));
+            path.screening.due = jittered(now, rates.bulk_interval_ms / PER_BULK_INTERVAL, rng);
+            probes.push(path.send_screening(sent));
+        }
+        probes
+    }
+
+    /// Ends a screening probe. A slow one is repeated, and a second slow one starts a bulk probe.
+    pub(super) fn conclude_screening(&mut self, probe: &Probe, measured: Measured) -> Verdict {
+        let Some(path) = self.paths.get_mut(&probe.path.id) else { return Verdict::Withhold };
+        if path.screening.in_flight.take_if(|number| *number == probe.number).is_none() {
+            return Verdict::Withhold;
+        }
+        let is_slow = if measured.ended == Ended::Landed {
+            path.screening.record((measured.elapsed_ms - measured.late_ms).max(0.0))
+        } else {
+            // Small probes and transfers show such a failure. Until it is over, frequent screening would be wasted.
+            path.screening.due = measured.at.plus_ms(self.rates.bulk_interval_ms);
+            false
+        };
+        let was_repeating = std::mem::take(&mut path.screening.is_repeating);
+        if !is_slow {
+            return Verdict::Withhold;
+        }
+        if !was_repeating {
+            path.screening.is_repeating = true;
+            self.screening_bytes.take(f64::from(BYTES));
+            self.bytes.take(f64::from(BYTES));
+            let repeat = path.send_screening(&mut self.sent);
+            return Verdict::Repeat { probe: repeat, at: measured.at.plus_ms(REPEAT_AFTER_MS) };
+        }
+        // A scheduled bulk probe may just have emptied the budget. So this one may overdraw it, but not without limit.
+        let bulk_bytes = self.rates.bulk_bytes_on(&path.spec);
+        if !self.bytes.has(-f64::from(bulk_bytes)) {
+            return Verdict::Withhold;
+        }
+        // Two slow screening probes have confirmed the delay already, so this probe is not repeated.
+        let bulk = path.send(SampleKind::Bulk, bulk_bytes, MAX_DEADLINE_MS, &mut self.sent, None, measured.at);
+        let Some(bulk) = bulk else { return Verdict::Withhold };
+        self.bytes.take(f64::from(bulk_bytes));
+        Verdict::Repeat { probe: bulk, at: measured.at }
+    }
+}
