@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout};
 
 use super::effects::steps::Executor;
 use super::parts::Parts;
-use crate::base::model::{NodeName, ObservedPath, PathHealth, Profile};
+use crate::base::model::{Blame, NodeName, ObservedPath, PathHealth, Profile};
 use crate::io::config::AgentConfig;
 pub(crate) use report::{GrayPair, Reports};
 
@@ -75,16 +75,19 @@ pub(super) async fn apply(parts: Arc<Parts>, executor: Arc<Executor>, config: wa
 }
 
 /// Engines choose their own rail, so a verdict counts for every path to its decode host. The worst one wins.
-fn limited_paths(parts: &Parts, verdicts: &[GrayPair]) -> Vec<ObservedPath> {
+fn limited_paths(parts: &Parts, verdicts: &[GrayPair]) -> Vec<(ObservedPath, Option<Blame>)> {
     if verdicts.is_empty() {
         return Vec::new();
     }
     parts.cores.read_directory(|directory| {
         let limited = directory.paths().filter_map(|path| {
-            let limits = verdicts.iter().filter(|it| it.to == path.id.destination).map(|it| it.health);
-            let worst = limits.reduce(|worst, limit| worst.shown_with(&limit))?;
+            let of_path = verdicts.iter().filter(|it| it.to == path.id.destination);
+            let worst = of_path.clone().map(|it| it.health).reduce(|worst, limit| worst.shown_with(&limit))?;
+            let blaming = of_path.filter(|it| it.blame.is_some());
+            let blame =
+                blaming.max_by(|one, other| one.health.gfs.total_cmp(&other.health.gfs)).and_then(|it| it.blame);
             // A report without samples would be about a NIC.
-            Some(ObservedPath { path: path.id.clone(), health: PathHealth { sample_count: 1, ..worst } })
+            Some((ObservedPath { path: path.id.clone(), health: PathHealth { sample_count: 1, ..worst } }, blame))
         });
         limited.collect()
     })

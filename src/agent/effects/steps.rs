@@ -12,12 +12,13 @@ use crate::agent::clock::wall_ms;
 use crate::agent::console::Console;
 use crate::agent::store::{Event, Store};
 use crate::agent::traffic::state::TrafficState;
-use crate::base::model::{NodeName, ObservedPath, PathHealth, PathsRecord};
+use crate::base::model::{Blame, NodeName, ObservedPath, PathHealth, PathsRecord};
 use crate::cores::console::Kind;
 use crate::cores::host::directory::Directory;
 use crate::cores::host::{Step, Told};
 use crate::cores::mesh::{self, MeshEvent, chunk_paths};
 use crate::cores::policy;
+use crate::cores::policy::view::BLAME_CHUNKS;
 
 /// Maximum queued mesh events.
 pub(crate) const MAX_EVENTS: usize = 65_536;
@@ -117,12 +118,18 @@ impl Executor {
     }
 
     /// Reports the paths of this host, `node`, whose engines' transfers are gray: to its policy, its metrics and the mesh.
-    pub(crate) fn report_gray_pairs(&self, node: NodeName, mut paths: Vec<ObservedPath>) {
+    pub(crate) fn report_gray_pairs(&self, node: NodeName, gray: Vec<(ObservedPath, Option<Blame>)>) {
+        let (mut paths, blames): (Vec<_>, Vec<_>) = gray.into_iter().unzip();
         self.cores.metrics.limit_paths(paths.iter().map(|it| (it.path.clone(), it.health)).collect());
         // Policies, also those of other members, would compare these delays with limits that are meant for probes.
         for ObservedPath { health, .. } in &mut paths {
             health.p99_latency_ms = 0.0;
             health.jitter_ms = 0.0;
+        }
+        for (chunk, blame) in BLAME_CHUNKS {
+            let blamed = paths.iter().zip(&blames).filter(|(_, of_path)| **of_path == Some(blame));
+            let record = PathsRecord { chunk, paths: blamed.map(|(path, _)| path.clone()).collect() };
+            self.cores.send_to_policy(policy::Input::Paths { observer: node.clone(), record });
         }
         // Chunk 0 has the faulty NICs.
         let record = PathsRecord { chunk: 1, paths: paths.clone() };

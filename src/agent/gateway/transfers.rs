@@ -116,7 +116,7 @@ pub(super) async fn report(gateway: Weak<Gateway>) {
         let mut gray = BTreeMap::<NodeName, Vec<GrayPair>>::new();
         for view in views {
             if let Some((source, to)) = view.hosts {
-                gray.entry(source).or_default().push(GrayPair { to, health: view.health });
+                gray.entry(source).or_default().push(GrayPair { to, health: view.health, blame: view.blame });
             }
         }
         let is_repeated = repeated_at.elapsed() >= REPEAT_INTERVAL;
@@ -124,8 +124,9 @@ pub(super) async fn report(gateway: Weak<Gateway>) {
             repeated_at = Instant::now();
         }
         let recovered = reported.keys().filter(|host| !gray.contains_key(*host)).map(|host| (host, &[][..]));
-        // The figures change with each transfer, so only a new state is sent at once.
-        let states = |pairs: &Vec<GrayPair>| Vec::from_iter(pairs.iter().map(|it| (it.to.clone(), it.health.state)));
+        // The figures change with each transfer, so only a new state or blame is sent at once.
+        let states =
+            |pairs: &Vec<GrayPair>| Vec::from_iter(pairs.iter().map(|it| (it.to.clone(), it.health.state, it.blame)));
         let news =
             gray.iter().filter(|(host, pairs)| is_repeated || reported.get(*host).map(states) != Some(states(pairs)));
         for (host, pairs) in news.map(|(host, pairs)| (host, &pairs[..])).chain(recovered) {

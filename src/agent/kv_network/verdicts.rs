@@ -212,7 +212,11 @@ impl Verdicts {
 }
 
 fn publish_pairs(parts: &Parts, faults: &BTreeMap<&NodeName, Fault>) {
-    let pairs = Vec::from_iter(faults.iter().map(|(to, fault)| GrayPair { to: (*to).clone(), health: fault.health() }));
+    let pairs = Vec::from_iter(faults.iter().map(|(to, fault)| GrayPair {
+        to: (*to).clone(),
+        health: fault.health(),
+        blame: None,
+    }));
     if *parts.kv_network.gray_pairs.borrow() != pairs {
         parts.kv_network.gray_pairs.send_replace(pairs);
     }

@@ -5,13 +5,16 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::base::model::{NodeName, PathHealth};
+use crate::base::model::{Blame, NodeName, PathHealth};
 
 /// A decode host to which the transfers are gray.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct GrayPair {
     pub(crate) to: NodeName,
     pub(crate) health: PathHealth,
+    /// The part that the gateway blames. Gateways up to 0.7 do not say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) blame: Option<Blame>,
 }
 
 impl GrayPair {
@@ -32,7 +35,7 @@ mod tests {
         let probed = PathHealth::UNKNOWN;
         for (ms, is_valid) in [(1_500.0, true), (-1.0, false), (f64::NAN, false), (f64::INFINITY, false)] {
             for health in [PathHealth { p99_latency_ms: ms, ..probed }, PathHealth { jitter_ms: ms, ..probed }] {
-                assert_eq!(GrayPair { to: "d0".parse().unwrap(), health }.is_valid(), is_valid, "{ms}");
+                assert_eq!(GrayPair { to: "d0".parse().unwrap(), health, blame: None }.is_valid(), is_valid, "{ms}");
                 assert_eq!(probed.limited_by(&health), probed);
                 assert!(!is_valid || probed.shown_with(&health) == health);
             }

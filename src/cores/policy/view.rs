@@ -26,7 +26,7 @@ use crate::base::model::{
 use crate::cores::health::PathReport;
 use blame_cache::BlameCache;
 #[cfg(feature = "agent")]
-pub(crate) use limits::OTHER_RAILS_CHUNK;
+pub(crate) use limits::{BLAME_CHUNKS, OTHER_RAILS_CHUNK};
 use limits::{Limits, measured};
 pub(super) use peer::Demand;
 use peer::{Load, Peer};

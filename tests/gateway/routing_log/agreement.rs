@@ -64,10 +64,7 @@ async fn live_facts(deciders: &[&Host], [prefill, gray]: [&str; 2], requests: us
     assert!(live(gateway, "why tight-1").await.contains(&format!("avoiding {gray}")));
     let found: Value = gateway.documented("/v1/requests/tight-1", "Found").await;
     let decision = found["decisions"].as_array().unwrap().last().unwrap().clone();
-    // An agent's record has a blame only for what its own probes have found.
-    if deciders.len() == 1 {
-        assert_eq!(candidate(&decision, gray)["blame"], "between", "{decision}");
-    }
+    assert_eq!(candidate(&decision, gray)["blame"], "between", "{decision}");
 
     let mut decisions = 0;
     for host in deciders {

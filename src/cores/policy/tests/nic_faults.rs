@@ -2,7 +2,7 @@
 
 use super::lease_requests::{asks, harness};
 use super::*;
-use crate::base::model::{Blame, Evidence, PathsRecord};
+use crate::base::model::{Blame, Evidence, ObservedPath, PathHealth, PathsRecord};
 use crate::cores::nics::{Nic, paths};
 
 /// Reports a fault of the NIC of `host`, which leaves this share of its bandwidth.
@@ -39,6 +39,25 @@ fn a_fault_at_the_destination_outweighs_good_probes_until_it_is_withdrawn() {
         harness.step(Input::Paths { observer: name("d0"), record: PathsRecord { chunk: 0, paths: Vec::new() } });
         assert_eq!(states(&harness.policy, harness.now), [healthy; 2]);
     }
+}
+
+#[test]
+fn a_gateways_blame_counts_until_it_is_withdrawn_unless_a_nic_is_faulty() {
+    let mut harness = harness(&["d0", "d1"]);
+    let path = harness.policy.view().paths(harness.now).next().unwrap().spec.id;
+    let health = PathHealth { state: PathState::DegradedUsable, sample_count: 1, ..PathHealth::UNKNOWN };
+    let report = |harness: &mut Harness, chunk: u16, is_gray: bool| {
+        let paths = if is_gray { vec![ObservedPath { path: path.clone(), health }] } else { Vec::new() };
+        harness.step(Input::Paths { observer: name("p0"), record: PathsRecord { chunk, paths } });
+        states(&harness.policy, harness.now)[0].1
+    };
+    assert_eq!(report(&mut harness, 1, true), None, "one sender has no witnesses");
+    for (chunk, blame) in [(3, Blame::Source), (4, Blame::Destination), (5, Blame::Between)] {
+        assert_eq!(report(&mut harness, chunk, true), Some(blame));
+        assert_eq!(report(&mut harness, chunk, false), None);
+    }
+    report_fault(&mut harness, "d0", None);
+    assert_eq!(report(&mut harness, 5, true), Some(Blame::Destination));
 }
 
 fn named(policy: &Policy) -> Vec<u8> {

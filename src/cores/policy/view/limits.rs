@@ -9,6 +9,9 @@ use crate::base::model::{Blame, NodeName, ObservedPath, PathHealth, PathId};
 /// In this chunk a source reports to itself the worst KV rail to each host, as a limit on all of that host's paths.
 /// Engines choose their own rails, so a good one is no way around a bad one.
 pub(crate) const OTHER_RAILS_CHUNK: u16 = 2;
+/// In these chunks a source repeats the paths that a gateway has found gray, sorted by the part that the gateway blames.
+/// A gateway sees the transfers of all senders, so its blame replaces the majority of this host's witnesses.
+pub(crate) const BLAME_CHUNKS: [(u16, Blame); 3] = [(3, Blame::Source), (4, Blame::Destination), (5, Blame::Between)];
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Limits {
@@ -16,6 +19,15 @@ pub(super) struct Limits {
     own: BTreeMap<PathId, (Option<Blame>, PathHealth)>,
     /// These count in decisions only, so that operators still see which rail is bad.
     of_other_rails: BTreeMap<PathId, PathHealth>,
+    blamed_by_gateways: BTreeMap<PathId, Blame>,
+}
+
+/// The blame that a chunk stands for, if it is one of [`BLAME_CHUNKS`].
+fn blame_of_chunk(own: &NodeName, observer: &NodeName, chunk: u16) -> Option<Blame> {
+    if observer != own {
+        return None;
+    }
+    BLAME_CHUNKS.iter().find(|(number, _)| *number == chunk).map(|(_, blame)| *blame)
 }
 
 /// The end of a path whose NIC a report is about; `None` if the report is a measurement. `own` is this node, because a
@@ -33,7 +45,8 @@ pub(super) fn measured<'a>(
     observed: &'a Observed,
     own: &'a NodeName,
 ) -> impl Iterator<Item = &'a ObservedPath> + Clone {
-    observed.iter().flat_map(move |((observer, _), reports)| {
+    let chunks = observed.iter().filter(move |((observer, chunk), _)| blame_of_chunk(own, observer, *chunk).is_none());
+    chunks.flat_map(move |((observer, _), reports)| {
         reports.iter().filter(move |report| faulty_end(own, observer, report).is_none())
     })
 }
@@ -47,11 +60,15 @@ impl Limits {
                     faults.of_other_rails.insert(report.path.clone(), report.health);
                     continue;
                 }
+                if let Some(blame) = blame_of_chunk(own, observer, *chunk) {
+                    faults.blamed_by_gateways.insert(report.path.clone(), blame);
+                    continue;
+                }
                 let end = faulty_end(own, observer, report);
                 if end.is_none() && observer != own {
                     continue;
                 }
-                let end = end.or(faults.blame(&report.path));
+                let end = end.or(faults.faulty_end_of(&report.path));
                 let health = faults.limit(&report.path, report.health);
                 faults.own.insert(report.path.clone(), (end, health));
             }
@@ -60,6 +77,10 @@ impl Limits {
     }
 
     pub(super) fn blame(&self, path: &PathId) -> Option<Blame> {
+        self.faulty_end_of(path).or_else(|| self.blamed_by_gateways.get(path).copied())
+    }
+
+    fn faulty_end_of(&self, path: &PathId) -> Option<Blame> {
         self.own.get(path).and_then(|(end, _)| *end)
     }
 

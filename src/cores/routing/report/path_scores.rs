@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::model::{NodeName, PathHealth};
+use crate::base::model::{Blame, NodeName, PathHealth};
 use crate::cores::routing::engines::{EndpointId, EngineId};
 use crate::cores::routing::fleet::Fleet;
 use crate::cores::routing::paths::{MEMORY, Pair, PairRecord, Part, PathCondition, Side};
@@ -21,6 +21,8 @@ pub struct PairView {
     pub has_agents: bool,
     /// The figures of its worst part. Its latency is the delay that it adds to a transfer.
     pub health: PathHealth,
+    /// The part that is at fault, if the pair as a whole is gray.
+    pub blame: Option<Blame>,
 }
 
 fn worse(one: PathHealth, other: PathHealth) -> PathHealth {
@@ -81,7 +83,8 @@ impl Fleet {
         let view = |(&(from, to), record): (&Pair, &PairRecord)| {
             let prefill = self.engines.by_id(from)?;
             let decode = self.engines.by_id(to)?;
-            let exposures = self.paths.estimates.exposures(decode.path_from(prefill.end(None), None));
+            let path = decode.path_from(prefill.end(None), None);
+            let exposures = self.paths.estimates.exposures(path);
             let shared = exposures
                 .map(|it| *of_parts.entry((it.part, it.condition)).or_insert_with(|| it.suspect.health(it.condition)))
                 .fold(PathHealth { sample_count: 1, ..PathHealth::UNKNOWN }, worse);
@@ -99,6 +102,7 @@ impl Fleet {
                 has_agents: hosts.is_some(),
                 hosts: if shared.state.is_degraded() == health.state.is_degraded() { hosts } else { None },
                 health,
+                blame: if shared.state.is_degraded() { self.paths.inspect(path).blame() } else { None },
             })
         };
         pairs.filter_map(view).collect()
