@@ -24,9 +24,10 @@ impl<'a> Findings<'a> {
         let cells =
             self.cells().filter(|(source, cell)| cell.lossy || reports.get(source).is_none_or(|report| !report.frozen));
         let bad = cells.filter(|(_, cell)| cell.is_bad() && self.is_reachable(&cell.to));
-        let is_diagnosed = self.transfer_faults().next().is_some();
+        // Agents hold a gateway's report for a moment longer than the gateway does, so its own word comes first.
+        let has_gateway = !self.evidence.coverage.is_empty() || self.transfer_faults().next().is_some();
         let bad =
-            bad.filter(|(source, cell)| !(is_diagnosed && self.reading(source, cell).is_some_and(|it| it.is_reported)));
+            bad.filter(|(source, cell)| !(has_gateway && self.reading(source, cell).is_some_and(|it| it.is_reported)));
         let bad: Vec<_> = bad.filter(|(source, cell)| !self.has_kv_network_fault(source, &cell.to)).collect();
         let bad = self.report_shared_fault(bad);
         let mut blamed: BTreeMap<(&NodeName, Blame), Vec<(&NodeName, &Cell)>> = BTreeMap::new();

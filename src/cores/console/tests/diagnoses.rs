@@ -80,3 +80,14 @@ fn a_path_that_gateways_have_reported_adds_no_finding_to_theirs() {
         }
     }
 }
+
+#[test]
+fn a_report_that_its_gateway_has_withdrawn_blames_no_network() {
+    for (coverage, is_blamed) in [(vec![Coverage::default()], false), (Vec::new(), true)] {
+        let reading = CellReading { is_reported: true, ..CellReading::default() };
+        let readings = [(node("p0"), [(node("d1"), reading)].into())].into();
+        let findings =
+            fleet(gray("d1", "destination"), &Evidence { readings, coverage, ..Evidence::default() }).findings;
+        assert_eq!(findings.iter().any(|it| it.text.starts_with("the network to d1")), is_blamed, "{findings:?}");
+    }
+}
