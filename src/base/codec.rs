@@ -7,8 +7,6 @@
 //! message's size (one MiB for lists of small messages).
 
 mod blob;
-#[cfg(feature = "agent")]
-mod compact;
 mod named;
 mod packet;
 mod whole;
@@ -21,8 +19,6 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 pub use blob::Blob;
-#[cfg(feature = "agent")]
-pub(crate) use named::decode_named_compact;
 pub use named::{append_named, decode_named};
 #[cfg(feature = "agent")]
 pub use named::{append_plain, append_readable, decode_named_telling, write_named};

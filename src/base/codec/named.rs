@@ -1,14 +1,13 @@
 //! `MessagePack` with named fields and variants, for data that different versions exchange. A reader skips unknown
 //! fields, and `#[serde(default)]` supplies missing ones.
 
+use rmp_serde::decode::ReadRefReader;
 use serde::{Deserialize, Serialize};
 
 use super::CodecError;
-#[cfg(feature = "agent")]
-use super::compact::Reader;
 
-/// Maximum nesting depth. It exceeds any real value, and is safe on a small stack.
-pub(super) const MAX_DEPTH: usize = 64;
+/// Maximum nesting depth, skipped values included. It exceeds any real value, and is safe on a small stack.
+const MAX_DEPTH: usize = 64;
 
 /// Appends `value` with names. Nothing is appended on an error.
 ///
@@ -76,13 +75,11 @@ pub fn write_named<T: Serialize + ?Sized>(
 /// # Errors
 /// The bytes are not a valid value.
 pub fn decode_named<'a, T: Deserialize<'a>>(what: &'static str, bytes: &'a [u8]) -> Result<T, CodecError> {
-    let mut reader = rmp_serde::Deserializer::from_read_ref(bytes);
-    reader.set_max_depth(MAX_DEPTH);
-    T::deserialize(&mut reader).map_err(|error| malformed(what, &error))
+    T::deserialize(&mut reader(bytes)).map_err(|error| malformed(what, &error))
 }
 
-/// As [`decode_named`], and reports each skipped field's path to `skipped`, except inside flattened, untagged and
-/// internally tagged types. It does not read `MessagePack`'s extension types, which Seam never writes.
+/// As [`decode_named`], and reports each skipped field's path to `skipped`. It cannot report the fields inside
+/// flattened, untagged and internally tagged types, or those that follow a map key which is a tuple or a struct.
 ///
 /// # Errors
 /// The bytes are not a valid value.
@@ -92,16 +89,16 @@ pub fn decode_named_telling<'a, T: Deserialize<'a>>(
     bytes: &'a [u8],
     mut skipped: impl FnMut(String),
 ) -> Result<T, CodecError> {
-    T::deserialize(&mut Reader::new(bytes, Some(&mut skipped))).map_err(|error| malformed(what, &error))
+    // A trait object keeps the decoder of each type from being compiled once more for each caller.
+    let on_skipped: &mut dyn FnMut(serde_ignored::Path<'_>) = &mut |path| skipped(path.to_string());
+    // `serde_ignored` fails at a key that it cannot put into a path.
+    serde_ignored::deserialize(&mut reader(bytes), on_skipped).or_else(|_| decode_named(what, bytes))
 }
 
-/// As [`decode_named`], but with far less code for each type, which [`decode_named_telling`] shares.
-#[cfg(feature = "agent")]
-pub(crate) fn decode_named_compact<'a, T: Deserialize<'a>>(
-    what: &'static str,
-    bytes: &'a [u8],
-) -> Result<T, CodecError> {
-    T::deserialize(&mut Reader::new(bytes, None)).map_err(|error| malformed(what, &error))
+fn reader(bytes: &[u8]) -> rmp_serde::Deserializer<ReadRefReader<'_, [u8]>> {
+    let mut reader = rmp_serde::Deserializer::from_read_ref(bytes);
+    reader.set_max_depth(MAX_DEPTH);
+    reader
 }
 
 fn malformed(what: &'static str, error: &dyn std::error::Error) -> CodecError {
@@ -110,6 +107,8 @@ fn malformed(what: &'static str, error: &dyn std::error::Error) -> CodecError {
 
 #[cfg(test)]
 mod tests {
+    #[cfg(feature = "agent")]
+    use std::collections::BTreeMap;
     use std::net::SocketAddr;
 
     use super::*;
@@ -158,5 +157,14 @@ mod tests {
         assert_eq!(decode_named::<Before>("before", &flat).unwrap(), Before { words: Vec::new() });
         let error = decode_named::<Before>("before", &bytes[..bytes.len() - 1]).unwrap_err().to_string();
         assert!(error.starts_with("before: "), "{error}");
+    }
+
+    #[test]
+    #[cfg(feature = "agent")]
+    fn a_map_with_compound_keys_is_read_although_its_skipped_fields_are_not_reported() {
+        let mut bytes = Vec::new();
+        append_named("later", &BTreeMap::from([((1, 2), Later { since: 9, words: Vec::new() })]), &mut bytes).unwrap();
+        let read: BTreeMap<(u8, u8), Before> = decode_named_telling("before", &bytes, drop).unwrap();
+        assert_eq!(read, BTreeMap::from([((1, 2), Before { words: Vec::new() })]));
     }
 }

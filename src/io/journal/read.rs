@@ -101,7 +101,7 @@ impl<R: Read> Reader<R> {
             Entries::Format1(entries) => entries.next()?,
             Entries::Packed(unpacker) => unpacker.next()?.map(|(head, _)| head),
         };
-        let entry = bytes.map(|bytes| codec::decode_named_compact("routing entry", bytes));
+        let entry = bytes.map(|bytes| codec::decode_named("routing entry", bytes));
         entry.transpose().map_err(|source| Damage::Entry { at, source })
     }
 

@@ -258,7 +258,7 @@ impl Decoder {
     /// Decodes one piece; `None` if it was skipped.
     fn piece<T: DeserializeOwned>(&mut self, what: &'static str, bytes: &[u8]) -> Result<Option<T>, CodecError> {
         if !self.lenient {
-            return codec::decode_named_compact(what, bytes).map(Some);
+            return codec::decode_named(what, bytes).map(Some);
         }
         let skipped = &mut self.skipped;
         let value = codec::decode_named_telling(what, bytes, |path| {
