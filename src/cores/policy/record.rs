@@ -5,7 +5,6 @@
 //! only when a record is written.
 
 pub(super) mod cost_text;
-mod json;
 mod path_text;
 mod written;
 
@@ -289,6 +288,32 @@ impl DecisionRecord {
 }
 
 impl DecisionRecord {
+    /// Returns the same bytes as `serde_json::to_vec`.
+    #[must_use]
+    pub fn to_json(&self) -> Vec<u8> {
+        // This cannot fail, because a record has no map keys that JSON would reject.
+        serde_json::to_vec(self).unwrap_or_default()
+    }
+
+    /// Returns a copy with an empty list of candidates.
+    #[must_use]
+    pub fn without_candidates(&self) -> Self {
+        Self {
+            id: self.id.clone(),
+            node: self.node.clone(),
+            request_id: self.request_id.clone(),
+            parent: self.parent.clone(),
+            traceparent: self.traceparent.clone(),
+            workload: self.workload.clone(),
+            policy: self.policy.clone(),
+            config_hash: self.config_hash.clone(),
+            chosen: self.chosen.clone(),
+            lease: self.lease.clone(),
+            candidates: Vec::new(),
+            ..*self
+        }
+    }
+
     /// Records the transfer time predicted from a host's quote, in milliseconds.
     pub(super) fn predict(&mut self, path: &PathId, predicted_ms: f64) {
         if let Some(candidate) = self.on(path) {
