@@ -1,4 +1,6 @@
 //! Reports the agent's state to systemd with the sd_notify(3) protocol, if `NOTIFY_SOCKET` is set.
+//!
+//! The crate `sd-notify` is not used, because its send can block, and it cannot reach an abstract socket.
 
 use std::ffi::OsString;
 use std::io;

@@ -1,4 +1,7 @@
 //! The counters of all TCP connections in this network namespace, from sock_diag(7). That needs no privileges.
+//!
+//! The crate `netlink-packet-sock-diag` is not used. It either leaves `tcp_info` as bytes, or rejects the shorter one
+//! of an older kernel.
 
 use std::io::{self, ErrorKind, Read};
 use std::net::{IpAddr, SocketAddr};
