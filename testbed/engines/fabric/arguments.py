@@ -26,6 +26,7 @@ def parse() -> tuple[argparse.Namespace, list[Job]]:
     add("--release", action="append", default=[], metavar="LABEL=DIR", help="the programs of gateway@LABEL")
     add("--plan", type=Path, metavar="FILE", help="each line has flags that choose heats; all share the engines")
     add("--missing", action="store_true", help="skip the heats that OUT already has")
+    add("--engine-times", action="store_true", help="start the decode engines with --enable-per-request-metrics")
     add("--install-only", action="store_true", help=argparse.SUPPRESS)
     for hidden in "--installed", "--programs":
         add(hidden, type=Path, required=True, help=argparse.SUPPRESS)

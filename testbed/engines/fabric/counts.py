@@ -1,4 +1,4 @@
-"""`counts.py results.jsonl` judges Seam's heats by counts and one deadline, and not by latencies."""
+"""`counts.py results.jsonl` judges Seam's heats by counts, one deadline and its stages, and not by latencies."""
 
 import math
 import sys
@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import results
+import stages
 from results import Heat
 
 # The requests that are already on their way when a fault begins cannot avoid it.
@@ -21,6 +22,7 @@ def checks(heat: Heat) -> Iterator[tuple[str, bool]]:
     yield f"{len(alarms)} findings blamed a healthy part {alarms or ''}", not alarms
     abandoned, _ = heat.fields["unfreed_blocks"]
     yield f"{abandoned} KV blocks were left on prefill engines", not abandoned
+    yield from stages.checks(heat.fields["stage_errors_ms"])
     if not heat.pairs:
         return
     interactive = heat.during("interactive")

@@ -30,6 +30,10 @@ class Events:
         gone = self._ids("freed") | self._ids("expired")
         return [(it["host"], it["id"]) for it in self._by_kind["held"] if it["id"] not in gone]
 
+    def held_at(self) -> dict[Tag, float]:
+        """When a prefill engine had computed each request's KV cache."""
+        return {tuple(self._prompts[it["id"]]["tag"]): it["at"] for it in self._by_kind["held"]}
+
     def unfreed(self) -> tuple[set[str], set[str]]:
         """The KV caches that are held or have expired: those that a router abandoned, and those whose pull failed."""
         ids = self._ids("held") - self._ids("freed")

@@ -300,7 +300,7 @@ def main() -> None:
     logs = out / "engines"
     logs.mkdir(parents=True, exist_ok=True)
     hosts = list(network.HOSTS.values())
-    decode_flags = ["--enable-per-request-metrics"] if args.engine_times else []
+    decode_flags = [timed_engines.ENGINE_TIMES] if args.engine_times else []
     failed = []
     with ExitStack() as stack:
         launcher = stack.enter_context(fleet.launching(args.installed, ["--preload"]))

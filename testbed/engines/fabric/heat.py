@@ -17,6 +17,7 @@ import clients
 import contenders
 import cpu
 import load
+import stages
 import timed_engines
 from events import Events
 from faults import FAULTS
@@ -92,6 +93,7 @@ def run(job: Job, program: Path, state: Path, folder: Path) -> dict[str, Any]:
         router_cpu_s = round(sum(process.cpu_s() for process in processes), 1)
         counters = _counters(apis, folder)
         _explain(program, apis, answers, folder)
+        stage_errors = stages.summarize(stages.compare(apis, requests, answers, events)) if apis else None
     shutil.copy(state / "events", folder / "events.jsonl")
 
     pulls, unsplit = events.pulls(zero), events.unsplit()
@@ -119,6 +121,7 @@ def run(job: Job, program: Path, state: Path, folder: Path) -> dict[str, Any]:
         "findings": findings if apis else None,
         "blamed": observer.blamed(zero),
         "gfs": observer.gfs(zero),
+        "stage_errors_ms": stage_errors,
         "other_pulls": pulls.get((), []),
         "requests": rows,
     }

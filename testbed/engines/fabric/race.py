@@ -35,10 +35,11 @@ def cluster(args: argparse.Namespace, launcher: Path, decode_sessions: int | Non
     logs = args.out.resolve() / "engines"
     logs.mkdir(exist_ok=True)
     hosts = list(network.HOSTS.values())
+    decode_flags = [timed_engines.ENGINE_TIMES] if args.engine_times else []
     with (
         tempfile.TemporaryDirectory(prefix="seam-fabric-", ignore_cleanup_errors=True) as state,
         network.built(hosts),
-        timed_engines.running(hosts, args.installed, launcher, Path(state), logs, decode_sessions),
+        timed_engines.running(hosts, args.installed, launcher, Path(state), logs, decode_sessions, decode_flags),
     ):
         yield Path(state)
 

@@ -25,6 +25,8 @@ DILATION = 3
 # About what an H100 holds.
 KV_TOKENS = 420_000
 NOTIFICATION_PORT = 5600
+# With this flag, a decode engine reports its own time for each transfer.
+ENGINE_TIMES = "--enable-per-request-metrics"
 # As docs/engines.md has them.
 CONNECTORS = {
     "prefill": {"kv_connector": "NixlConnector", "kv_role": "kv_producer"},
