@@ -158,7 +158,11 @@ impl Poller {
             let limits = Limits {
                 stuck_after_ms: millis(spec.entry.stuck_after()),
                 bytes_per_token: spec.entry.kv_bytes_per_token,
-                max_sessions: reported.filter(|_| !is_balancer).map_or(configured, |reported| reported.min(cap)),
+                max_sessions: if is_balancer {
+                    configured
+                } else {
+                    reported.map_or(configured, |reported| reported.min(cap))
+                },
             };
             self.tracker.update(clock(), limits, poll);
         }
@@ -215,11 +219,13 @@ impl Poller {
             let is_answered = task.is_finished() && task.await.unwrap_or(false);
             return self.tracker.end_trial(is_answered);
         }
-        if let Some(model) = status.models.first().filter(|_| self.trial.is_none() && status.serves_aggregated())
+        if self.trial.is_none()
+            && status.serves_aggregated()
+            && let Some(model) = status.models.first()
             && let Some(rank) = self.tracker.begin_trial()
         {
             let selector = self.fetcher.kind.map(|kind| kind.adapter().rank_selector);
-            let global = status.ranks.get(rank).filter(|_| status.takes_global_ranks).map(|rank| rank.id);
+            let global = if status.takes_global_ranks { status.ranks.get(rank).map(|rank| rank.id) } else { None };
             let rank = selector.zip((status.ranks.len() > 1).then_some(global.unwrap_or(rank as u32)));
             let url = spec.entry.url.to_string();
             let credentials = credentials.clone();
@@ -247,7 +253,7 @@ impl Poller {
             (Health::Late(_), None) => {}
             (Health::Well, patient) => {
                 (self.has_settings, self.usual_delay) = (self.has_settings || is_full, Duration::ZERO);
-                if let Some((_, patient)) = patient.filter(|_| lacks_load) {
+                if lacks_load && let Some((_, patient)) = patient {
                     poll.ranks = patient.ranks;
                 }
             }
@@ -351,7 +357,7 @@ impl Poller {
             }
             Mode::Only(_) => {}
         }
-        if let Some(problem) = self.problem(status).filter(|_| is_up) {
+        if is_up && let Some(problem) = self.problem(status) {
             status.detail = problem;
         }
     }
@@ -382,15 +388,19 @@ impl Poller {
             })
         });
         let no_load =
-            || Some(format!("its load is unknown: {}", load_error.as_ref().filter(|_| !status.load.is_read)?));
-        let no_models =
-            models_error.as_ref().filter(|_| status.models.is_empty()).map(|error| match status.hides_models {
-                true => format!("its models are unknown, so it serves only clients that send its key ({error})"),
-                false if status.lacks_model_list => format!(
+            || if status.load.is_read { None } else { Some(format!("its load is unknown: {}", load_error.as_ref()?)) };
+        let models_error = if status.models.is_empty() { models_error.as_ref() } else { None };
+        let no_models = models_error.map(|error| {
+            if status.hides_models {
+                format!("its models are unknown, so it serves only clients that send its key ({error})")
+            } else if status.lacks_model_list {
+                format!(
                     "it lists no models, so it gets the requests for any model that no other engine lists ({error})"
-                ),
-                false => error.clone(),
-            });
+                )
+            } else {
+                error.clone()
+            }
+        });
         no_models.or(too_old).or_else(no_load)
     }
 }

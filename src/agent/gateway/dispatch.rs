@@ -135,7 +135,7 @@ pub(super) async fn handle(gateway: Arc<Gateway>, mut request: Request) -> Resul
     let path = without_trailing_slash(uri.path());
     let resource = Resource::of_request(&gateway, &request, path);
     let is_cors = method != Method::OPTIONS && resource.is_some_and(Resource::is_for_browsers);
-    let origin = request.headers().get(ORIGIN).filter(|_| is_cors).cloned();
+    let origin = if is_cors { request.headers().get(ORIGIN).cloned() } else { None };
     let is_operator =
         resource.is_some_and(Resource::is_for_operators) && gateway.handle.access().api.has_token_in(request.headers());
     let client = authenticate(&gateway, &mut request).or_else(|error| if is_operator { Ok(None) } else { Err(error) });
@@ -200,7 +200,9 @@ pub(super) async fn handle(gateway: Arc<Gateway>, mut request: Request) -> Resul
         }
     };
     let mut response = error::in_form_of(path, response);
-    if let Some(origin) = origin.filter(|_| response.extensions().get::<FromEngine>().is_none()) {
+    if let Some(origin) = origin
+        && response.extensions().get::<FromEngine>().is_none()
+    {
         let copy = Box::pin(copy_cors_headers(&gateway, origin, path, response.headers_mut()));
         let _ = tokio::time::timeout(CORS_TIMEOUT, copy).await;
     }

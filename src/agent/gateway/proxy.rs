@@ -288,7 +288,9 @@ impl Proxy {
         if let Some(calls) = &self.caller.calls {
             calls.change_phase(before, phase);
         }
-        if let Some(prefilled) = self.caller.prefilled.as_ref().filter(|_| phase == Some(Phase::Answering)) {
+        if phase == Some(Phase::Answering)
+            && let Some(prefilled) = &self.caller.prefilled
+        {
             prefilled.notify_one();
         }
     }
@@ -344,7 +346,8 @@ impl Proxy {
 
     /// Uses the held lease for the decode leg if that goes to its host, and releases it otherwise.
     fn activate_lease(&mut self, is_placed: bool) {
-        self.lease = self.placement.take().filter(|_| is_placed).and_then(HeldPlacement::activate).map(Arc::new);
+        let placement = self.placement.take();
+        self.lease = if is_placed { placement.and_then(HeldPlacement::activate).map(Arc::new) } else { None };
     }
 
     async fn aggregated(&mut self, attempt: Attempt<'_>, target: &Target) -> Next {
@@ -380,7 +383,7 @@ impl Proxy {
 
     fn keep_error(&mut self, CallError { failure, response }: CallError) -> Failure {
         // If the engine with the longer context is down, the request is not at fault.
-        let response = response.filter(|_| failure.cause != Cause::TooLong);
+        let response = if failure.cause == Cause::TooLong { None } else { response };
         // An aborted response would look like the outcome of this attempt, which has failed in another way.
         self.last_error = response.or(self.last_error.take().filter(|earlier| !earlier.status().is_success()));
         failure

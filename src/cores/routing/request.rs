@@ -180,7 +180,7 @@ impl Request {
         let key = |name| Some(string(non_null(name)?)).filter(|it| !it.is_empty()).map(|it| key_of(it.as_bytes()));
         let previous_response = if route == Route::Responses { key("previous_response_id") } else { None };
         let model = non_null("model").filter(|text| *text != "\"\"").map(parse_model).transpose()?;
-        let params = non_null(SAMPLING_PARAMS).filter(|_| route.is_native());
+        let params = if route.is_native() { non_null(SAMPLING_PARAMS) } else { None };
         let options = Options { route, field: &non_null, params: params.map(members).unwrap_or_default() };
         let unsplittable = match route {
             Route::Auxiliary(_) => Some(Unsplittable::Route),

@@ -106,7 +106,7 @@ pub(crate) fn parse_server_info(body: &[u8]) -> Option<Settings> {
         let value = info.get(field).filter(|value| !value.is_null())?;
         Some((name.to_owned(), value.as_str().map_or_else(|| value.to_string(), str::to_owned)))
     };
-    let rejected_from = number("max_req_input_len").filter(|_| !is_on("allow_auto_truncate"));
+    let rejected_from = if is_on("allow_auto_truncate") { None } else { number("max_req_input_len") };
     let adapter_slots = number("max_device_loras").or_else(|| number("max_loras_per_batch"));
     let mode = match info.get("disaggregation_mode")?.as_str() {
         Some("prefill") => Mode::Only(Role::Prefill),
@@ -217,7 +217,9 @@ fn add_counters(ranks: &mut RankMetrics, metrics: &str) {
 
 /// Renames a LoRA adapter to `model:adapter`, which is the name that requests must use.
 pub(crate) fn normalize_model(model: &mut Model) {
-    if let Some(base) = model.parent.as_ref().filter(|_| !model.id.contains(':')) {
+    if let Some(base) = &model.parent
+        && !model.id.contains(':')
+    {
         model.id = format!("{base}:{}", model.id);
     }
 }

@@ -74,7 +74,7 @@ pub struct AgentConfig {
     pub(super) has_split_threshold: bool,
     /// Whether `gateway.wait` is set.
     pub(super) has_wait: bool,
-    /// Whether `gateway.reserve` is set. Only then is a reserve also its class's least share.
+    /// Whether `gateway.reserve` is set. Only then is a reserve also its class's minimum share.
     pub(crate) has_reserve: bool,
     /// Whether `stuck_after` of `[engine]` is set.
     pub(crate) has_stuck_after: bool,
@@ -182,8 +182,8 @@ impl AgentConfig {
         base.engine = base.engine.take().or_else(|| first_hosted.map(EngineEntry::to_section));
         let ignores_env = base.tls.has_certificates() || tls.secret_file.is_some();
         let warning = || format!("ignoring {SECRET_VARIABLE}: the configuration names other credentials in [tls]");
-        let warnings = Vec::from_iter(env_secrets.filter(|_| ignores_env).map(|_| warning()));
-        let env_secrets = env_secrets.filter(|_| !ignores_env).cloned();
+        let warnings = if ignores_env && env_secrets.is_some() { vec![warning()] } else { Vec::new() };
+        let env_secrets = if ignores_env { None } else { env_secrets.cloned() };
         let facts = AddedFacts {
             has_secret: tls.secret_file.is_some() || env_secrets.is_some(),
             has_tenant_header: gateway.tenant_header.is_some(),
@@ -234,7 +234,7 @@ impl AgentConfig {
     /// Drops repeated URLs with a warning. They are usually a mistake in a generated list, and no reason to refuse to
     /// start.
     fn drop_duplicates(&mut self) {
-        let section = self.base.engine.as_ref().filter(|_| !self.has_implied_engine);
+        let section = if self.has_implied_engine { None } else { self.base.engine.as_ref() };
         let mut seen: Vec<_> = section.map(|engine| engine.url.clone()).into_iter().collect();
         self.engines.retain(|entry| {
             let is_new = !seen.contains(&entry.url);
@@ -282,7 +282,9 @@ impl AgentConfig {
             if self.has_implied_engine {
                 table.remove("engine");
             }
-            if let Some(toml::Value::Table(engine)) = table.get_mut("engine").filter(|_| !self.has_stuck_after) {
+            if !self.has_stuck_after
+                && let Some(toml::Value::Table(engine)) = table.get_mut("engine")
+            {
                 engine.remove("stuck_after");
             }
             if let (Some(toml::Value::Table(engine)), Some(kind)) = (table.get_mut("engine"), self.added_kind) {
@@ -315,10 +317,12 @@ impl AgentConfig {
             if self.nics != NicsConfig::default() {
                 table.insert("nics".to_owned(), toml::Value::try_from(&self.nics).ok()?);
             }
-            if let Some(toml::Value::Table(decode)) = table.get_mut("decode").filter(|_| !self.has_pool) {
+            if !self.has_pool
+                && let Some(toml::Value::Table(decode)) = table.get_mut("decode")
+            {
                 decode.remove("pool");
             }
-            if let Some(limit) = self.max_sessions.filter(|_| has_own_limit) {
+            if has_own_limit && let Some(limit) = self.max_sessions {
                 table.insert("decode".to_owned(), toml::toml! { max_sessions = limit }.into());
             }
             self.write_class_keys(&mut table);
@@ -390,7 +394,7 @@ impl AgentConfig {
     /// The engines that this agent reports to the mesh: `[engine]`, and each entry of `[[engines]]` whose role is in
     /// `node.roles`.
     pub(crate) fn hosted_engines(&self) -> Vec<EngineSpec> {
-        let section = self.base.engine.as_ref().filter(|_| !self.has_implied_engine);
+        let section = if self.has_implied_engine { None } else { self.base.engine.as_ref() };
         let listed = || self.engines.iter().filter(|entry| self.hosts(entry));
         let has_one = section.is_none() && listed().count() == 1;
         let hosted = |entry: EngineEntry, name, roles, is_section| EngineSpec {

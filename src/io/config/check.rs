@@ -369,7 +369,7 @@ fn transfer(checks: &mut Checks, config: &Config) {
     checks.duration_between("transfer.fence_max", transfer.fence_max, SECOND / 10, HOUR);
     let is_unrevocable = |rail: &&RailConfig| matches!(rail.backend, BackendKind::Nixl | BackendKind::Ucx);
     let receives = config.has_role(Role::Decode) && transfer.mover == Mover::Seam;
-    if let Some(rail) = config.rails.iter().find(is_unrevocable).filter(|_| receives) {
+    if receives && let Some(rail) = config.rails.iter().find(is_unrevocable) {
         checks.require(transfer.fence_max >= MIN_UNREVOCABLE_FENCE, "transfer.fence_max", || {
             let show = humantime::format_duration;
             format!(

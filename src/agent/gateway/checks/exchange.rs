@@ -131,7 +131,9 @@ impl<'a> Exchange<'a> {
         let response = self.call(target).finish(started).await.map_err(failed)?;
         let token_ms = token_ms(first_token, sse::count_objects(&response));
         // Other kinds of engines have this time in their metrics.
-        if let Some(ms) = token_ms.filter(|_| target.engine.kind == Some(EngineKind::FALLBACK)) {
+        if target.engine.kind == Some(EngineKind::FALLBACK)
+            && let Some(ms) = token_ms
+        {
             self.gateway.cores.router.step(Input::TokenTime(target.endpoint, (ms * 100.0).round() / 100.0));
         }
         let text = output_text(&response, self.request.demand.route == Route::Chat).ok_or(NoOutput::Broken)?;
@@ -238,7 +240,7 @@ impl<'a> Exchange<'a> {
         }
         let pair = Pair { prefill: self.owned_call(prefill).into(), decode: self.owned_call(decode).into(), legs };
         let prefill_awaits_transfer = prefill.engine.pairing.connector.protocol().prefill_awaits_transfer;
-        if let Some(timed) = timed.as_mut().filter(|_| prefill_awaits_transfer) {
+        if prefill_awaits_transfer && let Some(timed) = timed.as_mut() {
             timed.begin();
         }
         let on_prefilled = |response: &bytes::Bytes| match &mut timed {

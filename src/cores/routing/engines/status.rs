@@ -109,7 +109,9 @@ impl Engine {
         self.down_since = (status.state.is_down() && !status.is_finishing).then(|| self.down_since.unwrap_or(now));
         self.max_model_len = status.models.iter().find_map(|model| model.max_model_len).unwrap_or(u64::MAX);
         let is_same_version = (&self.status.kind, &self.status.version) == (&status.kind, &status.version);
-        self.learned_until = self.learned_until.filter(|_| is_same_version);
+        if !is_same_version {
+            self.learned_until = None;
+        }
         self.status = EngineStatus { rack: status.rack.or_else(|| self.direct_rack.clone()), ..status };
         self.refresh_limits(now);
     }

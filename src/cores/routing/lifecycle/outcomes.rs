@@ -90,7 +90,10 @@ impl Dispatcher<'_> {
     /// endpoint has a higher error rate than its peers.
     pub(crate) fn record_error(&mut self, demand: &RequestProfile, target: &Target, is_final: bool) -> bool {
         let is_outlier = self.fleet.health.outliers.record_error(&mut self.fleet.engines, target.endpoint, is_final);
-        if let Some(rank) = self.fleet.engines.endpoint(target.endpoint).filter(|_| is_outlier && is_final) {
+        if is_outlier
+            && is_final
+            && let Some(rank) = self.fleet.engines.endpoint(target.endpoint)
+        {
             self.fleet.placement.affinity.sever(self.fleet.now, demand, (target.endpoint, rank));
         }
         is_outlier
@@ -98,7 +101,9 @@ impl Dispatcher<'_> {
 
     /// Clears a request of the crashes that it has outlived on `target`. Media may take any time to download.
     pub(crate) fn forget_outlived_crashes(&mut self, demand: &RequestProfile, target: &Target, sent_at: Mono) {
-        if let Some(rank) = self.fleet.engines.endpoint(target.endpoint).filter(|_| !demand.fetches_media) {
+        if !demand.fetches_media
+            && let Some(rank) = self.fleet.engines.endpoint(target.endpoint)
+        {
             let prompt_ms = demand.tokens.saturating_mul(rank.pace.own_us) / 1_000;
             self.fleet.health.poison.forget_outlived(demand.fingerprint, rank.run_time_ms(sent_at), prompt_ms);
         }

@@ -102,7 +102,10 @@ impl<'a> Placer<'a> {
         }
         let Scan { mut pick, least_load_us, .. } = found;
         let spreads = search.policy == Policy::Seam && !is_decode;
-        let Some(last_block) = pick.last_cached_block.filter(|_| spreads) else { return Some(pick) };
+        if !spreads {
+            return Some(pick);
+        }
+        let Some(last_block) = pick.last_cached_block else { return Some(pick) };
         let us = pick.cost.handicap_us().saturating_sub(least_load_us);
         if us > 0 && self.history.affinity.is_hot(last_block, pick.cached_tokens * pick.endpoint.pace.usual_us) {
             let other = self.scan(search, (pick.cached_tokens, may_join_queue), engines)?.pick;

@@ -132,7 +132,9 @@ fn gateway(checks: &mut Checks, config: &AgentConfig) {
     if let Some(config) = &options.discovery {
         discovery(checks, config);
     }
-    if let Some(sessions) = config.max_sessions.filter(|_| config.decode.is_none()) {
+    if config.decode.is_none()
+        && let Some(sessions) = config.max_sessions
+    {
         checks.between("decode.max_sessions", sessions, 1, 1_000_000);
     }
 }

@@ -38,8 +38,10 @@ impl<'a> Shadow<'a> {
                 }
                 input => input,
             });
-            for (request, pending) in self.diverged.iter_mut().filter(|_| is_tick) {
-                run.poll_queue(*request, pending);
+            if is_tick {
+                for (request, pending) in &mut self.diverged {
+                    run.poll_queue(*request, pending);
+                }
             }
             return run.decisions;
         };

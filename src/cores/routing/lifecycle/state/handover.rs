@@ -122,7 +122,10 @@ impl RequestState {
         }
         let placer = fleet.placer();
         let prefill = placer.choose_prefill(&self.demand, Policy::Seam, excluded).filter(is_ready);
-        let split = prefill.filter(|_| fleet.queue.is_empty()).and_then(|prefill| {
+        let split = prefill.and_then(|prefill| {
+            if !fleet.queue.is_empty() {
+                return None;
+            }
             let excluded = self.unusable_decodes(fleet, prefill.id.engine);
             let decode = placer.best_decode(self.search_by_cost(&prefill, &excluded)).filter(is_ready)?;
             if (prefill.id, decode.id) == ends

@@ -212,7 +212,10 @@ impl RequestState {
         (demand, excluded): (&RequestProfile, &Exclusions),
         progress: Progress,
     ) -> Option<Move> {
-        let origin = self.responder().filter(|_| self.needs_review(fleet, progress.silent_ms))?;
+        let origin = self.responder()?;
+        if !self.needs_review(fleet, progress.silent_ms) {
+            return None;
+        }
         let may_aggregate = self.rules.allows_aggregated(fleet, demand);
         let Offer { delay_ms, token_ms, is_fast, keeps_prompts, is_held, .. } =
             fleet.offer(demand, may_aggregate, excluded)?;

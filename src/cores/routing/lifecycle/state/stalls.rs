@@ -38,7 +38,7 @@ impl RequestState {
     pub(crate) fn remedy(&self, fleet: &Fleet, target: &Target, loss: Option<String>) -> Option<Remedy> {
         // A prefill leg that runs beside its decode leg may have to finish, so only the latter is given up.
         let is_responder = self.legs().is_some_and(|(_, responder)| responder.endpoint == target.endpoint);
-        if let Some(why) = self.wrong_output(fleet).filter(|_| is_responder) {
+        if is_responder && let Some(why) = self.wrong_output(fleet) {
             return Some(Remedy::Discard(why));
         }
         if let Some(why) = self.hedge_reason(fleet) {
@@ -169,7 +169,7 @@ impl RequestState {
 
     /// The original of a copy that has waited and reached no engine.
     pub(crate) fn original_if_unused(&self) -> Option<u64> {
-        self.copy_of.filter(|_| self.attempt_count == 0 && self.waiting_since.is_some() && !self.is_hedged)
+        if self.attempt_count == 0 && self.waiting_since.is_some() && !self.is_hedged { self.copy_of } else { None }
     }
 
     /// Returns the retry of such a copy. The request could otherwise stay on its stalled engine for ever.

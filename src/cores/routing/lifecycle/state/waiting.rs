@@ -133,7 +133,9 @@ impl RequestState {
     fn explain_wait(&mut self, now: Mono) {
         let Some(reason) = self.waited_for.take() else { return };
         let ms = now.ms_since(self.queued_at);
-        if let Some(attempt) = self.attempts.last_mut().filter(|_| ms > 0) {
+        if ms > 0
+            && let Some(attempt) = self.attempts.last_mut()
+        {
             let why = if attempt.prefill.is_some() { &mut attempt.prefill_why } else { &mut attempt.decode_why };
             why.push_str(&format!("; after {ms} ms in the gateway's queue, {}", reason.explanation()));
         }
