@@ -102,7 +102,7 @@ impl Fleet {
                 has_agents: hosts.is_some(),
                 hosts: if shared.state.is_degraded() == health.state.is_degraded() { hosts } else { None },
                 health,
-                blame: if shared.state.is_degraded() { self.paths.inspect(path).blame() } else { None },
+                blame: if shared.state.is_degraded() { self.paths.inspect(path).fault_site() } else { None },
             })
         };
         pairs.filter_map(view).collect()
