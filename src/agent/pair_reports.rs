@@ -83,9 +83,7 @@ fn limited_paths(parts: &Parts, verdicts: &[GrayPair]) -> Vec<(ObservedPath, Opt
         let limited = directory.paths().filter_map(|path| {
             let of_path = verdicts.iter().filter(|it| it.to == path.id.destination);
             let worst = of_path.clone().map(|it| it.health).reduce(|worst, limit| worst.shown_with(&limit))?;
-            let blaming = of_path.filter(|it| it.blame.is_some());
-            let blame =
-                blaming.max_by(|one, other| one.health.gfs.total_cmp(&other.health.gfs)).and_then(|it| it.blame);
+            let blame = of_path.max_by(|one, other| one.health.gfs.total_cmp(&other.health.gfs))?.blame;
             // A report without samples would be about a NIC.
             Some((ObservedPath { path: path.id.clone(), health: PathHealth { sample_count: 1, ..worst } }, blame))
         });

@@ -178,6 +178,7 @@ impl Prober {
         for path in self.paths.values_mut() {
             path.due = path.due.min(random_time_within(now, rates.interval_ms, &mut self.rng));
             path.bulk_due = path.bulk_due.min(random_time_within(now, rates.bulk_interval_ms, &mut self.rng));
+            path.screening.due = now;
         }
         self.rates = rates;
         self.reviewed = None;

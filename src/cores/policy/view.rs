@@ -381,9 +381,13 @@ impl View {
     pub fn blame(&self, path: &PathId, state: PathState) -> Option<Blame> {
         let (degraded_pairs, narrow) = self.blame_data();
         let (sources, destinations) = self.witnesses;
-        self.limits.blame(path).or_else(|| narrow.blame(path, self.own.rails.len(), destinations)).or_else(|| {
-            state.is_degraded().then(|| degraded_pairs.blame(&path.source, &path.destination, sources, destinations))?
-        })
+        self.limits.blame(path, state).or_else(|| narrow.blame(path, self.own.rails.len(), destinations)).or_else(
+            || {
+                state
+                    .is_degraded()
+                    .then(|| degraded_pairs.blame(&path.source, &path.destination, sources, destinations))?
+            },
+        )
     }
 
     fn blame_data(&self) -> &(DegradedPairs, Narrow) {

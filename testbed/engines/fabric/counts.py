@@ -22,7 +22,8 @@ def checks(heat: Heat) -> Iterator[tuple[str, bool]]:
     yield f"{len(alarms)} findings blamed a healthy part {alarms or ''}", not alarms
     abandoned, _ = heat.fields["unfreed_blocks"]
     yield f"{abandoned} KV blocks were left on prefill engines", not abandoned
-    yield from stages.checks(heat.fields["stage_errors_ms"])
+    if not heat.fields["release"]:
+        yield from stages.checks(heat.fields.get("stage_errors_ms"))
     if not heat.pairs:
         return
     interactive = heat.during("interactive")

@@ -6,7 +6,7 @@ use seam::unstable::routing::EngineRole::{Decode, Prefill};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::incident::{classes, record};
+use super::incident::{DEAF_PROBES, classes, record};
 use super::{lines, seamctl, setting};
 use crate::engines::{Engines, options};
 use crate::mesh::{Host, Mesh, end, plain};
@@ -122,7 +122,7 @@ async fn all_views_of_an_incident_agree_with_agents() {
     let mut mesh = Mesh::new();
     let [journal, of_agent] = [(); 2].map(|()| TempDir::new().unwrap());
     let section = |dir: &TempDir| format!("[journal]\ndir = {:?}", dir.path());
-    let p0 = mesh.host_with("p0", "prefill", options(), &section(&of_agent)).await;
+    let p0 = mesh.host_with("p0", "prefill", options(), &format!("{DEAF_PROBES}{}", section(&of_agent))).await;
     let d0 = mesh.host("d0", "decode").await;
     let d1 = mesh.host("d1", "decode").await;
     let more = format!("local = false\n{}\n[policy]\n{}", section(&journal), classes("10ms", "60s"));

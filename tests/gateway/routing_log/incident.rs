@@ -14,6 +14,10 @@ use crate::support::common::until;
 
 const BASELINES: &str = "--policy lowest_latency --policy binary_health_only --policy round_robin --rivals-see up";
 
+/// With these thresholds, a prefill agent's own probes degrade no path, however busy the CPUs are.
+pub(super) const DEAF_PROBES: &str =
+    "[probe]\nbulk = '0B'\n[policy.thresholds]\nlatency_quarantine_ms = 30000\njitter_restricted_ms = 30000\n";
+
 /// Two tolerant classes that differ only in this limit.
 pub(super) fn classes(tight_sla: &str, loose_sla: &str) -> String {
     let common = "criticality = 0.2, latency_sla = '60s', jitter_tolerance = 1.0";
@@ -50,6 +54,15 @@ pub(super) async fn record(
         status.notes.iter().any(|note| note.contains("KV transfers "))
     })
     .await;
+    if agent.is_some() {
+        until("the agent has the gateway's report", async || {
+            send("batch", "before").await;
+            let mesh: Value = gateway.client.get("/v1/mesh").await.unwrap();
+            let mut cells = mesh["rows"].as_array().unwrap().iter().flat_map(|row| row["cells"].as_array().unwrap());
+            cells.any(|cell| cell["state"] != "healthy")
+        })
+        .await;
+    }
     // A gateway bypasses an agent that is slow to answer.
     until("any agent has placed two requests of each class in a row", async || {
         let mut has_all = true;
@@ -125,7 +138,7 @@ async fn an_agents_journal_replays_the_classes_that_only_the_gateway_knows() {
     let mut mesh = Mesh::new();
     let [of_prefill, of_decode] = [(); 2].map(|()| TempDir::new().unwrap());
     let journal = |dir: &TempDir| format!("[journal]\ndir = {:?}", dir.path());
-    let p0 = mesh.host_with("p0", "prefill", options(), &journal(&of_prefill)).await;
+    let p0 = mesh.host_with("p0", "prefill", options(), &format!("{DEAF_PROBES}{}", journal(&of_prefill))).await;
     let d0 = mesh.host_with("d0", "decode", options(), &journal(&of_decode)).await;
     let d1 = mesh.host("d1", "decode").await;
     let more = format!("local = false\n[policy]\n{}", classes("10ms", "60s"));

@@ -24,7 +24,7 @@ impl<'a> Findings<'a> {
         let cells =
             self.cells().filter(|(source, cell)| cell.lossy || reports.get(source).is_none_or(|report| !report.frozen));
         let bad = cells.filter(|(_, cell)| cell.is_bad() && self.is_reachable(&cell.to));
-        // Agents hold a gateway's report for a moment longer than the gateway does, so its own word comes first.
+        // An agent keeps a report a little longer than its gateway does, so only gateways make findings of those.
         let has_gateway = !self.evidence.coverage.is_empty() || self.transfer_faults().next().is_some();
         let bad =
             bad.filter(|(source, cell)| !(has_gateway && self.reading(source, cell).is_some_and(|it| it.is_reported)));

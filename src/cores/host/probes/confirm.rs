@@ -274,6 +274,8 @@ pub(super) struct BulkFilter {
     reported_ms: Option<f64>,
     /// The slow probe that is being repeated.
     unconfirmed: Option<Reading>,
+    /// Screening probes have already confirmed that the probe in flight will be slow.
+    is_confirmed: bool,
 }
 
 impl BulkFilter {
@@ -291,13 +293,21 @@ impl BulkFilter {
     /// Forgets the probe that was being repeated.
     pub(super) fn cancel(&mut self) {
         self.unconfirmed = None;
+        self.is_confirmed = false;
+    }
+
+    /// Lets the probe in flight count without a repeat, if it is slow and nothing excuses that.
+    pub(super) fn skip_next_repeat(&mut self) {
+        self.is_confirmed = true;
     }
 
     pub(super) fn observe(&mut self, reading: Reading) -> Step {
+        let is_confirmed = std::mem::take(&mut self.is_confirmed);
         let reading = match self.unconfirmed.take() {
             _ if !reading.is_suspect => reading,
             _ if !reading.is_slow => return Step::Withhold,
             Some(first) => first.faster(reading),
+            None if is_confirmed => reading,
             None => {
                 self.unconfirmed = Some(reading);
                 return Step::Repeat;

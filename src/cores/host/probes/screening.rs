@@ -2,7 +2,7 @@
 //!
 //! Small probes and small KV caches do not show a collapse, and bulk probes are too expensive to be frequent. A
 //! *screening probe* lies between them in size. It never becomes a sample, because it is too short to measure
-//! bandwidth. If it is far slower than usual, it only causes a bulk probe, so a false alarm costs no more than that.
+//! bandwidth. If it is far slower than usual, it only causes a bulk probe, which is judged like a scheduled one.
 
 use std::collections::VecDeque;
 
@@ -12,14 +12,12 @@ use crate::base::core::Mono;
 use crate::base::stats::quantile;
 use crate::cores::health::SampleKind;
 use crate::cores::health::live::is_far_slower;
-use crate::cores::health::pace::MAX_DEADLINE_MS;
+use crate::cores::health::pace::{MAX_DEADLINE_MS, SCREENING_BYTES};
 use crate::cores::host::transfers::{Ended, Measured};
 
-/// The size of a screening probe. It takes 20 ms at 100 Mb/s.
-const BYTES: u32 = 256 * 1024;
-/// A path gets this many screening probes in each interval of its bulk probes, if the budget allows it.
+/// A path gets up to this many screening probes in each interval of its bulk probes.
 const PER_BULK_INTERVAL: u64 = 8;
-/// Screening may use this share of the budget for bulk probes.
+/// Screening probes, and the bulk probes that they cause, may use this share of the budget for bulk probes.
 const BUDGET_SHARE: f64 = 0.25;
 /// A shorter delay than this many milliseconds is common on a busy host.
 const MIN_DELAY_MS: f64 = 15.0;
@@ -31,7 +29,7 @@ const BASELINE_SIZE: usize = 8;
 /// The screening probes of one path.
 #[derive(Debug, Default)]
 pub(super) struct Screening {
-    due: Mono,
+    pub(super) due: Mono,
     /// The sequence number of the probe in flight.
     in_flight: Option<u64>,
     /// The times of the newest probes, in milliseconds.
@@ -53,10 +51,11 @@ impl Screening {
 }
 
 impl Rates {
-    /// Creates the token bucket that keeps screening from starving the bulk probes.
+    /// Creates the token bucket that keeps screening from starving the scheduled bulk probes. It has room for one
+    /// bulk probe, so that a single false alarm does not pause the screening.
     pub(super) fn screening_budget(&self, now: Mono) -> Budget {
         let bytes_per_s = self.bulk_budget_bytes as f64 * BUDGET_SHARE;
-        Budget::full(bytes_per_s, bytes_per_s.max(f64::from(BYTES)), now)
+        Budget::full(bytes_per_s, bytes_per_s + f64::from(self.bulk_bytes), now)
     }
 }
 
@@ -67,7 +66,7 @@ impl ProbedPath {
         Probe {
             path: self.spec.clone(),
             kind: SampleKind::Bulk,
-            bytes: BYTES,
+            bytes: SCREENING_BYTES,
             deadline_ms: MAX_DEADLINE_MS,
             warm: true,
             expected: None,
@@ -80,7 +79,7 @@ impl ProbedPath {
 impl Prober {
     /// Returns the screening probes that are due, with paths in use first and then the most overdue.
     pub(super) fn due_screenings(&mut self, now: Mono) -> Vec<Probe> {
-        // Only `conclude` can end a screening probe, and a prober without limits is not used with it.
+        // Without limits every probe has to be a sample, which a screening probe is not.
         if self.limits.is_none() {
             return Vec::new();
         }
@@ -89,18 +88,18 @@ impl Prober {
         let is_due = |path: &&mut ProbedPath| {
             let is_idle = path.bulk.is_none() && path.screening.in_flight.is_none();
             // If a bulk probe is hardly larger, it is cheaper to send those more often.
-            let is_worthwhile = rates.bulk_bytes_on(&path.spec) >= 2 * BYTES;
+            let is_worthwhile = rates.bulk_bytes_on(&path.spec) >= 2 * SCREENING_BYTES;
             path.active && path.screening.due <= now && is_idle && rates.is_proven(path) && is_worthwhile
         };
         let mut due: Vec<&mut ProbedPath> = paths.values_mut().filter(is_due).collect();
         due.sort_by_key(|path| (!path.in_use, path.screening.due));
         let mut probes = Vec::new();
         for path in due {
-            if !screening_bytes.has(f64::from(BYTES)) {
+            if !screening_bytes.has(f64::from(SCREENING_BYTES)) {
                 break;
             }
-            screening_bytes.take(f64::from(BYTES));
-            bytes.take(f64::from(BYTES));
+            screening_bytes.take(f64::from(SCREENING_BYTES));
+            bytes.take(f64::from(SCREENING_BYTES));
             path.screening.due = jittered(now, rates.bulk_interval_ms / PER_BULK_INTERVAL, rng);
             probes.push(path.send_screening(sent));
         }
@@ -126,19 +125,20 @@ impl Prober {
         }
         if !was_repeating {
             path.screening.is_repeating = true;
-            self.screening_bytes.take(f64::from(BYTES));
-            self.bytes.take(f64::from(BYTES));
+            self.screening_bytes.take(f64::from(SCREENING_BYTES));
+            self.bytes.take(f64::from(SCREENING_BYTES));
             let repeat = path.send_screening(&mut self.sent);
             return Verdict::Repeat { probe: repeat, at: measured.at.plus_ms(REPEAT_AFTER_MS) };
         }
-        // A scheduled bulk probe may just have emptied the budget. So this one may overdraw it, but not without limit.
         let bulk_bytes = self.rates.bulk_bytes_on(&path.spec);
-        if !self.bytes.has(-f64::from(bulk_bytes)) {
+        // The debt is limited, because many paths may raise an alarm at once.
+        if !self.screening_bytes.has(-f64::from(bulk_bytes)) {
             return Verdict::Withhold;
         }
-        // Two slow screening probes have confirmed the delay already, so this probe is not repeated.
-        let bulk = path.send(SampleKind::Bulk, bulk_bytes, MAX_DEADLINE_MS, &mut self.sent, None, measured.at);
+        let bulk = path.send(SampleKind::Bulk, bulk_bytes, MAX_DEADLINE_MS, &mut self.sent, self.limits, measured.at);
         let Some(bulk) = bulk else { return Verdict::Withhold };
+        path.bandwidth.skip_next_repeat();
+        self.screening_bytes.take(f64::from(bulk_bytes));
         self.bytes.take(f64::from(bulk_bytes));
         Verdict::Repeat { probe: bulk, at: measured.at }
     }

@@ -56,6 +56,8 @@ fn a_gateways_blame_counts_until_it_is_withdrawn_unless_a_nic_is_faulty() {
         assert_eq!(report(&mut harness, chunk, true), Some(blame));
         assert_eq!(report(&mut harness, chunk, false), None);
     }
+    harness.report("d0", PathState::Quarantined, 0.9, 0.1);
+    assert_eq!(report(&mut harness, 5, true), None, "the probes have found something worse");
     report_fault(&mut harness, "d0", None);
     assert_eq!(report(&mut harness, 5, true), Some(Blame::Destination));
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::Observed;
-use crate::base::model::{Blame, NodeName, ObservedPath, PathHealth, PathId};
+use crate::base::model::{Blame, NodeName, ObservedPath, PathHealth, PathId, PathState};
 
 /// In this chunk a source reports to itself the worst KV rail to each host, as a limit on all of that host's paths.
 /// Engines choose their own rails, so a good one is no way around a bad one.
@@ -19,7 +19,8 @@ pub(super) struct Limits {
     own: BTreeMap<PathId, (Option<Blame>, PathHealth)>,
     /// These count in decisions only, so that operators still see which rail is bad.
     of_other_rails: BTreeMap<PathId, PathHealth>,
-    blamed_by_gateways: BTreeMap<PathId, Blame>,
+    /// Each blame comes with the state that the gateway has found.
+    blamed_by_gateways: BTreeMap<PathId, (Blame, PathState)>,
 }
 
 /// The blame that a chunk stands for, if it is one of [`BLAME_CHUNKS`].
@@ -61,7 +62,7 @@ impl Limits {
                     continue;
                 }
                 if let Some(blame) = blame_of_chunk(own, observer, *chunk) {
-                    faults.blamed_by_gateways.insert(report.path.clone(), blame);
+                    faults.blamed_by_gateways.insert(report.path.clone(), (blame, report.health.state));
                     continue;
                 }
                 let end = faulty_end(own, observer, report);
@@ -76,8 +77,12 @@ impl Limits {
         faults
     }
 
-    pub(super) fn blame(&self, path: &PathId) -> Option<Blame> {
-        self.faulty_end_of(path).or_else(|| self.blamed_by_gateways.get(path).copied())
+    /// A gateway's blame counts only if its finding accounts for `state`, because probes may have found a worse fault.
+    pub(super) fn blame(&self, path: &PathId, state: PathState) -> Option<Blame> {
+        self.faulty_end_of(path).or_else(|| {
+            let (blame, found) = self.blamed_by_gateways.get(path)?;
+            if state.is_degraded() && state.severity() <= found.severity() { Some(*blame) } else { None }
+        })
     }
 
     fn faulty_end_of(&self, path: &PathId) -> Option<Blame> {

@@ -12,6 +12,7 @@ use super::wire::{MAX_MESSAGE, PART_HEAD, Reply, Request};
 use super::{SMALL_PROBE_BYTES, Shared};
 use crate::base::codec;
 use crate::base::model::{Extent, LeaseId, NodeName};
+use crate::cores::health::pace::SCREENING_BYTES;
 use crate::io::arena::{BadExtents, Run};
 use crate::io::net::frame::{read_frame, write_frame};
 use crate::io::net::{Connection, Endpoint, ReadError, RecvStream, SendStream};
@@ -65,7 +66,9 @@ async fn serve_stream(shared: &Shared, peer: &NodeName, mut out: SendStream, mut
             Some(Reply::refused(&format!("probe size: found {payload_bytes} bytes, allowed at most {MAX_PROBE_BYTES}")))
         }
         Request::Probe { payload_bytes, deadline_ms } => {
-            let bulk = (payload_bytes > SMALL_PROBE_BYTES).then(|| shared.load.track_bulk_probe(peer));
+            // Screening probes are brief and frequent. If they counted as load, they would excuse real delays.
+            let is_bulk = payload_bytes > SMALL_PROBE_BYTES && payload_bytes != SCREENING_BYTES;
+            let bulk = is_bulk.then(|| shared.load.track_bulk_probe(peer));
             match timeout(limit(deadline_ms), echo(&mut out, &mut incoming, payload_bytes)).await {
                 Ok(Ok(())) => {
                     count(&counters.probes);

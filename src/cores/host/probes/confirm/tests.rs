@@ -433,7 +433,7 @@ fn slow_or_lost_screening_probes_degrade_nothing_by_themselves() {
 }
 
 #[test]
-fn false_alarms_of_screening_stay_within_the_budget_of_bulk_probes() {
+fn false_alarms_of_screening_use_at_most_a_quarter_of_the_budget() {
     let mut bench = Bench::mesh();
     let began = bench.now;
     bench.bulk_bytes = 0;
@@ -444,6 +444,17 @@ fn false_alarms_of_screening_stay_within_the_budget_of_bulk_probes() {
     let seconds = bench.now.ms_since(began) / 1_000;
     let scheduled_bytes = seconds * (8 << 20) / 10;
     assert!(bench.bulk_bytes > 3 * scheduled_bytes / 2, "the false alarms must have caused bulk probes");
-    assert!(bench.bulk_bytes <= (seconds + 6) * (4 << 20), "{} bytes in {seconds} s", bench.bulk_bytes);
+    let allowed_bytes = scheduled_bytes * 5 / 4 + seconds * (1 << 20) + 3 * (8 << 20);
+    assert!(bench.bulk_bytes <= allowed_bytes, "{} bytes in {seconds} s", bench.bulk_bytes);
     assert_eq!(bench.alarms, []);
+}
+
+#[test]
+fn a_bulk_probe_that_screening_has_caused_is_excused_like_a_scheduled_one() {
+    for excused in [stalled(200.0, 100.0), behind_bulk(45.0)] {
+        let mut bench = Bench::mesh();
+        bench.screening = after(42.0);
+        bench.run(30, SampleKind::Bulk, |_| Some(excused));
+        assert_eq!(bench.alarms, []);
+    }
 }
