@@ -41,6 +41,10 @@ const EXPLORE_SHARE: f64 = 0.05;
 const EXPLORE_TERM_MS: u64 = 30_000;
 /// Minimum interval between recomputations of the active set, in milliseconds.
 const REVIEW_MS: u64 = 1_000;
+/// A host's first bulk probes are only [`EARLY_SPACING_MS`] apart on each path, if the budget allows it. Without this
+/// many earlier ones to compare it with, the probe of a collapsed path could be taken for usual.
+const EARLY_BULK_PROBES: u32 = 8;
+const EARLY_SPACING_MS: u64 = 1_000;
 
 /// Probe intervals, sizes and budgets.
 #[derive(Clone, Debug, PartialEq)]
@@ -127,6 +131,8 @@ pub struct Prober {
     limits: Option<Limits>,
     /// When the last bulk probe was answered.
     bulk_ended: Option<Mono>,
+    /// The early bulk probes that are yet to be sent.
+    early_bulk_probes: u32,
 }
 
 #[derive(Debug)]
@@ -167,6 +173,7 @@ impl Prober {
             canaries: Vec::new(),
             limits: None,
             bulk_ended: None,
+            early_bulk_probes: 0,
             rates,
         }
     }
@@ -259,13 +266,18 @@ impl Prober {
             found.extend(sent);
         }
         due.sort_by_key(|path| (!path.in_use, path.bulk_due));
-        for path in due.iter_mut().filter(|path| path.bulk_due <= now && self.rates.is_proven(path)) {
+        for path in due.iter_mut().filter(|path| self.rates.is_proven(path)) {
+            let is_early = self.early_bulk_probes > 0 && now.ms_since(path.bulk_sent) >= EARLY_SPACING_MS;
+            if path.bulk_due > now && !is_early {
+                continue;
+            }
             let bytes = self.rates.bulk_bytes_on(&path.spec);
             if bytes == 0 || !self.bytes.has(f64::from(bytes)) {
                 break;
             }
             path.bulk_due = jittered(now, self.rates.bulk_interval_ms, &mut self.rng);
             let sent = path.send(SampleKind::Bulk, bytes, MAX_DEADLINE_MS, &mut self.sent, self.limits, now);
+            self.early_bulk_probes = self.early_bulk_probes.saturating_sub(1);
             self.bytes.take(f64::from(bytes) * sent.iter().len() as f64);
             found.extend(sent);
         }
@@ -319,7 +331,6 @@ impl Prober {
             self.term_began = self.term_began.plus_ms(EXPLORE_TERM_MS);
         }
         let chosen = self.active_set();
-        let mut is_first = !self.paths.values().any(|path| path.active);
         for (path, tracked) in &mut self.paths {
             let active = chosen.contains(path);
             if active && !tracked.active {
@@ -327,10 +338,6 @@ impl Prober {
                 tracked.responses = 0;
                 tracked.due = random_time_within(now, self.rates.interval_ms, &mut self.rng);
                 tracked.bulk_due = random_time_within(now, self.rates.bulk_interval_ms, &mut self.rng);
-                // No bulk probe can be judged until there is one to compare it with.
-                if std::mem::take(&mut is_first) {
-                    tracked.bulk_due = now;
-                }
             }
             tracked.active = active;
         }

@@ -1,7 +1,7 @@
 //! Handles a finished probe: reports a sample, or sends another probe to [confirm](super::confirm) it.
 
 use super::confirm::{Interference, Limits, Reading, Step, wire_ms};
-use super::{Probe, Probed, Prober};
+use super::{EARLY_BULK_PROBES, Probe, Probed, Prober};
 use crate::base::core::Mono;
 use crate::base::model::BackendKind;
 use crate::cores::health::live::{MIN_BULK_WIRE_MS, is_far_slower};
@@ -38,8 +38,13 @@ impl Probe {
 
 impl Prober {
     /// Makes [`conclude`](Self::conclude) confirm any probe that is slow enough to degrade a path under `settings`.
+    /// Under the mesh profile, this also starts the screening and the early bulk probes.
     pub(crate) fn confirm_for(&mut self, settings: &health::Settings) {
-        self.limits = Limits::of(settings);
+        let limits = Limits::of(settings);
+        if self.limits.is_none() && limits.is_some() {
+            self.early_bulk_probes = EARLY_BULK_PROBES;
+        }
+        self.limits = limits;
     }
 
     /// As [`ended`](Self::ended), but a slow answer is confirmed first. `remote` is what the responder reported.

@@ -52,6 +52,14 @@ struct Bench {
 impl Bench {
     /// A path that has been healthy for a minute. Over `quic` bulk probes measure bandwidth, over `verbs` latency.
     fn warm(backend: &str, profile: Profile, budget_per_s: u32) -> Self {
+        let mut bench = Self::cold(backend, profile, budget_per_s);
+        bench.run(60, SampleKind::Probe, |_| None);
+        assert_eq!(bench.alarms, []);
+        (bench.probes, bench.samples) = (0, 0);
+        bench
+    }
+
+    fn cold(backend: &str, profile: Profile, budget_per_s: u32) -> Self {
         let rates = Rates {
             interval_ms: 1_000,
             payload_bytes: 4096,
@@ -74,7 +82,7 @@ impl Bench {
         }
         let hints = Hints::default();
         let bulk_ms = if backend == "quic" { 20.0 } else { 0.8 };
-        let mut bench = Self {
+        Self {
             prober,
             health,
             path,
@@ -86,11 +94,7 @@ impl Bench {
             bulk_ms,
             screening: after(1.0),
             bulk_bytes: 0,
-        };
-        bench.run(60, SampleKind::Probe, |_| None);
-        assert_eq!(bench.alarms, []);
-        (bench.probes, bench.samples) = (0, 0);
-        bench
+        }
     }
 
     fn mesh() -> Self {
@@ -457,4 +461,13 @@ fn a_bulk_probe_that_screening_has_caused_is_excused_like_a_scheduled_one() {
         bench.run(30, SampleKind::Bulk, |_| Some(excused));
         assert_eq!(bench.alarms, []);
     }
+}
+
+#[test]
+fn a_collapse_soon_after_the_start_is_found_although_the_first_bulk_probe_was_discarded() {
+    let mut bench = Bench::cold("quic", Profile::Mesh, 200);
+    bench.run(6, SampleKind::Bulk, |number| (number == 0).then_some(Answer { late_ms: 57.0, ..after(85.0) }));
+    bench.screening = after(42.0);
+    bench.run(10, SampleKind::Bulk, |_| Some(after(1_340.0)));
+    assert_eq!(bench.alarms.len(), 1);
 }
