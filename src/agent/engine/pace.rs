@@ -3,6 +3,9 @@
 //! Engines render their metrics in the process that streams tokens, which takes from milliseconds to a quarter of a
 //! second. That cost shows as the time by which the quickest recent poll exceeds the quickest health check: the quickest
 //! did not wait for other work, and the difference leaves out the network.
+//!
+//! When KV fetches begin to fail, the polls get a larger share for a while. Gateways need several polls to find the
+//! faulty sender, and they cannot ask an agent or another gateway for them.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -17,6 +20,11 @@ const FURTHER_SHARE: f64 = 0.009;
 /// The router forgets a report after five seconds.
 const MAX_INTERVAL: Duration = Duration::from_millis(4_500);
 const MAX_SAMPLES: usize = 16;
+/// After a failed fetch, polls may take this many times their share, for this long.
+const URGENCY: f64 = 8.0;
+const URGENT_FOR: Duration = Duration::from_secs(15);
+/// Only a failure after this long without any is news. The tests of a known fault keep failing.
+const NEW_FAILURE_AFTER: Duration = Duration::from_secs(30);
 
 /// The newest durations of one kind of request.
 #[derive(Default)]
@@ -37,11 +45,22 @@ pub(super) struct Pace {
     polls: Durations,
     checks: Durations,
     due_at: Instant,
+    /// The engine's count of failed fetches at the last poll, and the last time that it rose.
+    failed_fetches: Option<u64>,
+    failed_at: Option<Instant>,
+    urgent_until: Option<Instant>,
 }
 
 impl Default for Pace {
     fn default() -> Self {
-        Self { polls: Durations::default(), checks: Durations::default(), due_at: Instant::now() }
+        Self {
+            polls: Durations::default(),
+            checks: Durations::default(),
+            due_at: Instant::now(),
+            failed_fetches: None,
+            failed_at: None,
+            urgent_until: None,
+        }
     }
 }
 
@@ -49,6 +68,17 @@ impl Pace {
     /// The time of the next poll.
     pub(super) fn due_at(&self) -> Instant {
         self.due_at
+    }
+
+    /// Records the engine's count of failed fetches. Call it before [`record_poll`](Self::record_poll).
+    pub(super) fn record_failed_fetches(&mut self, now: Instant, count: u64) {
+        let has_risen = self.failed_fetches.replace(count).is_some_and(|before| count > before);
+        if !has_risen {
+            return;
+        }
+        if self.failed_at.replace(now).is_none_or(|before| now - before >= NEW_FAILURE_AFTER) {
+            self.urgent_until = Some(now + URGENT_FOR);
+        }
     }
 
     /// Records a poll for which the engine rendered the metrics of this many ranks. Nothing is known to be costly about
@@ -59,7 +89,8 @@ impl Pace {
         // The first polls also open connections, and have the engine import its modules.
         let is_settled = self.polls.0.len() >= MAX_SAMPLES / 4;
         let cost = self.polls.shortest().saturating_sub(self.checks.shortest()) * u32::from(is_settled);
-        let interval = cost.div_f64(FIRST_SHARE + FURTHER_SHARE * further as f64);
+        let urgency = if self.urgent_until.is_some_and(|until| began < until) { URGENCY } else { 1.0 };
+        let interval = cost.div_f64(urgency * (FIRST_SHARE + FURTHER_SHARE * further as f64));
         self.due_at = began + interval.clamp(POLL_INTERVAL, MAX_INTERVAL);
     }
 
@@ -87,6 +118,26 @@ mod tests {
         assert_eq!(interval(&[11; 4], 1, 1), 1_000);
         assert_eq!(interval(&[220; 4], 1, 8), 3_000);
         assert_eq!(interval(&[1_000; 4], 1, 1), 4_500);
+    }
+
+    #[test]
+    fn new_failures_of_fetches_hasten_the_polls_but_lasting_ones_do_not() {
+        let mut pace = Pace::default();
+        let start = Instant::now();
+        let mut interval_ms = |second: u64, failed_fetches: u64| {
+            let began = start + Duration::from_secs(second);
+            pace.record_failed_fetches(began, failed_fetches);
+            pace.record_poll(began, began + Duration::from_millis(40), 1);
+            (pace.due_at() - began + Duration::from_micros(500)).as_millis()
+        };
+        for second in 0..4 {
+            interval_ms(second, 7);
+        }
+        assert_eq!(interval_ms(4, 7), 4_000, "failures before the first poll are no news");
+        assert_eq!([interval_ms(10, 8), interval_ms(24, 20)], [500, 500]);
+        assert_eq!([interval_ms(25, 21), interval_ms(50, 22)], [4_000, 4_000]);
+        assert_eq!(interval_ms(60, 0), 4_000, "the engine has restarted");
+        assert_eq!(interval_ms(80, 1), 500);
     }
 
     #[test]

@@ -134,6 +134,10 @@ impl Poller {
         let mut poll = self.fetch(spec, credentials, clock().mono).await;
         // An engine also renders metrics that arrive too late to be read.
         let has_late_metrics = poll.health == Health::Well && began.elapsed() >= TIMEOUT;
+        let counts = poll.ranks.iter().filter_map(|(_, metrics)| Some(metrics.transfer_failures?.failed));
+        if let Some(failed_fetches) = counts.reduce(u64::saturating_add) {
+            self.pace.record_failed_fetches(began, failed_fetches);
+        }
         self.pace.record_poll(began, Instant::now(), poll.ranks.len().max(has_late_metrics.into()));
         let is_balancer = self.processes.is_balancer();
         if is_balancer {
