@@ -73,9 +73,10 @@ impl Folder {
 
     /// As [`hold`](Self::hold), but shares this lock if `dir` is the same directory.
     pub(crate) fn hold_also(&self, key: &'static str, dir: &Path) -> Result<Self, FolderError> {
-        match self.is_locked_in(dir) {
-            true => Ok(Self { key, dir: dir.to_owned(), node: self.node.clone(), lock: Arc::clone(&self.lock) }),
-            false => Self::hold(key, dir, &self.node),
+        if self.is_locked_in(dir) {
+            Ok(Self { key, dir: dir.to_owned(), node: self.node.clone(), lock: Arc::clone(&self.lock) })
+        } else {
+            Self::hold(key, dir, &self.node)
         }
     }
 

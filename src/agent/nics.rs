@@ -47,9 +47,10 @@ pub(super) async fn watch(parts: Arc<Parts>, executor: Arc<Executor>, current: w
         let lacks_counters = |nic: &&Nic| nic.rdma_layer.is_some() && nic.is_up && nic.retransmissions_per_s.is_none();
         if !has_warned && let Some(nic) = now.iter().find(lacks_counters) {
             has_warned = true;
-            let cause = match shows_counters(&config.nics.sysfs, &nic.name) {
-                true => "its driver has no such counter that Seam knows",
-                false => "its counters are hidden; in a pod, mount the host's /sys and set nics.sysfs to it",
+            let cause = if shows_counters(&config.nics.sysfs, &nic.name) {
+                "its driver has no such counter that Seam knows"
+            } else {
+                "its counters are hidden; in a pod, mount the host's /sys and set nics.sysfs to it"
             };
             tracing::warn!(nic = nic.name, "the retransmissions of this RDMA port are not measured: {cause}");
         }

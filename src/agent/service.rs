@@ -142,9 +142,10 @@ impl Service {
             None => inner.generate_id()?,
         };
         let make_input = move |key| {
-            let input = match in_any_case {
-                true => policy::Input::Serve { key, request_id, request, traceparent },
-                false => policy::Input::Route { key, request_id, request, traceparent },
+            let input = if in_any_case {
+                policy::Input::Serve { key, request_id, request, traceparent }
+            } else {
+                policy::Input::Route { key, request_id, request, traceparent }
             };
             CostedInput { input, costs }
         };

@@ -320,8 +320,10 @@ impl Port {
         let problem = self.problem(now.mono, &nic, reading).or_else(|| loss(&|kind| per_s(kind).unwrap_or(0.0)));
         self.settle(now.wall_ms, problem);
         if let Some((problem, since_ms)) = self.fault.clone() {
-            (nic.fault, nic.since_ms) = (Some(problem.text), Some(since_ms));
-            (nic.bandwidth_ratio, nic.may_be_remote) = (problem.bandwidth_ratio, problem.may_be_remote);
+            nic.fault = Some(problem.text);
+            nic.since_ms = Some(since_ms);
+            nic.bandwidth_ratio = problem.bandwidth_ratio;
+            nic.may_be_remote = problem.may_be_remote;
         }
         nic
     }
@@ -361,14 +363,16 @@ impl Port {
 
     fn settle(&mut self, wall_ms: u64, problem: Option<Problem>) {
         let Some(problem) = problem else {
-            (self.bad, self.good) = (0, self.good.saturating_add(1));
+            self.bad = 0;
+            self.good = self.good.saturating_add(1);
             self.fault.take_if(|_| self.good >= READINGS_TO_CLEAR);
             return;
         };
         if self.bad == 0 {
             self.bad_since_ms = wall_ms;
         }
-        (self.bad, self.good) = (self.bad.saturating_add(1), 0);
+        self.bad = self.bad.saturating_add(1);
+        self.good = 0;
         match &mut self.fault {
             Some((known, _)) => *known = problem,
             None => self.fault = (self.bad >= READINGS_TO_REPORT).then_some((problem, self.bad_since_ms)),

@@ -136,7 +136,8 @@ impl CopyPrompt {
             let padding = padding_tokens.min((context_tokens / 2).saturating_sub(kind.max_tokens())) / FILLER_TOKENS;
             let early = if kind == PromptKind::Long { padding as usize } else { 0 };
             let late = padding as usize - early;
-            let (before, after) = (FILLER.repeat(early + before), FILLER.repeat(sentences - 1 - before + late));
+            let after = FILLER.repeat(sentences - 1 - before + late);
+            let before = FILLER.repeat(early + before);
             list = format!("{LIST}{first}\n\n{before}\n\n{list}{after}\n\n");
         }
         let expected = expected.iter().copied().take(OUTPUT_TOKENS).collect();

@@ -77,7 +77,8 @@ impl Features {
     pub(crate) const fn of(mut features: &[Feature]) -> Self {
         let mut bits = 0;
         while let [first, rest @ ..] = features {
-            (bits, features) = (bits | 1 << *first as u16, rest);
+            bits |= 1 << *first as u16;
+            features = rest;
         }
         Self(bits)
     }

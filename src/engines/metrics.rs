@@ -157,7 +157,8 @@ impl EngineMetrics {
             total.fetch_seconds.merge(&rank.fetch_seconds);
             if let Some(TransferFailures { failed, expired }) = rank.transfer_failures {
                 let all = total.transfer_failures.get_or_insert_default();
-                (all.failed, all.expired) = (all.failed.saturating_add(failed), all.expired.saturating_add(expired));
+                all.failed = all.failed.saturating_add(failed);
+                all.expired = all.expired.saturating_add(expired);
             }
             total.keeps_kv |= rank.keeps_kv;
         }

@@ -66,11 +66,10 @@ pub(crate) fn why_closed(entries: &[ForwardEntry], path: &str) -> Option<String>
         .iter()
         .map(ForwardEntry::path)
         .find(|entry| entry.strip_suffix('*').is_some_and(|prefix| path.starts_with(prefix)))?;
-    let reason = match is_plain(path) {
-        true => {
-            format!("`{}` marks a route that administers an engine; list its exact path", administrative_word(path)?)
-        }
-        false => "it is too long, or has an escape, a special character, or an empty or dot segment".to_owned(),
+    let reason = if is_plain(path) {
+        format!("`{}` marks a route that administers an engine; list its exact path", administrative_word(path)?)
+    } else {
+        "it is too long, or has an escape, a special character, or an empty or dot segment".to_owned()
     };
     Some(format!("{entry} in gateway.forward leaves it closed, because {reason}"))
 }

@@ -163,7 +163,8 @@ impl StatusTracker {
         if state != self.status.state {
             self.status.since_ms = now.wall_ms;
         }
-        (self.status.state, self.status.detail) = (state, detail);
+        self.status.state = state;
+        self.status.detail = detail;
         &self.status
     }
 
@@ -183,12 +184,17 @@ impl StatusTracker {
         self.status.steps_together = false;
         self.total_rates = RecentRates::default();
         let clear = |load: &mut Load| {
-            (load.running, load.waiting, load.token_time_ms, load.fetch_ms) = (0, 0, None, None);
+            load.running = 0;
+            load.waiting = 0;
+            load.token_time_ms = None;
+            load.fetch_ms = None;
             load.kv_tokens_free = load.kv_tokens;
         };
         clear(&mut self.status.load);
         for rank in &mut self.status.ranks {
-            (rank.is_generating, rank.queued, rank.fetching) = (false, None, None);
+            rank.is_generating = false;
+            rank.queued = None;
+            rank.fetching = None;
             clear(&mut rank.load);
         }
     }
@@ -246,10 +252,12 @@ impl StatusTracker {
     /// Divides the engine's session limit among its ranks. Each gets at least one, because 0 means no limit.
     fn share_limits(&mut self, max_sessions: u32, has_metrics: bool) {
         let count = self.status.ranks.len() as u32;
-        (self.status.load.max_sessions, self.status.load.is_read) = (max_sessions, has_metrics);
+        self.status.load.max_sessions = max_sessions;
+        self.status.load.is_read = has_metrics;
         for (index, rank) in (0..).zip(&mut self.status.ranks) {
             let share = max_sessions / count + u32::from(index < max_sessions % count);
-            (rank.load.max_sessions, rank.load.is_read) = (share.max(max_sessions.min(1)), has_metrics);
+            rank.load.max_sessions = share.max(max_sessions.min(1));
+            rank.load.is_read = has_metrics;
         }
     }
 

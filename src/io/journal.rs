@@ -109,9 +109,10 @@ impl Header {
 
     /// Whether the writer recorded outputs of this kind in full.
     pub(crate) fn says(&self, kind: &str) -> bool {
-        match self.says.is_empty() {
-            true => Said::FORMAT_1_KINDS.contains(&kind),
-            false => self.says.iter().any(|known| known == kind),
+        if self.says.is_empty() {
+            Said::FORMAT_1_KINDS.contains(&kind)
+        } else {
+            self.says.iter().any(|known| known == kind)
         }
     }
 }

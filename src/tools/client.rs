@@ -238,9 +238,10 @@ impl Client {
             Ok(problem) => ClientError::Refused { url, problem: Box::new(problem) },
             Err(_) => {
                 let text = String::from_utf8_lossy(&body);
-                let detail = match text.contains(r#""code":"unknown_url""#) {
-                    true => "from a gateway's port for clients; use its api.bind (port 7980 by default)".to_owned(),
-                    false => text.chars().take(200).collect(),
+                let detail = if text.contains(r#""code":"unknown_url""#) {
+                    "from a gateway's port for clients; use its api.bind (port 7980 by default)".to_owned()
+                } else {
+                    text.chars().take(200).collect()
                 };
                 ClientError::Unexpected { url, detail: format!("{status} {detail}") }
             }

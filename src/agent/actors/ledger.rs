@@ -50,9 +50,12 @@ impl LeaseServer for LedgerServer {
     fn call<'a>(&'a self, from: &'a NodeName, call: LeaseCall) -> BoxFuture<'a, LeaseCallReply> {
         Box::pin(async move {
             let is_lease_request = matches!(call, LeaseCall::Ask(_));
-            let refused = |refusal| match is_lease_request {
-                true => LeaseCallReply::Lease(LeaseReply::Refused { refusal, quote: None }),
-                false => LeaseCallReply::Changed(false),
+            let refused = |refusal| {
+                if is_lease_request {
+                    LeaseCallReply::Lease(LeaseReply::Refused { refusal, quote: None })
+                } else {
+                    LeaseCallReply::Changed(false)
+                }
             };
             let Some(ledger) = self.0.ledger.get() else { return refused(LeaseRefusal::NotDecode) };
             let from = from.clone();

@@ -58,7 +58,8 @@ impl LatenessLog {
                 "this host has high scheduling delay; path states are frozen unless a path stops responding \
                  (seam_node_frozen)"
             );
-            (self.warned_at, self.times) = (Some(now.mono), 0);
+            self.warned_at = Some(now.mono);
+            self.times = 0;
         }
     }
 }

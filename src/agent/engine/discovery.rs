@@ -122,7 +122,8 @@ impl Watcher<'_> {
         if *must_list {
             let mut pods = Pods::default();
             api.list(http, &selector, |page| pods.add_page(config, page)).await?;
-            (self.pods, *must_list) = (Some(pods), false);
+            self.pods = Some(pods);
+            *must_list = false;
             self.listed_at = Instant::now();
             self.silent_watches = 0;
             self.publish();

@@ -168,7 +168,8 @@ mod tests {
     }
 
     fn is_busy(timers: &DrainTimers, second: u64, status: &EngineStatus, is_draining: bool) -> bool {
-        let (name, now): (NodeName, _) = ("p0".parse().unwrap(), Mono(0).plus_ms(second * 1_000));
+        let name: NodeName = "p0".parse().unwrap();
+        let now = Mono(0).plus_ms(second * 1_000);
         let work = EngineWork::of_hosted(status, is_draining);
         timers.replace([(name.clone(), work)].into_iter(), now);
         timers.pending(&name, work, now, Duration::from_secs(30)) != Pending::default()

@@ -68,8 +68,10 @@ impl Fetcher {
 
     pub(super) async fn fetch(&mut self, spec: &EngineSpec, credentials: &Credentials, effort: Effort) -> Poll {
         let failed = |health| Poll { health, ranks: Vec::new(), models: None };
-        (self.is_reachable, self.is_unavailable) = (false, false);
-        (self.load_time, self.has_late_load) = (Duration::ZERO, false);
+        self.is_reachable = false;
+        self.is_unavailable = false;
+        self.load_time = Duration::ZERO;
+        self.has_late_load = false;
         let poll = self.try_fetch(spec, credentials, effort).await;
         self.pause.is_paused &= poll.is_ok();
         poll.unwrap_or_else(failed)
@@ -251,10 +253,9 @@ fn check_role(spec: &EngineSpec, mode: Mode) -> Result<(), Health> {
         return Ok(());
     }
     let started_as = if role == Role::Prefill { "prefill" } else { "decode" };
-    Err(Health::Broken(match spec.is_section {
-        true => format!("wrong role: the engine runs in {started_as} mode, which is not in node.roles"),
-        false => {
-            format!("wrong role: the engine runs in {started_as} mode, but its configured role is {}", spec.entry.role)
-        }
+    Err(Health::Broken(if spec.is_section {
+        format!("wrong role: the engine runs in {started_as} mode, which is not in node.roles")
+    } else {
+        format!("wrong role: the engine runs in {started_as} mode, but its configured role is {}", spec.entry.role)
     }))
 }

@@ -256,7 +256,8 @@ impl Poller {
             (Health::Late(_), Some((took, patient))) => (self.usual_delay, poll) = (took, patient),
             (Health::Late(_), None) => {}
             (Health::Well, patient) => {
-                (self.has_settings, self.usual_delay) = (self.has_settings || is_full, Duration::ZERO);
+                self.has_settings = self.has_settings || is_full;
+                self.usual_delay = Duration::ZERO;
                 if lacks_load && let Some((_, patient)) = patient {
                     poll.ranks = patient.ranks;
                 }
@@ -300,7 +301,8 @@ impl Poller {
                 }
                 let pool = self.fetcher.pool.clone();
                 let pause = self.fetcher.pause;
-                (self.fetcher, self.has_settings) = (Fetcher { pool, pause, ..fetcher }, true);
+                self.fetcher = Fetcher { pool, pause, ..fetcher };
+                self.has_settings = true;
                 return Some((began.elapsed(), poll));
             }
             // If the problem persists, the next poll reports it.

@@ -53,7 +53,8 @@ impl Key {
         let is_local = address.ips.iter().any(|ip| ip.is_loopback() || ip.is_unspecified());
         // The files may be at other paths.
         let mut entry = spec.entry.clone();
-        (entry.token_file, entry.ca) = (None, None);
+        entry.token_file = None;
+        entry.ca = None;
         let all = (entry, spec.max_sessions, &address.ips, is_local.then(|| &*LOOPBACK), credentials);
         let hash = blake3::hash(&serde_json::to_vec(&all).unwrap_or_default());
         Self(hash.as_bytes().first_chunk().copied().map_or(0, u64::from_le_bytes))

@@ -324,7 +324,8 @@ impl Accounting {
             record.faults = faults;
         }
         if record.way != Some(ServingMode::Split) && !self.is_continuation {
-            (record.way, record.why) = ((!attempts.is_empty()).then_some(mode).or(record.way), not_split);
+            record.way = (!attempts.is_empty()).then_some(mode).or(record.way);
+            record.why = not_split;
         }
         if !self.is_subordinate() {
             // A copy that has lost ends before its original.
@@ -348,7 +349,8 @@ impl Accounting {
         }
         let elapsed = self.arrived.elapsed();
         let mut record = self.record();
-        (record.status, record.first_byte_ms) = (status.as_u16(), Some(millis(elapsed)));
+        record.status = status.as_u16();
+        record.first_byte_ms = Some(millis(elapsed));
         self.complete_stages(&mut record.stage_ms, elapsed);
         let metrics = &self.gateway.cores.metrics;
         metrics.gateway_answered(&record.workload, record.status, record.way, record.why);
@@ -384,7 +386,8 @@ impl Accounting {
         if record.status >= 400 && self.has_keep_alives.as_ref().is_some_and(|has| has.load(Ordering::Relaxed)) {
             ended.push_str(" (the client got status 200 with keep-alives, then an error event)");
         }
-        (record.total_ms, record.ended) = (Some(millis(elapsed)), Some(ended));
+        record.total_ms = Some(millis(elapsed));
+        record.ended = Some(ended);
         self.count_ended(&mut record);
         if let Some(span) = self.span {
             traces::end(&self.gateway, span.ended(record.status >= 500 || ending.is_broken()), &record);

@@ -146,7 +146,8 @@ impl Choices {
                     self.defer(index, refusal)?;
                 }
                 ended @ (_, Event::End) => {
-                    (self.in_flight, self.may_begin) = (self.in_flight - 1, true);
+                    self.in_flight = self.in_flight - 1;
+                    self.may_begin = true;
                     return Ok(ended);
                 }
                 event => return Ok(event),

@@ -202,9 +202,10 @@ async fn add_prompt_logprobs(
     prefilled: &[u8],
     started: &mut Started,
 ) -> Result<(), Stopped> {
-    let start = match headers::is_stream(&started.parts.headers) {
-        true => started.first.take().and_then(|frame| frame.into_data().ok()).unwrap_or_default(),
-        false => call.read_rest(started).await.map_err(Stopped::Decode)?,
+    let start = if headers::is_stream(&started.parts.headers) {
+        started.first.take().and_then(|frame| frame.into_data().ok()).unwrap_or_default()
+    } else {
+        call.read_rest(started).await.map_err(Stopped::Decode)?
     };
     let merged = || {
         let (_, from, _) = first_document(prefilled)?;

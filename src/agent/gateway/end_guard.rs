@@ -111,7 +111,8 @@ impl EndGuard {
 
     /// Ends the doubt, and returns the response's end as the engine has sent it.
     pub(super) fn release(&mut self) -> Vec<u8> {
-        (self.doubt, self.signs) = (None, None);
+        self.doubt = None;
+        self.signs = None;
         let unread = std::mem::take(&mut self.unread);
         self.push(&unread)
     }

@@ -35,9 +35,10 @@ pub(super) async fn get(
             Err(failure) => error = Some(failure),
         }
     }
-    Err(error.unwrap_or_else(|| match engines.is_empty() {
-        true => no_engine(),
-        false => {
+    Err(error.unwrap_or_else(|| {
+        if engines.is_empty() {
+            no_engine()
+        } else {
             GatewayError::new(StatusCode::NOT_FOUND, "unknown_url", format!("no engine has {}", names.join(" or ")))
         }
     }))

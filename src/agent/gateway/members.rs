@@ -179,7 +179,8 @@ impl Forwarder {
 
     async fn forward(&mut self, report: &EngineReport) {
         if self.resolved_at.elapsed() >= RESOLVE_INTERVAL {
-            (self.addresses, self.resolved_at) = (Vec::new(), Instant::now());
+            self.addresses = Vec::new();
+            self.resolved_at = Instant::now();
         }
         let mut known = std::mem::take(&mut self.addresses).into_iter();
         for EngineReport { name, status, credentials, .. } in report.engines() {
@@ -223,7 +224,9 @@ async fn subscribe(mut forwarder: Forwarder, console: Arc<Console>, own: NodeNam
                 let Some(message) = message else { break };
                 if let Ok(report) = serde_json::from_slice::<EngineReport>(&message) {
                     forwarder.forward(&report).await;
-                    (backoff, failures, has_engine) = (FIRST_BACKOFF, 0, true);
+                    backoff = FIRST_BACKOFF;
+                    failures = 0;
+                    has_engine = true;
                 }
             }
         }

@@ -297,8 +297,9 @@ impl Proxy {
 
     fn call<'a>(&'a self, attempt: Attempt<'a>, target: &'a Target) -> Call<'a> {
         let mut call = Call::new(&self.gateway, target, attempt.request, &self.caller, attempt.name);
-        (call.needs_new_connection, call.number, call.stall) =
-            (self.needs_new_connection, Some(self.id), attempt.stall);
+        call.needs_new_connection = self.needs_new_connection;
+        call.number = Some(self.id);
+        call.stall = attempt.stall;
         call
     }
 
@@ -426,7 +427,8 @@ impl Proxy {
         self.set_stage(self.accounting.is_streamed().then_some(StageKind::Decode));
         self.report_stages();
         self.record_trace(routed);
-        (self.kv, self.last_error) = (None, None);
+        self.kv = None;
+        self.last_error = None;
         self.body_memory.release();
     }
 
@@ -507,7 +509,9 @@ impl Proxy {
         if std::mem::replace(&mut self.is_over, true) {
             return;
         }
-        (self.placement, self.kv, self.lease) = (None, None, None);
+        self.placement = None;
+        self.kv = None;
+        self.lease = None;
         self.set_phase(None);
         self.set_stage(None);
         self.report_stages();

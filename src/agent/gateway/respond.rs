@@ -33,7 +33,8 @@ pub(super) async fn serve(
     let plan = gateway.resumes(&request.demand).then(|| request.resume_plan());
     let (passes_aborts, holds_calls) = gateway.option(|it| (it.passes_aborts(), it.hold_tool_calls));
     request.needs_token_ids = matches!(plan, Some(Ok(_)));
-    (request.needs_usage, request.needs_abort_signs) = (plan.is_some(), !passes_aborts);
+    request.needs_usage = plan.is_some();
+    request.needs_abort_signs = !passes_aborts;
     let handshake = caller.handshake().cloned();
     let (mut proxy, Started { mut parts, first, rest, extras, socket }) =
         match Proxy::serve(gateway, caller, request, accounting, body_memory).await {

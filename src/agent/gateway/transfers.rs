@@ -102,7 +102,8 @@ fn prompt(tokens: u64) -> String {
 
 /// Runs until the gateway is dropped. An agent forgets a report that is not repeated.
 pub(super) async fn report(gateway: Weak<Gateway>) {
-    let (mut reported, mut repeated_at) = (BTreeMap::<NodeName, Vec<GrayPair>>::new(), Instant::now());
+    let mut reported = BTreeMap::<NodeName, Vec<GrayPair>>::new();
+    let mut repeated_at = Instant::now();
     loop {
         sleep(REPORT_INTERVAL).await;
         let Some(gateway) = gateway.upgrade() else { return };

@@ -82,10 +82,7 @@ pub(super) fn list(gateway: &Gateway) -> Response {
             let fields = whole.as_object().into_iter().flatten().map(|(name, value)| (name.as_str(), value.clone()));
             Value::from_iter(fields.chain(own))
         };
-        match lists_ranks {
-            true => workers.extend(engine.ranks.iter().enumerate().map(of_rank)),
-            false => workers.push(whole),
-        }
+        if lists_ranks { workers.extend(engine.ranks.iter().enumerate().map(of_rank)) } else { workers.push(whole) }
     }
     let count =
         |role| workers.iter().filter(|it| it["worker_type"] == worker_type(role) && it["is_healthy"] == true).count();

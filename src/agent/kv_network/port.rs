@@ -111,9 +111,8 @@ fn listen(egress: &Egress, udp_port: u16) -> io::Result<Responder> {
 async fn respond(socket: UdpSocket, responder: Arc<Responder>) {
     while socket.readable().await.is_ok() {
         tokio::time::sleep(BATCH_DELAY).await;
-        _ = socket.try_io(Interest::READABLE, || match responder.acknowledge() {
-            true => Err(ErrorKind::WouldBlock.into()),
-            false => Ok(()),
+        _ = socket.try_io(Interest::READABLE, || {
+            if responder.acknowledge() { Err(ErrorKind::WouldBlock.into()) } else { Ok(()) }
         });
     }
 }

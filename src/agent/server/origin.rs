@@ -24,14 +24,14 @@ pub(in crate::agent) fn refuse_foreign_pages(headers: &HeaderMap, has_token: boo
             origin.is_none_or(|origin| origin.split_once("://").is_some_and(|(_, at)| at.eq_ignore_ascii_case(host)))
         }
     };
-    match is_own {
-        false => Err("cross-origin browser requests are refused"),
-        // DNS rebinding: the owner of any name can point it at this machine.
-        true if !has_token && !is_loopback(host) => {
-            Err("without api.token_file a browser must call this agent by localhost, 127.0.0.1 or [::1]")
-        }
-        true => Ok(()),
+    if !is_own {
+        return Err("cross-origin browser requests are refused");
     }
+    // DNS rebinding: the owner of any name can point it at this machine.
+    if !has_token && !is_loopback(host) {
+        return Err("without api.token_file a browser must call this agent by localhost, 127.0.0.1 or [::1]");
+    }
+    Ok(())
 }
 
 fn is_loopback(host: &str) -> bool {

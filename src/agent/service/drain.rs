@@ -21,10 +21,12 @@ impl Service {
         }
         let mut changed = cores.drain.set_operator(on, |input| cores.send_to_own_ledger(input));
         if changed {
-            let text = match on {
-                true => format!("{node} is drained"),
-                false if cores.drain.is_operator_drained() => format!("{node} is now drained only by an order"),
-                false => format!("{node} is not drained"),
+            let text = if on {
+                format!("{node} is drained")
+            } else if cores.drain.is_operator_drained() {
+                format!("{node} is now drained only by an order")
+            } else {
+                format!("{node} is not drained")
             };
             parts.console.history.record(node, Kind::Order, text);
             parts.console.given.send_replace(Some(Instant::now()));

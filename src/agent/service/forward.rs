@@ -79,9 +79,10 @@ impl ServiceInner {
         let Some(holder) = holder.map_err(|full| overloaded("ledger", full))?.flatten() else {
             return cannot("it is not known here, or is no longer waiting for its transfer");
         };
-        match self.call_holder(holder.clone(), rpc).await? {
-            true => Ok(()),
-            false => cannot(&format!("its holder, {holder}, no longer needs it")),
+        if self.call_holder(holder.clone(), rpc).await? {
+            Ok(())
+        } else {
+            cannot(&format!("its holder, {holder}, no longer needs it"))
         }
     }
 

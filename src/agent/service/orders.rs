@@ -88,13 +88,16 @@ impl Service {
             .map(|(host, result)| (host, matches!(result, RpcResult::Response(Ack { changed: 1.. }))));
         let mut confirmed: BTreeMap<_, _> = responses.chain([(inner.node.clone(), is_applied)]).collect();
         if let Some(host) = &order.host {
-            let is_applied = match is_direct {
-                true if order.to.is_some() => is_applied,
-                true => inner.await_draining(host, order.action == Action::Drain).await,
-                false if cores.router.read(|fleet, _| fleet.agent_of_direct(host).is_some_and(|it| it != host)) => {
+            let is_applied = if is_direct {
+                if order.to.is_some() {
                     is_applied
+                } else {
+                    inner.await_draining(host, order.action == Action::Drain).await
                 }
-                false => confirmed.get(host) == Some(&true),
+            } else if cores.router.read(|fleet, _| fleet.agent_of_direct(host).is_some_and(|it| it != host)) {
+                is_applied
+            } else {
+                confirmed.get(host) == Some(&true)
             };
             // Each gateway applies an order about direct engines itself.
             let gateways = cores.hosts(|record| is_direct && record.has_role(Role::Router));

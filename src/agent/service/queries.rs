@@ -76,7 +76,8 @@ impl Service {
             member.engine = engines.get(&member.node).cloned();
             member.kv_bytes_free = member.kv_bytes_free.and_then(known_kv_bytes);
             if member.engine.as_ref().is_some_and(|engine| engine.state == State::Dead.as_str()) {
-                (member.sessions, member.kv_bytes_free) = (None, None);
+                member.sessions = None;
+                member.kv_bytes_free = None;
             }
         }
         Ok(members)

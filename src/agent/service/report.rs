@@ -91,14 +91,18 @@ impl Service {
                 .read(|core, now| (core.quote(), core.kv_used(), core.is_recovering(), core.engine_silent_ms(now)));
             let read = read.await.map_err(|full| overloaded("ledger", full))?;
             let (quote, kv_used, recovering, silent_ms) = read.ok_or(ServiceError::ShuttingDown)?;
-            (report.sessions, report.kv_used) = (Some((quote.active_sessions, quote.max_sessions)), kv_used);
-            (report.token_time_ms, report.recovering) = (quote.token_time_ms, recovering);
+            report.sessions = Some((quote.active_sessions, quote.max_sessions));
+            report.kv_used = kv_used;
+            report.token_time_ms = quote.token_time_ms;
+            report.recovering = recovering;
             report.silent_since_ms = silent_ms.map(|ms| now_ms.saturating_sub(ms));
         }
         if let Some(status) = inner.parts.hosted.get().map(|hosted| hosted.summary()) {
             let load = &status.load;
-            (report.engine, report.engine_since_ms) = (Some(EngineLine::from(&status)), history.engine_since_ms());
-            (report.waiting, report.token_time_ms) = (load.is_read.then_some(load.waiting), load.token_time_ms);
+            report.engine = Some(EngineLine::from(&status));
+            report.engine_since_ms = history.engine_since_ms();
+            report.waiting = load.is_read.then_some(load.waiting);
+            report.token_time_ms = load.token_time_ms;
             report.kv_used =
                 (load.is_read && load.kv_tokens > 0).then(|| 1.0 - load.kv_tokens_free as f64 / load.kv_tokens as f64);
             if status.state == State::Up && !status.detail.is_empty() {

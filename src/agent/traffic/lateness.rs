@@ -80,7 +80,8 @@ impl Lateness {
     pub(crate) fn take_ratio(&self) -> f64 {
         let mut seen = self.seen();
         let ratio = if seen.beats == 0 { 0.0 } else { seen.late_beats as f64 / seen.beats as f64 };
-        (seen.beats, seen.late_beats) = (0, 0);
+        seen.beats = 0;
+        seen.late_beats = 0;
         ratio
     }
 

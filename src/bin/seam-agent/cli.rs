@@ -164,7 +164,9 @@ impl Cli {
 
     fn source(&self, matches: &ArgMatches, engines: &[engines::Engine]) -> Result<ConfigSource, clap::Error> {
         let mut source = ConfigSource::default();
-        (source.file, source.host, source.port) = (self.config.clone(), self.host, self.port);
+        source.file = self.config.clone();
+        source.host = self.host;
+        source.port = self.port;
         for engine in engines {
             source.add_engine(&engine.url, engine.role, None, engine.bootstrap_port);
         }

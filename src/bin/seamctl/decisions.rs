@@ -242,9 +242,10 @@ impl Explain {
             Some(request) => crate::check::warning(&client, &request.request_id).await,
             None => String::new(),
         };
-        let (text, next) = match self.verbose {
-            true => (format!("{answer}\n{details}"), "seamctl engines, seamctl paths"),
-            false => (answer, "--verbose shows every attempt and candidate; seamctl status shows the present faults"),
+        let (text, next) = if self.verbose {
+            (format!("{answer}\n{details}"), "seamctl engines, seamctl paths")
+        } else {
+            (answer, "--verbose shows every attempt and candidate; seamctl status shows the present faults")
         };
         print(&format!("{}{warning}Next: {next}\n", printable(&text)))
     }

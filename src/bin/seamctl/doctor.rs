@@ -57,13 +57,12 @@ fn text(findings: &[Finding], configured: bool) -> String {
             text.push_str(&paragraph(&format!("{}: {remedy}", finding.what), 0));
         }
     }
-    text.push_str(match configured {
-        true => "\nNext: seam-agent --config FILE --check, then start it. For a running agent: seamctl status\n",
-        false => {
-            "\nThis has checked no engine and no gateway. For engines: seamctl check --worker-urls URL\n\
+    text.push_str(if configured {
+        "\nNext: seam-agent --config FILE --check, then start it. For a running agent: seamctl status\n"
+    } else {
+        "\nThis has checked no engine and no gateway. For engines: seamctl check --worker-urls URL\n\
                   Next: seamctl doctor --config FILE checks this host against a configuration.\n\
                   For a running agent: seamctl status\n"
-        }
     });
     text
 }

@@ -94,9 +94,10 @@ impl Load {
             print(&tally.to_text())?;
         }
         ended?;
-        match tally.any_got_decision() {
-            true => Ok(()),
-            false => Err(Failure::failed(anyhow::anyhow!("no request got a response; see the errors in the summary"))),
+        if tally.any_got_decision() {
+            Ok(())
+        } else {
+            Err(Failure::failed(anyhow::anyhow!("no request got a response; see the errors in the summary")))
         }
     }
 }

@@ -55,9 +55,10 @@ impl OrderFlags {
 /// Sends the order and prints its effect. Fails if an affected host did not confirm it.
 async fn send_order(flags: &QueryFlags, request: &OrderRequest) -> Result<(), Failure> {
     let outcome: OrderOutcome = with_timeout(flags.agent.client()?.post("/v1/orders", request)).await?;
-    match flags.json {
-        true => print_json(&outcome)?,
-        false => print_order(&outcome)?,
+    if flags.json {
+        print_json(&outcome)?
+    } else {
+        print_order(&outcome)?
     }
     check_confirmed(&outcome.ordered)
 }
@@ -268,9 +269,10 @@ async fn evacuate(client: &Client, host: Option<&NodeName>, is_json: bool) -> Re
     // The result is wrapped so that `with_timeout` leaves its errors to this function.
     let call = async { Ok::<_, ClientError>(client.post::<Evacuation>("/v1/evacuations", &body).await) };
     let evacuation = with_timeout(call).await?.map_err(|error| {
-        let cause = match is_unknown_route(&error) {
-            true => anyhow::anyhow!("this agent is too old for it; name the host, and pass a newer one with --agent"),
-            false => anyhow::Error::from(error),
+        let cause = if is_unknown_route(&error) {
+            anyhow::anyhow!("this agent is too old for it; name the host, and pass a newer one with --agent")
+        } else {
+            anyhow::Error::from(error)
         };
         Failure::failed(cause.context("the drain is in effect, but --now failed"))
     })?;
@@ -363,9 +365,10 @@ impl Undrain {
             if let Ok(before) = before {
                 warn_of_faults(&before, &before.mesh.by);
             }
-            return match self.flags.json {
-                true => print_json(&done),
-                false => print(&format!("{}\nNext: seamctl status\n", done.detail)),
+            return if self.flags.json {
+                print_json(&done)
+            } else {
+                print(&format!("{}\nNext: seamctl status\n", done.detail))
             };
         };
         let host = host.resolve(&client).await?;

@@ -11,10 +11,7 @@ pub(crate) fn quote(path: &Path) -> String {
     // Keep a leading dash from being read as an option or as standard input.
     let text = if text.starts_with('-') { format!("./{text}") } else { text };
     let plain = |letter: char| letter.is_alphanumeric() || "_-./,:=@%+".contains(letter);
-    match !text.is_empty() && text.chars().all(plain) {
-        true => text,
-        false => format!("'{}'", text.replace('\'', r"'\''")),
-    }
+    if !text.is_empty() && text.chars().all(plain) { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 
 /// Formats the `given` journal paths, which contain `segments`, as shell arguments.

@@ -66,9 +66,10 @@ async fn show(flags: QueryFlags) -> Result<(), Failure> {
         return show_agent(&client, &status).await;
     };
     let is_host = status.roles.iter().any(|role| *role != Role::Router);
-    let details = match is_host {
-        true => pairs(agent_rows(&status).into_iter().chain(host_rows(&status))),
-        false => pairs(gateway_rows(&status)),
+    let details = if is_host {
+        pairs(agent_rows(&status).into_iter().chain(host_rows(&status)))
+    } else {
+        pairs(gateway_rows(&status))
     };
     let (mesh, traffic) = tokio::join!(with_timeout(client.get::<Diagnosed>("/v1/mesh")), traffic(&client));
     let mesh = mesh.ok();
@@ -131,12 +132,14 @@ fn headline(engines: &[EngineView], findings: &[Finding], is_watching: bool, cau
     }
     let reaches_clients =
         |it: &Finding| it.ended_ms.is_none() && it.not_excluded.is_some_and(|why| why != NotExcluded::Drained);
-    let state = match engines.iter().any(takes_requests) {
-        true if is_watching => "Watching",
-        true if findings.iter().any(reaches_clients) => "Serving, with wrong answers",
-        true => "Serving",
-        false if engines.iter().any(is_asleep) => "Holding requests until an engine wakes",
-        false => "Not serving",
+    let state = if !engines.iter().any(takes_requests) {
+        if engines.iter().any(is_asleep) { "Holding requests until an engine wakes" } else { "Not serving" }
+    } else if is_watching {
+        "Watching"
+    } else if findings.iter().any(reaches_clients) {
+        "Serving, with wrong answers"
+    } else {
+        "Serving"
     };
     format!("{state}.{cause} {}.", engines::summary(engines))
 }

@@ -154,9 +154,10 @@ fn has_extension(path: &Path, extension: &str) -> bool {
 
 fn drawable(text: &str) -> Result<PathBuf, String> {
     let path = PathBuf::from(text);
-    match has_extension(&path, "svg") || has_extension(&path, "html") {
-        true => Ok(path),
-        false => Err("allowed a name that ends in .svg or .html".to_owned()),
+    if has_extension(&path, "svg") || has_extension(&path, "html") {
+        Ok(path)
+    } else {
+        Err("allowed a name that ends in .svg or .html".to_owned())
     }
 }
 

@@ -106,9 +106,12 @@ impl OrderRequest {
             replaces_until_ms: 0,
         };
         let replaced = book.current(now).filter(|(known, _)| order.covers(known));
-        let until_ms = |(known, left_ms): (&Order, u64)| match known.action.is_end() {
-            true => known.replaces_until_ms,
-            false => known.replaces_until_ms.max(now.wall_ms.saturating_add(left_ms)),
+        let until_ms = |(known, left_ms): (&Order, u64)| {
+            if known.action.is_end() {
+                known.replaces_until_ms
+            } else {
+                known.replaces_until_ms.max(now.wall_ms.saturating_add(left_ms))
+            }
         };
         order.replaces_until_ms = replaced.map(until_ms).max().unwrap_or_default();
         order.for_ms = match ttl_ms {
@@ -201,10 +204,8 @@ impl OrderLine {
     pub fn of(order: &Order, now_ms: u64, left_ms: u64) -> Self {
         let until_ms = now_ms.saturating_add(left_ms);
         let path = order.path();
-        let text = match order.action.is_end() {
-            true => order.to_string(),
-            false => format!("{order} until {}", when(until_ms, now_ms)),
-        };
+        let text =
+            if order.action.is_end() { order.to_string() } else { format!("{order} until {}", when(until_ms, now_ms)) };
         let end = OrderRequest {
             host: if path.is_none() { order.host.clone() } else { None },
             class: order.class.clone(),

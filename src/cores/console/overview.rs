@@ -172,7 +172,8 @@ impl Overview {
         // This follows the findings, which would otherwise report such an engine as down too.
         for host in mesh.hosts.iter_mut().filter(|host| host.takes_work()) {
             if evidence.wrong.iter().any(|it| it.excluded.as_ref() == Some(&host.node)) {
-                (host.condition, host.words) = (Condition::EngineDown, "wrong output".to_owned());
+                host.condition = Condition::EngineDown;
+                host.words = "wrong output".to_owned();
             }
         }
         mesh.answers = mesh.answers(&findings);

@@ -201,7 +201,8 @@ impl MeshTraffic {
         responses: Vec<(NodeName, GatewayTraffic)>,
         not_asked: Vec<NodeName>,
     ) -> Self {
-        let (mut steps, mut models) = (BTreeMap::<u64, Counts>::new(), BTreeMap::<String, Counts>::new());
+        let mut steps = BTreeMap::<u64, Counts>::new();
+        let mut models = BTreeMap::<String, Counts>::new();
         let mut engines = BTreeMap::new();
         let mut ranked = Vec::new();
         let mut gateways = Vec::new();
@@ -258,7 +259,9 @@ mod tests {
         let gateway = |name: &str, class: &str, requests, ms| {
             let mut series = Series::default();
             series.count(NOW_MS - 1, "m", |counts| {
-                (counts.requests, counts.prompt_tokens, counts.cached_tokens) = (requests, 100, requests);
+                counts.requests = requests;
+                counts.prompt_tokens = 100;
+                counts.cached_tokens = requests;
                 (0..requests).for_each(|_| counts.record_first_token(&class.parse().unwrap(), ms));
             });
             (name.parse().unwrap(), GatewayTraffic::of(&series, &query(60), NOW_MS))

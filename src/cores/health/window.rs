@@ -72,7 +72,8 @@ impl WindowStats {
             latency_sum += latency_ms;
             drop_sum += drop_rate;
             if latency_ms > largest {
-                (largest, second) = (latency_ms, largest);
+                second = largest;
+                largest = latency_ms;
             } else if latency_ms > second {
                 second = latency_ms;
             }

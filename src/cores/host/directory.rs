@@ -69,9 +69,10 @@ impl Directory {
             }
             MeshEvent::Node { .. } => {}
             MeshEvent::Load { node, generation, record } => {
-                match record.inbound_bytes > 0 && self.peers.contains_key(&node) {
-                    true => self.receiving.insert(node.clone()),
-                    false => self.receiving.remove(&node),
+                if record.inbound_bytes > 0 && self.peers.contains_key(&node) {
+                    self.receiving.insert(node.clone())
+                } else {
+                    self.receiving.remove(&node)
                 };
                 send_to_policy(policy::Input::Load { node, generation, record }, out);
             }
@@ -93,10 +94,8 @@ impl Directory {
             // Leases and measurements of its earlier incarnations are void.
             self.forget_incarnations(&record.node, generation.saturating_sub(1), out);
         }
-        let paths = match record.has_role(Role::Decode) {
-            true => paths_between(&self.node, &self.rails, &record),
-            false => Vec::new(),
-        };
+        let paths =
+            if record.has_role(Role::Decode) { paths_between(&self.node, &self.rails, &record) } else { Vec::new() };
         send_to_policy(policy::Input::Peer { generation, record: record.clone() }, out);
         let known = self.peers.remove(&record.node).map(|peer| peer.paths).unwrap_or_default();
         for gone in known.iter().filter(|path| !paths.iter().any(|kept| kept.id == path.id)) {

@@ -52,7 +52,8 @@ impl Reports {
         let observed: Vec<ObservedPath> =
             unhealthy.map(|(path, health)| ObservedPath { path: path.clone(), health }).collect();
         out.push(Step::Tell(Told::Mesh(mesh::Input::PublishPaths(chunk_paths(&observed)))));
-        (self.has_changes, self.published_at) = (false, Some(now.mono));
+        self.has_changes = false;
+        self.published_at = Some(now.mono);
     }
 }
 

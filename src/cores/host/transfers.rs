@@ -204,7 +204,8 @@ mod tests {
     fn shared_bytes_come_from_the_busier_end_capped_by_bandwidth() {
         let shared = |shared_here, shared_there| {
             let mut tried = tried(Ended::Landed);
-            (tried.measured.shared_here, tried.measured.shared_there) = (shared_here, shared_there);
+            tried.measured.shared_here = shared_here;
+            tried.measured.shared_there = shared_there;
             tried.sample().unwrap().inflight_bytes
         };
         assert_eq!([shared(5, 3), shared(3, 5)], [5, 5]);

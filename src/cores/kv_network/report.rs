@@ -194,9 +194,10 @@ fn diagnose(node: &NodeName, link: &Link, is_local: bool) -> Option<Diagnosis> {
         let evidence = format!("probes {}; the KV caches bypass this link, so no request avoids it", link.ends());
         return Some(found.with_evidence(evidence).with_advice(fault.advice()).blaming([node, peer]));
     }
-    let (line, evidence) = match is_local {
-        true => (format!("the KV network from {node} {fault}"), format!("probes from {} to most hosts", link.own.name)),
-        false => (format!("the KV network from {node} to {peer} {fault}"), format!("probes {}", link.ends())),
+    let (line, evidence) = if is_local {
+        (format!("the KV network from {node} {fault}"), format!("probes from {} to most hosts", link.own.name))
+    } else {
+        (format!("the KV network from {node} to {peer} {fault}"), format!("probes {}", link.ends()))
     };
     let alert = if fault.is_severe() { "SeamPathQuarantined" } else { "SeamPathGray" };
     let found =

@@ -70,7 +70,8 @@ impl Ledger {
     fn mark_adopted(&mut self, number: u64) {
         self.absorb(number);
         if let Some(held) = self.held.get_mut(&number) {
-            (held.taken_up, held.idle_since) = (true, None);
+            held.taken_up = true;
+            held.idle_since = None;
         }
     }
 

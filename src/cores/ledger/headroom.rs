@@ -13,10 +13,8 @@ impl Ledger {
     #[must_use]
     pub fn quote(&self) -> Quote {
         let max_sessions = self.max_sessions();
-        let (active_sessions, kv_bytes_free) = match self.is_recovering() {
-            true => (max_sessions, 0),
-            false => (self.used_sessions(), self.kv_bytes_free()),
-        };
+        let (active_sessions, kv_bytes_free) =
+            if self.is_recovering() { (max_sessions, 0) } else { (self.used_sessions(), self.kv_bytes_free()) };
         Quote {
             revision: self.revision,
             active_sessions,

@@ -107,10 +107,7 @@ impl Form {
 
 fn fits<T: Wire>(bytes: &[u8]) -> Result<(), CodecError> {
     let limit = NAMES * T::LIMIT;
-    match bytes.len() > limit {
-        true => Err(CodecError::TooLong { what: T::NAME, found: bytes.len(), limit }),
-        false => Ok(()),
-    }
+    if bytes.len() > limit { Err(CodecError::TooLong { what: T::NAME, found: bytes.len(), limit }) } else { Ok(()) }
 }
 
 /// A record with its version and signature. Only the origin can create one.

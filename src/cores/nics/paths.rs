@@ -15,16 +15,19 @@ pub fn reports<'a>(
     faulty: &[(&RailName, &Nic)],
     thresholds: &Thresholds,
 ) -> Vec<ObservedPath> {
-    let between =
-        |source: &NodeRecord, destination: &NodeRecord| match source.sends() && destination.has_role(Role::Decode) {
-            true => paths_between(&source.node, &source.rails, destination),
-            false => Vec::new(),
-        };
+    let between = |source: &NodeRecord, destination: &NodeRecord| {
+        if source.sends() && destination.has_role(Role::Decode) {
+            paths_between(&source.node, &source.rails, destination)
+        } else {
+            Vec::new()
+        }
+    };
     let report = |path: PathSpec| {
         // A path has the name of its source's rail, and the address of its destination's.
-        let rail = match path.id.source == own.node {
-            true => &path.id.rail,
-            false => &own.rails.iter().find(|rail| rail.address == path.address)?.name,
+        let rail = if path.id.source == own.node {
+            &path.id.rail
+        } else {
+            &own.rails.iter().find(|rail| rail.address == path.address)?.name
         };
         let (_, Nic { bandwidth_ratio, .. }) = faulty.iter().find(|(name, nic)| *name == rail && !nic.may_be_remote)?;
         let by_rate = bandwidth_ratio.map(|ratio| bandwidth_state(thresholds, ratio));

@@ -148,8 +148,10 @@ impl<'a> EngineTransfer<'a> {
             }
             let mut new = CandidateRecord::unranked(&it.candidate, &assessment);
             if new.admissible {
-                (new.selection_policy, new.selection_vector) = (old.selection_policy, old.selection_vector);
-                (new.skipped_reason, new.detail) = (old.skipped_reason, old.detail.take());
+                new.selection_policy = old.selection_policy;
+                new.selection_vector = old.selection_vector;
+                new.skipped_reason = old.skipped_reason;
+                new.detail = old.detail.take();
             }
             *old = CandidateRecord { chosen: old.chosen, ..new };
         }
@@ -178,14 +180,16 @@ fn conclude(record: &mut DecisionRecord, limits: Limits, all: &[Judged], asked: 
         if !candidate.admissible
             && (candidate.chosen || candidate.target.path.as_ref().is_some_and(|it| asked.contains(it)))
         {
-            (candidate.admissible, candidate.code) = (true, Reason::AdmittedLeastBad);
+            candidate.admissible = true;
+            candidate.code = Reason::AdmittedLeastBad;
         }
         if !candidate.admissible {
             candidate.detail = it.estimate.unavailable.map(|why| why.text().into());
             continue;
         }
         if candidate.selection_policy.is_none() {
-            (candidate.selection_policy, candidate.selection_vector) = (Some(it.rank.policy), it.rank.vector);
+            candidate.selection_policy = Some(it.rank.policy);
+            candidate.selection_vector = it.rank.vector;
         }
         if candidate.detail.is_none() {
             candidate.detail = it.cost_ms().map(cost_text::describe);

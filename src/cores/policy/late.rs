@@ -61,7 +61,8 @@ pub(super) fn demote_late(live: &LiveRules<'_>, candidates: &[Candidate], assess
         if let Some(rank) = &mut assessment.rank
             && let Some(late) = Late::of(candidate, from_ms)
         {
-            (rank.last_resort, rank.late) = (true, Some(late));
+            rank.last_resort = true;
+            rank.late = Some(late);
         }
     }
 }

@@ -261,7 +261,8 @@ impl DecisionRecord {
             record.rank(candidate, assessment.rank.as_ref(), best);
         }
         if let Some(record) = chosen.and_then(|index| records.get_mut(index)) {
-            (record.chosen, record.skipped_reason) = (true, None);
+            record.chosen = true;
+            record.skipped_reason = None;
         }
         Self {
             schema: Schema::V1,
@@ -324,7 +325,8 @@ impl DecisionRecord {
     /// Records why the offer for `path` was released.
     pub(super) fn outbid(&mut self, path: &PathId, why: String) {
         if let Some(candidate) = self.on(path) {
-            (candidate.skipped_reason, candidate.detail) = (Some(Skipped::SlowerQuote), Some(why.into()));
+            candidate.skipped_reason = Some(Skipped::SlowerQuote);
+            candidate.detail = Some(why.into());
         }
     }
 
@@ -420,7 +422,8 @@ impl CandidateRecord {
     #[inline]
     fn rank(&mut self, candidate: &Candidate, rank: Option<&Rank>, best: Option<&Rank>) {
         if let Some(rank) = rank {
-            (self.selection_policy, self.selection_vector) = (Some(rank.policy), rank.vector);
+            self.selection_policy = Some(rank.policy);
+            self.selection_vector = rank.vector;
             self.skipped_reason = best.map(|best| rank.behind(best));
             if let Some(late) = rank.late {
                 self.detail = Some(late.describe().into());

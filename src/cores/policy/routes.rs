@@ -220,9 +220,10 @@ impl Policy {
         };
         let transfer = entry.forecast.as_ref().map(|it| EngineTransfer::prepare(it, &terms, &mut candidates));
         let round = full::Round { is_first: entry.rounds == 0, is_from_gateway: !entry.costs.is_empty() };
-        let decision = match entry.request.dry_run || entry.workload.mode == Mode::Observe {
-            true => decide(&terms, &candidates),
-            false => full::decide(&terms, round, &mut candidates),
+        let decision = if entry.request.dry_run || entry.workload.mode == Mode::Observe {
+            decide(&terms, &candidates)
+        } else {
+            full::decide(&terms, round, &mut candidates)
         };
         let mut asked =
             lease_requests::paths_to_request(self.settings.profile, self.settings.mover, &candidates, &decision);
@@ -439,7 +440,8 @@ impl Policy {
     pub(super) fn close(&mut self, now: Now, id: &RequestId, mut entry: Entry, how: Ended) {
         entry.stage = Stage::Closed(how);
         entry.bars = Vec::new();
-        (entry.costs, entry.forecast) = (Costs::default(), None);
+        entry.costs = Costs::default();
+        entry.forecast = None;
         if how != Ended::Delivered {
             // The record is never returned again, and accounts for most of an entry's memory.
             entry.answer = None;

@@ -42,7 +42,8 @@ fn feed(mut hash: u64, mut bytes: &[u8]) -> u64 {
     let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(FNV_PRIME);
     // Unrolled: names are short, and a bytewise loop would cost as much as the hashing.
     while let [a, b, c, d, rest @ ..] = bytes {
-        (hash, bytes) = (step(step(step(step(hash, a), b), c), d), rest);
+        hash = step(step(step(step(hash, a), b), c), d);
+        bytes = rest;
     }
     let hash = match bytes {
         [a, b, c] => step(step(step(hash, a), b), c),

@@ -56,9 +56,10 @@ impl Policy {
             }
             Stage::Leased { lease: held, .. } if held.id == *lease => {
                 let limit = held.kv_bytes;
-                match (1..=limit).contains(&bytes) {
-                    true => Ok(id),
-                    false => Err(TransferProblem::Size { lease: lease.clone(), found: bytes, limit }),
+                if (1..=limit).contains(&bytes) {
+                    Ok(id)
+                } else {
+                    Err(TransferProblem::Size { lease: lease.clone(), found: bytes, limit })
                 }
             }
             Stage::Moving { lease: held, .. } if held.id == *lease => Err(ended("is being used by a transfer")),

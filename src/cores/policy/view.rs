@@ -279,9 +279,10 @@ impl View {
     /// Stores one chunk of an observer's unhealthy paths.
     pub fn observed(&mut self, observer: &NodeName, record: &PathsRecord) {
         let key = (observer.clone(), record.chunk);
-        let before = match record.paths.is_empty() {
-            true => self.observed.remove(&key),
-            false => self.observed.insert(key, record.paths.clone()),
+        let before = if record.paths.is_empty() {
+            self.observed.remove(&key)
+        } else {
+            self.observed.insert(key, record.paths.clone())
         };
         if before.iter().flatten().chain(&record.paths).any(|seen| seen.path.source == self.own.node) {
             self.fill_from_observers();
@@ -445,9 +446,10 @@ impl View {
 
     /// Adds the paths to a decode host, and forgets those that its new record no longer has.
     fn pair(&mut self, record: &NodeRecord) {
-        let specs = match record.has_role(Role::Decode) {
-            true => paths_between(&self.own.node, &self.own.rails, record),
-            false => Vec::new(),
+        let specs = if record.has_role(Role::Decode) {
+            paths_between(&self.own.node, &self.own.rails, record)
+        } else {
+            Vec::new()
         };
         let keep = |row: &Row| row.spec.id.destination != record.node || specs.iter().any(|s| s.id == row.spec.id);
         if !self.rows.iter().all(keep) {

@@ -137,9 +137,10 @@ impl Health {
     /// The verdict on KV transfers between two engines.
     #[inline]
     pub(super) fn of_pair(&self, now: Mono, prefill: EngineId, decode: EngineId) -> EndpointHealth {
-        match self.output.excludes(Culprit::Pair(prefill, decode)) {
-            true => EndpointHealth::Out(Problem::Wrong),
-            false => self.of_breaker(now, BreakerKey::Pair { prefill, decode }),
+        if self.output.excludes(Culprit::Pair(prefill, decode)) {
+            EndpointHealth::Out(Problem::Wrong)
+        } else {
+            self.of_breaker(now, BreakerKey::Pair { prefill, decode })
         }
     }
 

@@ -53,7 +53,8 @@ impl<V: Copy> Recent<V> {
     /// Writes an entry that counts towards a client's share.
     pub(super) fn insert_for(&mut self, client: u64, now: Mono, key: u64, value: V) {
         if now.ms_since(self.counted_since) >= NEEDED_FOR_MS {
-            (self.added, self.counted_since) = (Map::default(), now);
+            self.added = Map::default();
+            self.counted_since = now;
         }
         if !self.new.contains_key(&key) {
             self.remove(key);
@@ -71,7 +72,8 @@ impl<V: Copy> Recent<V> {
         if self.new.len() >= GENERATION {
             let is_early = now.ms_since(std::mem::replace(&mut self.old_since, now)) < NEEDED_FOR_MS;
             self.dropped_early += if is_early { self.old.len() as u64 } else { 0 };
-            (self.old, self.added) = (std::mem::take(&mut self.new), Map::default());
+            self.old = std::mem::take(&mut self.new);
+            self.added = Map::default();
         }
     }
 

@@ -215,11 +215,13 @@ impl Request {
             let model = std::iter::once(demand.model.as_deref().unwrap_or(""));
             demand.blocks = blocks(model.chain(caches.iter().map(AsRef::as_ref)), text.text());
             demand.block_tokens = (text.text().len() as u64).div_ceil(BYTES_PER_TOKEN);
-            (demand.tokens, demand.is_text) = (text.tokens(), text.is_text() && unsplittable.is_none());
+            demand.tokens = text.tokens();
+            demand.is_text = text.is_text() && unsplittable.is_none();
             let limit = non_null("max_completion_tokens").or_else(|| non_null(route.limit_field()));
             let limit = limit.or_else(|| member(params?, route.limit_field()));
             demand.max_output_tokens = limit.and_then(|text| text.parse::<u32>().ok()).map(u64::from);
-            (demand.is_streamed, demand.session) = (value("stream") == Some("true"), key("prompt_cache_key"));
+            demand.is_streamed = value("stream") == Some("true");
+            demand.session = key("prompt_cache_key");
         }
         let has_urls = || prompt.contains("_url\"") && prompt.contains("\"http");
         demand.fetches_media = text.has_urls || non_null("image_data").is_some() || route.is_auxiliary() && has_urls();

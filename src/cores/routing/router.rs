@@ -266,8 +266,10 @@ impl Router {
 
     /// As [`Input::Configure`], without advancing time.
     pub(crate) fn configure(&mut self, rules: Rules, thresholds: Thresholds) {
-        (self.rules, self.fleet.weights) = (rules, rules.weights);
-        (self.fleet.checks.mode, self.fleet.checks.may_aggregate) = (rules.output_check, rules.local);
+        self.rules = rules;
+        self.fleet.weights = rules.weights;
+        self.fleet.checks.mode = rules.output_check;
+        self.fleet.checks.may_aggregate = rules.local;
         self.fleet.paths.remedies.are_tests_off = rules.transfer_tests == TestMode::Off;
         self.fleet.health.thresholds = thresholds;
     }
@@ -363,7 +365,8 @@ impl Core for Router {
     fn step(&mut self, now: Now, input: Input, out: &mut Vec<Output>) {
         let Now { mono: now, wall_ms } = now;
         let fleet = &mut self.fleet;
-        (fleet.now, fleet.checks.wall_ms) = (now, wall_ms);
+        fleet.now = now;
+        fleet.checks.wall_ms = wall_ms;
         if now >= self.next_upkeep {
             fleet.expire(now);
             self.next_upkeep = now.plus_ms(UPKEEP_MS);

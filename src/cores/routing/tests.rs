@@ -353,11 +353,15 @@ fn worker() -> EngineStatus {
 
 /// The engine's polls time out, although it accepts their connections.
 fn be_late(status: &mut EngineStatus) {
-    (status.state, status.is_late, status.accepts_connections) = (State::Dead, true, true);
+    status.state = State::Dead;
+    status.is_late = true;
+    status.accepts_connections = true;
 }
 
 fn unlimited(mut status: EngineStatus) -> EngineStatus {
-    (status.load.max_sessions, status.load.kv_tokens, status.load.kv_tokens_free) = (0, 10_000_000, 10_000_000);
+    status.load.max_sessions = 0;
+    status.load.kv_tokens = 10_000_000;
+    status.load.kv_tokens_free = 10_000_000;
     status
 }
 
@@ -372,7 +376,8 @@ fn pool_of_three() -> Gateway {
 }
 
 fn sglang(mut status: EngineStatus) -> EngineStatus {
-    (status.kind, status.pairing.connector) = ("sglang".to_owned(), Connector::Sglang);
+    status.kind = "sglang".to_owned();
+    status.pairing.connector = Connector::Sglang;
     status
 }
 

@@ -107,7 +107,8 @@ fn read_load(responses: &Responses, settings: &mut Settings) -> RankMetrics {
     {
         let count = ranks.len() as u64;
         for (_, rank) in &mut ranks {
-            (rank.kv_tokens, rank.kv_tokens_free) = (rank.kv_tokens / count, rank.kv_tokens_free / count);
+            rank.kv_tokens = rank.kv_tokens / count;
+            rank.kv_tokens_free = rank.kv_tokens_free / count;
         }
     }
     ranks
@@ -134,7 +135,8 @@ fn read_settings(responses: &Responses, settings: &mut Settings) -> Result<(), H
             settings.facts.extend(parse_version(body).map(|version| ("version".to_owned(), version)));
             let info: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
             let is_rust = info.get("rust_frontend_version").is_some_and(|version| !version.is_null());
-            (settings.takes_global_ranks, settings.refuses_chat_ids_flag) = (is_rust, is_rust);
+            settings.takes_global_ranks = is_rust;
+            settings.refuses_chat_ids_flag = is_rust;
         }
         // The version seldom changes, and an engine can be served without it.
         Err(Health::Late(_)) => {}
@@ -225,7 +227,8 @@ fn reader(name: &str) -> Option<fn(&mut Rank, &Series<'_>)> {
             rank.metrics.accepted_tokens += series.value;
         },
         "external_prefix_cache_queries_total" => |rank, series| {
-            (rank.would_show_connector, rank.asks_connector) = (true, series.value > 0.0);
+            rank.would_show_connector = true;
+            rank.asks_connector = series.value > 0.0;
         },
         "external_prefix_cache_hits_total" => |rank, series| rank.metrics.fetched_tokens += series.value,
         "nixl_bytes_transferred_sum" => |rank, series| rank.metrics.fetched_bytes += series.value,
@@ -255,7 +258,9 @@ fn reader(name: &str) -> Option<fn(&mut Rank, &Series<'_>)> {
 /// Parses `/metrics` into the metrics of each rank, the layout of the KV cache, and whether prefix caching is off.
 /// There are no ranks if request counts are missing, as with `--disable-log-stats`.
 pub(crate) fn parse_metrics(text: &str) -> (RankMetrics, Facts, bool) {
-    let (mut ranks, mut facts, mut lacks_prefix_cache) = (BTreeMap::<u32, Rank>::new(), Facts::new(), false);
+    let mut ranks = BTreeMap::<u32, Rank>::new();
+    let mut facts = Facts::new();
+    let mut lacks_prefix_cache = false;
     for series in series::select(text, "vllm:", |name| reader(name).is_some()) {
         let id = series.label("engine").and_then(|id| id.parse().ok()).unwrap_or(0);
         if let Some(read) = reader(series.name)

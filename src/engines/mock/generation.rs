@@ -65,7 +65,8 @@ impl Generation {
         guards: [GaugeGuard; 2],
     ) -> Self {
         if matches!(plan, Plan::SglangPrefill { .. }) {
-            (request.output_tokens, request.is_capped) = (1, true);
+            request.output_tokens = 1;
+            request.is_capped = true;
         }
         if let Plan::Fetch(source) = &mut plan {
             source.query.leg = hash_text(&format!("{}-{}", connection.process.id, connection.process.next_number()));
@@ -264,7 +265,8 @@ impl Generation {
         shared.store.wait(&mut progress, |progress| progress.decode_arrived).await?;
         self.prefill().await;
         shared.store.hold(room, self.take_kv(0).ok_or(TransferError::Aborted)?)?;
-        (self.slots, self.state) = (None, self.rank.waiting.add(1));
+        self.slots = None;
+        self.state = self.rank.waiting.add(1);
         shared.store.wait(&mut progress, |progress| progress.fetched).await
     }
 
@@ -340,7 +342,8 @@ impl Generation {
             let done = ((count as f64 - steps) as usize).min(count - 1);
             if done > recorded {
                 self.record_steps(done - recorded, since);
-                (recorded, since) = (done, now);
+                recorded = done;
+                since = now;
             }
         };
         self.due = self.work_until(due).await;

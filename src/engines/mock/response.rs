@@ -168,9 +168,12 @@ impl Responder {
                 text.insert_str(0, quoted.get(1..quoted.len() - 1).unwrap_or_default());
             }
         }
-        let token_ids = || match request.return_token_ids {
-            true => format!(r#","token_ids":{}"#, id_list(sequence.tokens_from(first))),
-            false => String::new(),
+        let token_ids = || {
+            if request.return_token_ids {
+                format!(r#","token_ids":{}"#, id_list(sequence.tokens_from(first)))
+            } else {
+                String::new()
+            }
         };
         let content = match request.route {
             Route::SglangGenerate => return self.sglang_output(index, sequence),

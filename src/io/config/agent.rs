@@ -238,12 +238,13 @@ impl AgentConfig {
         let mut seen: Vec<_> = section.map(|engine| engine.url.clone()).into_iter().collect();
         self.engines.retain(|entry| {
             let is_new = !seen.contains(&entry.url);
-            match is_new {
-                true => seen.push(entry.url.clone()),
-                false => self.warnings.push(format!(
+            if is_new {
+                seen.push(entry.url.clone())
+            } else {
+                self.warnings.push(format!(
                     "duplicate engine {}: it is listed more than once; using the first entry and its role",
                     entry.url
-                )),
+                ))
             }
             is_new
         });
@@ -457,7 +458,8 @@ impl AgentConfig {
             self.engines = kept.chain(new.engines.iter().filter(|entry| !self.hosts(entry))).cloned().collect();
         }
         if self.uses_secret() && new.uses_secret() {
-            (self.tls_options, self.env_secrets) = (new.tls_options.clone(), new.env_secrets.clone());
+            self.tls_options = new.tls_options.clone();
+            self.env_secrets = new.env_secrets.clone();
         }
         // A gateway whose section was removed keeps its settings until the next start.
         if new.gateway.is_some() {
@@ -477,7 +479,8 @@ impl AgentConfig {
         self.engine_tls.clone_from(&new.engine_tls);
         self.nics.clone_from(&new.nics);
         self.keys_without_effect.clone_from(&new.keys_without_effect);
-        (self.warnings, self.source) = (new.warnings.clone(), new.source.clone());
+        self.warnings = new.warnings.clone();
+        self.source = new.source.clone();
     }
 
     /// Validates a configuration that a reload has merged.

@@ -22,9 +22,10 @@ impl AgentConfig {
 
     /// `nics.kv`, or else the ports that the engines list.
     pub(crate) fn kv_interfaces(&self) -> Vec<String> {
-        match self.nics.kv.is_empty() {
-            true => self.hosted_engines().into_iter().flat_map(|engine| engine.entry.nics).collect(),
-            false => self.nics.kv.clone(),
+        if self.nics.kv.is_empty() {
+            self.hosted_engines().into_iter().flat_map(|engine| engine.entry.nics).collect()
+        } else {
+            self.nics.kv.clone()
         }
     }
 

@@ -153,9 +153,10 @@ impl ConfigSource {
             if self.file.is_some() && has_overrides { format!("{origin} and the {COMMAND_LINE}") } else { origin };
         let refuse = |key: &str, detail| ConfigError::single(&origin, key, detail);
         self.apply(&mut table).map_err(|(key, detail)| refuse(&key, detail))?;
-        let fallbacks = match needs_defaults {
-            false => Fallbacks::default(),
-            true => self.fill_in(&mut table, &defaults::ThisHost).map_err(|detail| refuse("", detail))?,
+        let fallbacks = if needs_defaults {
+            self.fill_in(&mut table, &defaults::ThisHost).map_err(|detail| refuse("", detail))?
+        } else {
+            Fallbacks::default()
         };
         let merged = toml::to_string(&table).map_err(|error| refuse("", error.to_string()))?;
         match AgentConfig::parse(&merged, &origin, self.env_secrets.as_ref()) {

@@ -121,9 +121,10 @@ impl<R: Read> Frames<R> {
             let head_sum = word(2);
             let computed = crc32c::crc32c(&head[..8]);
             if head_sum != computed {
-                return Err(match head.last() == Some(&0) && self.rest_is_zeros()?.is_some() {
-                    true => Damage::Torn { at: begin, bytes: self.at - begin },
-                    false => Damage::Checksum { at: frame, what: "a frame's head", found: head_sum, computed },
+                return Err(if head.last() == Some(&0) && self.rest_is_zeros()?.is_some() {
+                    Damage::Torn { at: begin, bytes: self.at - begin }
+                } else {
+                    Damage::Checksum { at: frame, what: "a frame's head", found: head_sum, computed }
                 });
             }
             let bytes = (length & !MORE) as usize;
@@ -142,9 +143,10 @@ impl<R: Read> Frames<R> {
                     Some(zeros) => zeros == 0 || body.last() == Some(&0),
                     None => false,
                 };
-                return Err(match torn {
-                    true => Damage::Torn { at: begin, bytes: self.at - begin },
-                    false => Damage::Checksum { at: frame, what: "a frame's bytes", found: sum, computed },
+                return Err(if torn {
+                    Damage::Torn { at: begin, bytes: self.at - begin }
+                } else {
+                    Damage::Checksum { at: frame, what: "a frame's bytes", found: sum, computed }
                 });
             }
             if length & MORE == 0 {

@@ -92,7 +92,8 @@ impl Packer {
         if let Some(count) = packed.first_chunk_mut::<COUNT>() {
             *count = self.entries.to_le_bytes();
         }
-        (self.waiting, self.entries) = (0, 0);
+        self.waiting = 0;
+        self.entries = 0;
         let written = write_entry(out, packed);
         packed.truncate(COUNT);
         packed.shrink_to(2 * MAX_PACK);

@@ -232,10 +232,7 @@ impl Taped for MeshCore {
     const PART: Part = Part::Mesh;
 
     fn taped_snapshot(&self) -> Snapshot {
-        match self.has_run() {
-            false => Snapshot::Mesh(Box::new(self.snapshot())),
-            true => Snapshot::MeshRunning,
-        }
+        if self.has_run() { Snapshot::MeshRunning } else { Snapshot::Mesh(Box::new(self.snapshot())) }
     }
 
     fn taped_input(input: mesh::Input) -> Input {

@@ -237,7 +237,8 @@ impl Decoder {
                 match self.piece("input", &input.0)? {
                     Some(input) => Entry::Turn(Turn { now, input, said, digest }),
                     None => {
-                        (unknown.now, unknown.said) = (Some(now), said);
+                        unknown.now = Some(now);
+                        unknown.said = said;
                         Entry::Unknown(unknown)
                     }
                 }
@@ -245,7 +246,8 @@ impl Decoder {
             Stored::Panicked { now, input, .. } => match self.piece("input", &input.0)? {
                 Some(input) => Entry::Panicked(input, now),
                 None => {
-                    (unknown.now, unknown.panicked) = (Some(now), true);
+                    unknown.now = Some(now);
+                    unknown.panicked = true;
                     Entry::Unknown(unknown)
                 }
             },

@@ -116,12 +116,13 @@ impl FromStr for Secrets {
 impl Secret {
     fn parse(word: &str) -> Result<Self, String> {
         let Some(digits) = word.strip_prefix(PREFIX) else {
-            return Err(match word.contains(PREFIX) {
-                true => format!("found other text before {PREFIX}"),
-                false => format!(
+            return Err(if word.contains(PREFIX) {
+                format!("found other text before {PREFIX}")
+            } else {
+                format!(
                     "found text that does not start with {PREFIX} (a passphrase is refused, because it could be \
                      guessed offline from any handshake)"
-                ),
+                )
             });
         };
         let value = |digit: char| if digit.is_ascii_uppercase() { None } else { digit.to_digit(16) };

@@ -23,17 +23,22 @@ pub(super) fn settings(script: &Script<'_>, contender: Contender) -> Settings {
         classes.iter_mut().for_each(|class| class.on_no_admissible = OnNoAdmissible::LeastBad);
     }
     let mut settings = Settings::new(script.seed, fleet.prefill, fleet.decode);
-    (settings.rails, settings.bandwidth_gbps) = (fleet.rails, script.case.link_gbps);
+    settings.rails = fleet.rails;
+    settings.bandwidth_gbps = script.case.link_gbps;
     settings.probing.interval_ms = ProbeConfig::default().interval.as_millis() as u64;
     settings.probing.bulk_interval_ms.take_if(|_| policy.profile == Profile::Reference);
-    (settings.health.profile, settings.health.thresholds) = (policy.profile, policy.thresholds.clone());
-    (settings.policy.profile, settings.policy.thresholds) = (policy.profile, policy.thresholds.clone());
+    settings.health.profile = policy.profile;
+    settings.health.thresholds = policy.thresholds.clone();
+    settings.policy.profile = policy.profile;
+    settings.policy.thresholds = policy.thresholds.clone();
     settings.policy.workloads = classes.into_iter().map(Arc::new).collect();
     settings.policy.max_excluded_fraction = policy.max_excluded_fraction;
-    (settings.policy.max_kv_bytes, settings.policy.transfer_attempts) = (KV_BYTES, ATTEMPTS);
+    settings.policy.max_kv_bytes = KV_BYTES;
+    settings.policy.transfer_attempts = ATTEMPTS;
     // Request ids are never repeated, so they can expire quickly.
     settings.policy.request_ttl_ms = 1_000;
-    (settings.ledger.kv_bytes, settings.ledger.arena_bytes) = (KV_BYTES, None);
+    settings.ledger.kv_bytes = KV_BYTES;
+    settings.ledger.arena_bytes = None;
     settings.ledger.max_sessions = fleet.max_sessions;
     settings
 }
@@ -102,7 +107,8 @@ impl Router for Agents {
     }
 
     fn poll_engine(&mut self, run: &mut Run<'_>, host: usize) {
-        let (now_ms, Some(engine)) = (run.now_ms(), run.engines.get(host)) else { return };
+        let now_ms = run.now_ms();
+        let Some(engine) = run.engines.get(host) else { return };
         // A real engine reports a mean over recent tokens, which lags. Model that by reporting the previous poll's
         // value.
         let known = self.token_times_ms.get(&host).filter(|(at_ms, _)| now_ms - at_ms < TOKEN_TIME_HOLDS_MS as f64);

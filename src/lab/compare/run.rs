@@ -215,7 +215,8 @@ impl<'a> Run<'a> {
         self.update_engine(host, |engine| engine.sessions.push((number, request.output_tokens as f64)));
         let now_ms = self.now_ms();
         if let (Some(outcome), Some(engine)) = (self.outcomes.get_mut(number), self.engines.get(host)) {
-            (outcome.landed_ms, outcome.first_token_ms) = (Some(now_ms), Some(now_ms + engine.token_ms()));
+            outcome.landed_ms = Some(now_ms);
+            outcome.first_token_ms = Some(now_ms + engine.token_ms());
         }
         true
     }

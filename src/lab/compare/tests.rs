@@ -53,7 +53,9 @@ fn of_all(run: &Run<'_>, measure: Measure) -> f64 {
 fn prefill_queueing_matches_erlang_c() {
     let mut plan = small();
     let trace = poisson(|drawn| (1_000.0 * drawn, 1.0));
-    (plan.fleet.prefill, plan.fleet.least_prompt_ms, plan.time.fault) = (2, 0.0, Duration::from_secs(14_000));
+    plan.fleet.prefill = 2;
+    plan.fleet.least_prompt_ms = 0.0;
+    plan.time.fault = Duration::from_secs(14_000);
     let script = Script::new(case(&plan, &trace, FaultName::None, 50), 1).unwrap();
     // In an M/M/2 queue, the mean time in the system is the service time divided by 1 − ρ².
     agrees(script.requests.iter().map(|request| request.ready_ms - request.arrival_ms), 100.0 / 0.75);

@@ -191,13 +191,19 @@ impl Settings {
 
 /// Checks that the settings are in range. The error names the first that is not.
 pub(super) fn check(settings: &Settings) -> Result<(), String> {
-    let in_range = |field: &str, found: usize, min: usize, max: usize| match (min..=max).contains(&found) {
-        true => Ok(()),
-        false => Err(format!("{field}: found {found}, allowed {min} to {max}")),
+    let in_range = |field: &str, found: usize, min: usize, max: usize| {
+        if (min..=max).contains(&found) {
+            Ok(())
+        } else {
+            Err(format!("{field}: found {found}, allowed {min} to {max}"))
+        }
     };
-    let positive = |field: &str, found: f64| match found.is_finite() && found > 0.0 {
-        true => Ok(()),
-        false => Err(format!("{field}: found {found}, allowed a finite number above 0")),
+    let positive = |field: &str, found: f64| {
+        if found.is_finite() && found > 0.0 {
+            Ok(())
+        } else {
+            Err(format!("{field}: found {found}, allowed a finite number above 0"))
+        }
     };
     in_range("prefill", settings.prefill, 0, 1_000)?;
     in_range("decode", settings.decode, 0, 1_000)?;

@@ -21,7 +21,8 @@ pub(super) fn fair<L: Copy + PartialEq, const N: usize>(flows: &[[(L, f64); N]])
             if rate.is_none() && crosses(narrowest) {
                 *rate = Some(part);
                 for (_, left, open) in links.iter_mut().filter(|(link, ..)| crosses(*link)) {
-                    (*left, *open) = ((*left - part).max(0.0), *open - 1);
+                    *left = (*left - part).max(0.0);
+                    *open = *open - 1;
                 }
             }
         }

@@ -72,10 +72,7 @@ pub(super) fn fold<'a>(facts: &'a Facts, options: &Options, window: Window) -> R
     let first_trouble = bad.first().map(|shown| shown.trouble);
     for (index, shown) in bad.into_iter().enumerate() {
         let group = groups.entry(&shown.lane.observer).or_default();
-        match index < MAX_LANES {
-            true => group.shown.push(shown),
-            false => group.crowded_out.push(shown.lane),
-        }
+        if index < MAX_LANES { group.shown.push(shown) } else { group.crowded_out.push(shown.lane) }
     }
     groups.values_mut().for_each(|group| group.healthy.sort_by_key(|lane| &lane.path));
     Ok(Folded { groups, first_trouble })

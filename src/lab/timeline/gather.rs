@@ -279,11 +279,10 @@ impl Facts {
             self.left_out += 1;
             return;
         }
-        match reserve(&mut self.changes, MAX_CHANGES, &mut self.left_out) {
-            true => known.changes.push((at, state)),
-            false => {
-                known.cut.get_or_insert(at);
-            }
+        if reserve(&mut self.changes, MAX_CHANGES, &mut self.left_out) {
+            known.changes.push((at, state))
+        } else {
+            known.cut.get_or_insert(at);
         }
     }
 

@@ -49,7 +49,8 @@ pub(super) fn spans(lane: &Lane, end: u64, window: Window) -> Vec<Span> {
     let mut state = None;
     for (next, then) in &lane.changes {
         push(at, *next, state);
-        (at, state) = (*next, *then);
+        at = *next;
+        state = *then;
     }
     let end = end.max(at);
     let end = lane.cut.map_or(end, |cut| end.min(cut.max(at)));
@@ -91,7 +92,8 @@ pub(super) fn legible(spans: &[Span], scale: &Scale, min_width: f64) -> Vec<Draw
     all.dedup_by(|next, last| {
         let same = next.span.state == last.span.state;
         if same {
-            (last.right, last.span.to) = (next.right, next.span.to);
+            last.right = next.right;
+            last.span.to = next.span.to;
             last.span.states = last.span.states.saturating_add(next.span.states);
         }
         same

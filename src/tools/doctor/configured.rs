@@ -85,26 +85,28 @@ fn memory(path: &Path, size: u64, node: &str) -> Finding {
     if let Ok(found) = fs::metadata(path)
         && found.len() > 0
     {
-        return match found.len() == size {
-            true => Finding::ok(WHAT, format!("{} exists, {size} bytes", path.display())),
-            false => Finding::fail(
+        return if found.len() == size {
+            Finding::ok(WHAT, format!("{} exists, {size} bytes", path.display()))
+        } else {
+            Finding::fail(
                 WHAT,
                 format!("{} has {} bytes, but arena.size is {size}", path.display(), found.len()),
                 "remove the file, or set arena.size to its size",
-            ),
+            )
         };
     }
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     match rustix::fs::statvfs(folder) {
         Ok(space) => {
             let free = space.f_bavail.saturating_mul(space.f_frsize);
-            match free >= size {
-                true => Finding::ok(WHAT, format!("{free} bytes free in {}, {size} needed", folder.display())),
-                false => Finding::fail(
+            if free >= size {
+                Finding::ok(WHAT, format!("{free} bytes free in {}, {size} needed", folder.display()))
+            } else {
+                Finding::fail(
                     WHAT,
                     format!("{free} bytes free in {}, {size} needed", folder.display()),
                     "reduce arena.size, or enlarge that file system",
-                ),
+                )
             }
         }
         Err(error) => {
@@ -141,9 +143,10 @@ pub fn examine_secret(config: &AgentConfig) -> Option<Finding> {
         return Some(Finding::ok(WHAT, format!("SEAM_SECRET: {secrets}")));
     };
     let found = format!("{}: {secrets}", path.display());
-    Some(match fs::metadata(path).is_ok_and(|file| file.permissions().mode() & 0o004 != 0) {
-        true => Finding::warn(WHAT, found + "; every user can read it", format!("chmod o-r {}", path.display())),
-        false => Finding::ok(WHAT, found),
+    Some(if fs::metadata(path).is_ok_and(|file| file.permissions().mode() & 0o004 != 0) {
+        Finding::warn(WHAT, found + "; every user can read it", format!("chmod o-r {}", path.display()))
+    } else {
+        Finding::ok(WHAT, found)
     })
 }
 

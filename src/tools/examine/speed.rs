@@ -49,7 +49,8 @@ fn compare<'a, G: Ord>(all: impl Iterator<Item = (G, &'a mut Speed)>, slow_ratio
 }
 
 pub(super) fn compare_engines(survey: &Survey, slow_ratio: f64, engines: &mut [EngineResult]) {
-    let (mut tokens, mut prefills) = (BTreeMap::<_, Vec<f64>>::new(), BTreeMap::new());
+    let mut tokens = BTreeMap::<_, Vec<f64>>::new();
+    let mut prefills = BTreeMap::new();
     for (subject, probes) in &survey.log.subjects {
         tokens.entry(&subject.target).or_default().extend(probes.timings.iter().filter_map(|it| it.token_ms));
         if subject.prefill.is_none() && probes.repeats_long_prompt() {

@@ -16,9 +16,10 @@ impl Setup {
     pub fn unit(&self, program: &Path, data_dir: &Path) -> String {
         let program = quote(program);
         let config = quote(&self.dir.join(CONFIG_FILE)).replace('$', "$$");
-        let place = match is_hidden(&self.dir) {
-            true => "This unit hides this directory from the agent; for a service, rerun with --out /etc/seam.",
-            false => "This unit uses the configuration in the same directory.",
+        let place = if is_hidden(&self.dir) {
+            "This unit hides this directory from the agent; for a service, rerun with --out /etc/seam."
+        } else {
+            "This unit uses the configuration in the same directory."
         };
         let line = |line: &str| match line.split_once('=') {
             Some(("ExecStart", command)) => {

@@ -116,7 +116,8 @@ fn files(dir: &Path, node: &NodeName) -> Vec<PathBuf> {
     let named = |path: PathBuf| {
         let (rest, number) = path.file_name()?.to_str()?.strip_suffix(".jsonl")?.rsplit_once('-')?;
         let (name, generation) = rest.strip_prefix("decisions-")?.rsplit_once('-')?;
-        let (generation, number): (Generation, u64) = (generation.parse().ok()?, number.parse().ok()?);
+        let generation: Generation = generation.parse().ok()?;
+        let number: u64 = number.parse().ok()?;
         (name == node.as_str()).then_some((generation, number, path))
     };
     let Ok(entries) = dir.read_dir() else { return Vec::new() };

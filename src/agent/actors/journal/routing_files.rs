@@ -51,7 +51,8 @@ impl RoutingFiles {
     pub(super) fn write(&mut self, mut entry: RoutingEntry, header: impl FnOnce(u64) -> Header) {
         if let RoutingEntry::Snapshot { lost, .. } = &mut entry {
             self.sync();
-            (self.open, self.has_asked) = (None, false);
+            self.open = None;
+            self.has_asked = false;
             self.lost += *lost;
             *lost = self.lost;
             return self.begin_file(&header(self.next), &entry);

@@ -39,9 +39,10 @@ impl RoutingRecorder {
         if let Some(reservation) = is_due.then(|| self.sender.reserve(0)).flatten() {
             self.wants_snapshot.store(false, Ordering::Relaxed);
             let snapshot = RoutingEntry::snapshot(router, self.lost);
-            match self.sender.send(reservation, Message::Routing(Box::new(snapshot))) {
-                true => (self.paused_until, self.lost) = (None, 0),
-                false => self.paused_until = Some(now.plus_ms(PAUSE_MS)),
+            if self.sender.send(reservation, Message::Routing(Box::new(snapshot))) {
+                (self.paused_until, self.lost) = (None, 0)
+            } else {
+                self.paused_until = Some(now.plus_ms(PAUSE_MS))
             }
         }
     }

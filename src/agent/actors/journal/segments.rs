@@ -112,9 +112,10 @@ impl Segments {
             return self.drop_step(part, now);
         }
         let (entry, costs) = step.entry(&mut self.scratch);
-        match self.append_with_costs(&entry, &costs) {
-            true => self.open.iter_mut().for_each(|open| open.unwritten.add(part, now)),
-            false => self.drop_step(part, now),
+        if self.append_with_costs(&entry, &costs) {
+            self.open.iter_mut().for_each(|open| open.unwritten.add(part, now))
+        } else {
+            self.drop_step(part, now)
         }
         self.flush_or_rotate();
     }
@@ -136,9 +137,10 @@ impl Segments {
 
     /// Writes an external event, or drops it if no segment is open.
     pub(super) fn write_event(&mut self, now: Now, event: Heard) {
-        match self.append(&Entry::Heard(event, now)) {
-            true => self.open.iter_mut().for_each(|open| open.unwritten_events += 1),
-            false => self.drop_events(1),
+        if self.append(&Entry::Heard(event, now)) {
+            self.open.iter_mut().for_each(|open| open.unwritten_events += 1)
+        } else {
+            self.drop_events(1)
         }
         self.flush_or_rotate();
     }
@@ -164,8 +166,9 @@ impl Segments {
         let Some(open) = &mut self.open else { return };
         match open.writer.flush().and_then(|()| open.writer.get_mut().write_out()) {
             Ok(bytes) => {
-                (open.unwritten, open.unwritten_gaps, open.unwritten_events) =
-                    (Losses::default(), Losses::default(), 0);
+                open.unwritten = Losses::default();
+                open.unwritten_gaps = Losses::default();
+                open.unwritten_events = 0;
                 self.metrics.journal_written(bytes, std::mem::take(&mut open.gaps));
             }
             Err(error) => self.fail(&error),
@@ -271,10 +274,11 @@ impl Segments {
             self.trim();
         }
         let Some(open) = &self.open else { return };
-        match full {
-            true => self.rotate(),
-            false if open.writer.get_ref().is_full() => self.write_out(),
-            false => {}
+        if full {
+            self.rotate()
+        } else if open.writer.get_ref().is_full() {
+            self.write_out()
+        } else {
         }
     }
 

@@ -148,7 +148,9 @@ fn entries(dir: &Path) -> Vec<Vec<Entry>> {
 
 /// Replays the entries, asserts that every digest matches, and returns the number of steps.
 fn replay<'e>(entries: impl IntoIterator<Item = &'e Entry>) -> u64 {
-    let (mut core, mut steps, mut scratch): (Option<HealthCore>, _, _) = (None, 0, Vec::new());
+    let mut core: Option<HealthCore> = None;
+    let mut steps = 0;
+    let mut scratch = Vec::new();
     for entry in entries {
         match entry {
             Entry::Snapshot(Snapshot::Health(snapshot)) => {

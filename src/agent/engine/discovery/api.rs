@@ -207,9 +207,12 @@ impl ApiServer {
     async fn fetch<T: DeserializeOwned>(&self, http: &EngineClient, suffix: &str, limit: usize) -> Result<T, Error> {
         let fetch = async {
             let body = Limited::new(self.open(http, suffix).await?, limit).collect().await;
-            let body = body.map_err(|error| match error.is::<http_body_util::LengthLimitError>() {
-                true => Error::Invalid(format!("the body exceeds {} MiB", limit >> 20)),
-                false => Error::Unreachable(with_causes(&*error)),
+            let body = body.map_err(|error| {
+                if error.is::<http_body_util::LengthLimitError>() {
+                    Error::Invalid(format!("the body exceeds {} MiB", limit >> 20))
+                } else {
+                    Error::Unreachable(with_causes(&*error))
+                }
             });
             parse(&body?.to_bytes())
         };

@@ -148,11 +148,17 @@ impl Guard {
         if status.state != State::Dead {
             status.since_ms = wall_ms();
         }
-        (status.state, status.is_finishing, status.detail) = (State::Dead, false, detail);
-        (status.accepts_connections, status.is_paused) = (false, false);
-        (status.load.running, status.load.waiting) = (0, 0);
+        status.state = State::Dead;
+        status.is_finishing = false;
+        status.detail = detail;
+        status.accepts_connections = false;
+        status.is_paused = false;
+        status.load.running = 0;
+        status.load.waiting = 0;
         for rank in &mut status.ranks {
-            (rank.state, rank.load.running, rank.load.waiting) = (State::Dead, 0, 0);
+            rank.state = State::Dead;
+            rank.load.running = 0;
+            rank.load.waiting = 0;
         }
     }
 }

@@ -250,11 +250,10 @@ impl Pods {
             let selector = if selector.contains([' ', '!', '<', '>']) { format!("'{selector}'") } else { selector };
             let flag = format!("--{} {selector}", key.replace('_', "-"));
             let list = format!("kubectl -n {namespace} get pods");
-            match self.by_name.values().any(|pod| pod.role == role) {
-                true => format!("no pod that matches {flag} is ready; see `{list} -l {selector}`"),
-                false => {
-                    format!("no pod in the namespace {namespace} matches {flag}; compare with `{list} --show-labels`")
-                }
+            if self.by_name.values().any(|pod| pod.role == role) {
+                format!("no pod that matches {flag} is ready; see `{list} -l {selector}`")
+            } else {
+                format!("no pod in the namespace {namespace} matches {flag}; compare with `{list} --show-labels`")
             }
         });
         let of_pods =

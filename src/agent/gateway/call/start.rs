@@ -31,10 +31,12 @@ impl Call<'_> {
         let (mut parts, mut rest) = response.into_parts();
         let route = self.request.demand.route;
         let is_stream = headers::is_stream(&parts.headers);
-        let limit = match is_stream {
-            true => MAX_HELD_BACK,
-            false if route.is_auxiliary() || !parts.status.is_success() => 0,
-            false => MAX_WHOLE,
+        let limit = if is_stream {
+            MAX_HELD_BACK
+        } else if route.is_auxiliary() || !parts.status.is_success() {
+            0
+        } else {
+            MAX_WHOLE
         };
         let mut start = Bytes::new();
         let mut buffered = Buffered::default();

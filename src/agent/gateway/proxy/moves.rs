@@ -31,7 +31,9 @@ impl Proxy {
         let origin = self.id;
         let accounting = self.accounting.for_continuation();
         let (mut proxy, name) = Self::new(self.gateway.clone(), caller, &demand, accounting, permit);
-        (request.needs_token_ids, request.needs_usage, proxy.awaits_usage) = (true, true, false);
+        request.needs_token_ids = true;
+        request.needs_usage = true;
+        proxy.awaits_usage = false;
         Ok(async move {
             let input = Input::Continue { request: proxy.id, name, demand, origin };
             let refused = |status| format!("an engine rejected the continuation with status {status}");

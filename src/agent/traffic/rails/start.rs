@@ -38,7 +38,8 @@ pub(crate) fn start(
     inbound: &Arc<Inbound>,
     lateness: &Lateness,
 ) -> Result<Rails, StartError> {
-    let (mut rails, mut failed) = (BTreeMap::<_, Rail>::new(), None);
+    let mut rails = BTreeMap::<_, Rail>::new();
+    let mut failed = None;
     for rail in &config.rails {
         let name = rail.name.as_str().to_owned();
         let fence_max = config.transfer.fence_max;

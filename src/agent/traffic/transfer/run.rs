@@ -194,18 +194,19 @@ async fn attempt(
         (tried(ended, start.elapsed(), detail, 0, 0), None)
     };
     let result = tokio::select! {
-        biased;
-        cancelled = stopped(stop, &plan.lease.id) => match cancelled {
-            true => return given_up(Ended::Cancelled, String::new()),
-            false => Err(PathError::PeerGone { peer: to.node.clone(), detail: "it left the mesh".to_owned() }),
-        },
-        () = source.track(traffic, &plan.lease.id, rail) => {
-            let silence = humantime::format_duration(source.chunk_timeout);
-            let detail = format!("the next chunk did not come within transfer.lease_ttl, {silence}");
-            return given_up(Ended::Silent, detail);
-        }
-        result = rail.backend.write(&to, write) => result,
-    };
+            biased;
+            cancelled = stopped(stop, &plan.lease.id) => if cancelled {
+    return given_up(Ended::Cancelled, String::new());
+    } else {
+    Err(PathError::PeerGone { peer: to.node.clone(), detail: "it left the mesh".to_owned() })
+    },
+            () = source.track(traffic, &plan.lease.id, rail) => {
+                let silence = humantime::format_duration(source.chunk_timeout);
+                let detail = format!("the next chunk did not come within transfer.lease_ttl, {silence}");
+                return given_up(Ended::Silent, detail);
+            }
+            result = rail.backend.write(&to, write) => result,
+        };
     source.report_waiting(traffic, &plan.lease.id);
     let spent = || start.elapsed().saturating_sub(source.blocks.waited().saturating_sub(waited_before));
     let elapsed = result.as_ref().map_or_else(|_| spent(), |written| written.elapsed);

@@ -88,11 +88,12 @@ fn parse_url(text: &str) -> Result<EngineUrl, String> {
     }
     if let Some((url, after)) = text.rsplit_once('@') {
         let is_rank = is_port_like(after) && url.parse::<EngineUrl>().is_ok() && !url.contains('?');
-        return Err(match is_rank {
-            true => format!("found {text:?}, which names a rank; list {url} once, and Seam detects its ranks"),
-            false => "found a URL with a user or a password; put the engine's key in a file, and use \
+        return Err(if is_rank {
+            format!("found {text:?}, which names a rank; list {url} once, and Seam detects its ranks")
+        } else {
+            "found a URL with a user or a password; put the engine's key in a file, and use \
                       --set engine.token_file=FILE"
-                .to_owned(),
+                .to_owned()
         });
     }
     if is_port_like(text) {

@@ -100,9 +100,10 @@ impl Fleet {
         let examination = &examine(config, self.within, &progress).await.map_err(Failure::usage)?;
         let seconds = began.elapsed().as_secs();
         let gateway_command = &gateway_command(matches, examination);
-        match is_json {
-            true => print_json(&Json { examination, seconds, gateway_command })?,
-            false => print(&fleet_text::text(examination, seconds, gateway_command))?,
+        if is_json {
+            print_json(&Json { examination, seconds, gateway_command })?
+        } else {
+            print(&fleet_text::text(examination, seconds, gateway_command))?
         }
         match examination.problems.len() {
             0 => Ok(()),

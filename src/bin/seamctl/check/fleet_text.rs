@@ -15,9 +15,8 @@ const MAX_COLUMNS: usize = 3;
 pub(super) fn text(examination: &Examination, seconds: u64, gateway_command: &str) -> String {
     let Examination { engines, pairs, problems, notes, flags, prompts } = examination;
     let head = ["engine", "role", "model", "state", "output", "per token", "long prompt", "differs in"];
-    let flags = flags.iter().map(|(advice, which)| match which.len() == engines.len() {
-        true => format!("{advice}."),
-        false => format!("{advice} ({}).", names(which)),
+    let flags = flags.iter().map(|(advice, which)| {
+        if which.len() == engines.len() { format!("{advice}.") } else { format!("{advice} ({}).", names(which)) }
     });
     let found = if problems.is_empty() { "no problem".to_owned() } else { count(problems.len(), "problem") };
     let mut parts = vec![

@@ -90,9 +90,12 @@ const NONE: &str = "none";
 
 /// Turns `read` into a parser for a list that is separated by commas or spaces.
 fn list<T>(read: fn(&str) -> Result<T, String>) -> impl Fn(&str) -> Result<Vec<T>, String> {
-    move |text| match text.eq_ignore_ascii_case(NONE) {
-        true => Ok(Vec::new()),
-        false => text.split([',', ' ']).filter(|word| !word.is_empty()).map(read).collect(),
+    move |text| {
+        if text.eq_ignore_ascii_case(NONE) {
+            Ok(Vec::new())
+        } else {
+            text.split([',', ' ']).filter(|word| !word.is_empty()).map(read).collect()
+        }
     }
 }
 

@@ -81,17 +81,20 @@ fn share(file: &std::fs::File, folder: &Path, is_key: bool) -> std::io::Result<(
 
 fn found(Resolved { setup, is_address_found, has_engine, other_ports, .. }: &Resolved, config: &Config) -> String {
     let roles: Vec<&str> = config.node.roles.iter().copied().map(role_name).collect();
-    let address_note = match setup.address.is_loopback() {
-        true => ", which other hosts cannot reach",
-        false if *is_address_found => " (if other hosts reach it over another network, use --address)",
-        false => "",
+    let address_note = if setup.address.is_loopback() {
+        ", which other hosts cannot reach"
+    } else if *is_address_found {
+        " (if other hosts reach it over another network, use --address)"
+    } else {
+        ""
     };
     let mut text =
         format!("agent    {}, {}, at {}{address_note}\n", config.node.name, roles.join(" and "), setup.address.host);
     let seeds = &config.mesh.seeds;
-    let _ = match seeds.is_empty() {
-        true => writeln!(text, "seeds    none: the agent waits until another agent names it with --seed"),
-        false => writeln!(text, "seeds    {}", seeds.join(", ")),
+    let _ = if seeds.is_empty() {
+        writeln!(text, "seeds    none: the agent waits until another agent names it with --seed")
+    } else {
+        writeln!(text, "seeds    {}", seeds.join(", "))
     };
     if let Some(dir) = &setup.throw_away {
         let _ = writeln!(text, "trust    only agents on this machine, through a development CA in {}", dir.display());

@@ -72,9 +72,10 @@ impl Verify {
         let logs = routing::find(&self.files)?;
         let mut report = Report::new(&find_segments(&self.files, &logs)?);
         report.files.extend(logs.read(|_, _| {}).into_iter().map(FileReport::from));
-        match self.json {
-            true => print_json(&report)?,
-            false => print(&report.text())?,
+        if self.json {
+            print_json(&report)?
+        } else {
+            print(&report.text())?
         }
         let files = |state| match report.files.iter().filter(|file| file.state == state).count() {
             0 => None,
@@ -85,11 +86,13 @@ impl Verify {
         let other = files(State::OtherFormat).map(|files| format!("{files} of another format"));
         let wrong = damaged.is_some() || missing.is_some();
         let problems: Vec<String> = [damaged, missing, other].into_iter().flatten().collect();
-        match problems.is_empty() {
-            true => Ok(()),
-            false if wrong => Err(Failure::failed(anyhow::anyhow!(problems.join(", ")))),
+        if problems.is_empty() {
+            Ok(())
+        } else if wrong {
+            Err(Failure::failed(anyhow::anyhow!(problems.join(", "))))
+        } else {
             // Files of another format may be intact, but this version cannot check them.
-            false => Err(Failure::usage(anyhow::anyhow!(problems.join(", ")))),
+            Err(Failure::usage(anyhow::anyhow!(problems.join(", "))))
         }
     }
 }
@@ -196,10 +199,13 @@ fn classify(broken: &Broken, before: Option<&SegmentFile>) -> (State, String) {
         Fault::Opening(JournalError::Header(Damage::Torn { .. })) if !broken.newest => {
             (State::Damaged, format!("{EMPTY_HEADER}, and later segments follow it"))
         }
-        Fault::Opening(JournalError::Header(Damage::Torn { .. })) => match before.is_some_and(is_closed) {
-            true => (State::Damaged, format!("{EMPTY_HEADER}, and its incarnation had already shut down")),
-            false => (State::Empty, EMPTY_HEADER.to_owned()),
-        },
+        Fault::Opening(JournalError::Header(Damage::Torn { .. })) => {
+            if before.is_some_and(is_closed) {
+                (State::Damaged, format!("{EMPTY_HEADER}, and its incarnation had already shut down"))
+            } else {
+                (State::Empty, EMPTY_HEADER.to_owned())
+            }
+        }
         fault if broken.is_torn_end() => (State::Torn, fault.to_string()),
         fault => (State::Damaged, fault.to_string()),
     }

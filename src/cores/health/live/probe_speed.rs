@@ -47,7 +47,8 @@ impl ProbeSpeed {
             if is_in_doubt && !self.baseline.is_empty() {
                 return;
             }
-            (self.bytes, self.baseline) = (bytes, VecDeque::new());
+            self.bytes = bytes;
+            self.baseline = VecDeque::new();
         }
         self.baseline.retain(|(at, _)| taken.ms_since(*at) < PROVEN_FOR_MS);
         let mut times_ms = Vec::from_iter(self.baseline.iter().map(|(_, ms)| *ms));

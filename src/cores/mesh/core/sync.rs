@@ -117,9 +117,10 @@ impl MeshCore {
         let later = |member: &&Member| !self.syncs.first.contains(&member.name);
         let all = self.live.len();
         let few = self.live.values().filter(later).count();
-        let chosen = match few > 0 && few < all && self.rng.random_range(0..2) == 0 {
-            true => self.live.values().filter(later).nth(self.rng.random_range(0..few)),
-            false => self.live.values().nth(self.rng.random_range(0..all)),
+        let chosen = if few > 0 && few < all && self.rng.random_range(0..2) == 0 {
+            self.live.values().filter(later).nth(self.rng.random_range(0..few))
+        } else {
+            self.live.values().nth(self.rng.random_range(0..all))
         };
         if let Some((name, addr)) = chosen.map(|member| (member.name.clone(), member.addr)) {
             self.open(now, name, addr, out);

@@ -90,7 +90,8 @@ impl Endpoint {
         self.offload.unexpected_hits += u8::from(self.is_index_full() && self.offload.reported_tokens == Some(0));
         if self.offload.unexpected_hits >= MIN_UNEXPECTED_HITS {
             let doubled = self.cache_tokens().saturating_mul(2).min(self.load.kv_tokens.saturating_mul(MAX_GROWTH));
-            (self.offload.learned_tokens, self.offload.unexpected_hits) = (doubled, 0);
+            self.offload.learned_tokens = doubled;
+            self.offload.unexpected_hits = 0;
         }
     }
 }

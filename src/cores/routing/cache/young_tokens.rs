@@ -48,7 +48,8 @@ impl YoungTokens {
     /// Returns the span's tokens if this was its last request.
     pub(super) fn release(&mut self, now: Mono, block: u64) -> Option<u64> {
         let span = self.spans.get_mut(&block)?;
-        (span.requests, span.released_at) = (span.requests.checked_sub(1)?, now);
+        span.requests = span.requests.checked_sub(1)?;
+        span.released_at = now;
         self.releases.extend((span.requests == 0).then_some((now, block)));
         (span.requests == 0).then_some(span.tokens)
     }

@@ -156,7 +156,8 @@ impl Endpoint {
     pub(super) fn report(&mut self, now: Mono, rank: RankStatus, waits_for_kv: bool) {
         let RankStatus { state, mut load, queued, is_generating, offload_tokens, prefills, .. } = rank;
         self.offload.report(offload_tokens);
-        (self.queued, self.fetching) = (queued, rank.fetching);
+        self.queued = queued;
+        self.fetching = rank.fetching;
         if load.is_read {
             self.fetches = rank.fetches.unwrap_or_default();
         }
@@ -200,11 +201,14 @@ impl Endpoint {
         let is_repeated = self.has_agent && load.requests() > 0 && counts(&load) == counts(&self.load);
         if !is_repeated || self.reported_responses == 0 {
             self.others_before = self.load.requests().saturating_sub(self.reported_responses);
-            (self.reported_responses, self.ended_responses) = (0, 0);
+            self.reported_responses = 0;
+            self.ended_responses = 0;
         }
         self.reported_responses = self.reported_responses.max(self.work().responses);
-        (self.unreported_tokens, self.ended_checks) = (0, 0);
-        (self.state, self.load) = (state, load);
+        self.unreported_tokens = 0;
+        self.ended_checks = 0;
+        self.state = state;
+        self.load = load;
     }
 
     /// The most requests that the endpoint runs at once, if that is known.

@@ -71,7 +71,8 @@ impl EngineQueue {
     }
 
     pub(crate) fn record_sent(&mut self) {
-        (self.given, self.waiting) = (self.given.saturating_add(1), self.waiting.saturating_add(1));
+        self.given = self.given.saturating_add(1);
+        self.waiting = self.waiting.saturating_add(1);
         self.has_reached_limit |= self.waiting >= self.limit();
     }
 

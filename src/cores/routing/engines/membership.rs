@@ -159,7 +159,8 @@ impl Engines {
         };
         self.by_direct_name.insert(update.name.clone(), id);
         let engine = self.position(id).and_then(|at| self.all.get_mut(at))?;
-        (engine.direct_name, engine.may_return) = (Some(update.name.clone()), false);
+        engine.direct_name = Some(update.name.clone());
+        engine.may_return = false;
         engine.direct_rack.clone_from(&update.status.rack);
         if engine.live_agent().is_some() {
             engine.status.draining |= self.restrictions.drains(engine);
@@ -214,7 +215,8 @@ impl Engines {
     pub(crate) fn remove_direct(&mut self, now: Mono, name: &NodeName) {
         let id = self.by_direct_name.remove(name);
         if let Some(engine) = self.all.iter_mut().find(|engine| Some(engine.id) == id) {
-            (engine.direct_name, engine.direct_rack) = (None, None);
+            engine.direct_name = None;
+            engine.direct_rack = None;
             let unready = engine.address.sockets().find(|socket| self.unready_pods.contains(socket));
             engine.may_return = unready.is_some();
             if let Some((socket, model)) = unready.zip(engine.base_model()) {

@@ -174,8 +174,12 @@ impl Engine {
         // No agent reports the engine's load any more, so only the gateways' own counts apply.
         for endpoint in &mut self.endpoints {
             let load = &mut endpoint.load;
-            (load.is_read, load.running, load.waiting, load.kv_tokens_free) = (false, 0, 0, load.kv_tokens);
-            (endpoint.has_agent, endpoint.idle_since) = (false, None);
+            load.is_read = false;
+            load.running = 0;
+            load.waiting = 0;
+            load.kv_tokens_free = load.kv_tokens;
+            endpoint.has_agent = false;
+            endpoint.idle_since = None;
         }
     }
 
@@ -258,8 +262,9 @@ impl Engines {
         } else if agent.orphan.is_some() {
             engine.abandon(now, REPLACED);
         } else {
-            (engine.status.state, engine.status.is_late, engine.status.accepts_connections) =
-                (State::Dead, false, false);
+            engine.status.state = State::Dead;
+            engine.status.is_late = false;
+            engine.status.accepts_connections = false;
             engine.status.detail = format!("its agent has stopped reporting, and {REPLACED}");
         }
     }

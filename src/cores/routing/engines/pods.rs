@@ -34,7 +34,9 @@ impl Engines {
     pub(crate) fn retire_pod(&mut self, socket: SocketAddr) {
         let unlisted = self.all.iter_mut().filter(|engine| engine.direct_name.is_none());
         for engine in unlisted.filter(|engine| engine.address.sockets().any(|own| own == socket)) {
-            (engine.agent, engine.address, engine.may_return) = (None, Address::default(), false);
+            engine.agent = None;
+            engine.address = Address::default();
+            engine.may_return = false;
             self.by_agent_name.retain(|_, id| *id != engine.id);
         }
     }

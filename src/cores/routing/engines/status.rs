@@ -104,7 +104,8 @@ impl Engine {
             let is_idle = endpoint.load.is_read && endpoint.load.requests() == 0 && has_no_prefill;
             endpoint.idle_since = is_idle.then(|| endpoint.idle_since.unwrap_or(now));
             endpoint.nic_is_down = status.nic_fault(rank).map(|fault| fault.is_down);
-            (endpoint.has_agent, endpoint.has_default_limit) = (has_agent, status.has_default_limit);
+            endpoint.has_agent = has_agent;
+            endpoint.has_default_limit = status.has_default_limit;
         }
         self.down_since = (status.state.is_down() && !status.is_finishing).then(|| self.down_since.unwrap_or(now));
         self.max_model_len = status.models.iter().find_map(|model| model.max_model_len).unwrap_or(u64::MAX);
@@ -118,7 +119,8 @@ impl Engine {
 
     pub(super) fn refresh_limits(&mut self, now: Mono) {
         if self.learned_until.is_none_or(|until| until <= now) {
-            (self.unsplittable, self.learned_until) = (self.status.unsplittable(), None);
+            self.unsplittable = self.status.unsplittable();
+            self.learned_until = None;
         }
     }
 

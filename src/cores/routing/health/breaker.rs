@@ -102,7 +102,8 @@ impl Breakers {
     /// Starts a trial if the breaker's open period has ended: it stays open until the outcome, for up to `OPEN_MS`.
     pub(super) fn start_request(&mut self, now: Mono, key: BreakerKey) {
         if let Some(breaker) = self.0.get_mut(&key).filter(|it| it.times_opened > 0 && it.open_until <= now) {
-            (breaker.open_until, breaker.has_trial) = (now.plus_ms(OPEN_MS), true);
+            breaker.open_until = now.plus_ms(OPEN_MS);
+            breaker.has_trial = true;
         }
     }
 

@@ -99,7 +99,10 @@ impl Silence {
     }
 
     pub(crate) fn clear(&mut self) {
-        (self.overdue_ms, self.first_overdue, self.abandoned, self.until) = (0, None, 0, None);
+        self.overdue_ms = 0;
+        self.first_overdue = None;
+        self.abandoned = 0;
+        self.until = None;
     }
 
     fn oldest(&self) -> Option<Awaited> {
@@ -113,7 +116,9 @@ impl Silence {
     /// Adds the overdue time between `since` and `now`.
     fn advance(&mut self, now: Mono, since: Mono, is_generating: bool) {
         if is_generating && self.abandoned < MAX_ABANDONED {
-            (self.overdue_ms, self.first_overdue, self.until) = (0, None, None);
+            self.overdue_ms = 0;
+            self.first_overdue = None;
+            self.until = None;
         } else if let Some(oldest) = self.oldest().filter(|oldest| oldest.due < now) {
             self.overdue_ms += now.ms_since(oldest.due.max(since));
             self.first_overdue.get_or_insert(oldest.choice);

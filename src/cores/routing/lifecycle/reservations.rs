@@ -29,7 +29,8 @@ impl Dispatcher<'_> {
         *if *purpose == Purpose::Prefill { &mut endpoint.prefills } else { &mut endpoint.responses } += 1;
         endpoint.queue.record_sent();
         let lacks_slot = *purpose != Purpose::Prefill && endpoint.adapters.add(now, demand, target.choice);
-        (endpoint.last_chosen, endpoint.served_at) = (target.choice, now);
+        endpoint.last_chosen = target.choice;
+        endpoint.served_at = now;
         let index_uses = endpoint.prefixes.use_count();
         let mut new_blocks = 0;
         if *remembers_prompt {

@@ -278,7 +278,8 @@ impl RequestState {
     }
 
     pub(crate) fn set_limits(&mut self, limits: Limits) {
-        (self.failed_prefill.limits, self.failed_decode.limits) = (limits, limits);
+        self.failed_prefill.limits = limits;
+        self.failed_decode.limits = limits;
     }
 
     pub(crate) fn set_terms(&mut self, terms: QueueTerms) {

@@ -81,11 +81,10 @@ impl<'a> Placer<'a> {
             // The agents also blame a host for what its own records have told them, which must not count twice.
             let has_slow_path = engine.is_blamed && path_us == 0 && !self.paths.estimates.has_gray_from(engine.id)
                 || all_partners(&|it| of_pair(it).is_failing());
-            let verdict = match has_slow_path && has_bad_pairs {
-                true => {
-                    engines.partners(engine, demand, context).map(of_pair).min().map_or(verdict, |it| it.max(verdict))
-                }
-                false => verdict,
+            let verdict = if has_slow_path && has_bad_pairs {
+                engines.partners(engine, demand, context).map(of_pair).min().map_or(verdict, |it| it.max(verdict))
+            } else {
+                verdict
             };
             Some(Candidate { engine, verdict, has_slow_path, path_us, is_stranded, is_leased: false })
         });

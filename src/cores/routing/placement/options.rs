@@ -63,7 +63,8 @@ impl Placer<'_> {
         let receivers = self.engines.count_engines(engine, Role::Decode);
         let own = [first].into_iter().chain(rest).filter_map(|(id, mut estimate)| {
             if search.policy != Policy::Seam {
-                (estimate.cost_ms, estimate.refused_cost_ms) = (None, None);
+                estimate.cost_ms = None;
+                estimate.refused_cost_ms = None;
             }
             self.option((search.prefill, id), estimate, receivers)
         });

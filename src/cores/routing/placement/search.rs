@@ -97,7 +97,8 @@ impl<'a> Placer<'a> {
             let other = &open.pick;
             let full = &found.pick;
             if other.cached_tokens >= full.cached_tokens && other.cost.fault_us() <= full.cost.fault_us() {
-                (found, may_join_queue) = (open, false);
+                found = open;
+                may_join_queue = false;
             }
         }
         let Scan { mut pick, least_load_us, .. } = found;
@@ -233,9 +234,10 @@ impl<'a> Placer<'a> {
                         let quote = self.quote(search, terms, (id, endpoint), session);
                         let cold = quote.cost(demand.tokens, Hits { tokens: free_tokens, offloaded: 0 });
                         least_load_us = least_load_us.min(cold.handicap_us());
-                        match obeys_rank {
-                            true => cost_if_below(to_beat, demand, endpoint, &quote, (&cold, free_tokens)),
-                            false => cold.total_us(),
+                        if obeys_rank {
+                            cost_if_below(to_beat, demand, endpoint, &quote, (&cold, free_tokens))
+                        } else {
+                            cold.total_us()
                         }
                     }
                     Policy::RoundRobin => 0,

@@ -241,9 +241,10 @@ impl DemandMeter {
                 // Allow some slack: a full batch looks smaller if it is polled just after a request has ended.
                 let slack = (size / 32).max(1);
                 // Keep a detected limit after its queue has drained, or an autoscaler would undo each scale-up.
-                match now.ms_since(since) >= PLATEAU_MS {
-                    true => running <= size + slack,
-                    false => is_queueing && size.abs_diff(running) <= slack,
+                if now.ms_since(since) >= PLATEAU_MS {
+                    running <= size + slack
+                } else {
+                    is_queueing && size.abs_diff(running) <= slack
                 }
             };
             let known = self.plateaus.get(&id).copied().filter(lasts);

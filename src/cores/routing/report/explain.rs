@@ -15,9 +15,10 @@ pub fn explain(request: &RequestRecord) -> String {
     let route = &request.route;
     let class = &request.workload;
     let tokens = request.tokens;
-    match request.total_ms.is_none() && request.ended.is_some() {
-        true => page.line(2, &format!("{route}{client}, refused on arrival")),
-        false => page.line(2, &format!("{route}{client} ({class}{model}), a prompt of about {tokens} tokens")),
+    if request.total_ms.is_none() && request.ended.is_some() {
+        page.line(2, &format!("{route}{client}, refused on arrival"))
+    } else {
+        page.line(2, &format!("{route}{client} ({class}{model}), a prompt of about {tokens} tokens"))
     }
     if let (Some(first), Some(total)) = (request.first_byte_ms, request.total_ms) {
         match request.status {
@@ -42,10 +43,12 @@ pub fn explain(request: &RequestRecord) -> String {
 /// The label for an attempt's last leg. An attempt in a pool of aggregated engines has no decode leg, and is recognized
 /// by its empty `prefill_why`.
 fn last_leg(attempt: &Attempt) -> &'static str {
-    match attempt.prefill.is_none() && attempt.prefill_why.is_empty() {
-        true if attempt.failed.is_some() && !attempt.was_moved() => "tried",
-        true => "served",
-        false => "decode",
+    if attempt.prefill.is_some() || !attempt.prefill_why.is_empty() {
+        "decode"
+    } else if attempt.failed.is_some() && !attempt.was_moved() {
+        "tried"
+    } else {
+        "served"
     }
 }
 

@@ -143,7 +143,8 @@ fn content(text: &[u8]) -> usize {
             last += bits.trailing_zeros() as usize;
             break;
         }
-        (last, rest) = (last + STRETCH, rest.split_at(STRETCH).1);
+        last = last + STRETCH;
+        rest = rest.split_at(STRETCH).1;
     }
     last + usize::from(text.get(last) != Some(&b'\\'))
 }

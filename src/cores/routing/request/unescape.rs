@@ -32,7 +32,8 @@ pub(super) fn unescape(content: &str, out: &mut Vec<u8>) -> Option<()> {
                 (1, 1)
             }
         };
-        (rest, length) = (rest.get(read..)?, length + written);
+        rest = rest.get(read..)?;
+        length = length + written;
     }
     out.truncate(length);
     Some(())

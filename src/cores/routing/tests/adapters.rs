@@ -77,7 +77,9 @@ fn a_wait_for_a_slot_does_not_make_an_engine_full() {
         for _ in 0..2 {
             gateway.after(500).change("w0", |status| {
                 let rank = &mut status.ranks[0];
-                (rank.load.running, rank.load.waiting, rank.is_generating) = (2, waiting, true);
+                rank.load.running = 2;
+                rank.load.waiting = waiting;
+                rank.is_generating = true;
             });
         }
         assert_eq!(gateway.start_each("a"), expected, "{slots:?} slots, {waiting} waiting");

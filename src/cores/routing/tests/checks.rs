@@ -81,7 +81,8 @@ impl Lab {
 
     /// From now on these subjects are wrong, and there is traffic.
     fn spoil(&mut self, is_wrong: impl Fn(&str) -> bool + 'static) -> &mut Self {
-        (self.oracle, self.has_traffic) = (wrong_if(is_wrong), true);
+        self.oracle = wrong_if(is_wrong);
+        self.has_traffic = true;
         self
     }
 

@@ -6,7 +6,8 @@ const BATCH: Class = Class { urgency: 20, leaves: 0.2 };
 
 fn reporting<const N: usize>(engines: [&str; N]) -> Gateway {
     let mut status = EngineStatus { has_default_limit: true, ..worker() };
-    (status.load.is_read, status.load.max_sessions) = (true, 1_024);
+    status.load.is_read = true;
+    status.load.max_sessions = 1_024;
     Gateway::direct(engines.map(|engine| (engine, ranked(status.clone(), 0..1))))
 }
 
@@ -14,7 +15,9 @@ impl Gateway {
     fn report_load(&mut self, engine: &str, running: u32, waiting: u32) {
         self.change(engine, |status| {
             let rank = &mut status.ranks[0];
-            (rank.load.running, rank.load.waiting, rank.is_generating) = (running, waiting, true);
+            rank.load.running = running;
+            rank.load.waiting = waiting;
+            rank.is_generating = true;
         });
     }
 

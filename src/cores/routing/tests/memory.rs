@@ -5,7 +5,9 @@ use super::*;
 /// An engine whose GPU holds about two [`long`] prompts.
 fn offloading(offload_tokens: Option<u64>) -> EngineStatus {
     let mut status = worker();
-    (status.load.max_sessions, status.load.kv_tokens, status.load.kv_tokens_free) = (0, 2_000, 2_000);
+    status.load.max_sessions = 0;
+    status.load.kv_tokens = 2_000;
+    status.load.kv_tokens_free = 2_000;
     let mut status = ranked(status, 0..1);
     status.ranks[0].offload_tokens = offload_tokens;
     status
@@ -71,7 +73,8 @@ fn misses_shrink_a_cache_that_was_assumed_too_large() {
 fn a_few_long_contexts_cost_more_than_more_short_ones() {
     let busy = |running, used_tokens: u64| {
         let mut status = unlimited(worker());
-        (status.load.running, status.load.kv_tokens_free) = (running, status.load.kv_tokens - used_tokens);
+        status.load.running = running;
+        status.load.kv_tokens_free = status.load.kv_tokens - used_tokens;
         status
     };
     let mut gateway = Gateway::direct([("w0", busy(2, 200_000)), ("w1", busy(12, 12_000))]);

@@ -63,7 +63,8 @@ fn names((prefill, decode): (&str, &str)) -> Names {
 /// A vLLM engine that has all metrics of NIXL.
 fn metered(status: EngineStatus) -> EngineStatus {
     let mut status = unlimited(status);
-    (status.load.is_read, status.transfer_failures) = (true, Some(TransferFailures::default()));
+    status.load.is_read = true;
+    status.transfer_failures = Some(TransferFailures::default());
     let mut status = ranked(status, 0..1);
     (status.ranks[0].queued, status.ranks[0].is_generating) = (Some(0), true);
     status
@@ -226,9 +227,10 @@ impl Lab {
     }
 
     fn finish(&mut self, Fetch { pair, owner, ms, .. }: Fetch) {
-        match self.failing.contains(&pair) {
-            true => *self.failures.entry(pair.1).or_default() += 1,
-            false => self.fetched.push((pair.1, self.gateway.now, ms)),
+        if self.failing.contains(&pair) {
+            *self.failures.entry(pair.1).or_default() += 1
+        } else {
+            self.fetched.push((pair.1, self.gateway.now, ms))
         }
         match owner {
             Ok(request) => {
@@ -260,7 +262,8 @@ impl Lab {
                 if let Some((totals, rank)) = status.transfer_failures.as_mut().zip(status.ranks.first_mut()) {
                     totals.failed = failed;
                     rank.fetches = Some(fetches);
-                    (rank.load.waiting, rank.load.fetch_ms) = (fetching as u32 + rank.queued.unwrap(), fetch_ms);
+                    rank.load.waiting = fetching as u32 + rank.queued.unwrap();
+                    rank.load.fetch_ms = fetch_ms;
                 }
             });
         }

@@ -6,7 +6,8 @@ use super::*;
 fn uneven(policy: Policy, seed: u64) -> Gateway {
     let mut gateway = Gateway { router: Router::new(seed), ..Gateway::empty() };
     let mut slow = worker();
-    (slow.load.running, slow.load.token_time_ms) = (3, Some(100.0));
+    slow.load.running = 3;
+    slow.load.token_time_ms = Some(100.0);
     let mut fast = worker();
     fast.load.token_time_ms = Some(10.0);
     gateway.poll("w0", slow);

@@ -95,12 +95,14 @@ impl Simulation {
         status.pairing.connector = self.connector;
         let mut status = if self.connector == Connector::Sglang { sglang(status) } else { status };
         let states = [State::Up, State::Up, State::Up, State::Up, State::Up, State::Up, State::Dead, State::Unknown];
-        (status.state, status.draining) = (self.pick(&states), self.below(20) == 0);
+        status.state = self.pick(&states);
+        status.draining = self.below(20) == 0;
         let count = if self.resizes { self.below(4) as u32 } else { 2 };
         let mut status = ranked(status, 2..2 + count);
         for rank in status.ranks.iter_mut().filter(|rank| rank.state == State::Up) {
             rank.state = if self.below(10) == 0 { State::Stuck } else { State::Up };
-            (rank.load.running, rank.load.is_read) = (self.pick(&[0, 0, 1, 4]), true);
+            rank.load.running = self.pick(&[0, 0, 1, 4]);
+            rank.load.is_read = true;
             rank.load.token_time_ms = self.pick(&[None, Some(10.0), Some(11.3), Some(70.0)]);
         }
         status.incarnation = PROCESS;

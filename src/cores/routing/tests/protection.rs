@@ -6,7 +6,9 @@ const BATCH: Class = Class { urgency: 10, leaves: 0.0 };
 
 /// An engine with a cache of 10,000 tokens, which it would compute in a second.
 fn small_cache(mut status: EngineStatus) -> EngineStatus {
-    (status.load.max_sessions, status.load.kv_tokens, status.load.kv_tokens_free) = (0, 10_000, 10_000);
+    status.load.max_sessions = 0;
+    status.load.kv_tokens = 10_000;
+    status.load.kv_tokens_free = 10_000;
     EngineStatus { is_pooled: status.aggregated_only, ..status }
 }
 

@@ -122,9 +122,10 @@ fn only_an_operators_timeout_gives_up_a_request_that_has_nowhere_to_go() {
         let mut gateway = Gateway::direct([("w0", EngineStatus { has_default_timeout, ..by_default(worker()) })]);
         let request = gateway.begin(&short(), "aggregated w0");
         let target = gateway.target(request);
-        match is_paused {
-            true => gateway.change("w0", |status| (status.state, status.is_paused) = (State::Asleep, true)),
-            false => gateway.hang("w0"),
+        if is_paused {
+            gateway.change("w0", |status| (status.state, status.is_paused) = (State::Asleep, true))
+        } else {
+            gateway.hang("w0")
         }
         assert_eq!(gateway.at(3_600_000).remedy(request, &target), expected);
         assert_eq!(gateway.fleet().engines.death(target.endpoint, true, 3_600_000).is_some(), expected == "abandon");

@@ -47,10 +47,13 @@ impl Engine {
         let scaled = |value: usize| (value as f64 * factor) as u32;
         let running = self.legs.len().min(self.slots);
         let rank = &mut self.status.ranks[0];
-        (rank.load.running, rank.load.waiting) = (scaled(running), scaled(self.legs.len() - running));
-        (rank.load.kv_tokens, rank.queued) = ((20_000.0 / factor) as u64, Some(rank.load.waiting));
+        rank.load.running = scaled(running);
+        rank.load.waiting = scaled(self.legs.len() - running);
+        rank.load.kv_tokens = (20_000.0 / factor) as u64;
+        rank.queued = Some(rank.load.waiting);
         rank.load.kv_tokens_free = rank.load.kv_tokens.saturating_sub(scaled(running * 1_000).into());
-        (rank.load.token_time_ms, rank.is_generating) = (Some(20.0 * factor), running > 0);
+        rank.load.token_time_ms = Some(20.0 * factor);
+        rank.is_generating = running > 0;
         self.status.load = rank.load.clone();
         Some(self.status.clone())
     }
@@ -71,8 +74,10 @@ impl World {
         let statuses =
             if is_split { two_pairs().to_vec() } else { ["w0", "w1", "w2"].map(|it| (it, pooled.clone())).to_vec() };
         let engine = |(slots, (name, mut status)): (usize, (_, EngineStatus))| {
-            (status.has_default_limit, status.has_default_timeout) = (true, true);
-            (status.load.is_read, status.load.max_sessions) = (true, 1_024);
+            status.has_default_limit = true;
+            status.has_default_timeout = true;
+            status.load.is_read = true;
+            status.load.max_sessions = 1_024;
             Engine { name, status: ranked(status, 0..1), slots, legs: VecDeque::new(), reports: Reports::True }
         };
         let engines = (1..).zip(statuses).take(if is_split { 4 } else { 1 + seed as usize % 3 }).map(engine).collect();

@@ -136,7 +136,8 @@ impl FromStr for Selector {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (shown, tokens): (String, _) = (text.trim().chars().take(80).collect(), tokens(text));
+        let shown: String = text.trim().chars().take(80).collect();
+        let tokens = tokens(text);
         let mut selector = Self(BTreeSet::new());
         let mut rest = &tokens[..];
         while let Some(start) = rest.iter().position(|token| *token != ",") {

@@ -82,10 +82,7 @@ pub(super) async fn write(shared: &Arc<Shared>, peer: &Peer, write: Write) -> Re
     let deadline = Deadline::for_write(deadline, &blocks);
     let mut source = blocks.read();
     // Validate the available blocks before contacting the peer; later ones are validated as they come.
-    let first = match source.is_ready() {
-        true => Some(source.next(&shared.arena).await?),
-        false => None,
-    };
+    let first = if source.is_ready() { Some(source.next(&shared.arena).await?) } else { None };
     let cancel = CancellationToken::new();
     let (done, outcome) = oneshot::channel();
     let link = Arc::new(OnceLock::new());

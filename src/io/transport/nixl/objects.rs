@@ -212,7 +212,8 @@ impl Agent {
                 }
                 (api.notif_map_get_notifs_size)(map, name, &raw mut count);
                 for index in 0..count {
-                    let (mut data, mut length): (*const c_void, usize) = (ptr::null(), 0);
+                    let mut data: *const c_void = ptr::null();
+                    let mut length: usize = 0;
                     if (api.notif_map_get_notif)(map, name, index, &raw mut data, &raw mut length) == SUCCESS {
                         all.push(bytes(data, length));
                     }

@@ -77,9 +77,10 @@ pub(super) async fn write(dialer: &Dialer, arena: &Arena, peer: &Peer, write: Wr
     if available.is_ready() {
         available.next(arena).await?;
     }
-    let request = match is_upfront {
-        true => Request::Write { lease, bytes, deadline_ms: millis(deadline.limit) },
-        false => Request::Parts { lease, bytes },
+    let request = if is_upfront {
+        Request::Write { lease, bytes, deadline_ms: millis(deadline.limit) }
+    } else {
+        Request::Parts { lease, bytes }
     };
     let transfer = async |connection| {
         let begun = deadline.spent();

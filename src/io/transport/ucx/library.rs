@@ -78,9 +78,10 @@ fn load(path: &Path) -> Result<Api, LibraryError> {
         // The loader's message starts with the name of the missing file. Use that to tell a missing library from a
         // missing dependency. A configured path has already been checked to exist.
         let is_missing = detail.contains("No such file") && detail.starts_with(&*path.to_string_lossy());
-        match is_missing {
-            true => LibraryError::Missing { looked_in: "the dynamic loader's search path".to_owned() },
-            false => LibraryError::Unusable { path: path.to_owned(), detail },
+        if is_missing {
+            LibraryError::Missing { looked_in: "the dynamic loader's search path".to_owned() }
+        } else {
+            LibraryError::Unusable { path: path.to_owned(), detail }
         }
     })
 }

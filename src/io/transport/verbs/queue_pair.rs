@@ -143,10 +143,13 @@ impl QueuePair {
         }
         // SAFETY: a plain C structure, for which all zeros is valid.
         let mut init: sys::ibv_qp_init_attr = unsafe { std::mem::zeroed() };
-        (init.send_cq, init.recv_cq) = (queue, queue);
+        init.send_cq = queue;
+        init.recv_cq = queue;
         init.qp_type = sys::ibv_qp_type::IBV_QPT_RC;
-        (init.cap.max_send_wr, init.cap.max_recv_wr) = (sends, receives);
-        (init.cap.max_send_sge, init.cap.max_recv_sge) = (u32::try_from(gather_entries).unwrap_or(1), 1);
+        init.cap.max_send_wr = sends;
+        init.cap.max_recv_wr = receives;
+        init.cap.max_send_sge = u32::try_from(gather_entries).unwrap_or(1);
+        init.cap.max_recv_sge = 1;
         // SAFETY: the domain and the queue belong to the same open device.
         let pair = unsafe { (api.create_qp)(*domain, &raw mut init) };
         if pair.is_null() {
@@ -187,7 +190,8 @@ impl QueuePair {
         use sys::ibv_qp_attr_mask as Mask;
         let mut to = attributes(sys::ibv_qp_state::IBV_QPS_RTR);
         to.path_mtu = u32::from(peer.mtu.min(self.device().mtu));
-        (to.dest_qp_num, to.rq_psn) = (peer.queue_pair, peer.first_packet);
+        to.dest_qp_num = peer.queue_pair;
+        to.rq_psn = peer.first_packet;
         // RDMA reads are never used, but some devices require at least 1.
         to.max_dest_rd_atomic = 1;
         to.min_rnr_timer = retry.receive_pause;
@@ -215,8 +219,11 @@ impl QueuePair {
     pub(super) fn send_from(&mut self, first_packet: u32, retry: RetrySettings) -> Result<(), VerbsError> {
         use sys::ibv_qp_attr_mask as Mask;
         let mut to = attributes(sys::ibv_qp_state::IBV_QPS_RTS);
-        (to.sq_psn, to.max_rd_atomic) = (first_packet, 1);
-        (to.timeout, to.retry_cnt, to.rnr_retry) = (retry.timeout, retry.retries, retry.receive_retries);
+        to.sq_psn = first_packet;
+        to.max_rd_atomic = 1;
+        to.timeout = retry.timeout;
+        to.retry_cnt = retry.retries;
+        to.rnr_retry = retry.receive_retries;
         let mask = [
             Mask::IBV_QP_STATE,
             Mask::IBV_QP_SQ_PSN,
@@ -267,8 +274,8 @@ impl QueuePair {
         // SAFETY: a plain C structure, for which all zeros is valid.
         let mut work_request: sys::ibv_send_wr = unsafe { std::mem::zeroed() };
         work_request.wr_id = request.number;
-        (work_request.sg_list, work_request.num_sge) =
-            (gather_entries.as_mut_ptr(), c_int::try_from(gather_entries.len()).unwrap_or(c_int::MAX));
+        work_request.sg_list = gather_entries.as_mut_ptr();
+        work_request.num_sge = c_int::try_from(gather_entries.len()).unwrap_or(c_int::MAX);
         work_request.opcode = sys::ibv_wr_opcode::IBV_WR_RDMA_WRITE;
         if let Some(announced) = request.immediate {
             work_request.opcode = sys::ibv_wr_opcode::IBV_WR_RDMA_WRITE_WITH_IMM;

@@ -46,7 +46,8 @@ impl Window {
         self.sizes.push_back(bytes);
         let signalled = last || self.posted - self.signalled >= SIGNAL_WRITES || self.unsignalled_bytes >= SIGNAL_BYTES;
         if signalled {
-            (self.signalled, self.unsignalled_bytes) = (self.posted, 0);
+            self.signalled = self.posted;
+            self.unsignalled_bytes = 0;
         }
         Ticket { number: self.posted, signalled }
     }

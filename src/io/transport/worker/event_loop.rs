@@ -259,7 +259,8 @@ impl<E: Engine> EventLoop<E> {
                     true
                 }
                 Step::Ended { peer_gone, abandoned: in_flight } => {
-                    (moved, ended) = (true, true);
+                    moved = true;
+                    ended = true;
                     *linger_until = Some(Instant::now() + LINGER);
                     if let Some(known) = known.get_mut(&transfer.peer) {
                         known.failed |= peer_gone;
@@ -325,7 +326,8 @@ impl<E: Engine> EventLoop<E> {
         for peer in peers {
             self.engine.abort(peer);
             if let Some(known) = self.known.get_mut(peer) {
-                (known.failed, known.stuck) = (true, None);
+                known.failed = true;
+                known.stuck = None;
             }
         }
         self.abandoned.retain(|(peer, _)| !peers.contains(peer));

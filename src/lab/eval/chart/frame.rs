@@ -64,7 +64,8 @@ impl Frame<'_> {
         for &(name, style) in &self.series {
             let width = INDENT + LABEL.width(name).min(available);
             if x > PAD && x + width > RIGHT {
-                (x, canvas.y) = (PAD, canvas.y + 21.0);
+                x = PAD;
+                canvas.y = canvas.y + 21.0;
             }
             sample(canvas, (x, canvas.y - 4.0), style);
             let next = canvas.text((x + INDENT, canvas.y), Anchor::Start, LABEL, name, available);

@@ -275,7 +275,8 @@ mod tests {
 
     #[test]
     fn a_probe_reaches_each_request_once_even_if_its_decision_came_late() {
-        let (own, recorded): (PathId, PathId) = ("p0>d0/r0/quic".parse().unwrap(), "p0>d1/r0/quic".parse().unwrap());
+        let own: PathId = "p0>d0/r0/quic".parse().unwrap();
+        let recorded: PathId = "p0>d1/r0/quic".parse().unwrap();
         let mut pending = PendingRequests::default();
         let ids: Vec<RequestId> = (0..3).map(|ms| add_request(&mut pending, ms, &[&own])).collect();
         // Decisions arrive out of request order.

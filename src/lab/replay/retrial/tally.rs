@@ -118,9 +118,10 @@ impl Tallies {
             // Keep the earliest time: an incarnation that is processed later may have run earlier.
             self.first_change =
                 Some(self.first_change.map_or(decided.at.wall_ms, |first| first.min(decided.at.wall_ms)));
-            match self.changes.len() < MAX_CHANGES {
-                true => self.changes.push(change(closed, changed.as_deref(), self.diverged)),
-                false => self.changes_left_out += 1,
+            if self.changes.len() < MAX_CHANGES {
+                self.changes.push(change(closed, changed.as_deref(), self.diverged))
+            } else {
+                self.changes_left_out += 1
             }
             self.diverged = true;
         }

@@ -136,7 +136,9 @@ impl fmt::Display for Route {
 pub fn alternatives(logs: &RoutingLogs, rules: &[(String, RuleChanges)]) -> Alternatives {
     let names = ["as recorded"].into_iter().chain(rules.iter().map(|(name, _)| name.as_str()));
     let mut outcomes: Vec<_> = names.map(|name| Outcomes { rules: name.to_owned(), ..Outcomes::default() }).collect();
-    let (mut shadows, mut in_flight, mut requests) = (Vec::new(), BTreeMap::<u64, Request>::new(), 0);
+    let mut shadows = Vec::new();
+    let mut in_flight = BTreeMap::<u64, Request>::new();
+    let mut requests = 0;
     let files = logs.read(|file, entry| match entry {
         // The shadows keep their own state for as long as no step is missing.
         RoutingEntry::Snapshot { lost: 0, .. } if file.follows_previous => {}

@@ -39,7 +39,8 @@ struct Request {
 /// The valid requests that generate text, of one model or of all, in the order of their arrival; and a report on each file.
 pub fn export(logs: &RoutingLogs, model: Option<&str>) -> (impl Iterator<Item = TraceRow> + use<>, Vec<FileReport>) {
     // `in_flight` maps a request's number, or that of its continuation, to its place in `requests`.
-    let (mut requests, mut in_flight) = (Vec::<Request>::new(), BTreeMap::<u64, usize>::new());
+    let mut requests = Vec::<Request>::new();
+    let mut in_flight = BTreeMap::<u64, usize>::new();
     let files = logs.read(|file, entry| match entry {
         RoutingEntry::Snapshot { .. } if file.follows_previous => {}
         RoutingEntry::Snapshot { .. } => in_flight.clear(),

@@ -12,13 +12,16 @@ type CopyKey = fn(&mut Rules, &Rules);
 /// The keys that a router reads.
 const KEYS: [(&str, CopyKey); 19] = [
     ("gateway.policy", |to, from| {
-        (to.policy, to.prefill_policy, to.decode_policy) = (from.policy, from.prefill_policy, from.decode_policy);
+        to.policy = from.policy;
+        to.prefill_policy = from.prefill_policy;
+        to.decode_policy = from.decode_policy;
     }),
     ("gateway.prefill_policy", |to, from| to.prefill_policy = from.prefill_policy),
     ("gateway.decode_policy", |to, from| to.decode_policy = from.decode_policy),
     ("gateway.local", |to, from| to.local = from.local),
     ("gateway.local_below_tokens", |to, from| {
-        (to.local_below_tokens, to.splits_by_cost) = (from.local_below_tokens, from.splits_by_cost);
+        to.local_below_tokens = from.local_below_tokens;
+        to.splits_by_cost = from.splits_by_cost;
     }),
     ("gateway.wait", |to, from| to.wait_ms = from.wait_ms),
     ("gateway.retries", |to, from| to.retries = from.retries),

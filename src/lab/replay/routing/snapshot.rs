@@ -58,9 +58,10 @@ fn read_or_default<'a, T: Deserialize<'a> + Default>(state: &'a Value, pointer: 
 
 /// The next entry of a file; `None` at its end.
 pub(super) fn next_entry(reader: &mut Reader<impl Read>) -> Result<Option<RoutingEntry<Snapshot>>, Damage> {
-    Ok(match reader.header().is_of_this_build() {
-        true => reader.next_routing()?.map(|entry| map_state(entry, Snapshot::Own)),
-        false => reader.next_routing()?.map(|entry| map_state(entry, |state: Json| Snapshot::Foreign(state.into()))),
+    Ok(if reader.header().is_of_this_build() {
+        reader.next_routing()?.map(|entry| map_state(entry, Snapshot::Own))
+    } else {
+        reader.next_routing()?.map(|entry| map_state(entry, |state: Json| Snapshot::Foreign(state.into())))
     })
 }
 

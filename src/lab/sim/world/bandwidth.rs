@@ -61,7 +61,8 @@ impl World {
             return;
         }
         write.flows = false;
-        (write.left, write.rate) = (0.0, 0.0);
+        write.left = 0.0;
+        write.rate = 0.0;
         write.version += 1;
         let destination = write.destination;
         let extra_ns = write.extra_ns;

@@ -56,7 +56,8 @@ impl World {
         let mut write = self.bare_write(path, bytes, deadline_ms)?;
         let ends_ns = match self.rails.draw(path, bytes) {
             Drawn::Delay { ms } => {
-                (write.flows, write.extra_ns) = (true, nanos(ms));
+                write.flows = true;
+                write.extra_ns = nanos(ms);
                 deadline_ms * 1_000_000
             }
             Drawn::Stall => deadline_ms * 1_000_000,

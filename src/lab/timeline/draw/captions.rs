@@ -124,10 +124,7 @@ pub(super) fn description(counts: &Counts, folded: &Folded<'_>, window: Window) 
             let comma = if number > 0 { "," } else { "" };
             let _ = write!(text, "{comma} {state} from {}", clock(span.from));
         }
-        text.push_str(match shown.spans.len() > STATES {
-            true => ", and so on.",
-            false => ".",
-        });
+        text.push_str(if shown.spans.len() > STATES { ", and so on." } else { "." });
     }
     if let Some(more) = shown.len().checked_sub(DESCRIBED).filter(|more| *more > 0) {
         let _ = write!(text, " {} more with trouble.", plural(more as u64, "path"));

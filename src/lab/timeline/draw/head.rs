@@ -71,7 +71,8 @@ fn legend(sheet: &mut Sheet, extras: LegendExtras) {
     for (sample, name) in states.chain(marks).chain(seldom) {
         let width = SAMPLE + 6.0 + LABEL.width(&name);
         if x > PAD && x + width > sheet.width - PAD {
-            (x, sheet.y) = (PAD, sheet.y + 20.0);
+            x = PAD;
+            sheet.y = sheet.y + 20.0;
         }
         draw_sample(sheet, &sample, x, sheet.y);
         sheet.text((tenth(x + SAMPLE + 6.0), sheet.y), LABEL, &name);

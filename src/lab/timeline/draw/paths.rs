@@ -192,9 +192,10 @@ fn ticks<'a>(sheet: &mut Sheet, top: f64, decisions: impl Iterator<Item = &'a De
 
 fn column_title(column: &Column<'_>, strict: bool) -> String {
     let (count, kind) = if strict { (column.strict, "strict") } else { (column.tolerant, "tolerant") };
-    let when = match column.first == column.last {
-        true => clock(column.first),
-        false => format!("{} to {}", clock(column.first), clock(column.last)),
+    let when = if column.first == column.last {
+        clock(column.first)
+    } else {
+        format!("{} to {}", clock(column.first), clock(column.last))
     };
     let named = column.named.iter().filter(|decision| decision.strict == strict);
     let names: Vec<String> = named.map(|decision| decision_title(decision)).collect();

@@ -144,9 +144,10 @@ fn process(sheet: &mut Sheet, node: &NodeName, incarnations: &[&Incarnation]) {
         sheet.rect(across, (middle - 3.0, 6.0), &Ink::Axis.fill(), &title);
         over(sheet, incarnation, middle);
         if within(incarnation.opened) {
-            let (shape, what) = match incarnation.begins_late {
-                true => (Shape::From, "is recorded from here on"),
-                false => (Shape::Up, "started"),
+            let (shape, what) = if incarnation.begins_late {
+                (Shape::From, "is recorded from here on")
+            } else {
+                (Shape::Up, "started")
             };
             let label = format!("{node} {what}, life {}", incarnation.generation);
             marks.push(Mark { at: incarnation.opened, shape, label });

@@ -144,9 +144,10 @@ impl Sheet {
         let top = tenth(top);
         let width = tenth(right - left);
         let shape = format!(r#"<rect x="{left}" y="{top}" width="{width}" height="{height}" {paint}"#);
-        match !title.is_empty() && self.take_detail() {
-            true => self.line(format_args!("{shape}><title>{}</title></rect>", text::escape(title))),
-            false => self.line(format_args!("{shape}/>")),
+        if !title.is_empty() && self.take_detail() {
+            self.line(format_args!("{shape}><title>{}</title></rect>", text::escape(title)))
+        } else {
+            self.line(format_args!("{shape}/>"))
         }
     }
 
@@ -184,11 +185,10 @@ impl Sheet {
                 let _ = write!(title, "; and {more} more");
             }
             let (d, paint) = shape.at(x, tenth(y));
-            match self.take_detail() {
-                true => {
-                    self.line(format_args!(r#"<path d="{d}" {paint}><title>{}</title></path>"#, text::escape(&title)))
-                }
-                false => self.line(format_args!(r#"<path d="{d}" {paint}/>"#)),
+            if self.take_detail() {
+                self.line(format_args!(r#"<path d="{d}" {paint}><title>{}</title></path>"#, text::escape(&title)))
+            } else {
+                self.line(format_args!(r#"<path d="{d}" {paint}/>"#))
             }
         }
     }

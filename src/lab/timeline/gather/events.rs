@@ -64,7 +64,8 @@ impl Facts {
         };
         let Some(lane) = self.lanes.get_mut(leased.lane) else { return };
         if let Some(transfer) = leased.transfer.and_then(|transfer| lane.transfers.get_mut(transfer)) {
-            (transfer.to, transfer.end) = (at.max(transfer.from), end);
+            transfer.to = at.max(transfer.from);
+            transfer.end = end;
         } else if matches!(end, Ended::Failed(_)) && self.reserve_event() {
             let failed = Transfer { from: leased.granted, to: at.max(leased.granted), end };
             if let Some(lane) = self.lanes.get_mut(leased.lane) {
@@ -91,7 +92,8 @@ impl Facts {
         }
         let member = self.members.entry(member.clone()).or_default();
         let seen = member.seen.entry(observer.clone()).or_default();
-        (seen.known, seen.incarnation) = (Some((generation, here)), index);
+        seen.known = Some((generation, here));
+        seen.incarnation = index;
         let at = at.max(seen.changes.last().map_or(0, |(before, _)| *before));
         seen.changes.push((at, Some(here)));
         member.events.push(MemberEvent { at, observer, kind });
@@ -111,7 +113,8 @@ impl Facts {
                 last.to = to;
                 return;
             }
-            (last.to, last.open) = (at, false);
+            last.to = at;
+            last.open = false;
         }
         if self.reserve_change() {
             let span = Overridden { from: at, to, state, reason, incarnation: index, open: true };
@@ -126,7 +129,8 @@ impl Facts {
             && last.open
             && last.incarnation == index
         {
-            (last.to, last.open) = (at, false);
+            last.to = at;
+            last.open = false;
         }
     }
 }

@@ -60,10 +60,7 @@ async fn seed_is_found_despite_unreachable_addresses() {
     // One address family never responds.
     let started = Instant::now();
     let addrs = interleaved.iter().map(|ip| SocketAddr::new(*ip, 7981)).collect();
-    let responds = async |addr: SocketAddr| match addr.is_ipv4() {
-        true => Some(addr),
-        false => std::future::pending().await,
-    };
+    let responds = async |addr: SocketAddr| if addr.is_ipv4() { Some(addr) } else { std::future::pending().await };
     assert_eq!(first_success(addrs, responds).await, Some("10.0.0.1:7981".parse().unwrap()));
     assert_eq!(started.elapsed(), HEAD_START);
     // Immediate failures add no delay.

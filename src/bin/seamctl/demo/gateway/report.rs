@@ -150,9 +150,10 @@ impl Percentiles {
 
 impl Explained {
     fn text(&self) -> String {
-        let intro = match self.retried {
-            true => format!("A request that was sent to {KILLED_ENGINE} before a health check noticed, and retried:"),
-            false => format!("A health check found {KILLED_ENGINE} dead before any request did. The next request:"),
+        let intro = if self.retried {
+            format!("A request that was sent to {KILLED_ENGINE} before a health check noticed, and retried:")
+        } else {
+            format!("A health check found {KILLED_ENGINE} dead before any request did. The next request:")
         };
         format!("{intro}\n$ seamctl explain {}\n{}\n", self.request_id, printable(self.text.trim_end()))
     }

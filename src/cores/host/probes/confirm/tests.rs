@@ -55,7 +55,8 @@ impl Bench {
         let mut bench = Self::cold(backend, profile, budget_per_s);
         bench.run(60, SampleKind::Probe, |_| None);
         assert_eq!(bench.alarms, []);
-        (bench.probes, bench.samples) = (0, 0);
+        bench.probes = 0;
+        bench.samples = 0;
         bench
     }
 

@@ -89,9 +89,8 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
     /// Whether one side of an endpoint is at fault, given the partners with which it has `failed`.
     fn is_guilty(&self, (id, is_prefill): (EndpointId, bool), failed: &[(EndpointId, &Conviction)]) -> bool {
         let Some(engine) = self.engines.by_id(id.engine) else { return false };
-        let passed_at = |id, is_prefill, it: &Conviction| match is_prefill {
-            true => self.checks.of(id).sent_at[it.kind],
-            false => self.checks.of(id).received_at[it.kind],
+        let passed_at = |id, is_prefill, it: &Conviction| {
+            if is_prefill { self.checks.of(id).sent_at[it.kind] } else { self.checks.of(id).received_at[it.kind] }
         };
         let has_passed = |(_, it): &(_, &Conviction)| passed_at(id, is_prefill, it) > it.at;
         if self.checks.culprits.contains(&if is_prefill { Culprit::Sender(id) } else { Culprit::Receiver(id) }) {

@@ -251,7 +251,9 @@ impl Checker<'_, &mut Checks> {
         let until = now.plus_ms(FIRST_PAUSE_MS << (2 * checkpoint.pauses.min(MAX_PAUSE_STEPS)));
         checkpoint.pauses = checkpoint.pauses.saturating_add(1);
         let Some(trial) = checkpoint.trial(prompt) else { return };
-        (trial.paused_until, trial.is_harmless, trial.crashes) = (until, false, MAX_CRASHES);
+        trial.paused_until = until;
+        trial.is_harmless = false;
+        trial.crashes = MAX_CRASHES;
         let is_first_form = prompt == OwnPrompt::Check { kind: PromptKind::Short, is_chat: false };
         if is_first_form && !trial.has_passed && engine.continues_chats() {
             checkpoint.other_paused_until = until;
@@ -288,7 +290,9 @@ impl Checker<'_, &mut Checks> {
     /// Only the first change has the engines checked at once, so that a model that passes neither form is left alone.
     fn switch_form(&mut self, key: u64) {
         let Some(checkpoint) = self.checks.checkpoints.get_mut(&key) else { return };
-        (checkpoint.is_chat, checkpoint.failures, checkpoint.trials) = (!checkpoint.is_chat, 0, ByKind::default());
+        checkpoint.is_chat = !checkpoint.is_chat;
+        checkpoint.failures = 0;
+        checkpoint.trials = ByKind::default();
         let is_first = !std::mem::replace(&mut checkpoint.has_switched, true);
         let has_it = |id: EngineId| self.engines.by_id(id).is_some_and(|engine| engine.checkpoint() == key);
         for (_, case) in self.checks.cases.iter_mut().filter(|((subject, _), _)| has_it(subject.target.engine)) {

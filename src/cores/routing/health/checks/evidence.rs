@@ -150,10 +150,13 @@ impl Checker<'_, &mut Checks> {
         let mut case = self.checks.cases.remove(&(subject, kind));
         if let Some(case) = &mut case {
             if case.checked_at < renewed_at {
-                (case.failures, case.confirmed, case.passes) = (0, 0, 0);
+                case.failures = 0;
+                case.confirmed = 0;
+                case.passes = 0;
             }
             case.fruitless = if case.checked_at < asked_at { 0 } else { case.fruitless };
-            (case.checked_at, case.is_own) = (began, is_own);
+            case.checked_at = began;
+            case.is_own = is_own;
         }
         let case = match (grade, case) {
             (Grade::Right, case) => self.count_pass(model, kind, case),
@@ -189,7 +192,8 @@ impl Checker<'_, &mut Checks> {
         let record = self.checks.models.entry(model.to_owned()).or_default();
         let had_no_control = record.rates[kind].passed == 0 || record.failures >= FAILURES_TO_CONVICT;
         if kind == PromptKind::Short {
-            (record.failures, record.passed_at) = (0, self.now);
+            record.failures = 0;
+            record.passed_at = self.now;
         }
         let cases = self.checks.cases.iter_mut();
         match case {
@@ -211,7 +215,8 @@ impl Checker<'_, &mut Checks> {
         let is_convicted = case.conviction.is_some();
         if kind == PromptKind::Short && !is_convicted {
             let record = self.checks.models.entry(case.model.clone()).or_default();
-            (record.failures, record.last_failure) = (record.failures.saturating_add(1), Some(subject));
+            record.failures = record.failures.saturating_add(1);
+            record.last_failure = Some(subject);
         }
         // The checks that were still running at the conviction must not lengthen the backoff.
         let is_evidence = case.conviction.map_or(is_confirmed, |(at, _)| began < at);
@@ -299,9 +304,12 @@ impl Checker<'_, &mut Checks> {
         let engines = self.engines.iter().filter(|engine| id.is_none_or(|id| id == Some(engine.id)));
         for (id, _) in engines.flat_map(Engine::ranks) {
             let state = self.checks.of_mut(id);
-            (state.asked_at, state.ordered_at) = (now, now);
+            state.asked_at = now;
+            state.ordered_at = now;
             if !is_quick {
-                (state.long_ordered_at, state.extra, state.extra_at) = (now, None, now);
+                state.long_ordered_at = now;
+                state.extra = None;
+                state.extra_at = now;
             }
         }
     }

@@ -314,9 +314,10 @@ impl Planner<'_> {
     }
 
     fn add_endpoint(&mut self, (engine, id): (&Engine, EndpointId), kind: PromptKind, is_routine: bool) {
-        let subject = match engine.status.serves_aggregated() {
-            true => Some(CheckTarget::aggregated(id)),
-            false => self.with_partner(engine, id),
+        let subject = if engine.status.serves_aggregated() {
+            Some(CheckTarget::aggregated(id))
+        } else {
+            self.with_partner(engine, id)
         };
         if let Some(subject) = subject.filter(|subject| !self.checker.checks.is_followed_up(*subject, kind)) {
             self.add(subject, kind, is_routine);

@@ -113,7 +113,9 @@ pub(crate) struct CheckState {
 impl CheckState {
     /// Records that the endpoint has joined, restarted or woken up.
     pub(crate) fn renew(&mut self, now: Mono) {
-        (self.renewed_at, self.asked_at, self.last) = (now, now, None);
+        self.renewed_at = now;
+        self.asked_at = now;
+        self.last = None;
         self.unanswered = 0;
         self.recent = ByKind::default();
         self.worse_than = ByKind::default();

@@ -91,7 +91,8 @@ impl RequestState {
 
     /// Records that the response has failed after it began.
     pub(crate) fn mark_broken(&mut self, fleet: &mut Dispatcher<'_>, cause: Cause) {
-        (self.outcome, self.history.broken_by) = (Outcome::Broken, Some(cause));
+        self.outcome = Outcome::Broken;
+        self.history.broken_by = Some(cause);
         match self.responder().cloned() {
             Some(_) if cause == Cause::WrongOutput => {}
             Some(target) if cause == Cause::Aborted => self.mark_aborted(fleet, &target),
@@ -108,7 +109,8 @@ impl RequestState {
         others.add_engine(engine);
         let offer = fleet.offer(&self.demand, self.rules.allows_aggregated(fleet, &self.demand), &others);
         if offer.is_some_and(|offer| offer.makes_progress && !offer.is_held) {
-            (self.failed_decode, self.avoided) = (others, Some(engine));
+            self.failed_decode = others;
+            self.avoided = Some(engine);
         }
     }
 

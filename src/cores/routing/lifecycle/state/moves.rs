@@ -165,12 +165,13 @@ impl RequestState {
                 && fleet.engines.expects_engine(fleet.now, &demand, &excluded, None);
             return if may_recover { Verdict::Wait } else { refuse(Verdict::NO_ENGINE) };
         };
-        let granted = match is_broken {
-            true => Move { cause: MoveCause::Failure, why: String::new(), delay_ms: prefill_ms, needs_warm_up: false },
-            false => match self.weigh(fleet, (&demand, &excluded), progress) {
+        let granted = if is_broken {
+            Move { cause: MoveCause::Failure, why: String::new(), delay_ms: prefill_ms, needs_warm_up: false }
+        } else {
+            match self.weigh(fleet, (&demand, &excluded), progress) {
                 Some(granted) => granted,
                 None => return Verdict::Stay,
-            },
+            }
         };
         let (failures, suspected) = self.engine_failures(fleet, granted.cause);
         if usize::from(failures) + suspected.len() >= MAX_CRASHES {
@@ -256,7 +257,9 @@ impl RequestState {
             excluded.add(origin, !matches!(self.history.broken_by, Some(Cause::Disconnected | Cause::Unsupported)));
             fleet.engines.exclude_unlike(&self.demand, origin, &mut excluded);
         }
-        (excluded.is_retry, excluded.admission, excluded.limits) = (true, Admission::Granted, self.limits());
+        excluded.is_retry = true;
+        excluded.admission = Admission::Granted;
+        excluded.limits = self.limits();
         excluded
     }
 
@@ -288,7 +291,8 @@ impl RequestState {
         self.release_claim(fleet);
         let history = &mut self.history;
         history.not_before = fleet.now.plus_ms(BACKOFF_MS << history.abandoned);
-        (history.abandoned, history.granted) = ((history.abandoned + 1).min(MAX_DOUBLINGS), None);
+        history.abandoned = (history.abandoned + 1).min(MAX_DOUBLINGS);
+        history.granted = None;
     }
 
     pub(super) fn release_claim(&mut self, fleet: &mut Dispatcher<'_>) {

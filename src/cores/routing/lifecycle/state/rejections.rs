@@ -55,9 +55,10 @@ impl RequestState {
             let message = format!("the request failed, and no other pair of engines is left to retry on: {last}");
             return self.reject(RejectReason::EnginesFailed, message);
         }
-        let obstacle = match fleet.engines.needs_pair(&self.demand) {
-            true => "no engine that serves aggregated requests is up",
-            false => "gateway.local is false",
+        let obstacle = if fleet.engines.needs_pair(&self.demand) {
+            "no engine that serves aggregated requests is up"
+        } else {
+            "gateway.local is false"
         };
         let problem = match reason {
             NotSplit::CannotSplit if self.rules.local && fleet.engines.knows_aggregated(&self.demand) => {

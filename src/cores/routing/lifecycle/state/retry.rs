@@ -79,7 +79,8 @@ impl RequestState {
             }
             return self.leave_hanging_path(fleet, prefill, target);
         }
-        (self.failed_prefill.is_retry, self.failed_decode.is_retry) = (true, true);
+        self.failed_prefill.is_retry = true;
+        self.failed_decode.is_retry = true;
         self.readmit(fleet, self.failed_at);
         self.failed_at = fleet.now;
         let since = self.error_from.map_or(fleet.now, |(_, since)| since);
@@ -243,9 +244,10 @@ impl RequestState {
                 if other.is_some_and(|pick| !pick.verdict.is_failing()) {
                     self.failed_prefill = others;
                 }
-                match prefill.engine.pairing.connector.is_concurrent() && !decode.has_siblings() {
-                    true => self.failed_pairs.push((prefill.endpoint.engine, decode.endpoint.engine)),
-                    false => self.failed_decode.add(decode, is_rank_fault),
+                if prefill.engine.pairing.connector.is_concurrent() && !decode.has_siblings() {
+                    self.failed_pairs.push((prefill.endpoint.engine, decode.endpoint.engine))
+                } else {
+                    self.failed_decode.add(decode, is_rank_fault)
                 }
             }
             FailedLeg::Decode { decode: target, .. } | FailedLeg::Aggregated(target) => {

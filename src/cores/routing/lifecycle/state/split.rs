@@ -93,9 +93,12 @@ impl RequestState {
         let best = || fleet.placer().choose_aggregated(&self.demand, self.rules.policy, &self.failed_decode);
         (verdict.is_failing() || is_full)
             && self.rules.allows_aggregated(fleet, &self.demand)
-            && best().is_some_and(|pick| match verdict.is_failing() {
-                true => pick.verdict < verdict,
-                false => pick.is_aggregated_only() && !pick.is_held && pick.verdict <= verdict,
+            && best().is_some_and(|pick| {
+                if verdict.is_failing() {
+                    pick.verdict < verdict
+                } else {
+                    pick.is_aggregated_only() && !pick.is_held && pick.verdict <= verdict
+                }
             })
     }
 
@@ -325,7 +328,8 @@ impl RequestState {
         let is_placed = placement.is_some();
         self.faults.extend(why.faults);
         self.update_attempt(|attempt| {
-            (attempt.decode, attempt.decode_why) = (Some(target.engine.name.clone()), why.text);
+            attempt.decode = Some(target.engine.name.clone());
+            attempt.decode_why = why.text;
             (attempt.decision, attempt.lease) = placement.map_or((None, None), |it| (it.decision, it.lease));
         });
         (target, is_placed)
@@ -380,9 +384,10 @@ impl RequestState {
             return self.wait(fleet, NextAttempt::Split, WaitReason::Capacity);
         }
         self.unplaced += 1;
-        match self.unplaced > MAX_UNPLACED || self.rules.allows_aggregated(fleet, &self.demand) {
-            true => self.aggregate(fleet, NotSplit::NoPath),
-            false => self.pause(fleet, NextAttempt::Split, fleet.now.plus_ms(BACKOFF_MS)),
+        if self.unplaced > MAX_UNPLACED || self.rules.allows_aggregated(fleet, &self.demand) {
+            self.aggregate(fleet, NotSplit::NoPath)
+        } else {
+            self.pause(fleet, NextAttempt::Split, fleet.now.plus_ms(BACKOFF_MS))
         }
     }
 }

@@ -46,10 +46,14 @@ impl RequestState {
         }
         let is_overdue = fleet.overdue_handover(self.number).is_some_and(|it| it.hangs(fleet.now));
         let hangs = is_responder && (is_overdue || fleet.waits_on_failing_path(self.number));
-        let is_ignored = || match fleet.engines.is_ignored(fleet.now, target) {
-            true => Some("the engine answers no requests"),
-            false if hangs => Some(KV_HANGS),
-            false => None,
+        let is_ignored = || {
+            if fleet.engines.is_ignored(fleet.now, target) {
+                Some("the engine answers no requests")
+            } else if hangs {
+                Some(KV_HANGS)
+            } else {
+                None
+            }
         };
         if hangs && self.is_copy() && loss.is_none() && !fleet.engines.is_ignored(fleet.now, target) {
             return Some(Remedy::Reroute(KV_HANGS.to_owned()));

@@ -243,9 +243,10 @@ impl RequestState {
         let limit = since.plus_ms(self.wait_ms());
         if limit <= now {
             let seconds = now.ms_since(since) / 1_000;
-            let reserved = match self.class.leaves > 0.0 {
-                true => ", not counting the capacity that gateway.reserve keeps for other classes",
-                false => "",
+            let reserved = if self.class.leaves > 0.0 {
+                ", not counting the capacity that gateway.reserve keeps for other classes"
+            } else {
+                ""
             };
             let message =
                 format!("all engines have been full, paused or failing for {seconds} s{reserved}; retry later");

@@ -59,16 +59,23 @@ impl Paths {
         let is_gray = condition == PathCondition::Gray;
         let is_slow = suspect.is_steady() && (is_gray || is_acute);
         let is_refused = suspect.harm.is_losing || !self.remedies.tolerates(part, suspect, needs.limits);
-        let (token_us, mut fixed_us) = match is_refused {
-            true if is_slow => (CLASS_WEIGHT * token_delay_us, REFUSED_US as f64),
-            true if is_gray || is_acute => (0.0, CLASS_WEIGHT * delay_us + REFUSED_US as f64),
+        let is_strict = needs.limits.is_strict();
+        let (token_us, mut fixed_us) = if is_refused && is_slow {
+            (CLASS_WEIGHT * token_delay_us, REFUSED_US as f64)
+        } else if is_refused && (is_gray || is_acute) {
+            (0.0, CLASS_WEIGHT * delay_us + REFUSED_US as f64)
+        } else if is_refused {
             // At worst it stalls now and then, which is not worth a long queue elsewhere.
-            true => (0.0, delay_us.min(REFUSED_US as f64) / CLASS_WEIGHT),
-            false if needs.limits.is_strict() && is_slow => (token_delay_us, 0.0),
-            false if needs.limits.is_strict() => (0.0, suspect.harm.late_share * delay_us),
-            false if is_slow && is_gray => (token_delay_us / CLASS_WEIGHT, 0.0),
+            (0.0, delay_us.min(REFUSED_US as f64) / CLASS_WEIGHT)
+        } else if is_strict && is_slow {
+            (token_delay_us, 0.0)
+        } else if is_strict {
+            (0.0, suspect.harm.late_share * delay_us)
+        } else if is_slow && is_gray {
+            (token_delay_us / CLASS_WEIGHT, 0.0)
+        } else {
             // Most transfers are timely, or may be. Tolerant requests find out.
-            false => (0.0, 0.0),
+            (0.0, 0.0)
         };
         // Transfers do not queue on a part that is known to only stall, and the sections of a wide part have own queues.
         if (is_slow || is_acute && !is_gray) && !part.is_fabric() && !suspect.is_partial {

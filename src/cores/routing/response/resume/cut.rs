@@ -155,10 +155,8 @@ impl CutSearch {
         // The stream leaves out special tokens, which the text has, so the long ending may be missing or come early.
         let is_complete = is_plain && lag_chars == 0 && text.ends_with(last_chars(&self.tail, 1));
         let unique = || released.rfind(short).filter(|at| released.find(short) == Some(*at)).map(|at| at + short.len());
-        let delivered = match is_complete {
-            true => text.len(),
-            false => released.rfind(long).map(|at| at + long.len()).or_else(unique)?,
-        };
+        let delivered =
+            if is_complete { text.len() } else { released.rfind(long).map(|at| at + long.len()).or_else(unique)? };
         let limit = match is_plain && delivered == released.len() {
             _ if self.needs_overlap => delivered.saturating_sub(1),
             true => text.len(),

@@ -146,7 +146,8 @@ impl Stream {
             }
         }
         self.received.extend(events);
-        (self.transcript, self.unread) = (transcript, unread);
+        self.transcript = transcript;
+        self.unread = unread;
         Ok(())
     }
 

@@ -65,7 +65,8 @@ impl TokenIds {
         {
             let (read, rest) = bytes.split_at(at + 1);
             partial.extend_from_slice(read);
-            (self.position, bytes) = (position_after(partial), rest);
+            self.position = position_after(partial);
+            bytes = rest;
         }
         if self.position == Position::Inside
             && self.extracted_tokens == 0
@@ -139,7 +140,9 @@ impl TokenIds {
         if self.position == Position::After
             && let Cow::Owned(all) = self.all()?
         {
-            (self.parsed, self.unparsed, self.unparsed_bytes) = (all, Vec::new(), 0);
+            self.parsed = all;
+            self.unparsed = Vec::new();
+            self.unparsed_bytes = 0;
         }
         Ok(())
     }
@@ -154,7 +157,10 @@ impl TokenIds {
 
     /// Frees the ids, and keeps no further ones.
     pub(super) fn discard(&mut self) {
-        (self.parsed, self.unparsed, self.unparsed_bytes, self.is_kept) = (Vec::new(), Vec::new(), 0, false);
+        self.parsed = Vec::new();
+        self.unparsed = Vec::new();
+        self.unparsed_bytes = 0;
+        self.is_kept = false;
     }
 
     /// The memory of the ids, in bytes.
@@ -170,10 +176,13 @@ fn position_after(start: &[u8]) -> Position {
     }
     match start.strip_suffix(b"\n") {
         Some(lines) if last_data(lines).is_some() => Position::After,
-        None if start.ends_with(LIST_START) => match last_data(start).is_some_and(opens_prompt_list) {
-            true => Position::Inside,
-            false => Position::After,
-        },
+        None if start.ends_with(LIST_START) => {
+            if last_data(start).is_some_and(opens_prompt_list) {
+                Position::Inside
+            } else {
+                Position::After
+            }
+        }
         _ => Position::Before,
     }
 }

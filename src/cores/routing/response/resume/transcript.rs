@@ -377,7 +377,8 @@ impl Transcript {
         }
         let last_text = self.tail.as_ref().map_or(0, |tail| tail.tokens);
         let after_tokens = if self.options.wants_each_token() { self.output_tokens } else { last_text };
-        (self.held, self.shape) = (Some(Held { after_tokens, events: Vec::new() }), None);
+        self.held = Some(Held { after_tokens, events: Vec::new() });
+        self.shape = None;
     }
 
     /// Takes what `out` has from `start` on while events are held, and returns them all once they may go.

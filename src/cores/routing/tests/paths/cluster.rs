@@ -82,7 +82,8 @@ impl Cluster {
 
     /// Sends four requests a second, of which two in five are batch. Returns each change of the findings.
     pub(super) fn run(&mut self, seconds: u64, network: Network) -> Vec<String> {
-        (self.network, self.served) = (network, Vec::new());
+        self.network = network;
+        self.served = Vec::new();
         let mut findings = Vec::new();
         for step in 0..seconds * 1_000 / STEP_MS {
             self.lab.gateway.after(STEP_MS).send(Input::Tick);

@@ -305,7 +305,8 @@ fn a_plain_chat_continues_as_a_completion() {
         transcript.convert_from_text();
         let request = stream.plan.continuation_as_text(&transcript.ids(), cut.tokens, 500).unwrap();
         stream.received.extend(events);
-        (stream.unread, stream.transcript) = (call(&first.peer(), &request), transcript);
+        stream.unread = call(&first.peer(), &request);
+        stream.transcript = transcript;
         assert_eq!(stream.finish(), unbroken(Route::Chat, &options, &first), "{options}");
     }
 }
