@@ -146,7 +146,7 @@ impl Choices {
                     self.defer(index, refusal)?;
                 }
                 ended @ (_, Event::End) => {
-                    self.in_flight = self.in_flight - 1;
+                    self.in_flight -= 1;
                     self.may_begin = true;
                     return Ok(ended);
                 }

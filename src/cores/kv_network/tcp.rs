@@ -11,7 +11,7 @@ const MAX_RESENT: (f64, f64) = (0.01, 2_000.0);
 /// A burst of load causes retransmissions before enough probes have met its queue. So they must recur in this many
 /// readings.
 const MIN_BAD_READINGS: u32 = 10;
-/// The weight that a sum keeps from one reading to the next.
+/// At each reading, the running totals of segments and bytes are multiplied by this, so that old traffic fades.
 pub(super) const DECAY: f64 = 0.875;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -63,7 +63,7 @@ pub struct AgentConfig {
     pub(crate) gateway_options: GatewayOptions,
     pub(crate) tls_options: TlsOptions,
     pub(crate) nics: NicsConfig,
-    /// The added keys of the classes that set any.
+    /// The keys of each class for which `Config` has no field. A class that sets none of them is left out.
     pub(crate) class_keys: BTreeMap<WorkloadName, ClassKeys>,
     /// The cluster secrets from `SEAM_SECRET`, unless `[tls]` names other credentials.
     pub(super) env_secrets: Option<Secrets>,

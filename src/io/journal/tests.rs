@@ -268,8 +268,8 @@ fn entries_share_a_pack_and_are_read_separately() {
     let mut passed = 0;
     let mut sum = 0;
     while let Some(bytes) = reader.pass_entry().unwrap() {
-        passed = passed + 1;
-        sum = sum + bytes;
+        passed += 1;
+        sum += bytes;
     }
     assert_eq!((passed, from + sum), (again.len(), packed.len() as u64));
 }

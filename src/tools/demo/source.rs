@@ -89,9 +89,9 @@ pub(crate) fn read_back(arena: &Arena, extents: &[Extent], bytes: u64) -> Option
             arena.read_into(offset, piece).ok()?;
             hasher.update(piece);
             let length = piece.len() as u64;
-            offset = offset + length;
-            here = here - length;
-            left = left - length;
+            offset += length;
+            here -= length;
+            left -= length;
         }
     }
     (left == 0).then(|| *hasher.finalize().as_bytes())

@@ -84,7 +84,7 @@ impl Reuse {
         let mut best_ms = 0;
         for (to_ms, reused) in AGES_MS.into_iter().zip(self.reused) {
             gain += reused * fill_ms * 2.0 - (idle - reused / 2.0).max(0.0) * (to_ms - from_ms) as f64;
-            idle = idle - reused;
+            idle -= reused;
             from_ms = to_ms;
             if gain > best_gain && idle <= (1.0 - MIN_REUSED_SHARE) * self.released {
                 best_gain = gain;

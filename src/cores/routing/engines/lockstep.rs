@@ -16,7 +16,8 @@ use crate::base::core::Mono;
 const SAME_STEP_MS: u64 = 25;
 /// Each pair of prompts that end together adds 1 to a group's score, and each overtaken prompt takes this much off.
 const OVERTAKEN_WEIGHT: i8 = 3;
-/// Ranks step together from this score on, and apart from its negative on. The score is capped at four times as much.
+/// Ranks count as stepping together if the score is at least this, and as independent if it is at most minus this. The
+/// score is clamped to four times this value, in both directions.
 const DECISIVE_SCORE: i8 = 6;
 
 /// What the prefill legs on one group of sibling ranks have shown.

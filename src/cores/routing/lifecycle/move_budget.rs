@@ -61,7 +61,7 @@ impl MoveBudget {
         let mut sessions = 0;
         let fits = self.claims.range(first..claim).all(|(_, (ms, _))| {
             prefill_ms = prefill_ms.saturating_add(*ms);
-            sessions = sessions + 1;
+            sessions += 1;
             prefill_ms < allowance.prefill_ms && sessions < allowance.sessions
         });
         let (claim, expiry_ms) = if fits { (claim.granted(), GRANTED_EXPIRY_MS) } else { (claim, WAITING_EXPIRY_MS) };

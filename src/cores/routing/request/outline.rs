@@ -143,7 +143,7 @@ fn content(text: &[u8]) -> usize {
             last += bits.trailing_zeros() as usize;
             break;
         }
-        last = last + STRETCH;
+        last += STRETCH;
         rest = rest.split_at(STRETCH).1;
     }
     last + usize::from(text.get(last) != Some(&b'\\'))

@@ -264,7 +264,8 @@ impl ResumePlan {
     pub fn continuation_from(&self, text: &str, prompt_tokens: usize, output_tokens: usize) -> Result<Request, String> {
         let list = self.messages.as_deref().and_then(|list| serde_json::from_slice::<Vec<&RawValue>>(list).ok());
         let mut messages: Vec<&str> = list.iter().flatten().map(|message| message.get()).collect();
-        // SGLang has read such a message as the user's, which it would not do again.
+        // SGLang treats a final assistant message as the user's. After the generated text has been appended, that message
+        // is no longer the last, so the continuation would get another prompt.
         if messages.last().and_then(|last| member(last, "role")).is_none_or(|role| string(role) == "assistant") {
             return Err("its last message is the assistant's".to_owned());
         }

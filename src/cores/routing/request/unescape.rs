@@ -33,7 +33,7 @@ pub(super) fn unescape(content: &str, out: &mut Vec<u8>) -> Option<()> {
             }
         };
         rest = rest.get(read..)?;
-        length = length + written;
+        length += written;
     }
     out.truncate(length);
     Some(())

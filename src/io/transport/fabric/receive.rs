@@ -25,8 +25,8 @@ const MAX_DEADLINE: Duration = Duration::from_secs(3_600);
 /// Added to the sender's deadline. The sender normally cancels at its own deadline, so the receiver times out only if
 /// the sender is dead or stalled.
 const GRACE: Duration = Duration::from_millis(500);
-/// How long to wait for a sender to stop after its lease is voided or its deadline passes, and for a late announcement.
-/// Slightly longer than a sender waits for its library.
+/// How long to wait for a sender to stop after its lease is voided or its deadline passes. It is slightly longer than a
+/// sender waits for its transfer library. It also limits the wait for that library's notice that the bytes have arrived.
 const STOP_TIMEOUT: Duration = Duration::from_secs(6);
 /// The delay before hashing the arena again after a mismatch. It is far longer than a NIC's last bytes take to reach
 /// memory.

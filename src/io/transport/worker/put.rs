@@ -257,8 +257,8 @@ fn chunks(pieces: &[Piece], local_base: u64, remote_base: u64) -> VecDeque<Vec<S
             let length = (piece.bytes - done).min(CHUNK_BYTES - bytes);
             let address = |base: u64, offset: u64| (base + offset + done) as usize;
             chunk.push((address(local_base, piece.local), address(remote_base, piece.remote), length as usize));
-            done = done + length;
-            bytes = bytes + length;
+            done += length;
+            bytes += length;
             if bytes == CHUNK_BYTES || chunk.len() == CHUNK_PIECES {
                 chunks.push_back(std::mem::take(&mut chunk));
                 bytes = 0;

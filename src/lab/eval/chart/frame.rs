@@ -65,7 +65,7 @@ impl Frame<'_> {
             let width = INDENT + LABEL.width(name).min(available);
             if x > PAD && x + width > RIGHT {
                 x = PAD;
-                canvas.y = canvas.y + 21.0;
+                canvas.y += 21.0;
             }
             sample(canvas, (x, canvas.y - 4.0), style);
             let next = canvas.text((x + INDENT, canvas.y), Anchor::Start, LABEL, name, available);

@@ -49,7 +49,7 @@ pub struct Counts {
     pub lost: u64,
     /// Requests that one worker served alone.
     pub not_split: u64,
-    /// Split requests that were answered, and have no time for their handover.
+    /// Split requests that were answered, but whose handover time cannot be read from the trace.
     pub not_timed: u64,
     /// Requests without their times, their length or their decode worker.
     pub incomplete: u64,

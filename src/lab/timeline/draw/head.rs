@@ -72,7 +72,7 @@ fn legend(sheet: &mut Sheet, extras: LegendExtras) {
         let width = SAMPLE + 6.0 + LABEL.width(&name);
         if x > PAD && x + width > sheet.width - PAD {
             x = PAD;
-            sheet.y = sheet.y + 20.0;
+            sheet.y += 20.0;
         }
         draw_sample(sheet, &sample, x, sheet.y);
         sheet.text((tenth(x + SAMPLE + 6.0), sheet.y), LABEL, &name);

@@ -83,8 +83,9 @@ impl RequestState {
         }
     }
 
-    /// The costs without and with splitting, in milliseconds, if the first is lower while a prefill engine has only
-    /// gray paths. `prefill` is the best prefill endpoint.
+    /// Decides whether to serve the request unsplit, because some prefill engine has only gray paths. If that is
+    /// cheaper, returns the milliseconds without and with splitting, and the stall that it causes.
+    /// `prefill` is the best prefill endpoint.
     pub(super) fn avoids_gray_unsplit(&self, fleet: &Fleet, prefill: &Pick<'_>) -> Option<((u64, u64), StallCost)> {
         if !fleet.paths.estimates.has_gray() || !fleet.placer().has_cut_off_prefill(&self.demand, &self.failed_decode) {
             return None;
