@@ -107,8 +107,8 @@ fn read_load(responses: &Responses, settings: &mut Settings) -> RankMetrics {
     {
         let count = ranks.len() as u64;
         for (_, rank) in &mut ranks {
-            rank.kv_tokens = rank.kv_tokens / count;
-            rank.kv_tokens_free = rank.kv_tokens_free / count;
+            rank.kv_tokens /= count;
+            rank.kv_tokens_free /= count;
         }
     }
     ranks

@@ -22,7 +22,7 @@ pub(super) fn fair<L: Copy + PartialEq, const N: usize>(flows: &[[(L, f64); N]])
                 *rate = Some(part);
                 for (_, left, open) in links.iter_mut().filter(|(link, ..)| crosses(*link)) {
                     *left = (*left - part).max(0.0);
-                    *open = *open - 1;
+                    *open -= 1;
                 }
             }
         }

@@ -278,7 +278,6 @@ impl Segments {
             self.rotate()
         } else if open.writer.get_ref().is_full() {
             self.write_out()
-        } else {
         }
     }
 
