@@ -170,7 +170,12 @@ pub const DEFINITIONS: &[Definition] = &[
     histogram("seam_transfer_seconds", &["backend"], TRANSFER_BUCKETS, "Duration of a transfer attempt."),
     counter("seam_probes_total", None, &["backend", "result"], "Probes, by result."),
     histogram("seam_probe_seconds", &["backend"], ROUND_TRIP_BUCKETS, "Duration of a small probe."),
-    counter("seam_bulk_probe_bytes_total", Some(Unit::Bytes), &["backend"], "Bytes of bulk probes and canaries."),
+    counter(
+        "seam_bulk_probe_bytes_total",
+        Some(Unit::Bytes),
+        &["backend"],
+        "Bytes of bulk probes, screening probes and canaries.",
+    ),
     counter(
         "seam_rail_refused_total",
         None,

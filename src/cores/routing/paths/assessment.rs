@@ -76,7 +76,11 @@ impl Paths {
 
     fn assess_alone(&self, path: Path, needs: Needs, counts: impl Fn(&Exposure<'_>) -> bool) -> Assessment<'_> {
         let link = self.estimates.link_faults().get(&path.pair());
-        let permitted = self.estimates.exposures(path).find(|it| self.remedies.permits(it.part, it.suspect, needs));
+        let permitted = if self.remedies.has_permits {
+            self.estimates.exposures(path).find(|it| self.remedies.permits(it.part, it.suspect, needs))
+        } else {
+            None
+        };
         let mut assessment = Assessment {
             paths: self,
             path,

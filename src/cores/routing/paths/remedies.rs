@@ -63,6 +63,9 @@ pub(crate) struct Remedies {
     refusing_models: BTreeSet<u64>,
     pub(crate) hedges: HedgeBudget,
     pub(crate) are_tests_off: bool,
+    /// Some part's permit was open or taken at the last upkeep. That is rare, and only the upkeep opens one.
+    #[serde(default)]
+    pub(super) has_permits: bool,
     /// A copy of the configured limit.
     prs_limit: f64,
 }

@@ -22,6 +22,9 @@ const STRICT_AFTER: Duration = Duration::from_millis(RECENT_MS);
 impl Remedies {
     /// Whether a request holds the part's permit, or could take it.
     pub(crate) fn permits(&self, part: Part, suspect: &Suspect, Needs { limits, permit }: Needs) -> bool {
+        if !self.has_permits {
+            return false;
+        }
         match self.traffic.get(&part).map_or(Permit::Closed, |it| it.permit) {
             Permit::Closed => false,
             // No class tolerates losses, so the tolerant ones still go first there.
@@ -69,6 +72,7 @@ impl Remedies {
                 _ => Permit::ForAny,
             };
         }
+        self.has_permits = self.traffic.values().any(|traffic| !matches!(traffic.permit, Permit::Closed));
     }
 
     /// Whether a gray part has had no transfer for so long that a request should try it, unless a test can.
