@@ -14,6 +14,7 @@ from load import Request
 MAX_REQUESTS = 200
 # An engine looks for finished pulls only once in each step, and its output needs some more time to reach the gateway.
 MAX_MEDIAN_ERROR_MS = 100
+DIFFERENCES = ("total", "prefill", "transfer")
 
 
 class Comparison(NamedTuple):
@@ -25,6 +26,8 @@ class Comparison(NamedTuple):
     """The stages up to the end of the prefill, against the time until the prefill engine held the KV cache."""
     transfer: float
     """The stage `transfer`, against the time of the decode engine's pull."""
+    has_first_step: bool
+    """Only the engine's own time tells the first step apart. Without it, that step is part of `transfer`."""
 
 
 def compare(
@@ -48,6 +51,7 @@ def compare(
             total=sum(stage_ms.values()) - 1_000 * answer.first_s,
             prefill=until_prefilled_ms - 1_000 * (held_at[request.tag] - answer.start),
             transfer=stage_ms.get("transfer", 0) - 1_000 * pull_s,
+            has_first_step="first_step" in stage_ms,
         )
         comparisons.append(comparison)
     return comparisons
@@ -58,7 +62,9 @@ def summarize(comparisons: Sequence[Comparison]) -> dict[str, Any] | None:
     if not comparisons:
         return None
     summary: dict[str, Any] = {"requests": len(comparisons)}
-    for name, differences in zip(Comparison._fields, zip(*comparisons)):
+    summary["has_first_step"] = any(it.has_first_step for it in comparisons)
+    for name in DIFFERENCES:
+        differences = [getattr(it, name) for it in comparisons]
         summary[name] = [round(pick(differences), 1) for pick in (min, statistics.median, max)]
     return summary
 
@@ -67,7 +73,10 @@ def checks(summary: dict[str, Any] | None) -> Iterator[tuple[str, bool]]:
     if summary is None:
         yield "no request had stages to compare with the engines' log", False
         return
-    for name in Comparison._fields:
+    for name in DIFFERENCES:
         least, median, most = summary[name]
         what = f"over {summary['requests']} requests, `{name}` was off by {median} ms in the median ({least} to {most})"
-        yield f"{what}, and may be by {MAX_MEDIAN_ERROR_MS}", abs(median) <= MAX_MEDIAN_ERROR_MS
+        if name == "transfer" and not summary["has_first_step"]:
+            yield f"{what}, and must be longer, because it includes the first step", median > 0
+        else:
+            yield f"{what}, and may be by {MAX_MEDIAN_ERROR_MS}", abs(median) <= MAX_MEDIAN_ERROR_MS
