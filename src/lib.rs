@@ -124,6 +124,7 @@ pub mod unstable {
 
     pub mod pairs {
         pub use crate::cores::console::pairs::{EnginePair, PairFault, Pairs, TransferTimes};
+        pub use crate::cores::routing::Resolution;
     }
 
     pub mod traffic {

@@ -46,7 +46,7 @@ pub use lifecycle::{
     LegEnd, Move, MoveCause, NoPlacement, Placement, Progress, Remedy, Step, StepResult, Trace, Verdict,
 };
 pub(crate) use lifecycle::{QUEUE_FULL, RequestState};
-pub use paths::{TestEvent, TestReason, TransferTest};
+pub use paths::{Resolution, TestEvent, TestReason, TransferTest};
 pub(crate) use placement::OfferedEndpoint;
 pub use placement::{LeaseTerms, PlacementQuery, Weights};
 pub use queue::WaitReason;

@@ -29,13 +29,25 @@ pub(super) fn update(parts: &Parts, previous: &mut Previous) {
     let series = scores.map(|(engine, host, gfs)| (vec![engine.to_string(), host.to_string()], gfs));
     cores.metrics.replace("seam_gateway_engine_gfs", series);
 
+    let resolutions = cores.router.read(|fleet, _| fleet.resolutions());
+    let usual = resolutions.iter().map(|(model, it)| (vec![model.clone()], it.usual_ms as f64 / 1e3));
+    cores.metrics.replace("seam_gateway_usual_handover_seconds", usual);
+    let least = resolutions.iter().map(|(model, it)| (vec![model.clone()], it.least_stall_ms as f64 / 1e3));
+    cores.metrics.replace("seam_gateway_least_visible_stall_seconds", least);
+
     let record = |finding: &PathFinding, text: String| {
         if let Some(engine) = finding.prefill.as_ref().or(finding.decode.as_ref()) {
             history.record_shared(engine, Kind::Other, text);
         }
     };
-    for new in findings.iter().filter(|new| !previous.findings.iter().any(|old| old.scope == new.scope)) {
-        tracing::warn!("{new}");
+    for new in findings.iter().filter(|new| {
+        !previous.findings.iter().any(|old| old.scope == new.scope && (new.is_harmless || !old.is_harmless))
+    }) {
+        if new.is_harmless {
+            tracing::info!("{new}");
+        } else {
+            tracing::warn!("{new}");
+        }
         record(new, new.headline());
     }
     // A finding about a pair may have become one about its host, or the reverse.

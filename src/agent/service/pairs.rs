@@ -86,7 +86,8 @@ impl ServiceInner {
                 });
             }
         }
-        Pairs { pairs, omitted, not_asked: Vec::new() }
+        let resolutions = self.cores.router.read(|fleet, _| fleet.resolutions());
+        Pairs { pairs, omitted, not_asked: Vec::new(), resolutions }
     }
 
     /// The problems that the router knows of. `wrong` are the output check's findings.
@@ -99,6 +100,7 @@ impl ServiceInner {
             let of_path = |finding: &PathFinding| reporter.diagnose(fleet, rules, finding);
             let mut all = fleet.diagnoses(&self.node, wrong, |engine| last_errors.get(engine), of_path);
             all.extend(fleet.ignored_faults(&self.node, rules));
+            all.extend(fleet.unseen_limits(&reporter.classes));
             all
         })
     }

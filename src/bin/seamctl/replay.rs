@@ -21,6 +21,7 @@ use seam::model::Profile;
 use seam::replay::{Placed, ReplayError, Settings, Sink, Summary};
 use seam::rivals::{Choosable, Policy};
 use seam::unstable::dynamo::DynamoTrace;
+use seam::unstable::routing_log::ClassChanges;
 
 use crate::exit::{Failure, print, print_json};
 use crate::number::integer;
@@ -54,7 +55,8 @@ pub(crate) struct Replay {
     /// only that table. Omitted keys have their defaults.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Route a gateway's recorded requests with this key changed, such as gateway.policy=random; repeatable.
+    /// Route a gateway's recorded requests with this key changed, such as gateway.policy=random or
+    /// policy.workloads.voice.jitter_limit=80ms; repeatable.
     #[arg(long, value_name = "KEY=VALUE", conflicts_with_all = ["explain", "at", "trace"])]
     set: Vec<String>,
     /// The pools that baseline policies choose from: those that Seam admits, or all that are up (neither quarantined
@@ -107,6 +109,11 @@ impl From<RivalsSee> for Choosable {
 }
 
 impl Replay {
+    /// The values of `--set` that change a limit of a class.
+    fn class_settings(&self) -> impl Iterator<Item = &String> {
+        self.set.iter().filter(|setting| ClassChanges::accepts(setting))
+    }
+
     pub(crate) fn run(self) -> Result<(), Failure> {
         if let Some(trace) = DynamoTrace::find(&self.files) {
             return self.run_on_dynamo(&trace);

@@ -11,7 +11,9 @@ use crate::base::core::{Mono, Now};
 use crate::base::model::{Blame, Evidence, NodeName, PathHealth, PathId, WorkloadName};
 use crate::base::stats::quantile;
 use crate::cores::policy::limits::Limits;
-use crate::cores::routing::{Avoidance, Diagnosis, EndpointName, Fleet, MatrixCell, PathFinding, Rules, engine_path};
+use crate::cores::routing::{
+    Avoidance, Diagnosis, EndpointName, Fleet, MatrixCell, PathFinding, Resolution, Rules, engine_path,
+};
 use crate::engines::connector::Connector;
 
 /// The most entries in one response.
@@ -27,6 +29,8 @@ pub struct Pairs {
     pub omitted: usize,
     /// Members that did not respond, or whose version does not list pairs.
     pub not_asked: Vec<NodeName>,
+    /// How precisely the handovers of each base model are timed. A model with too few recent handovers is absent.
+    pub resolutions: BTreeMap<String, Resolution>,
 }
 
 /// The KV transfers between two engines, or between some of their ranks.
@@ -103,6 +107,12 @@ impl Pairs {
     /// Merges the gateways' responses. Where they differ, the worse figure wins, and then the newer one.
     pub(crate) fn merge(responses: Vec<Self>, not_asked: Vec<NodeName>) -> Self {
         let omitted = responses.iter().map(|it| it.omitted).max().unwrap_or(0);
+        let mut resolutions = BTreeMap::<String, Resolution>::new();
+        for (model, resolution) in responses.iter().flat_map(|it| &it.resolutions) {
+            if resolutions.get(model).is_none_or(|known| known.least_stall_ms < resolution.least_stall_ms) {
+                resolutions.insert(model.clone(), *resolution);
+            }
+        }
         let mut by_path = BTreeMap::new();
         for pair in responses.into_iter().flat_map(|it| it.pairs) {
             let key = (pair.prefill.clone(), pair.decode.clone(), pair.prefill_rank, pair.decode_rank);
@@ -115,7 +125,7 @@ impl Pairs {
         pairs.sort_by(|one, other| other.fault_gfs().unwrap_or(0.0).total_cmp(&one.fault_gfs().unwrap_or(0.0)));
         let omitted = omitted.max(pairs.len().saturating_sub(MAX_PAIRS));
         pairs.truncate(MAX_PAIRS);
-        Self { pairs, omitted, not_asked }
+        Self { pairs, omitted, not_asked, resolutions }
     }
 }
 

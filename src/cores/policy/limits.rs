@@ -67,6 +67,12 @@ impl Limits {
         jitter_ms / (jitter_ms + HALF_SCALE_MS)
     }
 
+    /// The shortest stall that can break one of the limits, in milliseconds. Stalls cause the most jitter if they hit
+    /// every other transfer, and it is then half of their length.
+    pub(crate) fn least_harmful_stall_ms(&self) -> f64 {
+        self.jitter_ms().map_or(self.transfer_sla_ms, |jitter_ms| self.transfer_sla_ms.min(2.0 * jitter_ms))
+    }
+
     /// The verdict on a path with these figures of its transfers. The delays of one that is not degraded may be the
     /// fleet's noise, so it admits every class.
     #[must_use]

@@ -49,6 +49,7 @@ pub use remedies::{TestReason, TransferTest};
 #[cfg(feature = "agent")]
 pub(super) use scales::HANGS_AFTER_MS;
 pub(super) use scales::{MEMORY, RECENT_MS};
+pub use transfers::Resolution;
 use transfers::Transfers;
 pub(super) use transfers::{Connection, Context, Ending, Owner, PairRecord, Reported, Transfer};
 

@@ -15,6 +15,7 @@ mod path_matrix;
 mod path_scores;
 mod record;
 mod request_ids;
+mod resolution;
 mod span;
 mod split_watch;
 mod stage_times;

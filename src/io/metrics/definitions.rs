@@ -331,6 +331,18 @@ pub const DEFINITIONS: &[Definition] = &[
         "Gray Failure Score of an engine's own end of its KV transfers, 0 to 1: that of its worst rank. The faults of its partners do not raise it. Without an agent, host is the engine's name.",
     ),
     gauge(
+        "seam_gateway_usual_handover_seconds",
+        Some(Unit::Seconds),
+        &["model"],
+        "Median time of the model's recent handovers on healthy KV paths. It is absent until there have been 64 of them.",
+    ),
+    gauge(
+        "seam_gateway_least_visible_stall_seconds",
+        Some(Unit::Seconds),
+        &["model"],
+        "The shortest stall that the gateway would notice in a usual handover of the model. Shorter ones are within the fleet's noise.",
+    ),
+    gauge(
         "seam_gateway_wrong_output",
         None,
         &["action"],

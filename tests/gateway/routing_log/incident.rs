@@ -37,10 +37,11 @@ pub(super) async fn record(
     let mut number = 0;
     let mut send = async |class: &str, id: &str| {
         number += 1;
-        // The transfer of a short prompt is late only after a second.
         let body = json!({"model": "tiny", "prompt": long(number).repeat(3), "max_tokens": 2, "stream": true});
         assert_eq!(gateway.ask_with(&[("x-seam-workload", class), ("x-request-id", id)], &body).await.status, 200);
     };
+    // A gray path is a warning only if it exceeds the limits of a class in use.
+    send("interactive", "before").await;
     until("both pairs have a past", async || {
         send("batch", "before").await;
         gray.legs(Leg::Decode).min(busy.legs(Leg::Decode)) >= 12
@@ -124,6 +125,12 @@ async fn a_gateways_incident_replays_against_the_baselines_and_other_limits() {
     let (_, out, _) = seamctl(journal.path(), "replay --policy lowest_latency --policy prequal");
     assert!(out.starts_with("The gateway sent") && out.contains("cannot know"), "{out}");
     assert!(out.contains("Not replayed: prequal"), "{out}");
+    let swapped = "--set policy.workloads.tight.transfer_sla=60s --set policy.workloads.loose.transfer_sla=10ms";
+    let (_, out, error) = seamctl(journal.path(), &format!("replay --json {swapped}"));
+    let changed_row = |report: &Value| report["paths"]["choosers"][1].clone();
+    let by_flags = changed_row(&serde_json::from_str(&out).expect(&error));
+    assert_eq!(by_flags["chooser"], "changed");
+    assert_eq!(by_flags, changed_row(&replay(journal.path(), "--json")));
     let misspelt = journal.path().join("misspelt.toml");
     std::fs::write(&misspelt, format!("[policy]\n{}", classes("1s", "60s").replace("tight", "tihgt"))).unwrap();
     let (_, out, _) = seamctl(journal.path(), &format!("replay --config {}", misspelt.display()));

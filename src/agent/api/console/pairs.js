@@ -35,11 +35,13 @@ const pairMatrix = { box: $("pair-matrix"), note: $("pair-pointed"), unit: "engi
 $("scale").append(...[0, 0.2, 0.4, 0.6].map((gfs) => make("span", { className: "tag", style: { background: tint(gfs) } }, String(gfs))));
 
 async function loadPairs() {
-  const { pairs, omitted, not_asked = [], message } = await ask("mesh/pairs").catch((error) => error);
+  const { pairs, omitted, not_asked = [], resolutions = {}, message } = await ask("mesh/pairs").catch((error) => error);
   const silent = not_asked.length && `no report from ${not_asked.slice(0, 3).join(", ")}`;
   const notes = [!pairs && `not live: ${message}`, omitted && `${omitted} more are not shown`, silent];
   $("pairs-note").textContent = notes.filter(Boolean).map((note) => `; ${note}`).join("");
   if (!pairs) return;
+  const describe = ([model, it]) => `A handover of ${model} usually takes ${duration(it.usual_ms)}, and a stall of over ${duration(it.least_stall_ms)} is noticed.`;
+  $("pairs-resolution").textContent = Object.entries(resolutions).map(describe).join(" ");
   $("pairs").hidden = !pairs.length;
   const groups = [...Map.groupBy(pairs, (pair) => `${pair.prefill}>${pair.decode}`).values()];
   drawMatrix(pairMatrix, groups.map((entries) => ({ from: entries[0].prefill, to: entries[0].decode, ...worstCell(entries) })));

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use seam::client::Client;
 use seam::console::names;
 use seam::model::PathId;
-use seam::unstable::pairs::{EnginePair, Pairs};
+use seam::unstable::pairs::{EnginePair, Pairs, Resolution};
 
 use super::REQUEST_TIMEOUT;
 use crate::paint::printable;
@@ -63,7 +63,7 @@ fn times(pairs: &[EnginePair]) -> String {
     format!("\n{}\n", numbers([&format!("{which}, last 5 minutes"), "requests", "p50", "p99"], rows))
 }
 
-fn text(Pairs { pairs, omitted, not_asked }: &Pairs) -> String {
+fn text(Pairs { pairs, omitted, not_asked, resolutions }: &Pairs) -> String {
     let mut text = String::new();
     let mut faults = pairs.chunk_by(|one, other| one.fault == other.fault).filter_map(fault_line);
     text.extend(faults.by_ref().take(MAX_FAULTS));
@@ -82,6 +82,11 @@ fn text(Pairs { pairs, omitted, not_asked }: &Pairs) -> String {
         if !list.is_empty() {
             text += &format!("{label}: {list}.\n");
         }
+    }
+    for (model, Resolution { usual_ms, least_stall_ms }) in resolutions {
+        text += &format!(
+            "A handover of {model} usually takes {usual_ms} ms, and a stall of over {least_stall_ms} ms is noticed.\n"
+        );
     }
     if *omitted > 0 {
         text += &format!("Not listed: {} of engines.\n", count(*omitted, "more pair"));

@@ -82,7 +82,8 @@ pub(super) fn text(replay: &Replay, comparison: &Comparison) -> String {
     }
     if comparison.with_changed_limits > 0 {
         notes.push(format!(
-            "--config changes the limits of {}.",
+            "{} changes the limits of {}.",
+            changing_flag(replay),
             count(comparison.with_changed_limits as usize, "request")
         ));
     }
@@ -92,7 +93,7 @@ pub(super) fn text(replay: &Replay, comparison: &Comparison) -> String {
     notes.push(CANNOT_KNOW.to_owned());
     format!(
         "{}\n{}\n{}\n{}{}",
-        paragraph(&(warnings(comparison) + &result(comparison, recorded)), 0),
+        paragraph(&(warnings(replay, comparison) + &result(comparison, recorded)), 0),
         table("\nchooser", choosers),
         table("\nclass, chooser", &comparison.classes),
         paragraph(&notes.join("\n"), 0),
@@ -100,14 +101,19 @@ pub(super) fn text(replay: &Replay, comparison: &Comparison) -> String {
     )
 }
 
+fn changing_flag(replay: &Replay) -> &'static str {
+    if replay.class_settings().next().is_some() { "--set" } else { "--config" }
+}
+
 /// A line for each reason why the result may mislead.
-fn warnings(comparison: &Comparison) -> String {
+fn warnings(replay: &Replay, comparison: &Comparison) -> String {
     let mut text = String::new();
     if comparison.not_reproduced > 0 {
         text += &format!("The replay is incomplete: {}.\n", routing::not_reproduced(comparison.not_reproduced));
     }
     if comparison.with_changed_limits == 0 && comparison.choosers.iter().any(|row| row.chooser == Chooser::Changed) {
-        text += "--config changes the limits of no recorded request. The second table has the log's classes.\n";
+        text += changing_flag(replay);
+        text += " changes the limits of no recorded request. The second table has the log's classes.\n";
     }
     if comparison.would_wait > 0 {
         let requests = count(comparison.would_wait as usize, "request");

@@ -7,7 +7,8 @@ use seam::replay::journal::utc;
 use seam::rivals::Policy;
 use seam::unstable::routing::Decision;
 use seam::unstable::routing_log::{
-    Alternatives, FileReport, FileState, GatewayReport, Outcomes, RoutingLogs, RuleChanges, Verification, alternatives,
+    Alternatives, ClassChanges, FileReport, FileState, GatewayReport, Outcomes, RoutingLogs, RuleChanges, Verification,
+    alternatives,
 };
 
 use super::journal::OTHER_FORMATS;
@@ -59,8 +60,9 @@ pub(super) fn what_if(replay: &Replay, logs: &RoutingLogs) -> Result<Option<Alte
     }
     config::load(replay)?;
     let file = replay.config.iter().map(|file| format!("--config {}", file.display()));
-    let name = file.chain(replay.set.iter().cloned()).collect::<Vec<_>>().join(", ");
-    let changed = (name, replay.config.as_deref(), replay.set.clone());
+    let settings = Vec::from_iter(replay.set.iter().filter(|it| !ClassChanges::accepts(it)).cloned());
+    let name = file.chain(settings.iter().cloned()).collect::<Vec<_>>().join(", ");
+    let changed = (name, replay.config.as_deref(), settings);
     let policies = replay.policies.iter().filter(|policy| matches!(policy, Policy::Seam | Policy::RoundRobin));
     let policies = policies.map(|policy| (policy.to_string(), None, vec![format!("gateway.policy={policy}")]));
     let mut rules = Vec::new();

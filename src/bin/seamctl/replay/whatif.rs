@@ -37,7 +37,10 @@ pub(super) fn run(
 ) -> Result<(), Failure> {
     let wanted = wanted(replay, logs)?;
     let rules = config::load(replay)?;
-    let classes = rules.as_ref().map(|rules| rules.classes.clone()).unwrap_or_default();
+    let mut classes = rules.as_ref().map(|rules| rules.classes.clone()).unwrap_or_default();
+    for setting in replay.class_settings() {
+        classes.set(setting).map_err(|why| Failure::usage(anyhow::anyhow!("--set: {why}")))?;
+    }
     let settings = Settings {
         rules: changed(replay, rules),
         policies: replay.policies.clone(),
@@ -225,6 +228,15 @@ fn wanted(replay: &Replay, logs: &RoutingLogs) -> Result<Option<(RequestId, Opti
 
 fn changed(replay: &Replay, rules: Option<config::Rules>) -> Rules {
     let Some(config::Rules { profile, policy, said, .. }) = rules else {
+        if replay.class_settings().next().is_some() {
+            // The agents' own rules stay as recorded, but they decide again with the class that each request carries.
+            return Rules {
+                profile: replay.profile,
+                workloads: Some(Vec::new()),
+                named: Some(Vec::new()),
+                ..Rules::default()
+            };
+        }
         return Rules { profile: replay.profile, ..Rules::default() };
     };
     let arcs = |classes: Vec<Workload>| Some(classes.into_iter().map(Arc::new).collect());

@@ -21,6 +21,15 @@ impl Dispatcher<'_> {
         paths.remedies.take_permit(*now, &paths.estimates, sender, limits)
     }
 
+    /// Notes that a class is in use, also if its requests avoid all transfers.
+    #[inline]
+    pub(crate) fn record_class(&mut self, limits: Limits) {
+        let Fleet { now, paths, .. } = &mut *self.fleet;
+        if paths.transfers.is_timing() {
+            paths.remedies.classes.record(*now, limits);
+        }
+    }
+
     /// Begins to time the handover of a request, whose decode leg is already counted on its endpoint.
     pub(crate) fn begin_handover(
         &mut self,

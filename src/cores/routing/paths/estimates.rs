@@ -261,4 +261,9 @@ impl Estimates {
     pub(crate) fn is_likely_faulty(&self, path: Path) -> bool {
         self.exposures(path).any(|it| it.suspect.probability > 0.5)
     }
+
+    /// The same, for a part that not all paths share.
+    pub(crate) fn has_likely_fault_of_its_own(&self, path: Path) -> bool {
+        self.exposures(path).any(|it| it.suspect.probability > 0.5 && !it.part.is_fabric())
+    }
 }

@@ -2,6 +2,7 @@
 //! unsplit prompts. Each costs capacity, so each has a budget.
 
 mod budget;
+mod classes;
 mod hedges;
 mod permits;
 mod schedule;
@@ -21,6 +22,7 @@ use crate::cores::policy::score::prs;
 use crate::cores::routing::engines::{EngineId, Engines};
 use budget::Budget;
 pub use budget::TestReason;
+use classes::ClassesInUse;
 use hedges::HedgeBudget;
 pub(crate) use schedule::Planner;
 pub use schedule::TransferTest;
@@ -62,6 +64,8 @@ pub(crate) struct Remedies {
     /// The models whose last test has ended with an error.
     refusing_models: BTreeSet<u64>,
     pub(crate) hedges: HedgeBudget,
+    #[serde(default)]
+    pub(crate) classes: ClassesInUse,
     pub(crate) are_tests_off: bool,
     /// Some part's permit was open or taken at the last upkeep. That is rare, and only the upkeep opens one.
     #[serde(default)]
@@ -186,6 +190,11 @@ impl Remedies {
     /// Whether the class tolerates the part's fault, if that is real.
     pub(crate) fn tolerates(&self, part: Part, suspect: &Suspect, limits: Limits) -> bool {
         limits.verdict(&suspect.if_gray, self.risk(part) * limits.criticality, self.prs_limit).admits()
+    }
+
+    /// Whether the part's fault is within the limits of all classes in use.
+    pub(crate) fn is_harmless(&self, part: Part, suspect: &Suspect) -> bool {
+        !suspect.harm.is_losing && self.classes.all(|limits| self.tolerates(part, suspect, limits))
     }
 
     pub(crate) fn forget(&mut self, id: EngineId, engines: &Engines) {

@@ -10,6 +10,8 @@ pub(crate) const TEST_TOKENS: (u64, u64) = (2 * LARGE_TOKENS, 8 * LARGE_TOKENS);
 pub(crate) const HANGS_AFTER_MS: u64 = 4_000;
 /// A measurement, a request or a cached prompt counts as recent for this many milliseconds.
 pub(crate) const RECENT_MS: u64 = 30_000;
+/// The time constant of the moving averages of rates, in seconds.
+pub(crate) const RATE_WINDOW_S: f64 = 10.0;
 /// A late transfer is evidence for this long, or for as long as a gray part explains it.
 pub(crate) const MEMORY: Duration = Duration::from_secs(300);
 /// A finding needs this many confirmed late transfers, and a usual time needs as many timely ones.

@@ -6,8 +6,11 @@
 //!                  ▼                                               ▼
 //!             Observation                             groups.rs ─▶ inquiries.rs: one sender at a time
 //! ```
+//!
+//! A limit consists of the usual time (`baseline.rs`) and of the delay that healthy transfers have too (`delays.rs`).
 
 mod baseline;
+mod delays;
 mod endings;
 mod groups;
 mod handshakes;
@@ -29,6 +32,7 @@ use super::observation::Observation;
 use super::part::{Pair, Path, pairs_from};
 use super::scales::{MAX_BESIDE, MEMORY, RECENT_MS};
 use crate::cores::routing::engines::{EndpointId, EngineId, Engines};
+pub use delays::Resolution;
 use groups::Groups;
 pub(super) use groups::{FailureRange, Member};
 use inquiries::Inquiries;

@@ -27,6 +27,8 @@ pub struct PathFinding {
     pub(crate) since: Mono,
     /// Its transfers hang or fail, which no class tolerates.
     pub(crate) is_lost: bool,
+    /// It is within the limits of all classes in use.
+    pub(crate) is_harmless: bool,
     /// The path of its last late transfer.
     pub(crate) example: Path,
     symptom: &'static str,
@@ -42,11 +44,11 @@ impl PathFinding {
     }
 
     pub(crate) fn diagnosis(&self) -> Diagnosis {
-        Diagnosis::new(Topic::Paths, self.headline())
+        let found = Diagnosis::new(Topic::Paths, self.headline())
             .with_evidence(&self.evidence)
             .with_advice(&self.advice)
-            .with_alert("SeamPathGray")
-            .blaming(self.prefill.iter().chain(&self.decode))
+            .blaming(self.prefill.iter().chain(&self.decode));
+        if self.is_harmless { Diagnosis { topic: Topic::Hint, ..found } } else { found.with_alert("SeamPathGray") }
     }
 }
 
@@ -79,8 +81,12 @@ pub(crate) trait PathNames {
     fn findings(&self) -> Vec<PathFinding> {
         let mut findings = Vec::<PathFinding>::new();
         for (part, suspect) in self.paths().estimates.gray_parts() {
-            let new = self.finding_of_part(part, suspect);
-            findings.extend(new.filter(|new| findings.iter().all(|known| known.scope != new.scope)));
+            let Some(new) = self.finding_of_part(part, suspect) else { continue };
+            let is_harmless = self.paths().remedies.is_harmless(part, suspect);
+            match findings.iter_mut().find(|known| known.scope == new.scope) {
+                Some(known) => known.is_harmless &= is_harmless,
+                None => findings.push(PathFinding { is_harmless, ..new }),
+            }
         }
         findings
     }
@@ -176,6 +182,7 @@ pub(crate) trait PathNames {
             scope,
             since: suspect.since,
             is_lost,
+            is_harmless: false,
             example: last,
             symptom,
             evidence: suspect.to_string(),

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::base::model::{Blame, NodeName, PathHealth};
 use crate::cores::routing::engines::{EndpointId, EngineId};
 use crate::cores::routing::fleet::Fleet;
-use crate::cores::routing::paths::{MEMORY, Pair, PairRecord, Part, PathCondition, Side};
+use crate::cores::routing::paths::{MEMORY, Pair, PairRecord, Part, PathCondition, Side, Suspect};
 
 /// A pair that is gray, or has lately carried a timely transfer.
 #[derive(Clone, Debug, PartialEq)]
@@ -34,13 +34,19 @@ impl Fleet {
         record.timely_at.is_some_and(|at| self.now.since(at) < MEMORY)
     }
 
+    /// A part that is within the limits of all classes in use scores like a suspect, so that it raises no alert.
+    fn score_of(&self, part: Part, suspect: &Suspect, condition: PathCondition) -> PathHealth {
+        let is_harmless = condition == PathCondition::Gray && self.paths.remedies.is_harmless(part, suspect);
+        suspect.health(if is_harmless { PathCondition::Suspect } else { condition })
+    }
+
     /// The health of the worst part at each end that has a suspect.
     fn health_of_ends(&self) -> BTreeMap<(Side, EngineId), PathHealth> {
         let mut ends = BTreeMap::new();
         for (part, suspect) in self.paths.estimates.suspects() {
             if let Some((side, path)) = part.side().zip(suspect.paths.last()) {
                 let known = ends.entry((side, path.end(side).engine)).or_insert(PathHealth::UNKNOWN);
-                *known = worse(*known, suspect.health(suspect.condition));
+                *known = worse(*known, self.score_of(*part, suspect, suspect.condition));
             }
         }
         ends
@@ -86,7 +92,10 @@ impl Fleet {
             let path = decode.path_from(prefill.end(None), None);
             let exposures = self.paths.estimates.exposures(path);
             let shared = exposures
-                .map(|it| *of_parts.entry((it.part, it.condition)).or_insert_with(|| it.suspect.health(it.condition)))
+                .map(|it| {
+                    let score = || self.score_of(it.part, it.suspect, it.condition);
+                    *of_parts.entry((it.part, it.condition)).or_insert_with(score)
+                })
                 .fold(PathHealth { sample_count: 1, ..PathHealth::UNKNOWN }, worse);
             let of_ranks = [(Side::Prefill, from), (Side::Decode, to)].map(|end| ends.get(&end).copied());
             let health = of_ranks.into_iter().flatten().fold(shared, worse);

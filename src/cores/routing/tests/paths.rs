@@ -1,6 +1,7 @@
 //! KV paths between engines. This file has the fixture: engines whose transfers take scripted times.
 
 mod abandoned;
+mod brief_stalls;
 mod budgets;
 mod classes;
 mod cluster;
@@ -183,6 +184,13 @@ impl Lab {
         let (prefill, decode) = self.pairs().into_iter().find(|pair| self.times.get(pair) == Some(&ms)).unwrap();
         self.begin_over((&prefill, &decode), BATCH, true);
         self.run(4_500);
+    }
+
+    /// Puts a strict class into use, without a transfer.
+    fn use_strict_class(&mut self) {
+        let demand = self.new_prompt();
+        let (request, _) = self.gateway.begin_as(&demand, Class::FIRST, None);
+        self.gateway.send(Input::Cancel(request));
     }
 
     /// Serves a request, and describes its last step.

@@ -143,9 +143,10 @@ pub fn compare(logs: &RoutingLogs, settings: &ComparisonSettings) -> Comparison 
 impl Comparer<'_> {
     /// Routes an arriving request in a copy of the router, if its class has other limits and they can matter.
     fn try_changed_limits(&mut self, router: &Router, now: Now, input: &Input) {
-        let Input::Begin { request, workload: Some(name), limits: recorded, .. } = input else { return };
-        let Some((workload, changed)) = self.settings.classes.get(name) else { return };
-        if *recorded == Some(*changed) {
+        let Input::Begin { request, workload: Some(name), class, limits: recorded, .. } = input else { return };
+        let Some(change) = self.settings.classes.get(name) else { return };
+        let changed = change.limits(recorded.unwrap_or_else(|| class.default_limits()));
+        if *recorded == Some(changed) {
             return;
         }
         self.result.with_changed_limits += 1;
@@ -154,8 +155,10 @@ impl Comparer<'_> {
         }
         let mut begin = input.clone();
         if let Input::Begin { class, limits, .. } = &mut begin {
-            class.urgency = Class::of(workload, &[], &BTreeMap::new()).urgency;
-            *limits = Some(*changed);
+            if let Some(workload) = change.definition() {
+                class.urgency = Class::of(workload, &[], &BTreeMap::new()).urgency;
+            }
+            *limits = Some(changed);
         }
         let changed = dry_run(router.clone(), now, begin);
         self.pending.insert(*request, Pending { would_wait: changed.is_none(), changed, choices: Vec::new() });
@@ -172,8 +175,9 @@ impl Comparer<'_> {
                 |path: Option<&RankPath>| path.is_some_and(|it| !fleet.path_health(it.from, it.to).state.is_degraded());
             changed.take_if(|(path, _)| is_clear(path.as_ref()) && is_clear(recorded));
             let path = changed.as_ref().map_or(recorded, |(path, _)| path.as_ref());
-            let limits = self.settings.classes.get(&request.class.name).map_or(&request.limits, |(_, limits)| limits);
-            choices.push(ChosenPath::new(Chooser::Changed, path, fleet, limits));
+            let limits =
+                self.settings.classes.get(&request.class.name).map_or(request.limits, |it| it.limits(request.limits));
+            choices.push(ChosenPath::new(Chooser::Changed, path, fleet, &limits));
         }
         for baseline in &mut self.baselines {
             let path = baseline.choose(fleet, request);
@@ -198,7 +202,9 @@ impl Comparer<'_> {
             workload: request.class.name.clone(),
             recorded: request.records(router, &request.class, request.id.input, trace),
             changed: changed
-                .map(|((_, trace), (class, _))| request.records(router, class, request.id.input, &trace))
+                .map(|((_, trace), change)| {
+                    request.records(router, &change.class(&request.class), request.id.input, &trace)
+                })
                 .unwrap_or_default(),
             choices,
         });

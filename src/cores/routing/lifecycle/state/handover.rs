@@ -36,6 +36,7 @@ fn prefill_awaits_transfer(prefill: &Target) -> bool {
 impl RequestState {
     /// Begins to time the request's handover if `step` starts it.
     pub(crate) fn time_step(&self, fleet: &mut Dispatcher<'_>, step: &Step) {
+        fleet.record_class(self.limits());
         match step {
             Step::Decode { prefill, decode, .. } => {
                 fleet.begin_handover(self.number, &self.demand, (prefill, decode), self.needs().permit)

@@ -14,7 +14,9 @@ use crate::engines::LinkFault;
 /// A delay counts this many times if it is beyond the class's limits. Within those of a tolerant class it is divided by
 /// this, because that leaves the healthy paths to others.
 const CLASS_WEIGHT: f64 = 3.0;
-/// The fixed cost of a part that exceeds the class's limits, in microseconds.
+/// A part that exceeds the class's limits also costs this multiple of its delay, up to `REFUSED_US` microseconds. A
+/// request therefore does not queue for seconds to avoid a stall of milliseconds.
+const REFUSED_WEIGHT: f64 = 10.0;
 const REFUSED_US: u64 = 2 * SUSPICION_US;
 /// The cost of repeating a late transfer between two suspects, which cannot tell them apart, in microseconds.
 pub(super) const AMBIGUITY_US: u64 = SUSPICION_US / 10;
@@ -59,14 +61,15 @@ impl Paths {
         let is_gray = condition == PathCondition::Gray;
         let is_slow = suspect.is_steady() && (is_gray || is_acute);
         let is_refused = suspect.harm.is_losing || !self.remedies.tolerates(part, suspect, needs.limits);
+        let refused_us = (REFUSED_WEIGHT * delay_us).min(REFUSED_US as f64);
         let is_strict = needs.limits.is_strict();
         let (token_us, mut fixed_us) = if is_refused && is_slow {
-            (CLASS_WEIGHT * token_delay_us, REFUSED_US as f64)
+            (CLASS_WEIGHT * token_delay_us, refused_us)
         } else if is_refused && (is_gray || is_acute) {
-            (0.0, CLASS_WEIGHT * delay_us + REFUSED_US as f64)
+            (0.0, CLASS_WEIGHT * delay_us + refused_us)
         } else if is_refused {
             // At worst it stalls now and then, which is not worth a long queue elsewhere.
-            (0.0, delay_us.min(REFUSED_US as f64) / CLASS_WEIGHT)
+            (0.0, refused_us / CLASS_WEIGHT)
         } else if is_strict && is_slow {
             (token_delay_us, 0.0)
         } else if is_strict {

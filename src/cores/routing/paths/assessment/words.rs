@@ -38,6 +38,9 @@ impl fmt::Display for Suspect {
         match self.example.symptom {
             Symptom::Failed | Symptom::PossiblyFailed => f.write_str("fails")?,
             Symptom::Hanging => f.write_str("hangs")?,
+            Symptom::Slow | Symptom::Overdue if self.harm.delay.as_secs() == 0 => {
+                write!(f, "stalls for about {} ms", self.harm.delay.as_millis().next_multiple_of(10))?;
+            }
             Symptom::Slow | Symptom::Overdue => write!(f, "stalls for about {:.1} s", self.harm.delay.as_secs_f64())?,
         }
         write!(f, ": {} of the last {}", self.paths.len(), self.harm.transfers)

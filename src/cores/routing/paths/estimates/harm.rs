@@ -12,9 +12,6 @@ use crate::cores::policy::limits::HALF_SCALE_MS;
 use crate::cores::routing::paths::observation::{Late, Symptom};
 use crate::cores::routing::paths::scales::LARGE_TOKENS;
 
-/// A tail delay or a jitter of this length gives half of its weight in the GFS.
-const HALF_SCORE_DELAY: Duration = Duration::from_millis(HALF_SCALE_MS as u64);
-
 /// What a part has done to its transfers since its fault began. A timely transfer counts as no delay.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Harm {
@@ -56,7 +53,8 @@ impl Harm {
 
     /// The published formula, with scales that suit transfers. They saturate softly, so a longer delay always counts.
     pub(crate) fn gfs(&self) -> f64 {
-        let scaled = |delay: Duration| delay.div_duration_f64(delay + HALF_SCORE_DELAY);
+        let half_scale = Duration::from_millis(HALF_SCALE_MS as u64);
+        let scaled = |delay: Duration| delay.div_duration_f64(delay + half_scale);
         weigh_signals(&Thresholds::default(), scaled(self.p99_delay), scaled(self.rms_delay), self.lost_share)
     }
 

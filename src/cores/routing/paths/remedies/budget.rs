@@ -6,6 +6,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::cores::routing::paths::scales::RATE_WINDOW_S;
+
 /// Tests may move these shares of the tokens that clients' handovers move.
 const DOUBT_SHARE: f64 = 0.01;
 const FAULT_SHARE: f64 = 0.09;
@@ -16,8 +18,6 @@ const MIN_FAULT_RATE: f64 = 512.0;
 const DOUBT_BURST: f64 = 10_240.0;
 const FAULT_BURST: f64 = 32_768.0;
 const ROUTINE_BURST: f64 = 4_096.0;
-/// The time constant of the EWMA of the clients' rate, in seconds.
-const RATE_WINDOW_S: f64 = 10.0;
 /// A test that has to be computed each time counts this many times, since GPU time is scarcer than bandwidth.
 pub(crate) const FULL_PREFILL_WEIGHT: u64 = 3;
 /// Unsplit prompts may stall the model's streams for this share of their time, after a burst of this many seconds.

@@ -15,9 +15,8 @@ use crate::cores::routing::paths::scales::RECENT_MS;
 
 use crate::base::core::Mono;
 
-/// A tolerant request may try a gray part this long after its last transfer, and a strict one after the second time.
+/// A tolerant request may try a gray part this long after its last transfer. A strict one waits for `RECENT_MS`.
 const TOLERANT_AFTER: Duration = Duration::from_secs(10);
-const STRICT_AFTER: Duration = Duration::from_millis(RECENT_MS);
 
 impl Remedies {
     /// Whether a request holds the part's permit, or could take it.
@@ -68,7 +67,7 @@ impl Remedies {
                 // Its request may have ended without a transfer.
                 Permit::Taken(at) if now.since(at) < TOLERANT_AFTER => Permit::Taken(at),
                 _ if quiet < TOLERANT_AFTER => Permit::Closed,
-                _ if quiet < STRICT_AFTER => Permit::ForTolerant,
+                _ if quiet < Duration::from_millis(RECENT_MS) => Permit::ForTolerant,
                 _ => Permit::ForAny,
             };
         }

@@ -76,9 +76,16 @@ impl Engine {
 }
 
 impl Suspect {
+    /// The size of the part's tests. A stall shows at any size and takes many tests to find, so those tests are small.
+    /// A part that is steadily late may lack bandwidth, which only a large test shows.
     fn test_tokens(&self) -> u64 {
-        (self.revealing_tokens.min(TEST_TOKENS.1) * 3 / 2 / LARGE_TOKENS * LARGE_TOKENS)
-            .clamp(TEST_TOKENS.0, TEST_TOKENS.1)
+        let tokens = self.revealing_tokens.clamp(1, TEST_TOKENS.1);
+        let may_lack_bandwidth = self.is_steady() && (tokens >= LARGE_TOKENS || self.paths.len() >= MIN_SAMPLES);
+        if tokens <= LARGE_TOKENS && !may_lack_bandwidth && !self.harm.is_losing {
+            tokens.next_multiple_of(LARGE_TOKENS / 4)
+        } else {
+            (tokens * 3 / 2 / LARGE_TOKENS * LARGE_TOKENS).clamp(TEST_TOKENS.0, TEST_TOKENS.1)
+        }
     }
 
     /// The budget and the interval of its tests.

@@ -7,15 +7,16 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
+use super::delays::Margin;
 use crate::cores::routing::paths::observation::Reference;
 use crate::cores::routing::paths::part::Pair;
 use crate::cores::routing::paths::scales::{HANGS_AFTER_MS, LARGE_TOKENS, MIN_SAMPLES};
 
 /// The samples that a pair keeps. A model keeps three times as many.
 pub(super) const OWN_SAMPLES: usize = 16;
-/// A transfer is late at this multiple of the pair's usual time, or of the time to compute its prompt.
-pub(super) const LATE_FACTOR: u64 = 2;
-/// The same for the time of its peers, which may be nearer to each other.
+/// An estimate of an engine's work, such as computing a prompt, may be too low by this factor.
+pub(super) const WORK_FACTOR: u64 = 2;
+/// A pair may be farther away than its peers, and take up to this multiple of their time.
 const PEER_FACTOR: u64 = 3;
 /// A transfer that takes less than this many milliseconds is not compared with computing its prompt.
 const MIN_COMPUTE_LIMIT_MS: u64 = 500;
@@ -131,26 +132,47 @@ fn usual_ms<'a>(
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Limit {
     pub(super) ms: u64,
+    /// The limit that the widest margin would give, in milliseconds.
+    #[serde(default)]
+    pub(super) widest_ms: u64,
     pub(super) reference: Reference,
     /// The time of the reference, in milliseconds.
     pub(super) usual_ms: u64,
 }
 
 impl Limit {
+    /// The limit of a transfer about which nothing is known.
+    pub(super) fn unknown() -> Self {
+        Self { ms: HANGS_AFTER_MS, widest_ms: HANGS_AFTER_MS, reference: Reference::None, usual_ms: 0 }
+    }
+
     /// The lowest of the limits that are known. All times are in milliseconds.
-    pub(super) fn of(own_ms: Option<u64>, peers_ms: Option<u64>, compute_ms: Option<u64>) -> Self {
-        let limit = |reference, usual_ms, ms| Self { ms, reference, usual_ms };
-        // A pair that is farther away than its peers is not gray while it clearly beats computing the prompt.
-        let far_ms = compute_ms.unwrap_or(0) / 2;
+    pub(super) fn of(own_ms: Option<u64>, peers_ms: Option<u64>, compute_ms: Option<u64>, margin: Margin) -> Self {
+        let limit_ms = |reference, usual_ms: u64, margin: Margin| match reference {
+            Reference::Past => usual_ms.saturating_add(margin.ms(usual_ms)),
+            Reference::Peers => {
+                // A pair that is farther away than its peers is not gray while it clearly beats computing the prompt.
+                let far_ms = usual_ms.saturating_mul(PEER_FACTOR).max(compute_ms.unwrap_or(0) / 2);
+                far_ms.saturating_add(margin.ms(0))
+            }
+            Reference::Compute | Reference::None => {
+                usual_ms.saturating_mul(WORK_FACTOR).max(MIN_COMPUTE_LIMIT_MS).saturating_add(margin.widest().ms(0))
+            }
+        };
         // A past that is faster than the healthy peers are now is wrong, or was lucky.
         let own_ms = own_ms.map(|ms| ms.max(peers_ms.unwrap_or(0)));
-        let limits = [
-            own_ms.map(|ms| limit(Reference::Past, ms, ms.saturating_mul(LATE_FACTOR))),
-            peers_ms.map(|ms| limit(Reference::Peers, ms, ms.saturating_mul(PEER_FACTOR).max(far_ms))),
-            compute_ms
-                .map(|ms| limit(Reference::Compute, ms, ms.saturating_mul(LATE_FACTOR).max(MIN_COMPUTE_LIMIT_MS))),
-        ];
-        limits.into_iter().flatten().min_by_key(|it| it.ms).unwrap_or(limit(Reference::None, 0, HANGS_AFTER_MS))
+        let mut lowest = Self { ms: u64::MAX, widest_ms: u64::MAX, ..Self::unknown() };
+        for (reference, usual_ms) in
+            [(Reference::Past, own_ms), (Reference::Peers, peers_ms), (Reference::Compute, compute_ms)]
+        {
+            let Some(usual_ms) = usual_ms else { continue };
+            let ms = limit_ms(reference, usual_ms, margin);
+            if ms < lowest.ms {
+                lowest = Self { ms, reference, usual_ms, ..lowest };
+            }
+            lowest.widest_ms = lowest.widest_ms.min(limit_ms(reference, usual_ms, margin.widest()));
+        }
+        if lowest.reference == Reference::None { Self::unknown() } else { lowest }
     }
 }
 
@@ -188,13 +210,13 @@ mod tests {
     fn the_lowest_limit_applies() {
         for (own, peers, compute, expected, why) in [
             (Some(100), Some(100), Some(1_000), (200, Reference::Past), "it is like its peers"),
-            (Some(900), Some(100), Some(400), (300, Reference::Peers), "it has been slow from the start"),
+            (Some(900), Some(100), Some(400), (320, Reference::Peers), "it has been slow from the start"),
             (Some(900), Some(100), Some(10_000), (1_800, Reference::Past), "it is only farther away"),
-            (Some(900), Some(900), Some(50), (500, Reference::Compute), "all pairs are slow"),
+            (Some(900), Some(900), Some(50), (600, Reference::Compute), "all pairs are slow"),
             (Some(10), Some(100), Some(1_000), (200, Reference::Past), "its peers contradict its past"),
             (None, None, None, (4_000, Reference::None), "nothing is known"),
         ] {
-            let Limit { ms, reference, .. } = Limit::of(own, peers, compute);
+            let Limit { ms, reference, .. } = Limit::of(own, peers, compute, Margin { share: Some(1.0), steps_ms: 0 });
             assert_eq!((ms, reference), expected, "{why}");
         }
     }

@@ -84,6 +84,7 @@ impl Transfers {
             self.record_handshake(cx.now, &transfer, ms);
         }
         self.report_reading(cx, estimates, &mut transfer);
+        self.add_to_delays(cx.now, estimates, &transfer);
         let is_open = transfer.late().is_some() || transfer.reported == Reported::Nothing && !transfer.is_timed();
         if is_open && transfer.has_ended(Ending::Arrived) && transfer.engine_report.own_ms.is_none() {
             if self.untimed.len() < MAX_PAIRS {
@@ -105,7 +106,14 @@ impl Transfers {
             }
             Reading::Late(late) => self.report_late(transfer, late),
             Reading::Failed => self.report_failure(cx.now, transfer),
-            Reading::Excused => self.withdraw(transfer),
+            Reading::Excused => {
+                // An engine that has become a little slower must get a new baseline, or all its transfers stay overdue.
+                if transfer.late().is_some() && transfer.is_brief(cx.now) && transfer.engine_report.counted.failed == 0
+                {
+                    self.add_to_baselines(cx, transfer, transfer.elapsed_ms(cx.now));
+                }
+                self.withdraw(transfer);
+            }
             Reading::Unresolved => self.inquiries.add_sender(cx, estimates, transfer.path, Question::Delay),
             Reading::Unknown => {}
         }

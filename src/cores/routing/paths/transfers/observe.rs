@@ -4,8 +4,9 @@
 //! interval, or it confirms them all, or it says nothing about any single one. It can also confirm what a transfer has
 //! shown by itself, such as an error or a late first token. It is never handed to the transfer that seems likeliest.
 
-use super::baseline::LATE_FACTOR;
-use super::transfer::{Ending, EngineReport, SLACK_MS, Signal, Transfer, TransferState};
+use super::baseline::WORK_FACTOR;
+use super::delays::SERVER_NOISE_MS;
+use super::transfer::{Ending, EngineReport, Signal, Transfer, TransferState};
 use crate::cores::routing::paths::observation::{Late, Severity};
 
 use crate::base::core::Mono;
@@ -60,8 +61,10 @@ pub(super) fn handshake_ms(transfer: &Transfer, now: Mono, report: &EngineReport
     }
     let took_ms = transfer.elapsed_ms(now);
     let explained_ms = match bounds_of_reads(took_ms, report) {
-        Some(reads) => transfer.with_slack(reads.most_ms).saturating_add(transfer.allowance_ms()),
-        None => transfer.limit_ms(),
+        Some(reads) => {
+            reads.most_ms.saturating_add(SERVER_NOISE_MS + transfer.steps_ms).saturating_add(transfer.allowance_ms())
+        }
+        None => transfer.widest_limit_ms(),
     };
     Some(took_ms.saturating_sub(explained_ms))
 }
@@ -106,7 +109,7 @@ fn judge_time(transfer: &Transfer, ended_at: Mono, report: &EngineReport) -> Rea
     // The engine stops its clock only in its next step, so the allowance for its work applies here too.
     if least_ms.min(took_ms) > transfer.limit_ms() {
         confirmed(transfer, least_ms.min(took_ms))
-    } else if most_ms <= transfer.with_slack(transfer.timely_ms) {
+    } else if most_ms <= transfer.own_part_ms(transfer.timely_ms) {
         Reading::Timely { ms: most_ms.min(took_ms) }
     } else if report.own_ms.is_none() && slowest_read_ms(took_ms, report) > transfer.limit_ms() {
         Reading::Unresolved
@@ -119,9 +122,9 @@ fn judge_time(transfer: &Transfer, ended_at: Mono, report: &EngineReport) -> Rea
 fn judge_by_clock(transfer: &Transfer, ended_at: Mono, bounds: Option<Bounds>) -> Reading {
     let took_ms = transfer.elapsed_ms(ended_at);
     let limit_ms = transfer.limit_ms();
-    // The engine's work may have taken less time than expected, and a close result shows nothing.
-    let timely_ms = transfer.with_slack(transfer.timely_ms) - SLACK_MS / 2;
-    if took_ms <= timely_ms.saturating_add(transfer.engine_ms / LATE_FACTOR) {
+    // The other prompts may have taken less time than expected, which would hide a slow path.
+    let work_ms = transfer.steps_ms.saturating_add(transfer.prompts_ms() / WORK_FACTOR);
+    if took_ms <= transfer.own_part_ms(transfer.timely_ms).saturating_add(work_ms) {
         return Reading::Timely { ms: took_ms };
     }
     if took_ms <= limit_ms {
@@ -135,11 +138,15 @@ fn judge_by_clock(transfer: &Transfer, ended_at: Mono, bounds: Option<Bounds>) -
         };
     };
     let is_long = most_ms > limit_ms;
-    let is_main_cause = most_ms >= took_ms.saturating_sub(transfer.expected_ms()) / 2;
+    let delay_ms = took_ms.saturating_sub(transfer.expected_ms());
+    // A read explains a delay only by the time that it took beyond the usual. A prefill leg's usual time is mostly
+    // that of computing the prompt, so it says nothing about the read.
+    let usual_read_ms = if transfer.signal == Signal::FirstToken { transfer.limit.usual_ms } else { 0 };
+    let is_main_cause = most_ms.saturating_sub(usual_read_ms) >= delay_ms / 2;
     // All the legs that have waited for one handshake then read at once, and slow each other.
     let is_of_path = if transfer.handshake.is_some() { is_long && is_main_cause } else { is_long || is_main_cause };
     if is_of_path {
-        confirmed(transfer, took_ms.min(most_ms.saturating_mul(LATE_FACTOR).max(limit_ms)))
+        confirmed(transfer, took_ms.min(most_ms.saturating_mul(WORK_FACTOR).max(limit_ms)))
     } else {
         Reading::Excused
     }
@@ -186,5 +193,6 @@ fn bounds_of_reads(took_ms: u64, report: &EngineReport) -> Option<Bounds> {
 /// The time that some read of the group has exceeded, if it can be that of a transfer that took this long.
 fn slowest_read_ms(took_ms: u64, report: &EngineReport) -> u64 {
     let mut buckets = Fetches::SLOW_MS.into_iter().zip(report.counted.slow_reads);
-    buckets.rfind(|(bound_ms, slow_reads)| *slow_reads > 0 && *bound_ms < took_ms).map_or(0, |(bound_ms, _)| bound_ms)
+    let slowest = buckets.rfind(|(bound_ms, slow_reads)| *slow_reads > 0 && *bound_ms < took_ms);
+    slowest.map(|(bound_ms, _)| bound_ms).filter(|ms| *ms >= report.longest_limit_ms).unwrap_or(0)
 }

@@ -82,9 +82,11 @@ impl Transfers {
         let others = Others::of(rank, new.totals, counted);
         let has_several_paths = group.windows(2).any(|two| matches!(two, [one, next] if one.path != next.path));
         let has_company = has_several_paths || cx.has_peers() || others.exceed(own_tokens);
+        let longest_limit_ms = group.iter().map(|it| it.limit.ms).max().unwrap_or(0);
         for report in group.iter_mut().map(|it| &mut it.engine_report) {
             report.counted = report.counted.plus(counted);
             report.expected_tokens = report.expected_tokens.saturating_add(expected_tokens);
+            report.longest_limit_ms = report.longest_limit_ms.max(longest_limit_ms);
             report.has_company |= has_company;
         }
         if counted.failed > 0 {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::baseline::Samples;
+use super::delays::Delays;
 use crate::cores::routing::paths::part::Path;
 use crate::cores::routing::paths::scales::MEMORY;
 
@@ -87,6 +88,8 @@ pub(super) struct RankRecord {
 pub(super) struct ModelRecord {
     /// The latest timely transfers of all pairs.
     pub(super) samples: Samples,
+    #[serde(default)]
+    pub(super) delays: Delays,
     /// The last time that a large timely transfer has agreed with the samples, or that they were dropped.
     pub(super) confirmed_at: Mono,
     /// The times of the latest handshakes in milliseconds, and the end of the last.

@@ -1,10 +1,10 @@
 //! Begins to time each KV transfer, and sets its limit.
 
-use super::baseline::{LATE_FACTOR, Limit, Size};
+use super::baseline::{Limit, Size, WORK_FACTOR};
 use super::transfer::{EngineReport, Owner, Reported, Signal, Transfer, TransferState};
 use super::{Context, Transfers};
 use crate::cores::routing::engines::{Endpoint, EndpointId, Engines, Target};
-use crate::cores::routing::paths::observation::TransferId;
+use crate::cores::routing::paths::observation::{Reference, TransferId};
 use crate::cores::routing::paths::part::Path;
 use crate::cores::routing::paths::scales::{MAX_BESIDE, RECENT_MS};
 use crate::cores::routing::request::RequestProfile;
@@ -42,7 +42,7 @@ impl Transfers {
             let step_ms = cx.engines.endpoint(decode.endpoint).and_then(|rank| rank.load.token_time_ms);
             transfer.signal = Signal::Polls;
             transfer.response_ms =
-                demand.max_output_tokens.zip(step_ms).map(|(tokens, ms)| ((LATE_FACTOR * tokens) as f64 * ms) as u64);
+                demand.max_output_tokens.zip(step_ms).map(|(tokens, ms)| ((WORK_FACTOR * tokens) as f64 * ms) as u64);
         }
         // Media are downloaded and encoded first, and an adapter may wait for a slot.
         if demand.fetches_media || demand.adapter.is_some() && transfer.signal != Signal::PrefillEnd {
@@ -88,10 +88,10 @@ impl Transfers {
         let path = cx.engines.path(prefill, decode)?;
         self.pair_mut(path)?.used_at = cx.now;
         self.count += 1;
-        let (signal, engine_ms) = if protocol.prefill_awaits_transfer {
-            (Signal::PrefillEnd, self.prefill_work_ms(cx.engines, prefill)?)
+        let (signal, prompts_ms, steps_ms) = if protocol.prefill_awaits_transfer {
+            (Signal::PrefillEnd, self.prefill_work_ms(cx.engines, prefill)?, 0)
         } else {
-            (Signal::FirstToken, decode_work_ms(cx.engines, decode)?)
+            (Signal::FirstToken, decode_work_ms(cx.engines, decode)?, steps_ms(cx.engines.endpoint(decode)?))
         };
         Some(Transfer {
             id: TransferId { gateway: cx.gateway, number: self.count },
@@ -109,11 +109,13 @@ impl Transfers {
             size: Size { tokens, beside_tokens: 0 },
             new_tokens: tokens,
             is_prompt_cached: false,
-            limit: Limit::of(None, None, None),
+            limit: Limit::unknown(),
             timely_ms: 0,
+            moved_ms: None,
             handshake: None,
             paused_ms: 0,
-            engine_ms,
+            engine_ms: prompts_ms.saturating_add(steps_ms),
+            steps_ms,
             response_ms: None,
         })
     }
@@ -146,9 +148,13 @@ impl Transfers {
         }
         new.size.beside_tokens = sent.max(received);
         new.limit = self.limit_of(cx.engines, &new, new.size);
-        new.timely_ms = new.limit.ms;
+        let mut of_moved = new.limit;
         if new.new_tokens < new.size.tokens * 3 / 4 && new.signal != Signal::PrefillEnd {
-            new.timely_ms = new.timely_ms.min(self.limit_of(cx.engines, &new, new.moved()).ms);
+            of_moved = self.limit_of(cx.engines, &new, new.moved());
+        }
+        new.timely_ms = of_moved.ms.min(new.limit.ms);
+        if matches!(of_moved.reference, Reference::Past | Reference::Peers) {
+            new.moved_ms = Some(of_moved.usual_ms);
         }
         new.handshake = self.begin_handshake(cx.now, &new);
         let owner = new.owner;
@@ -163,6 +169,8 @@ impl Transfers {
         transfer.size = size;
         if limit.ms > transfer.limit.ms {
             transfer.timely_ms = transfer.timely_ms.saturating_add(limit.ms - transfer.limit.ms);
+            let longer_ms = limit.usual_ms.saturating_sub(transfer.limit.usual_ms);
+            transfer.moved_ms = transfer.moved_ms.map(|ms| ms.saturating_add(longer_ms));
             transfer.limit = limit;
         }
     }
@@ -192,7 +200,7 @@ impl Transfers {
     }
 }
 
-/// The time of a decode rank's own steps, and of the prompts that it or its siblings compute, in milliseconds.
+/// The time of the prompts that a decode rank or its siblings compute, in milliseconds.
 fn decode_work_ms(engines: &Engines, decode: EndpointId) -> Option<u64> {
     let engine = engines.by_id(decode.engine)?;
     let rank = engines.endpoint(decode)?;
@@ -202,7 +210,10 @@ fn decode_work_ms(engines: &Engines, decode: EndpointId) -> Option<u64> {
         let siblings = engines.iter().filter(|it| it.sibling_group == engine.sibling_group);
         longest_ms = siblings.flat_map(|it| &it.endpoints).map(prompts_ms).fold(longest_ms, u64::max);
     }
-    // The engine notices the KV cache in one step, and generates the first token in the next.
-    let steps_ms = (2.0 * rank.load.token_time_ms.unwrap_or(0.0)) as u32;
-    Some(longest_ms.saturating_add(steps_ms.into()))
+    Some(longest_ms)
+}
+
+/// A decode rank notices the KV cache in one step, and generates the first token in the next.
+fn steps_ms(rank: &Endpoint) -> u64 {
+    u64::from((2.0 * rank.load.token_time_ms.unwrap_or(0.0)) as u32)
 }

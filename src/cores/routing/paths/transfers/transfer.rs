@@ -4,19 +4,15 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::baseline::{LATE_FACTOR, Limit, Size};
+use super::baseline::{Limit, Size, WORK_FACTOR};
+use super::delays::SERVER_NOISE_MS;
 use crate::cores::routing::engines::EndpointId;
 use crate::cores::routing::paths::observation::{Late, Observation, Outcome, Symptom, TransferId};
 use crate::cores::routing::paths::part::Path;
-use crate::cores::routing::paths::scales::{HANGS_AFTER_MS, LARGE_TOKENS, RECENT_MS};
+use crate::cores::routing::paths::scales::{HANGS_AFTER_MS, RECENT_MS};
 
 use crate::base::core::Mono;
 use crate::engines::Fetches;
-
-/// The allowance for an engine's server and for the network to it, in milliseconds.
-pub(super) const SLACK_MS: u64 = 100;
-/// A small transfer shows nothing but a hang, so it gets this many milliseconds instead.
-const SMALL_SLACK_MS: u64 = 1_000;
 
 /// What a transfer belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -90,6 +86,9 @@ pub(super) struct EngineReport {
     pub(super) counted: Fetches,
     /// The tokens that this gateway has expected the rank to fetch in that time.
     pub(super) expected_tokens: u64,
+    /// The longest limit of those transfers, in milliseconds. A shorter read may be that of a large, healthy transfer.
+    #[serde(default)]
+    pub(super) longest_limit_ms: u64,
     /// Some of the other transfers may have taken another path.
     pub(super) has_company: bool,
     /// Another sender's path to the rank is gray, so slow reads are to be expected there.
@@ -126,11 +125,16 @@ pub(crate) struct Transfer {
     pub(super) limit: Limit,
     /// The limit for `new_tokens` alone, in milliseconds. A transfer between the two limits shows nothing.
     pub(super) timely_ms: u64,
+    /// The usual time for `new_tokens` alone, in milliseconds; `None` if no transfer has shown it.
+    pub(super) moved_ms: Option<u64>,
     pub(crate) handshake: Option<Handshake>,
     /// The pauses of the gateway itself, in milliseconds.
     pub(super) paused_ms: u64,
     /// The expected time of the engine's own steps and of other prompts there, in milliseconds.
     pub(super) engine_ms: u64,
+    /// The part of that time which the steps take.
+    #[serde(default)]
+    pub(super) steps_ms: u64,
     /// The longest time that the rest of an unstreamed response may take, in milliseconds.
     pub(super) response_ms: Option<u64>,
 }
@@ -176,10 +180,14 @@ impl Transfer {
         self.limit.usual_ms.saturating_add(self.engine_ms)
     }
 
-    /// A limit of the baseline with the slack, in milliseconds.
-    pub(super) fn with_slack(&self, limit_ms: u64) -> u64 {
-        let slack_ms = if self.size.tokens < LARGE_TOKENS { SMALL_SLACK_MS } else { SLACK_MS };
-        slack_ms.saturating_add(if self.lacks_prefill() { limit_ms / LATE_FACTOR } else { limit_ms })
+    /// Shortens a limit for a test whose prompt is cached, because the baseline includes computing the prompt.
+    pub(super) fn own_part_ms(&self, limit_ms: u64) -> u64 {
+        if self.lacks_prefill() { limit_ms.midpoint(SERVER_NOISE_MS) } else { limit_ms }
+    }
+
+    /// The expected time of the other prompts that its engine computes meanwhile, in milliseconds.
+    pub(super) fn prompts_ms(&self) -> u64 {
+        self.engine_ms.saturating_sub(self.steps_ms)
     }
 
     /// Whether its time lacks the computing of the prompt, which the baseline includes.
@@ -190,12 +198,23 @@ impl Transfer {
     /// The most that the engine's other work and the gateway's pauses explain, in milliseconds.
     pub(super) fn allowance_ms(&self) -> u64 {
         let catching_up_ms = self.paused_ms.min(HANGS_AFTER_MS);
-        self.engine_ms.saturating_mul(LATE_FACTOR).saturating_add(self.paused_ms).saturating_add(catching_up_ms)
+        let work_ms = self.prompts_ms().saturating_mul(WORK_FACTOR).saturating_add(self.steps_ms);
+        work_ms.saturating_add(self.paused_ms).saturating_add(catching_up_ms)
     }
 
     /// The time after which it is late unless its ranks shake hands, in milliseconds.
     pub(super) fn limit_ms(&self) -> u64 {
-        self.with_slack(self.limit.ms).saturating_add(self.allowance_ms())
+        self.own_part_ms(self.limit.ms).saturating_add(self.allowance_ms())
+    }
+
+    /// The limit that the transfer would have in a fleet whose noise is not measured, in milliseconds.
+    pub(super) fn widest_limit_ms(&self) -> u64 {
+        self.own_part_ms(self.limit.widest_ms).saturating_add(self.allowance_ms())
+    }
+
+    /// Whether its delay so far is short enough for a busy engine to have caused it.
+    pub(super) fn is_brief(&self, now: Mono) -> bool {
+        self.is_timed() && self.elapsed_ms(now) < self.widest_limit_ms()
     }
 
     pub(crate) fn due(&self) -> Mono {
@@ -235,6 +254,8 @@ impl Transfer {
         // A slow GPU would explain a time that includes computing the prompt, unless that is a test which hangs.
         let is_only_transfer =
             self.signal != Signal::PrefillEnd || self.is_prompt_cached || self.is_test() && symptom == Symptom::Hanging;
+        // The gateway's clock confirms a brief delay only for a test, whose work in the engine is known.
+        let is_clear = self.is_test() || !self.is_brief(at);
         Late {
             symptom,
             tokens: self.new_tokens.max(1),
@@ -242,7 +263,7 @@ impl Transfer {
             limit: Duration::from_millis(self.limit_ms()),
             usual: Duration::from_millis(self.expected_ms()),
             reference: self.limit.reference,
-            is_confirmed: is_fetching && is_only_transfer && self.handshake.is_none_or(|it| at >= it.until),
+            is_confirmed: is_fetching && is_clear && is_only_transfer && self.handshake.is_none_or(|it| at >= it.until),
         }
     }
 

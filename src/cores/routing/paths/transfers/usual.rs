@@ -1,9 +1,10 @@
 //! Keeps the samples from which the usual times come, and forgets what no longer applies.
 
-use super::baseline::{LATE_FACTOR, Limit, OWN_SAMPLES, Samples, Size, UsualSample};
+use super::baseline::{Limit, OWN_SAMPLES, Samples, Size, UsualSample};
+use super::delays::{Delay, Delays, Margin, Resolution};
 use super::observe::handshake_ms;
 use super::records::PairRecord;
-use super::transfer::Transfer;
+use super::transfer::{Ending, Reported, Transfer};
 use super::{Context, Transfers};
 use crate::cores::routing::engines::{EngineId, Engines};
 use crate::cores::routing::paths::estimates::Estimates;
@@ -35,7 +36,35 @@ impl Transfers {
         let (own_ms, peers_ms) = self.usual_times(transfer.path, size);
         let token_us = engines.endpoint(transfer.prefill).and_then(|rank| rank.pace.mean_us());
         let all_tokens = size.tokens.saturating_add(size.beside_tokens);
-        Limit::of(own_ms, peers_ms, token_us.map(|us| (us * all_tokens as f64 / 1e3) as u64))
+        let mut margin = Margin { share: None, steps_ms: transfer.steps_ms };
+        // The ranked delays are those of whole handovers on the gateway's clock, so they apply to no other time.
+        if transfer.is_timed() && !transfer.lacks_prefill() {
+            margin.share = self.models.get(&transfer.path.model).and_then(|model| model.delays.share());
+        }
+        Limit::of(own_ms, peers_ms, token_us.map(|us| (us * all_tokens as f64 / 1e3) as u64), margin)
+    }
+
+    /// Takes the delay of a handover, late or not, unless a fault of its own path or a known cause may account for it.
+    pub(super) fn add_to_delays(&mut self, now: Mono, estimates: &Estimates, transfer: &Transfer) {
+        let is_measured = transfer.is_timed() && transfer.has_ended(Ending::Arrived) && !transfer.is_test();
+        let is_disturbed = transfer.handshake.is_some() || transfer.reported == Reported::Failed;
+        if !is_measured || is_disturbed || estimates.has_likely_fault_of_its_own(transfer.path) {
+            return;
+        }
+        if let Some((model, usual_ms)) = self.models.get_mut(&transfer.path.model).zip(transfer.moved_ms) {
+            let delay = Delay {
+                ends: [transfer.prefill, transfer.decode],
+                took_ms: transfer.elapsed_ms(now).saturating_sub(transfer.paused_ms),
+                expected_ms: usual_ms.saturating_add(transfer.engine_ms),
+                steps_ms: transfer.steps_ms,
+            };
+            model.delays.add(now, delay);
+        }
+    }
+
+    /// Returns `None` unless the model has had enough recent handovers.
+    pub(crate) fn resolution(&self, model: u64) -> Option<Resolution> {
+        self.models.get(&model)?.delays.resolution()
     }
 
     /// The usual milliseconds of the pair, and of its peers.
@@ -79,7 +108,7 @@ impl Transfers {
             && let (Some(own_ms), Some(peers_ms)) = self.usual_times(transfer.path, sample.size)
         {
             // A smaller difference is noise, which would keep a healthy pair idle.
-            let extra_ms = if own_ms / LATE_FACTOR >= peers_ms { own_ms - peers_ms } else { 0 };
+            let extra_ms = if own_ms / 2 >= peers_ms { own_ms - peers_ms } else { 0 };
             match (extra_ms.saturating_mul(1_000) / sample.size.tokens).min(MAX_TOKEN_US) {
                 0 => self.distant.remove(&pair),
                 extra_us => self.distant.insert(pair, extra_us),
@@ -118,6 +147,9 @@ impl Transfers {
         // Requests avoid a costly pair, so nothing else may measure it again.
         self.distant.retain(|pair, _| self.pairs.get(pair).is_some_and(|it| now.ms_since(it.used_at) < RECENT_MS));
         self.drop_contradicted_baselines(now, estimates);
+        for model in self.models.values_mut() {
+            model.delays.refresh(now);
+        }
     }
 
     /// A baseline that all large transfers of a model have contradicted for minutes is itself wrong. The time to compute
@@ -137,6 +169,7 @@ impl Transfers {
             };
             if part.is_fabric() || !self.pairs.iter().any(is_timely) {
                 model.samples = Samples::default();
+                model.delays = Delays::default();
                 model.confirmed_at = now;
                 self.pairs.values_mut().filter(|it| it.model == key).for_each(|it| it.samples = Samples::default());
             }

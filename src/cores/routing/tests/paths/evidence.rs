@@ -28,6 +28,7 @@ fn a_finding_has_its_figures_and_the_score_agrees_with_the_state() {
         "KV transfers from p0 to d0 are slow (2048 tokens took 1000 ms, against 100 ms before): check the network \
          between them"
     );
+    lab.use_strict_class();
     let health = Vec::from_iter(lab.gateway.fleet().pair_views().iter().map(|it| (it.health.state, it.health.gfs)));
     assert_eq!([health[0], health[5]], [(PathState::DegradedRestricted, 0.48), (PathState::Healthy, 0.0)]);
 }

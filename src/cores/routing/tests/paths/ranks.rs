@@ -179,6 +179,7 @@ fn a_short_transfer_does_not_hide_a_gray_fabric() {
     send_short_prompt(&mut lab, ("p0", "d0"));
     lab.run(1_000);
     assert_eq!(lab.findings(), ["KV transfers between many engines are slow"]);
+    lab.use_strict_class();
     assert!(lab.gateway.fleet().pair_views().iter().all(|it| it.health.state.is_degraded()));
 }
 

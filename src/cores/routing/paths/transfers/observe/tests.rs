@@ -7,6 +7,7 @@ use crate::cores::routing::engines::EngineId;
 use crate::cores::routing::paths::observation::TransferId;
 use crate::cores::routing::paths::part::{End, Path};
 use crate::cores::routing::paths::transfers::baseline::{Limit, Size};
+use crate::cores::routing::paths::transfers::delays::Margin;
 use crate::cores::routing::paths::transfers::transfer::{
     Ending, EngineReport, Owner, Reported, Signal, Transfer, TransferState,
 };
@@ -37,8 +38,10 @@ fn transfer(signal: Signal, ending: Ending, took_ms: u64) -> Transfer {
         size: Size { tokens: 2_048, beside_tokens: 0 },
         new_tokens: 2_048,
         is_prompt_cached: false,
-        limit: Limit::of(Some(USUAL_MS), None, None),
-        timely_ms: 2 * USUAL_MS,
+        limit: Limit::of(Some(USUAL_MS), None, None, Margin::default()),
+        timely_ms: 3 * USUAL_MS,
+        moved_ms: Some(USUAL_MS),
+        steps_ms: 0,
         handshake: None,
         paused_ms: 0,
         engine_ms: 0,
@@ -101,6 +104,24 @@ fn slow_reads_alone_confirm_only_a_group_of_slow_reads_or_of_one_path() {
     assert_eq!(confirmed_after(observe(&queued, &EngineReport { has_company: false, ..group(7, 1, 0) })), second);
     assert_eq!(observe(&queued, &group(7, 1, 0)), Reading::Unresolved);
     assert_eq!(observe(&queued, &group(8, 0, 0)), Reading::Timely { ms: 200 });
+}
+
+#[test]
+fn the_long_read_of_a_large_transfer_does_not_count_against_a_small_one() {
+    let unstreamed = transfer(Signal::Polls, Ending::Arrived, 3_000);
+    let report = EngineReport { has_company: false, longest_limit_ms: 2 * SLOW_MS, ..group(1, 1, 0) };
+    assert_eq!(observe(&unstreamed, &report), Reading::Unknown);
+}
+
+#[test]
+fn a_brief_delay_is_confirmed_only_by_the_engine_or_by_a_test() {
+    let limit = Limit::of(Some(USUAL_MS), None, None, Margin { share: Some(0.25), steps_ms: 0 });
+    let brief = Transfer { limit, timely_ms: limit.ms, ..transfer(Signal::FirstToken, Ending::Arrived, 180) };
+    let timed = |own_ms| EngineReport { own_ms, ..EngineReport::default() };
+    assert!(matches!(observe(&brief, &timed(None)), Reading::Late(late) if !late.is_confirmed));
+    assert_eq!(observe(&brief, &timed(Some(USUAL_MS))), Reading::Excused);
+    assert!(confirmed_after(observe(&brief, &timed(Some(175)))).is_some());
+    assert!(confirmed_after(observe(&Transfer { owner: Owner::Test(1), ..brief }, &timed(None))).is_some());
 }
 
 #[test]

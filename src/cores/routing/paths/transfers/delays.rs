@@ -1,0 +1,205 @@
+//! Measures how much longer than expected the healthy transfers of a model take.
+//!
+//! A transfer is late only if its delay would be rare among those delays. A quiet fleet therefore reveals stalls of a
+//! few engine steps, and a noisy fleet reveals only long stalls. Noise grows with the time that a transfer takes, so
+//! each delay is ranked as a share of its transfer's expected time.
+
+use std::collections::VecDeque;
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::core::Mono;
+use crate::cores::routing::engines::EndpointId;
+use crate::cores::routing::paths::scales::MEMORY;
+
+/// The number of delays that are kept for a model. Ranking begins when there are a quarter as many.
+const KEPT: usize = 256;
+/// The kept delays are too few to show a rare quantile, so the margin is extrapolated. It lies this many times as far
+/// from the median as the 90th percentile does. With an exponential tail, one healthy transfer in 250 exceeds it.
+const TAIL_FACTOR: f64 = 3.0;
+/// The smallest margin, in milliseconds. A host's scheduler can delay any process for about this long.
+const LEAST_MARGIN_MS: u64 = 20;
+/// The most noise that is attributed to an engine's HTTP server and to the network in front of it, in milliseconds.
+pub(super) const SERVER_NOISE_MS: u64 = 100;
+
+/// The measured and the expected time of one handover.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Delay {
+    /// The sending and the receiving rank.
+    pub(super) ends: [EndpointId; 2],
+    pub(super) took_ms: u64,
+    pub(super) expected_ms: u64,
+    /// The part of the expected time that the decode engine's own steps take.
+    pub(super) steps_ms: u64,
+}
+
+impl Delay {
+    fn share(&self) -> f64 {
+        self.took_ms as f64 / self.expected_ms.max(1) as f64 - 1.0
+    }
+}
+
+/// How much longer than usual a transfer may take before it is late.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Margin {
+    /// The longest delay that is still noise, as a share of the expected time; `None` if that is not measured.
+    pub(super) share: Option<f64>,
+    /// The time of the decode engine's own steps within the handover, in milliseconds.
+    pub(super) steps_ms: u64,
+}
+
+impl Margin {
+    /// The margin for a transfer that usually takes `usual_ms`, apart from the engine's steps.
+    pub(super) fn ms(self, usual_ms: u64) -> u64 {
+        let expected_ms = usual_ms.saturating_add(self.steps_ms);
+        // Without an upper bound, a fault that delays many paths at once would be learned as noise.
+        let widest_ms = expected_ms.saturating_add(SERVER_NOISE_MS);
+        let Some(share) = self.share else { return widest_ms };
+        let ranked_ms = (share * expected_ms as f64) as u64;
+        // An engine notices a KV cache only between two steps, so a shorter delay cannot be observed.
+        ranked_ms.max(self.steps_ms).max(LEAST_MARGIN_MS).min(widest_ms)
+    }
+
+    /// The margin that applies while the noise is not measured. No measured margin is wider.
+    pub(super) fn widest(self) -> Self {
+        Self { share: None, ..self }
+    }
+}
+
+/// How precisely the gateway can time the handovers of one model.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Resolution {
+    /// The median time of the recent handovers on healthy paths, in milliseconds.
+    pub usual_ms: u64,
+    /// The shortest stall that makes such a handover late, in milliseconds.
+    pub least_stall_ms: u64,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Ranking {
+    /// See [`Margin::share`].
+    share: f64,
+    resolution: Resolution,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Delays {
+    /// The oldest delay is first.
+    recent: VecDeque<Delay>,
+    added_at: Mono,
+    /// The number of delays that were added since the last ranking.
+    unranked: usize,
+    ranking: Option<Ranking>,
+}
+
+impl Delays {
+    pub(super) fn add(&mut self, now: Mono, delay: Delay) {
+        if self.recent.len() >= KEPT {
+            self.recent.pop_front();
+        }
+        self.recent.push_back(delay);
+        self.added_at = now;
+        self.unranked += 1;
+    }
+
+    /// Ranks the delays again, or forgets them if they are stale. The upkeep calls this, so no request waits for it.
+    pub(super) fn refresh(&mut self, now: Mono) {
+        if now.since(self.added_at) >= MEMORY {
+            *self = Self::default();
+        } else if self.recent.len() >= KEPT / 4 && self.unranked >= KEPT / 32 {
+            self.ranking = self.rank();
+            self.unranked = 0;
+        }
+    }
+
+    fn rank(&self) -> Option<Ranking> {
+        let mut delays = Vec::from_iter(self.recent.iter().map(|delay| (delay.share(), delay)));
+        delays.sort_by(|(one, _), (other, _)| one.total_cmp(other));
+        if let Some(outlier) = outlier(&delays) {
+            delays.retain(|(_, delay)| !delay.ends.contains(&outlier));
+        }
+        let middle = delays.len() / 2;
+        let (median, _) = *delays.get(middle)?;
+        let (high, _) = *delays.get(delays.len() * 9 / 10)?;
+        let share = median + TAIL_FACTOR * (high - median);
+        let (_, usual) = *delays.select_nth_unstable_by_key(middle, |(_, delay)| delay.took_ms).1;
+        let margin = Margin { share: Some(share), steps_ms: usual.steps_ms };
+        let least_stall_ms = margin.ms(usual.took_ms.saturating_sub(usual.steps_ms));
+        Some(Ranking { share, resolution: Resolution { usual_ms: usual.took_ms, least_stall_ms } })
+    }
+
+    /// See [`Margin::share`].
+    pub(super) fn share(&self) -> Option<f64> {
+        Some(self.ranking?.share)
+    }
+
+    /// Returns `None` while there are too few recent delays to rank.
+    pub(super) fn resolution(&self) -> Option<Resolution> {
+        Some(self.ranking?.resolution)
+    }
+}
+
+/// Finds a rank that has nine in ten of the longest delays, but at most two thirds of all. If it has stalled from the
+/// start, it would otherwise widen the margin enough to hide its own stalls. The longest of `delays` is last.
+fn outlier(delays: &[(f64, &Delay)]) -> Option<EndpointId> {
+    let longest = delays.get(delays.len() * 9 / 10..)?;
+    let count = |among: &[(f64, &Delay)], rank| among.iter().filter(|(_, delay)| delay.ends.contains(&rank)).count();
+    let mut ranks = longest.iter().flat_map(|(_, delay)| delay.ends);
+    ranks.find(|&rank| 10 * count(longest, rank) >= 9 * longest.len() && 3 * count(delays, rank) <= 2 * delays.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cores::routing::engines::EngineId;
+
+    /// Ranks transfers that were expected to take 100 ms, and took these times in turn. Two receivers take turns too.
+    fn ranked(times_ms: &[u64], count: usize) -> Delays {
+        let mut delays = Delays::default();
+        for (number, &took_ms) in (0..).zip(times_ms.iter().cycle().take(count)) {
+            let ends = [2, number % 2].map(|id| EngineId(id).first_rank());
+            delays.add(Mono(0), Delay { ends, took_ms, expected_ms: 100, steps_ms: 0 });
+        }
+        delays.refresh(Mono(0));
+        delays
+    }
+
+    fn least_stall_ms(times_ms: &[u64]) -> u64 {
+        ranked(times_ms, KEPT).resolution().unwrap().least_stall_ms
+    }
+
+    #[test]
+    fn a_quiet_fleet_resolves_shorter_stalls_than_a_noisy_one() {
+        assert_eq!(least_stall_ms(&[100]), LEAST_MARGIN_MS);
+        assert_eq!(least_stall_ms(&[80, 100, 100, 100, 125]), 75);
+        assert_eq!(least_stall_ms(&[50, 100, 100, 100, 150]), 150);
+    }
+
+    #[test]
+    fn the_margin_grows_with_the_expected_time_and_covers_the_engines_steps() {
+        assert_eq!(Margin { share: Some(0.5), steps_ms: 0 }.ms(1_000), 500);
+        assert_eq!(Margin { share: Some(0.5), steps_ms: 80 }.ms(20), 80);
+    }
+
+    #[test]
+    fn rare_stalls_do_not_widen_the_margin_and_frequent_ones_do_so_only_up_to_a_bound() {
+        let mut rare = [100; 21];
+        rare[0] = 5_000;
+        assert_eq!(least_stall_ms(&rare), LEAST_MARGIN_MS);
+        assert_eq!(least_stall_ms(&[100, 100, 5_000]), 100 + SERVER_NOISE_MS);
+    }
+
+    #[test]
+    fn the_stalls_of_one_receiver_do_not_widen_the_margin() {
+        assert_eq!(least_stall_ms(&[100, 100, 100, 180]), LEAST_MARGIN_MS);
+    }
+
+    #[test]
+    fn too_few_or_stale_delays_claim_no_resolution() {
+        assert_eq!(ranked(&[100], KEPT / 4 - 1).resolution(), None);
+        let mut delays = ranked(&[100], KEPT / 4);
+        assert_eq!(delays.resolution(), Some(Resolution { usual_ms: 100, least_stall_ms: LEAST_MARGIN_MS }));
+        delays.refresh(Mono(0).plus(MEMORY));
+        assert_eq!(delays.resolution(), None);
+    }
+}

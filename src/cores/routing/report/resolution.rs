@@ -1,0 +1,39 @@
+//! Says how small a stall the gateway can see in each model's handovers.
+
+use std::collections::BTreeMap;
+
+use super::diagnosis::{Diagnosis, Topic};
+use crate::base::model::WorkloadName;
+use crate::cores::policy::limits::Limits;
+use crate::cores::routing::fleet::Fleet;
+use crate::cores::routing::paths::Resolution;
+
+impl Fleet {
+    /// By base model. A model that has had too few recent handovers is left out.
+    pub(crate) fn resolutions(&self) -> BTreeMap<String, Resolution> {
+        let of_model = |model: u64| {
+            let resolution = self.paths.transfers.resolution(model)?;
+            let engine = self.engines.iter().find(|it| it.model_key() == model)?;
+            Some((engine.base_model()?.to_owned(), resolution))
+        };
+        self.paths.transfers.models().filter_map(of_model).collect()
+    }
+
+    /// One note for the classes in use whose limits a stall can break without being noticed.
+    pub(crate) fn unseen_limits(&self, classes: &[(WorkloadName, Limits)]) -> Option<Diagnosis> {
+        let (model, resolution) = self.resolutions().into_iter().max_by_key(|(_, it)| it.least_stall_ms)?;
+        let Resolution { usual_ms, least_stall_ms } = resolution;
+        let is_finer = |limits: Limits| {
+            self.paths.remedies.classes.contains(limits) && limits.least_harmful_stall_ms() < least_stall_ms as f64
+        };
+        let names = Vec::from_iter(classes.iter().filter(|(_, it)| is_finer(*it)).map(|(name, _)| name.as_str()));
+        if names.is_empty() {
+            return None;
+        }
+        let line = format!("the limits of {} are finer than the gateway can measure", names.join(", "));
+        let evidence = format!(
+            "a handover of {model} usually takes {usual_ms} ms, and stalls under {least_stall_ms} ms are within its noise"
+        );
+        Some(Diagnosis::new(Topic::Hint, line).with_evidence(evidence))
+    }
+}
