@@ -1,7 +1,7 @@
 //! What each endpoint has cached, and the protection of those caches against thrashing.
 //!
-//! `prefix.rs` is the index of one endpoint, and `hits.rs` looks a prompt up in it. [`Protection`] decides which prompts
-//! have to wait, so that they evict nothing that is about to be used again.
+//! `prefix.rs` is the index of one endpoint, and `hits.rs` looks a prompt up in it. [`Protection`] decides which
+//! prompts have to wait, so that they do not evict prefixes that are about to be used again.
 
 mod hits;
 mod misses;

@@ -1,5 +1,5 @@
-//! What an endpoint has cached, in its GPU and in the memory that it offloads to, and corrections from the engine's own
-//! count of cached tokens.
+//! Estimates what an endpoint has cached in its GPU and in offload memory, and corrects that estimate with the number
+//! of cached tokens that the engine reports.
 
 use super::prefix::{Blocks, PrefixIndex};
 use crate::cores::routing::engines::Endpoint;
@@ -8,9 +8,9 @@ use crate::cores::routing::request::RequestProfile;
 
 use crate::base::core::Mono;
 
-/// The number of unexpected hits that make the index grow.
+/// After this many unexpected cache hits, the assumed size of the cache is doubled.
 const MIN_UNEXPECTED_HITS: u8 = 3;
-/// An unreported cache is assumed to be at most this many times the GPU's.
+/// An offload cache of unreported size is assumed to be at most this many times as large as the GPU's cache.
 const MAX_GROWTH: u64 = 64;
 
 impl Endpoint {
@@ -26,7 +26,7 @@ impl Endpoint {
         self.load.kv_tokens > 0 && self.offload.reported_tokens != Some(0)
     }
 
-    /// Converts a size in the engine's tokens to that of a prefix index.
+    /// Converts a cache size from the engine's tokens to the estimated tokens that the prefix index counts.
     fn index_capacity(&self, tokens: u64) -> u64 {
         if self.load.kv_tokens == 0 { u64::MAX } else { (tokens as f64 / self.token_ratio.unwrap_or(1.0)) as u64 }
     }
@@ -75,7 +75,8 @@ impl Endpoint {
         Hits { tokens, offloaded: self.offload.in_gpu.as_deref().map_or(0, |it| tokens.saturating_sub(in_gpu(it))) }
     }
 
-    /// Records whether the engine had a prefix that the index last used with this sequence number.
+    /// Records whether an expected cache hit occurred. `last_use` is the sequence number of the prefix's last use in
+    /// the index.
     pub(crate) fn record_expected_hit(&mut self, last_use: u64, is_hit: bool) {
         if let Some(evicted) = self.misses.record(last_use, is_hit) {
             self.prefixes.evict_through(evicted);
@@ -84,8 +85,8 @@ impl Endpoint {
         }
     }
 
-    /// Records that the engine had a prefix that the index does not list. If the index had to evict for lack of space,
-    /// a cache of unknown size is larger than assumed.
+    /// Records a cache hit on a prefix that the index does not list. If the index is full and the engine does not
+    /// report the size of its offload cache, such hits mean that the cache is larger than assumed.
     pub(crate) fn record_unexpected_hit(&mut self) {
         self.offload.unexpected_hits += u8::from(self.is_index_full() && self.offload.reported_tokens == Some(0));
         if self.offload.unexpected_hits >= MIN_UNEXPECTED_HITS {

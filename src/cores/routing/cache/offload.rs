@@ -5,21 +5,24 @@ use serde::{Deserialize, Serialize};
 use super::prefix::PrefixIndex;
 use crate::cores::routing::copy_on_write::CopyOnWrite;
 
-/// The cache beyond an endpoint's GPU: CPU offloading, LMCache or HiCache. It also holds what the GPU holds.
+/// The cache beyond an endpoint's GPU: CPU offloading, LMCache or HiCache. Its contents include those of the GPU's
+/// cache.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Offload {
     /// See [`RankStatus::offload_tokens`](crate::engines::RankStatus::offload_tokens).
     pub(super) reported_tokens: Option<u64>,
-    /// Its size as far as hits have shown it, if the engine reports none.
+    /// The size of the cache as inferred from cache hits. Used if the engine reports no size.
     pub(super) learned_tokens: u64,
-    /// The prefixes in the GPU, while the endpoint's index is larger than that.
+    /// An index of only the prefixes that are in the GPU. Set while the endpoint's total cache is larger than the
+    /// GPU's.
     pub(super) in_gpu: Option<CopyOnWrite<PrefixIndex>>,
     pub(super) unexpected_hits: u8,
 }
 
 impl Offload {
     pub(crate) fn report(&mut self, tokens: Option<u64>) {
-        // A poll may lack some metrics, while the cache lasts as long as its process.
+        // Keep the previous size if this poll lacks the metric. The cache exists for as long as the engine's process
+        // does.
         self.reported_tokens = tokens.or(self.reported_tokens);
     }
 }

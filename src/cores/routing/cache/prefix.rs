@@ -19,11 +19,11 @@ pub(crate) const PREFIX_HASH_VERSION: u32 = 1;
 const BLOCK_BYTES: usize = 256;
 /// Blocks double in size after this many, so that a long prompt has few.
 const BLOCKS_PER_SIZE: usize = 64;
-/// The most blocks of one prompt: 32 MiB of text.
+/// The maximum number of blocks in one prompt, which covers 32 MiB of text.
 const MAX_BLOCKS: usize = 11 * BLOCKS_PER_SIZE;
-/// The most blocks in one index, however large the cache is.
+/// The maximum number of blocks in one index, however large the cache is.
 pub(super) const MAX_INDEXED: usize = 65_536;
-/// One block in this many is a sample, whose uses stand for those of its neighbours.
+/// One block in this many is sampled. Statistics track only the sampled block, which represents its neighbours.
 const BLOCKS_PER_SAMPLE: usize = 8;
 /// The list of uses is compacted when its length exceeds twice the number of blocks by this much.
 const COMPACTION_SLACK: usize = 1_024;
@@ -54,8 +54,8 @@ pub(crate) fn samples(blocks: &Blocks) -> impl DoubleEndedIterator<Item = (u64, 
     sampled.map(|(at, block)| (*block, at * BLOCKS_PER_SAMPLE..(at + 1) * BLOCKS_PER_SAMPLE))
 }
 
-/// The block hashes of a prompt. `context` holds the values that keep an engine's caches apart, such as the model.
-/// Each is the XXH64 of its block, seeded with the hash before it.
+/// The block hashes of a prompt. `context` holds the values that keep an engine's caches apart, such as the model. Each
+/// hash is the XXH64 of its block, seeded with the hash before it.
 pub(crate) fn blocks<'a>(context: impl IntoIterator<Item = &'a str>, prompt: &[u8]) -> Blocks {
     let hash = XxHash64::oneshot;
     let mut last = context.into_iter().fold(0, |seed, text| hash(seed, text.as_bytes()));
@@ -85,7 +85,8 @@ pub(crate) struct PrefixIndex {
     evicted: Evicted,
 }
 
-/// An index in a router's snapshot, of which indexes are the larger part. It has only each block's last use.
+/// The serialized form of an index. Indexes make up most of a router's snapshot, so only each block's last use is
+/// stored.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Stored {
     uses: VecDeque<Use>,
@@ -108,8 +109,9 @@ impl From<Stored> for PrefixIndex {
     }
 }
 
-/// The blocks that were evicted last, oldest first. They return if the prompt that displaced them is rejected, because
-/// the engine has then evicted nothing. Otherwise one client's invalid requests could empty the index at no cost.
+/// The most recently evicted blocks, oldest first. They are restored if the prompt that displaced them is rejected,
+/// because the engine has then evicted nothing. Otherwise one client's invalid requests could empty the index at no
+/// cost.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Evicted {
     uses: VecDeque<Use>,
@@ -126,7 +128,7 @@ impl Evicted {
         {
             self.tokens -= oldest.tokens;
         }
-        // One long prompt may have displaced most of the index.
+        // Release spare memory. The list grows large when one long prompt displaces most of the index.
         if self.uses.capacity() > 4 * (self.uses.len() + BLOCKS_PER_SIZE) {
             self.uses.shrink_to(2 * self.uses.len());
         }
@@ -145,7 +147,7 @@ fn range_of(uses: &VecDeque<Use>, number: u64, count: u64) -> Range<usize> {
     uses.partition_point(|one| one.number <= number)..uses.partition_point(|one| one.number <= number + count)
 }
 
-/// Stored without its field names, because uses are most of a router's snapshot.
+/// One use of a block. It is serialized without field names, because uses make up most of a router's snapshot.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[serde(from = "[u64; 3]", into = "[u64; 3]")]
 struct Use {
@@ -219,7 +221,7 @@ impl PrefixIndex {
         self.last_uses().map(|one| (one.block, one.tokens))
     }
 
-    /// The blocks that are evicted next, enough to include samples.
+    /// The blocks that will be evicted next. Enough are returned to include some sampled blocks.
     pub(crate) fn oldest(&self) -> impl Iterator<Item = u64> {
         self.last_uses().take(BLOCKS_PER_SIZE).map(|one| one.block)
     }
@@ -256,8 +258,8 @@ impl PrefixIndex {
         }
     }
 
-    /// Makes room for a quarter more. Left to themselves, both collections of a full index would double: the list after
-    /// a clone, which has no spare capacity, and the map once evictions have left too many tombstones.
+    /// Grows a full collection by a quarter. By default, both collections of a full index would double in size: the
+    /// list because a clone has no spare capacity, and the map because evictions leave tombstones.
     #[cold]
     fn reserve(&mut self) {
         if self.uses.len() == self.uses.capacity() {
@@ -277,7 +279,7 @@ impl PrefixIndex {
     }
 
     /// Undoes an insert: removes the blocks of the `count` uses after sequence number `number`, unless they were used
-    /// again, and restores what they displaced. Those blocks are the end of the inserted prompt.
+    /// again, and restores what they displaced. The removed blocks are the end of the inserted prompt.
     pub(crate) fn undo(&mut self, number: u64, count: u64) {
         let full = self.tokens;
         for one in self.uses.range(range_of(&self.uses, number, count)) {
@@ -297,7 +299,7 @@ impl PrefixIndex {
         }
     }
 
-    /// Evicts for good the blocks whose last use has this sequence number or a lower one.
+    /// Permanently evicts the blocks whose last use has this sequence number or a lower one.
     pub(super) fn evict_through(&mut self, number: u64) {
         self.evicted = Evicted::default();
         while self.uses.front().is_some_and(|oldest| oldest.number <= number) {
@@ -305,7 +307,7 @@ impl PrefixIndex {
         }
     }
 
-    /// Returns the use if it was its block's last, so that the block is evicted.
+    /// Removes the oldest use. If it was the last use of its block, also evicts the block and returns the use.
     fn drop_oldest_use(&mut self) -> Option<Use> {
         let oldest = self.uses.pop_front()?;
         let Entry::Occupied(last) = self.last_use.entry(oldest.block) else { return None };

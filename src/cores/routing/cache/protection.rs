@@ -1,7 +1,8 @@
-//! Protects caches by the age of what a prompt would evict.
+//! Protects recently used cache entries from eviction by new prompts.
 //!
-//! Engines evict what has been idle longest. If that is about to be used again, each prompt evicts the next one's prefix.
-//! This is thrashing (Denning, 1968), and its cure is to let cold prompts wait until they displace only old tokens.
+//! Engines evict the tokens that have been idle longest. If those tokens are about to be reused, each prompt evicts the
+//! prefix that the next prompt needs. This is thrashing (Denning, 1968). To prevent it, *cold* (mostly uncached)
+//! prompts wait until they would displace no *young* tokens, meaning tokens that are in use or were used recently.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,9 +14,10 @@ use crate::cores::routing::request::{RequestProfile, hash_of};
 
 use crate::base::core::Mono;
 
-/// The least and the largest share of a cache that is kept free for answers and for one returning prompt.
+/// The minimum and maximum share of a cache that is kept free for output tokens and for one returning prompt.
 const HEADROOM: (f64, f64) = (0.05, 0.15);
-/// A prompt is short if it computes less than this share of a typical returning prompt, or under `SHORT_TOKENS`.
+/// A prompt counts as short if its uncached part is less than this share of a typical returning prompt, or less than
+/// `SHORT_TOKENS`.
 const SHORT_SHARE: f64 = 0.125;
 const SHORT_TOKENS: u64 = 512;
 
@@ -35,12 +37,13 @@ impl Endpoint {
         self.young.limit.map_or(0.0, |limit| (self.young.tokens + self.young_tokens_of_peers(0)) as f64 / limit as f64)
     }
 
-    /// The time in which the endpoint would compute its whole cache.
+    /// The time that the endpoint would need to prefill as many tokens as its cache holds.
     fn fill_ms(&self) -> f64 {
         self.cache_tokens() as f64 * self.pace.usual_us as f64 / 1e3
     }
 
-    /// Whether a prompt would evict no young token of a class that is at least this urgent. An idle endpoint takes any.
+    /// Whether a prompt fits without evicting young tokens of any class with at least this urgency. An idle endpoint
+    /// accepts every prompt.
     pub(crate) fn has_room(&self, demand: &RequestProfile, urgency: u8) -> bool {
         let is_busy = self.work().responses > 0 || self.queued_tokens() > 0;
         if !is_busy {
@@ -55,8 +58,9 @@ impl Endpoint {
 }
 
 impl Protection {
-    /// Whether a prompt is long, and computes more than it finds cached. A prefix that running requests share, such as a
-    /// system prompt, does not count as found, because it stays cached while the prompt waits.
+    /// Whether a prompt is long, and has more uncached than cached tokens. A prefix that it shares with running
+    /// requests, such as a system prompt, is left out of the comparison, because that prefix stays cached while the
+    /// prompt waits.
     pub(crate) fn is_cold(&self, demand: &RequestProfile, pick: &Pick<'_>) -> bool {
         let uncached = pick.uncached_tokens(demand);
         let shared = samples(&demand.blocks).take_while(|(block, _)| pick.endpoint.young.is_in_use(*block));
@@ -90,7 +94,7 @@ impl Protection {
         self.models.retain(|model, _| engines.iter().any(|it| hash_of(it.base_model()) == *model));
     }
 
-    /// Learns from a prompt that has reached this gateway or another.
+    /// Updates the reuse statistics for a prompt that has arrived at this gateway or at a peer.
     pub(crate) fn record_arrival(&mut self, now: Mono, blocks: &Blocks) {
         let Self { last_uses, models, .. } = self;
         let prompt_tokens: u64 =
@@ -107,7 +111,8 @@ impl Protection {
         }
     }
 
-    /// Pins a prompt on the endpoint that computes it, if that will cache it. Call this before the index has the prompt.
+    /// Pins a prompt on the endpoint that computes it, if the endpoint will cache it. Call this before adding the
+    /// prompt to the prefix index.
     pub(crate) fn pin(
         &mut self,
         engines: &mut Engines,
@@ -124,7 +129,7 @@ impl Protection {
         for (block, last) in samples(&demand.blocks).filter_map(|(it, _)| Some((it, self.last_uses.get(it)?))) {
             let Some(previous) = engines.endpoint_mut(last.endpoint) else { continue };
             evicted += if previous.prefixes.last_use(block).is_none() { last.tokens } else { 0 };
-            // A conversation that has moved does not return to its old copy.
+            // Stop protecting the old copy. A conversation that has moved to another endpoint will not use it again.
             previous.young.forget_if_idle(block);
         }
         let reuse = self.models.entry(model).or_default();
@@ -138,7 +143,8 @@ impl Protection {
         Some(PinnedPrompt { endpoint, model, client: demand.client, blocks: demand.blocks.clone() })
     }
 
-    /// Lets a prompt's tokens begin to age, and forgets its new ones unless the engine has computed them.
+    /// Unpins a prompt, so that its tokens begin to age. If the engine did not compute the prompt, the tokens that it
+    /// added are forgotten.
     pub(crate) fn unpin(
         &mut self,
         now: Mono,
@@ -167,8 +173,9 @@ impl Protection {
             return;
         }
         self.models.entry(model).or_default().record_release(now, released, endpoint.fill_ms());
-        // An engine ages a prompt from the end of its answer, and the index has done so from the start. If the
-        // prompts that wait in the engine need all its memory, though, they evict this one at once.
+        // Refresh the prompt in the index, because the engine counts its age from the end of the response, while the
+        // index has counted from the start. Skip this if the prompts waiting in the engine need all its memory, because
+        // they evict this prompt at once.
         let survives =
             endpoint.young.tokens + endpoint.young_tokens_of_peers(0) <= endpoint.cache_tokens() + released / 2;
         if survives && endpoint.young.limit.is_some() && endpoint.is_index_full() {

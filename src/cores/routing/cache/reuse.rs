@@ -13,38 +13,41 @@ const AGES_MS: [u64; 16] = [
     250, 500, 1_000, 2_000, 3_000, 4_000, 6_000, 8_000, 12_000, 16_000, 24_000, 32_000, 48_000, 64_000, 128_000,
     256_000,
 ];
-/// No age is protected unless this share of the idle tokens is used again by then.
+/// Tokens are protected up to a given age only if at least this share of idle tokens is reused by that age.
 const MIN_REUSED_SHARE: f64 = 0.4;
 
-/// The last use of a sampled block. It outlasts the eviction, or nothing would be learned while caches thrash.
+/// The last use of a sampled block. The record is kept after the block is evicted, so that reuse can still be measured
+/// while caches thrash.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct LastUse {
     pub(super) endpoint: EndpointId,
     pub(super) model: u64,
     pub(super) tokens: u64,
-    /// `None` once a request has brought the block again.
+    /// The time at which the block became idle; `None` once a new request has arrived with the same block.
     pub(crate) idle_since: Option<Mono>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Protection {
     pub(crate) last_uses: Recent<LastUse>,
-    /// By the hash of the base model.
+    /// The reuse statistics of each base model, keyed by the hash of its name.
     pub(crate) models: BTreeMap<u64, Reuse>,
-    /// The spans that have lost their protection for lack of space in the gateway.
+    /// The number of spans that lost their protection because the gateway's own table was full.
     pub(crate) dropped: u64,
 }
 
-/// Decaying sums of tokens.
+/// The cache reuse statistics of one model, as exponentially decaying token counts.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Reuse {
     updated_at: Mono,
-    /// The tokens that their last request has released, and those of them that a later one brought at each age.
+    /// The tokens that became idle when their last request ended. `reused` is a histogram, by age, of those that a
+    /// later request used again.
     released: f64,
     reused: [f64; AGES_MS.len()],
-    /// The mean size of the prompts that brought them, weighted by those tokens.
+    /// The mean size of the prompts that reused tokens, weighted by the number of reused tokens.
     pub(super) prompt_tokens: f64,
-    /// The prompt tokens that were not cached, and those of them that had been evicted.
+    /// The prompt tokens that were not cached. `recomputed` counts those among them that had been cached and were
+    /// evicted.
     pub(super) computed: f64,
     pub(super) recomputed: f64,
 }
@@ -58,7 +61,8 @@ impl Reuse {
         }
     }
 
-    /// `fill_ms` is the time in which an endpoint would compute its whole cache, and the half-life of the sums.
+    /// Records that tokens have become idle. `fill_ms`, the time that an endpoint needs to prefill its whole cache, is
+    /// used as the half-life of the counts.
     pub(super) fn record_release(&mut self, now: Mono, tokens: u64, fill_ms: f64) {
         let elapsed_ns = now.0.saturating_sub(std::mem::replace(&mut self.updated_at, now).0);
         let factor = libm::exp2(-(elapsed_ns as f64) / 1e6 / fill_ms.max(1.0));
@@ -68,14 +72,16 @@ impl Reuse {
         self.released += tokens as f64;
     }
 
-    /// The share of the recent prefill that was of evicted tokens; 0 after a lull that is longer than any age.
+    /// The share of recent prefill work that recomputed evicted tokens; 0 after an idle period longer than the
+    /// histogram's largest age.
     pub(crate) fn recomputed_share(&self, now: Mono) -> f64 {
         let is_recent = AGES_MS.last() > Some(&now.ms_since(self.updated_at));
         if is_recent { self.recomputed / self.computed.max(1.0) } else { 0.0 }
     }
 
-    /// The age at which keeping tokens gains most; 0 if it gains nothing. Both sides are shares of an endpoint: a reused
-    /// token saves its compute time and the decoding that this stalls, and a kept one occupies memory while it is idle.
+    /// The age up to which protecting tokens has the largest net benefit; 0 if there is no benefit. Benefit and cost
+    /// are both measured as shares of an endpoint. A reused token saves its prefill time and the decode stall that the
+    /// prefill would cause. A protected token costs memory for as long as it is idle.
     pub(super) fn protected_age_ms(&self, fill_ms: f64) -> u64 {
         let mut idle = self.released;
         let mut gain = 0.0;

@@ -1,4 +1,5 @@
-//! The tokens in one endpoint's cache that this gateway's requests use, or have used within the protected age.
+//! Tracks the *young* tokens in one endpoint's cache: those that this gateway's requests are using, or have used within
+//! the protected age.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap, VecDeque};
@@ -9,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::prefix::{Blocks, MAX_INDEXED};
 use crate::base::core::Mono;
 
-/// The part of a prompt for which one sampled block stands.
+/// The part of a prompt that one sampled block represents.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 struct Span {
     tokens: u64,
@@ -20,15 +21,16 @@ struct Span {
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct YoungTokens {
-    /// The young tokens of all gateways that the cache can hold; `None` while nothing is protected.
+    /// The number of young tokens, from all gateways together, that the cache can hold; `None` while nothing is
+    /// protected.
     pub(super) limit: Option<u64>,
     pub(crate) tokens: u64,
-    /// No count is 0.
+    /// The number of young tokens at each urgency. An entry is removed when it reaches 0.
     pub(crate) by_urgency: BTreeMap<u8, u64>,
     /// The prompts that are in use, in their order in the prefix index.
     pub(crate) running: VecDeque<Blocks>,
     spans: HashMap<u64, Span, FixedState>,
-    /// The oldest is first. Only the last release of a span counts.
+    /// The time and the sampled block of each release, oldest first. Only the last release of a span counts.
     releases: VecDeque<(Mono, u64)>,
 }
 
@@ -45,7 +47,7 @@ impl YoungTokens {
         *self.by_urgency.entry(urgency).or_default() += tokens;
     }
 
-    /// Returns the span's tokens if this was its last request.
+    /// Releases one request's use of a span. Returns the span's tokens if no other request uses it.
     pub(super) fn release(&mut self, now: Mono, block: u64) -> Option<u64> {
         let span = self.spans.get_mut(&block)?;
         span.requests = span.requests.checked_sub(1)?;
@@ -58,8 +60,8 @@ impl YoungTokens {
         self.remove_if(block, |span| span.requests == 0);
     }
 
-    /// Drops the idle spans that are too old, or that a cache of this size has evicted. Returns the number of those that
-    /// were dropped only for lack of space here.
+    /// Drops the idle spans that are too old, or that a cache of this size has evicted. Returns the number of young
+    /// spans that were dropped only because this table was full.
     pub(super) fn expire(&mut self, now: Mono, max_age_ms: u64, capacity: u64) -> u64 {
         let mut dropped = 0;
         while let Some(&(at, block)) = self.releases.front() {
