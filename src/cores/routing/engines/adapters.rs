@@ -1,7 +1,8 @@
 //! The LoRA adapters that compete for the slots of one endpoint.
 //!
-//! Engines give a free slot to the adapter that has waited longest, and an adapter keeps its slot until its last request
-//! ends. So the order of arrival tells which adapters run, long before a poll could.
+//! Engines give a free slot to the adapter that has waited longest, and an adapter keeps its slot until its last
+//! request ends. The gateway can therefore infer from the order of arrival which adapters are running, long before a
+//! poll shows it.
 
 use std::collections::BTreeSet;
 
@@ -16,9 +17,9 @@ use crate::engines::EngineStatus;
 /// The cost of taking an endpoint's last slot, in microseconds. It keeps an adapter on few endpoints until they are busy,
 /// so that other adapters find a slot.
 const LAST_SLOT_US: u64 = 300_000;
-/// The time per output token of an endpoint that has not shown its own, in milliseconds.
+/// The assumed time per output token until the endpoint's has been measured, in milliseconds.
 const DEFAULT_TOKEN_MS: f64 = 20.0;
-/// The key of the base model, where that takes a slot.
+/// The key that represents the base model, on engines where the base model also takes a slot.
 const BASE: u64 = 0;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,16 +39,17 @@ enum Slots {
 struct Adapter {
     key: u64,
     since: Mono,
-    /// The sequence numbers of this gateway's requests. Empty if only the engine has named the adapter.
+    /// The sequence numbers of this gateway's requests for the adapter. Empty if the adapter is known only from the
+    /// engine's report.
     requests: BTreeSet<u64>,
     has_responded: bool,
 }
 
-/// Bounded by the requests in flight and by the engine's report.
+/// The adapters in use on one endpoint. Their number is bounded by the requests in flight and by the engine's report.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Adapters {
     slots: Slots,
-    /// Those that have a slot come first.
+    /// The adapters that have a slot, followed by those that are waiting for one.
     in_use: Vec<Adapter>,
 }
 
@@ -76,7 +78,7 @@ impl Adapters {
         matches!(self.slots, Slots::Scarce { count, .. } if at >= count)
     }
 
-    /// A response proves that its adapter has a slot.
+    /// Records that a response has started, which proves that the request's adapter has a slot.
     pub(crate) fn record_response(&mut self, choice: u64) {
         let Some((at, adapter)) = self.find(choice) else { return };
         adapter.has_responded = true;
@@ -94,7 +96,8 @@ impl Adapters {
         }
     }
 
-    /// This gateway's requests that wait for a slot. They do not show that the endpoint is full.
+    /// The number of this gateway's requests that are waiting for an adapter slot. Their waiting does not mean that the
+    /// endpoint is full.
     #[inline]
     pub(super) fn blocked_requests(&self) -> u32 {
         let count = |adapter: &Adapter| adapter.requests.len() as u32;
@@ -114,7 +117,8 @@ impl Adapters {
         let response_us = (EXPECTED_TOKENS as f64 * token_ms.unwrap_or(DEFAULT_TOKEN_MS) * 1e3).min(1e9) as u64;
         let taken = self.in_use.len();
         match self.in_use.iter().position(|adapter| adapter.key == key) {
-            // Each further request keeps the slot from the adapters that wait, which would otherwise never get it.
+            // Each new request makes a running adapter hold its slot for longer. Charge it the time that the next
+            // adapter has waited, so that waiting adapters do not starve.
             Some(at) if at < count => self.in_use.get(count).map_or(0, |next| now.ms_since(next.since) * 1_000),
             Some(at) => response_us * (at / count) as u64 - response_us / 2,
             None if taken < count => LAST_SLOT_US * (taken + 1) as u64 / count as u64,

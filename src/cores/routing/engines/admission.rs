@@ -8,14 +8,15 @@ pub(crate) enum Admission {
     /// The request waits in the gateway while all endpoints have enough requests waiting.
     #[default]
     Normal,
-    /// Likewise, but there is a backlog, which must not all go to one endpoint that has yet to show that it is full.
+    /// Like `Normal`, but the gateway has a backlog. An endpoint that has not yet reported being full gets only a
+    /// limited burst, so that it does not receive the whole backlog.
     Backlog,
-    /// Likewise, but its class leaves a reserve to more urgent ones.
+    /// Like `Normal`, but the request's class must leave some capacity in reserve for more urgent classes.
     BelowReserve,
-    /// It continues a stream, which has had its turn.
+    /// The request resumes a stream that was already admitted.
     Granted,
-    /// It waits inside the engine, unless the operator's limit on sessions is reached.
+    /// The request waits inside the engine, unless the operator's limit on sessions is reached.
     InEngine,
-    /// It needs no GPU, so no limit on sessions applies.
+    /// The request needs no GPU, so no limit on sessions applies.
     Exempt,
 }

@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::core::Mono;
 
-/// The time for which requests do not wait for an agent that was slow, in milliseconds. It doubles up to the maximum
-/// while the agent stays slow.
+/// How long requests bypass an agent that was slow, in milliseconds. It doubles up to the maximum while the agent stays
+/// slow.
 const MIN_PAUSE_MS: u64 = 3_000;
 const MAX_PAUSE_MS: u64 = 24_000;
 
@@ -18,7 +18,7 @@ pub(crate) struct Pause {
 
 impl Pause {
     pub(crate) fn begin(&mut self, now: Mono) {
-        // The calls that were in flight together count once.
+        // Calls that were in flight at the same time extend the backoff only once.
         if now >= self.until {
             let is_repeated = now.ms_since(self.until) < MAX_PAUSE_MS;
             let doubled_ms = (2 * self.length_ms).clamp(MIN_PAUSE_MS, MAX_PAUSE_MS);

@@ -36,7 +36,8 @@ impl Engines {
         self.token_ratios = ratios;
     }
 
-    /// Gives each endpoint the medians for its model: of the time per prompt token, and of the delay in a queue.
+    /// Gives each endpoint two medians over the endpoints of its model: the time per prompt token, and the queueing
+    /// delay.
     pub(super) fn refresh_paces(&mut self, now: Mono) {
         let mut by_model: BTreeMap<&str, [Vec<f64>; 3]> = BTreeMap::new();
         for (engine, model) in self.iter().filter_map(|engine| Some((engine, engine.base_model()?))) {
@@ -51,7 +52,8 @@ impl Engines {
         for (engine, medians) in self.all.iter_mut().zip(medians) {
             let [usual, current, delay] = medians.unwrap_or_default();
             for Endpoint { pace, prompts, queue, shared_step, .. } in &mut engine.endpoints {
-                // A rank's own times are mostly its siblings' if they step together.
+                // Do not compare a rank with the median if it runs in lockstep, because its siblings then determine
+                // most of its timing.
                 pace.refresh(now, usual, if shared_step.is_some() { None } else { current });
                 prompts.expire(now, pace.own_us);
                 queue.usual_delay_us = delay.map(|us| us as u64);
@@ -75,7 +77,7 @@ impl Engines {
         let expected =
             demand.tokens.saturating_sub(target.uncached_tokens) * usage.prompt_tokens / demand.tokens.max(1);
         let Some(endpoint) = self.endpoint_mut(target.endpoint) else { return };
-        // Only whole blocks hit, and speculative decoding computes the last of them again.
+        // Only whole blocks can be cache hits, and speculative decoding recomputes the last cached block.
         let block = endpoint.hit_alignment.or_else(|| target.engine.pairing.block_tokens()).unwrap_or(1).max(1);
         let certain = (expected / block).saturating_sub(1) * block;
         if certain >= MIN_MISS_TOKENS

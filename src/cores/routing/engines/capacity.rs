@@ -1,4 +1,4 @@
-//! The capacity of an engine and its alternates, as the path risk score needs them.
+//! The capacity of an engine and its alternates, as inputs to the propagation risk score (PRS).
 
 use super::endpoint::Endpoint;
 use super::engine::Engine;
@@ -14,7 +14,8 @@ impl Engine {
         Capacity { active_sessions: sum(Endpoint::batch_size), max_capacity, soft_fraction: 0.75 }
     }
 
-    /// The others among these numbers of all and of available engines. A sibling rank is an alternate too.
+    /// The alternates to this engine, given counts of all and of available engines that include it. An engine with
+    /// several ranks counts as its own alternate.
     pub(crate) fn alternates(&self, (total, available): (u32, u32)) -> Alternates {
         let own = u32::from(self.endpoints.len() <= 1);
         Alternates {
@@ -25,7 +26,8 @@ impl Engine {
 }
 
 impl Engines {
-    /// The number of engines with this role and the model of `engine`, and of those that are available.
+    /// Counts the engines that have this role and the same model as `engine`. Returns the total and the number
+    /// available.
     pub(crate) fn count_engines(&self, engine: &Engine, role: Role) -> (u32, u32) {
         let model = engine.base_model();
         let peers = self.iter().filter(|it| it.has_role(role) && it.base_model() == model);

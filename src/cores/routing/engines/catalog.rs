@@ -30,7 +30,7 @@ impl Catalog {
         self.configured.contains(model) || self.has_had_engine(model)
     }
 
-    /// Whether a member names this model, or an engine that has left listed it.
+    /// Whether a mesh member advertises this model, or a removed engine used to list it.
     pub(super) fn has_had_engine(&self, model: &str) -> bool {
         self.of_members.contains(model) || self.departed.contains_key(model)
     }

@@ -41,7 +41,7 @@ pub(crate) struct Work {
     pub(crate) responses: u32,
     /// Slots that cancelled requests still hold.
     pub(crate) cancelled: u32,
-    /// The tokens that must not be evicted, and the least urgency among their classes.
+    /// The number of cached tokens that must not be evicted. `least_urgency` is the lowest urgency among their classes.
     #[serde(rename = "working_set_tokens")]
     pub(crate) young_tokens: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -54,7 +54,8 @@ impl Work {
         all.fold(Self { least_urgency, ..Self::default() }, |sum, it| sum.plus(&it))
     }
 
-    /// Adds only the counts, because placement does this for every candidate.
+    /// Adds the counts, but does not merge `least_urgency`. Placement calls this for every candidate, so it has to be
+    /// cheap.
     #[inline]
     fn plus(self, other: &Self) -> Self {
         Self {
@@ -76,23 +77,26 @@ pub(crate) struct Endpoint {
     pub(crate) load: Load,
     /// An agent grants the endpoint's leases.
     pub(super) has_agent: bool,
-    /// The session limit is no operator's, so the engine's own count of requests does not count against it.
+    /// The session limit is a default, and was not set by an operator. Only the gateways' requests count against it,
+    /// and the engine's own request count is ignored.
     pub(crate) has_default_limit: bool,
     pub(crate) speed: Speed,
     /// Set if a NIC that carries the endpoint's KV caches has a fault.
     pub(crate) nic_is_down: Option<bool>,
-    /// The totals of its last report that had metrics.
+    /// The KV fetch counters from the last report that had metrics.
     pub(crate) fetches: Fetches,
     /// See [`RankStatus::fetching`].
     fetching: Option<u32>,
     /// The time since which the endpoint has reported no new tokens.
     pub(crate) quiet_since: Option<Mono>,
-    /// The first and the last of the latest reports in a row in which it generated tokens, and no request waited.
+    /// The start and end of the current run of reports in which the endpoint generated tokens and had no waiting
+    /// request.
     all_running: Option<(Mono, Mono)>,
     pub(crate) queue: EngineQueue,
     /// The requests that waited for capacity at the last report; `None` if the engine does not say.
     pub(crate) queued: Option<u32>,
-    /// The running requests with which it last had such a queue, unless it has had more since.
+    /// The number of running requests when requests last had to wait for capacity. Cleared if the endpoint later runs
+    /// more than that.
     full_at: Option<u32>,
     #[serde(default)]
     pub(crate) adapters: Adapters,
@@ -100,9 +104,9 @@ pub(crate) struct Endpoint {
     pub(crate) preemption: Preemption,
     pub(crate) silence: Silence,
     pub(crate) error_rate: ErrorRate,
-    /// The load that its recent errors count as.
+    /// A penalty for recent errors, expressed as a number of extra responses in flight.
     pub(crate) failed_responses: u32,
-    /// The last time that any gateway has sent it a client's request.
+    /// The last time that any gateway sent a client request to the endpoint.
     pub(crate) served_at: Mono,
     #[serde(default)]
     pub(crate) outside_traffic: OutsideTraffic,
@@ -110,11 +114,12 @@ pub(crate) struct Endpoint {
     pub(crate) idle_since: Option<Mono>,
     /// The end of the backoff after an overload response.
     pub(crate) backoff_until: Mono,
-    /// The same after a refused lease. A response that ends frees a session, and so ends this backoff.
+    /// The end of the backoff after a refused lease. The backoff is cleared when a response ends, because that frees a
+    /// session.
     pub(crate) lease_backoff_until: Mono,
     /// The number of overload backoffs since the last success.
     pub(crate) backoffs: u32,
-    /// The sequence number of the choice that caused the first of them.
+    /// The sequence number of the choice that caused the first of those backoffs.
     pub(crate) overloaded_by: u64,
     pub(crate) prompts: Prompts,
     /// Set on a prefill rank that steps together with its siblings.
@@ -130,9 +135,9 @@ pub(crate) struct Endpoint {
     pub(super) ended_responses: u32,
     /// The output checks that were running at the last load report, and have ended since.
     pub(crate) ended_checks: u32,
-    /// The requests that came from no gateway, in the report before the last.
+    /// The number of requests that did not come through a gateway, as of the second-to-last report.
     pub(super) others_before: u32,
-    /// The tokens that decode legs have brought since the last load report.
+    /// The prompt tokens of the decode legs sent since the last load report.
     pub(crate) unreported_tokens: u64,
     /// For each cancelled request: the time of cancellation, and the prefill engine that may still write to its slot.
     pub(crate) cancelled: Vec<(Mono, EngineId)>,
@@ -152,7 +157,8 @@ pub(crate) struct Endpoint {
 }
 
 impl Endpoint {
-    /// Takes the watcher's report. `waits_for_kv` says whether the engine's waiting requests may only lack remote KV.
+    /// Applies the watcher's report. `waits_for_kv` is set if the engine's waiting requests may be waiting for a remote
+    /// KV cache rather than for capacity.
     pub(super) fn report(&mut self, now: Mono, rank: RankStatus, waits_for_kv: bool) {
         let RankStatus { state, mut load, queued, is_generating, offload_tokens, prefills, .. } = rank;
         self.offload.report(offload_tokens);
@@ -172,7 +178,7 @@ impl Endpoint {
             self.outside_traffic.report(now, tokens, self.work().responses > 0 || self.ended_responses > 0);
         }
         load.token_time_ms = load.token_time_ms.or_else(|| self.speed.of_streams(now));
-        // Engines write their gauges after each step, so an unchanged report is an old one.
+        // Engines write their gauges after each step, so an unchanged report is stale.
         if is_generating || load != self.load {
             let for_capacity = load.waiting.saturating_sub(self.adapters.blocked_requests());
             let queued = queued.unwrap_or(if waits_for_kv { 0 } else { for_capacity }) * u32::from(load.is_read);
@@ -180,11 +186,12 @@ impl Endpoint {
             let all = u64::from(load.requests().max(1));
             let own_share = (u64::from(queued) * u64::from(unanswered.max(self.responses))).div_ceil(all);
             let own = own_share.min(queued.min(unanswered).into()) as u32;
-            // A wait for a place in the batch says nothing about the speed of prefill.
+            // Discard the current timings, because time spent waiting for a batch slot says nothing about prefill
+            // speed.
             if own > 0 && self.responses > own {
                 self.prompts.spoil_runs();
             }
-            // A queue has not emptied just because a poll could not read it.
+            // If the poll could not read the load, assume that a full queue is still full.
             if load.is_read || !self.queue.is_full {
                 self.queue.report(now, own, self.silence.overdue_ms_of_newest(now, own));
             }
@@ -196,7 +203,8 @@ impl Endpoint {
         self.speed.tokens_per_step = rank.tokens_per_step;
         self.speed.report(now, &load, self.responses, is_generating);
         self.quiet_since = (!is_generating && load.is_read).then(|| self.quiet_since.unwrap_or(now));
-        // An agent repeats its last report as a heartbeat, which still counts the requests that have ended since.
+        // An agent repeats its last report as a heartbeat. A repeated report still counts the requests that have ended
+        // since.
         let counts = |load: &Load| (load.running, load.waiting, load.kv_tokens_free);
         let is_repeated = self.has_agent && load.requests() > 0 && counts(&load) == counts(&self.load);
         if !is_repeated || self.reported_responses == 0 {
@@ -233,7 +241,7 @@ impl Endpoint {
             || self.batch_limit().is_some_and(|limit| self.batch_size() > limit)
     }
 
-    /// Whether both of its last reports had more requests than the gateways have sent it.
+    /// Whether the last two reports both counted more requests than the gateways had sent to the endpoint.
     pub(crate) fn has_outside_requests(&self) -> bool {
         self.others_before > 0 && self.load.requests() > self.reported_responses
     }
@@ -244,12 +252,12 @@ impl Endpoint {
             || self.load.kv_tokens_free < self.load.kv_tokens / 4
     }
 
-    /// For how long a request that was sent at this time has certainly been running, in milliseconds.
+    /// A lower bound on how long a request sent at `sent_at` has been running, in milliseconds.
     pub(crate) fn run_time_ms(&self, sent_at: Mono) -> u64 {
         self.all_running.map_or(0, |(since, until)| until.ms_since(since.max(sent_at)))
     }
 
-    /// Whether no session limit and no backoff keeps a request away.
+    /// Whether the endpoint is below its session limit and is not in backoff.
     #[inline]
     pub(crate) fn has_slot(&self, now: Mono, admission: Admission) -> bool {
         !self.is_backed_off(now) && self.has_session(admission)
@@ -266,7 +274,7 @@ impl Endpoint {
         is_unlimited || self.free_sessions() > 0
     }
 
-    /// The further requests that may be sent before the endpoint has enough of them waiting.
+    /// How many more requests may be sent before the endpoint's own queue reaches its limit.
     #[inline]
     pub(crate) fn openings(&self, admission: Admission) -> u32 {
         let unanswered = self.silence.unanswered();
@@ -285,11 +293,12 @@ impl Endpoint {
         let Work { responses, cancelled, .. } = self.work();
         let staying = responses.saturating_add(cancelled).saturating_sub(outranked);
         let has_session = self.free_sessions() > 0 || self.has_default_limit && staying < self.load.max_sessions;
-        // If more requests wait there than can give way, the engine is short of something that preemption does not free.
+        // If more requests are waiting than can be preempted, the engine lacks a resource that preemption does not
+        // free.
         self.queue.waiting(self.silence.unanswered()) < outranked && has_session && !self.is_backed_off(now)
     }
 
-    /// Whether the endpoint generates tokens or has nothing to do, as far as it shows.
+    /// Whether the endpoint is either generating tokens or idle, according to its reports.
     pub(crate) fn makes_progress(&self) -> bool {
         self.quiet_since.is_none() || self.load.requests() == 0 && self.silence.unanswered() == 0
     }
@@ -304,13 +313,13 @@ impl Endpoint {
         }
     }
 
-    /// What other gateways are told.
+    /// This gateway's work on the endpoint, as it is reported to other gateways.
     pub(crate) fn shared_work(&self) -> Work {
         let young_tokens = u32::try_from(self.young.tokens).unwrap_or(u32::MAX);
         Work { young_tokens, least_urgency: self.young.by_urgency.keys().next().copied(), ..self.own_work() }
     }
 
-    /// The young tokens of other gateways, unless some belong to a class that is less urgent than this.
+    /// The number of young tokens that other gateways have here; 0 if any of them belong to a class below this urgency.
     #[inline]
     pub(crate) fn young_tokens_of_peers(&self, urgency: u8) -> u64 {
         let Work { young_tokens, least_urgency, .. } = self.peer_work;
@@ -407,7 +416,8 @@ impl Endpoint {
     pub(crate) fn batch_size(&self) -> u32 {
         let work = self.work();
         let ended = self.ended_responses.min(self.reported_responses).saturating_add(self.ended_checks);
-        // The report may not have counted all that has ended, and other clients' requests have not ended.
+        // The subtraction can go too far, because the report may not have included every request that has ended.
+        // Requests that bypass the gateways are still running, so use their number as a floor.
         let others = self.others_before.min(self.load.requests());
         self.load.requests().saturating_sub(ended).max(others).max(work.responses).saturating_add(work.cancelled)
     }

@@ -14,7 +14,7 @@ use crate::cores::routing::request::{Lookup, RequestProfile, Route, hash_of, key
 use crate::base::core::Mono;
 use crate::engines::{EngineKind, EngineStatus, Features, State};
 
-/// The least time to transfer the KV cache of one token, in microseconds: 128 KiB at 250 Gbit/s.
+/// The minimum time to transfer the KV cache of one token, in microseconds: 128 KiB at 250 Gbit/s.
 const MIN_TRANSFER_US: u64 = 4;
 
 coded!(
@@ -56,7 +56,7 @@ pub(super) enum OrphanState {
     Unproven {
         since: Mono,
     },
-    /// With `is_polled`, the gateway also reads the engine's state and load.
+    /// A check has confirmed the process. If `is_polled` is set, the gateway also reads the engine's state and load.
     Proven {
         until: Mono,
         is_polled: bool,
@@ -71,12 +71,12 @@ pub(super) enum OrphanState {
 pub(crate) struct Engine {
     pub(crate) id: EngineId,
     pub(crate) agent: Option<AgentWatch>,
-    /// The host of the last agent that has reported it.
+    /// The host of the agent that last reported the engine.
     pub(crate) last_host: Option<NodeName>,
     /// The engine's name in the gateway's configuration, if it has one. The gateway polls such an engine whenever no
     /// agent does.
     pub(crate) direct_name: Option<NodeName>,
-    /// Its rack in that configuration, which applies unless its agent names one.
+    /// The engine's rack in the gateway's configuration. A rack that the agent reports takes precedence.
     pub(super) direct_rack: Option<String>,
     /// The engine was removed because its pod is not ready. It keeps its prefix indexes for as long as that pod exists.
     pub(super) may_return: bool,
@@ -88,15 +88,17 @@ pub(crate) struct Engine {
     pub(crate) max_model_len: u64,
     /// One endpoint for each data-parallel rank; never empty.
     pub(crate) endpoints: Vec<Endpoint>,
-    /// Names the engines whose ranks may step together, by one of them; `None` if its only rank has no siblings.
+    /// The group of engines whose ranks may run in lockstep, identified by one member's id; `None` if the engine has a
+    /// single rank without siblings.
     pub(crate) sibling_group: Option<EngineId>,
     /// The engine's host is blamed for its degraded outgoing network paths.
     pub(crate) is_blamed: bool,
-    /// The time in which its model's pairs usually transfer the KV cache of a token, in microseconds; 0 if unknown.
+    /// The usual KV transfer time per token between engines of this model, in microseconds; 0 if unknown.
     pub(crate) transfer_us: u64,
-    /// What a strict request pays for two ranks of its model that are not connected, in microseconds.
+    /// The handshake cost that a strict request is charged for using two ranks of this model that are not connected
+    /// yet, in microseconds.
     pub(crate) handshake_us: u64,
-    /// The engine gets no prefill legs until this time, because one returned no usable KV cache.
+    /// The engine gets no prefill legs until this time, because an earlier leg returned no usable KV cache.
     pub(crate) no_kv_until: Option<Mono>,
     /// The features that the engine's kind and version cannot split. Until `learned_until`, also the routes on which it
     /// returned no KV cache.
@@ -104,18 +106,21 @@ pub(crate) struct Engine {
     pub(crate) learned_until: Option<Mono>,
     /// The time at which the engine went down; `None` if it is not down, or is still finishing its requests.
     pub(crate) down_since: Option<Mono>,
-    /// The time at which it last joined, restarted or woke up.
+    /// The time at which the engine last joined, restarted or woke up.
     pub(crate) up_since: Mono,
     /// See [`StatusUpdate::poll_began`](super::StatusUpdate::poll_began).
     pub(crate) poll_began: Option<Mono>,
-    /// As `poll_began`, or when an agent's report arrived.
+    /// The start of the last poll if that is known, and otherwise the time at which the last report arrived.
     pub(crate) polled_at: Mono,
-    /// When its metrics were read. Behind an agent, that can be seconds before `polled_at`.
+    /// The time at which the engine's metrics were read. If an agent reports them, this can be seconds before
+    /// `polled_at`.
     #[serde(default)]
     pub(crate) metrics_at: Mono,
-    /// The time at which an operator asked for its streams to be moved. It applies while the engine is drained.
+    /// The time at which an operator asked for the engine's streams to be moved. The request applies while the engine
+    /// is drained.
     pub(crate) evacuated_at: Option<Mono>,
-    /// Its watcher or its pod says that it is draining. `status.draining` also includes the orders that the gateway knows.
+    /// The watcher or the pod's state reports the engine as draining. Unlike `status.draining`, this excludes the drain
+    /// orders that the gateway applies itself.
     #[serde(default)]
     pub(super) reports_draining: bool,
     /// The sequence number of the fleet's latest routing choice when the engine's last status arrived.
@@ -138,7 +143,7 @@ impl Engine {
         self.agent.is_none() && self.direct_name.is_none()
     }
 
-    /// Whether nothing is left to do or to remember about the engine.
+    /// Whether the engine can be dropped: it was removed, is idle, and is not expected to return.
     pub(super) fn is_finished(&self) -> bool {
         self.is_removed() && !self.may_return && self.is_idle()
     }
@@ -158,7 +163,7 @@ impl Engine {
         !self.verdict().is_out()
     }
 
-    /// Whether an operator has paused the engine or put it to sleep, so that it will serve again.
+    /// Whether an operator has paused the engine or put it to sleep. Such an engine is expected to serve again.
     pub(crate) fn is_resting(&self) -> bool {
         (self.status.state == State::Asleep || self.status.is_paused) && !self.status.draining && self.is_watched()
     }
@@ -245,7 +250,7 @@ impl Engine {
     pub(crate) fn obeys_rank_on(&self, route: Route) -> bool {
         let is_rank_aware =
             |kind: EngineKind| kind.adapter().rank_selector_on(route.path(), &self.status.pairing.facts).is_some();
-        // An agent of 0.2 reports no ranks, but the bootstrap server may list several.
+        // An agent of Seam 0.2 reports no ranks, but the bootstrap server may list several.
         let has_one_rank = match &self.endpoints[..] {
             [only] => only.global_rank.is_some() || self.status.pairing.ranks.len() <= 1,
             _ => false,

@@ -1,19 +1,22 @@
-//! This gateway's requests that wait inside one endpoint, which is how the endpoint shows that it is full.
+//! Tracks this gateway's requests that are queued inside one endpoint. A queue there is the sign that the endpoint is
+//! full.
 //!
-//! A full endpoint is kept as many waiting requests as it starts between two polls, so that its batch stays full, while
-//! the rest wait in the gateway, where classes and fairness apply. The gateway's own counts bridge the polls.
+//! The gateway keeps as many requests queued in a full endpoint as the endpoint starts between two polls, so that its
+//! batch stays full. All other requests wait in the gateway, where classes and fairness apply. Between polls, the
+//! gateway estimates the queue from its own counts.
 
 use serde::{Deserialize, Serialize};
 
 use super::admission::Admission;
 use crate::base::core::Mono;
 
-/// The fewest requests that may wait inside an endpoint.
+/// The lower bound of the limit on requests that wait inside an endpoint.
 const MIN_WAITING: u32 = 2;
-/// An endpoint that has started all that it was given is given this many times as many until the next poll.
+/// If an endpoint has started every request that it was sent, it may be sent this many times as many before the next
+/// poll.
 const GROWTH: u32 = 4;
-/// An endpoint gets this many requests from a backlog, or of a class that leaves a reserve, before a poll has shown them
-/// running.
+/// The number of requests that an endpoint may be sent before a poll has shown them running. Applies to a backlog, and
+/// to classes that must leave a reserve.
 const FIRST_BURST: u32 = 8;
 /// A report is forgotten after this many milliseconds.
 const EXPIRY_MS: u64 = 5_000;
@@ -23,26 +26,28 @@ pub(crate) struct EngineQueue {
     reported_at: Mono,
     /// The requests that waited at the last report, and those sent since.
     given: u32,
-    /// The part of `given` that no ended request has made way for.
+    /// The estimated number of requests still waiting: `given`, minus one for each request that has ended since.
     waiting: u32,
     /// The requests that may wait, beyond `MIN_WAITING`.
     allowance: u32,
-    /// The requests that it started between two polls before a long prompt held them up, or 0.
+    /// The number of requests that the endpoint started between two polls, before a long prompt blocked its queue; 0 if
+    /// there is no such figure.
     unhindered: u32,
-    /// The endpoint has shown a queue, and has been kept supplied ever since.
+    /// The endpoint has reported a queue, and the gateway has kept it filled to its limit ever since.
     pub(super) is_full: bool,
     has_reached_limit: bool,
-    /// The last report showed no queue, or one that waits only for prompts to be computed, so the endpoint may have room for
-    /// many requests without any ending.
+    /// The last report showed either no queue, or requests that wait only for prefill. The endpoint may therefore be
+    /// able to start many more requests before any running one ends.
     may_open: bool,
-    /// The time by which each waiting request delays the next, beyond its prompt's, in microseconds.
+    /// The delay that each waiting request adds for the next, excluding its prefill time, in microseconds.
     pub(super) own_delay_us: u64,
-    /// The median of that among the endpoints with the same model that have a queue.
+    /// The median of `own_delay_us` among the endpoints with the same model that have a queue.
     pub(super) usual_delay_us: Option<u64>,
 }
 
 impl EngineQueue {
-    /// Takes a report in which `queued` of this gateway's requests wait, the first of them for `overdue_ms` too long.
+    /// Applies a report in which `queued` of this gateway's requests are waiting. The oldest has waited `overdue_ms`
+    /// longer than expected.
     pub(super) fn report(&mut self, now: Mono, queued: u32, overdue_ms: u64) {
         let started = self.given.saturating_sub(queued);
         *self = Self {
@@ -90,15 +95,16 @@ impl EngineQueue {
         self.own_delay_us = 0;
     }
 
-    /// The time for which a further request would wait, in microseconds. An endpoint's own delay falls as it is sent more
-    /// requests, so ranking by that would send it yet more.
+    /// The expected wait of a new request, in microseconds. It uses the model's median delay, because an endpoint's own
+    /// delay per request falls as it is sent more requests, which would attract even more.
     #[inline]
     pub(super) fn backlog_us(&self, unanswered: u32) -> u64 {
         let delay_us = if self.own_delay_us > 0 { self.usual_delay_us.unwrap_or(self.own_delay_us) } else { 0 };
         delay_us.saturating_mul(self.waiting(unanswered).into())
     }
 
-    /// The requests that wait now. `unanswered` is the number of those in flight that have no first byte.
+    /// The number of requests waiting now. `unanswered` is the number of requests in flight that have not received
+    /// their first byte.
     #[inline]
     pub(super) fn waiting(&self, unanswered: u32) -> u32 {
         self.waiting.min(unanswered)
@@ -109,13 +115,14 @@ impl EngineQueue {
         self.allowance.saturating_add(MIN_WAITING)
     }
 
-    /// Whether the endpoint has got all that a backlog would give it, and has not shown whether it is full.
+    /// Whether the endpoint has been sent its whole burst from a backlog, and no report has yet shown whether it is
+    /// full.
     pub(crate) fn has_unknown_capacity(&self, unanswered: u32) -> bool {
         (!self.is_full || self.may_open) && self.openings(unanswered, Admission::Backlog) == 0
     }
 
-    /// The further requests that may be sent. A class that leaves a reserve gets half the limit, so that more urgent
-    /// ones find the endpoint open, and has a limit before the endpoint is full.
+    /// How many more requests may be sent. A class that must leave a reserve gets half the limit, so that more urgent
+    /// classes still find capacity. Such a class is limited even before the endpoint is full.
     #[inline]
     pub(super) fn openings(&self, unanswered: u32, admission: Admission) -> u32 {
         let limit = match (self.is_full, admission) {

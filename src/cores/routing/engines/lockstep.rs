@@ -20,7 +20,7 @@ const OVERTAKEN_WEIGHT: i8 = 3;
 /// score is clamped to four times this value, in both directions.
 const DECISIVE_SCORE: i8 = 6;
 
-/// What the prefill legs on one group of sibling ranks have shown.
+/// The evidence from prefill legs on whether one group of sibling ranks runs in lockstep.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Siblings {
     score: i8,
@@ -49,7 +49,8 @@ impl Siblings {
         let has_overtaken = |other: Finished| {
             other.sent_at.ms_since(new.sent_at) > SAME_STEP_MS && new.at.ms_since(other.at) > SAME_STEP_MS
         };
-        // Equal prompts that are sent together end together on any engine.
+        // Count only prompts that were sent at different times. Equal prompts that are sent together end together even
+        // without lockstep.
         let has_waited_for = |other: Finished| {
             let apart_ms = other.sent_at.ms_since(new.sent_at).max(new.sent_at.ms_since(other.sent_at));
             other.rank != new.rank && new.at.ms_since(other.at) <= SAME_STEP_MS && apart_ms > 2 * SAME_STEP_MS
@@ -82,11 +83,12 @@ impl SharedStep {
         let step_us = self.most_tokens * pace_us;
         let overdue_us = busy_us.saturating_sub(step_us + 2 * queued_tokens * pace_us);
         let waiting_us = queued_tokens.saturating_sub(self.own_tokens) * pace_us;
-        // Measured paces include the wait for a step, which is about half of their time.
+        // Halve the rest of the step, because about half of a measured prefill time is itself the wait for a step.
         step_us.saturating_sub(now.ms_since(self.began) * 1_000) / 2 + overdue_us + waiting_us
     }
 
-    /// Lowers the rank's part of the step to what it still has. Cancelled prompts and those of other gateways end unseen.
+    /// Caps the rank's share of the step at the tokens that it still has queued. This is needed because the gateway
+    /// does not see when cancelled prompts, or those of other gateways, end.
     pub(crate) fn limit_to(&mut self, queued_tokens: u64) {
         self.own_tokens = self.own_tokens.min(queued_tokens);
     }

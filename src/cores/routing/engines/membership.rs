@@ -41,7 +41,7 @@ pub struct StatusUpdate {
     /// The milliseconds since an agent's poll began. Between polls, an agent repeats its last report.
     #[serde(default)]
     pub age_ms: u64,
-    /// Passed through to the gateway, and left out of recordings.
+    /// The engine's credentials. They are passed through to the gateway, and left out of recordings.
     #[serde(skip)]
     pub credentials: Credentials,
 }
@@ -135,7 +135,7 @@ impl Engines {
         let name = update.name.clone();
         let engine = self.by_id_mut(id)?;
         engine.last_host = Some(host.clone());
-        // A starved agent still reports, so a report does not end a pause.
+        // Keep the backoff, because an agent that is starved of CPU time still sends reports.
         let pause = engine.agent.as_ref().map(|agent| agent.pause).unwrap_or_default();
         engine.agent = Some(AgentWatch { host, name, confirmed_at: now, orphan: None, pause });
         Some(id)
@@ -272,14 +272,15 @@ impl Engines {
         }
     }
 
-    /// Frees the slots of cancelled requests that no engine keeps any more.
+    /// Frees the slots of cancelled requests once the engine must have timed them out.
     pub(crate) fn expire_cancelled_slots(&mut self, now: Mono) {
         for endpoint in self.endpoints_mut() {
             endpoint.cancelled.retain(|(at, _)| now.ms_since(*at) < CANCELLED_SLOT_MS);
         }
     }
 
-    /// Frees the slots that wait for a prefill engine, if that has no requests and no KV cache, and so writes to none.
+    /// Frees the slots of cancelled requests that wait for this prefill engine, if the engine is idle. With no requests
+    /// and no KV cache, it can no longer write to those slots.
     pub(crate) fn free_cancelled_slots(&mut self, now: Mono, id: EngineId) {
         let Some(engine) = self.by_id(id) else { return };
         let holds_slots = engine.status.pairing.connector.protocol().holds_cancelled_slots;

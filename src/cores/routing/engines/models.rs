@@ -52,7 +52,8 @@ impl Engines {
         let is_served = |base: &u64| self.iter().any(|engine| engine.has_base(*base));
         let is_base_model = || self.listed_models().any(|listed| listed.id == model && listed.parent.is_none());
         demand.lookup = match self.catalog.lookup(model) {
-            // An engine may have answered under this name while the engines of that base model were down.
+            // Ignore a cached lookup if the name is now a listed base model. Another engine may have answered under
+            // that name while the model's own engines were down.
             Some(Lookup::OnDemand(base)) if is_served(&base) && !is_base_model() => Lookup::OnDemand(base),
             _ if self.has_model(model) => Lookup::Listed,
             _ if self.may_be_unlisted(model) => Lookup::Unknown,
@@ -69,8 +70,8 @@ impl Engines {
         matches!(demand.lookup, Lookup::Listed | Lookup::OnDemand(_))
     }
 
-    /// Whether an engine whose models are not known should get this one. A server without a list may answer under any
-    /// name, so it gets none that is known to be another engine's.
+    /// Whether a request for this model should be tried on engines whose models are unknown. A server without a model
+    /// list may answer under any name, so it is never sent a model that is known to belong to another engine.
     pub(crate) fn may_be_unlisted(&self, model: &str) -> bool {
         let is_known =
             || self.catalog.has_had_engine(model) || matches!(self.catalog.lookup(model), Some(Lookup::Alias(_)));
@@ -89,7 +90,8 @@ impl Engines {
     }
 
     /// The key of the base model that all engines have, if some of them would serve it under the unlisted `name`. An
-    /// engine whose models are not known yet may have another, but takes nothing from a name that `was_served`.
+    /// engine that has not listed its models yet may have a different base model, so it makes the result `None`, unless
+    /// the name `was_served` before.
     fn only_base_model(&self, name: &str, was_served: bool) -> Option<u64> {
         let engines = || self.iter().filter(|it| !it.is_removed() && (it.has_any_model() || !was_served));
         let base = engines().find(|engine| !engine.checks_name(name))?.base_model()?;

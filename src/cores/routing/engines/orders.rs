@@ -17,14 +17,15 @@ impl Restrictions {
         self.taken_out.iter().any(|pair| names_pair(pair, prefill, decode))
     }
 
-    /// Whether no path is left between them. Only agents can choose a rail.
+    /// Whether orders have taken out every path between the two engines. An open rail counts only if both have agents,
+    /// because only agents can choose a rail.
     fn separates(&self, prefill: &Engine, decode: &Engine) -> bool {
         let has_agents = prefill.live_agent().is_some() && decode.live_agent().is_some();
         let mut pairs = self.taken_out.iter().filter(|pair| names_pair(pair, prefill, decode));
         pairs.any(|pair| !has_agents || !self.with_open_rails.contains(pair))
     }
 
-    /// Whether an order names the engine or its host, whether an agent or the gateway polls it.
+    /// Whether a drain order names the engine or its host. It does not matter who polls the engine.
     pub(crate) fn drains(&self, engine: &Engine) -> bool {
         engine.name_among(&self.drained).is_some()
     }
@@ -45,12 +46,13 @@ impl Engine {
 }
 
 impl Engines {
-    /// The engines that drains of these hosts and engines apply to, each with the name in `names` that matches it.
+    /// The engines that would be affected by draining the hosts and engines in `names`, each with the name that matches
+    /// it.
     pub(crate) fn engines_named_by(&self, names: &BTreeSet<NodeName>) -> Vec<(NodeName, NodeName)> {
         self.iter().filter_map(|it| Some((it.contact.name.clone(), it.name_among(names)?.clone()))).collect()
     }
 
-    /// Excludes the decode engines to which orders have left `prefill` no path.
+    /// Excludes the decode engines that `prefill` cannot reach because orders have taken out all paths to them.
     pub(crate) fn exclude_taken_out(&self, prefill: EngineId, from: &mut Exclusions) {
         if !self.restrictions.taken_out.is_empty()
             && let Some(source) = self.by_id(prefill)

@@ -1,9 +1,9 @@
 //! Orphans: engines whose agent is gone.
 //!
-//! Such an engine may be alive, because only its agent restarts. Its address may also belong to somebody else by now.
-//! So it gets requests only while the gateway's checks prove it to be the process that the agent last reported. Those
-//! checks also poll the engine. They begin as soon as the agent's reports stop, because the mesh takes longer to declare
-//! a host down than a gateway takes to find an engine dead.
+//! An orphan may still be alive, for example while its agent restarts. However, its address may also have passed to
+//! another process. An orphan therefore gets requests only while the gateway's checks prove it to be the process that
+//! the agent last reported. Those checks also poll the engine. They begin as soon as the agent's reports stop, because
+//! the mesh takes longer to declare a host down than a gateway takes to find an engine dead.
 //!
 //! ```text
 //! agent gone ──▶ UNPROVEN ◀──▶ PROVEN
@@ -52,7 +52,8 @@ pub enum Proof {
         incarnation: Incarnation,
         /// The names of its models and adapters.
         models: Vec<String>,
-        /// The gateway's own poll of it, of which the state and the load count. Earlier releases recorded none.
+        /// The gateway's own poll of the engine. Only its state and load are used. Absent in recordings from earlier
+        /// releases.
         #[serde(default)]
         poll: Option<Box<EngineStatus>>,
     },
@@ -106,7 +107,7 @@ impl Engine {
         self.orphan().is_some_and(|orphan| matches!(orphan.standing, OrphanState::Proven { is_polled: true, .. }))
     }
 
-    /// Whether the engine's agent has stopped reporting, and a check could take its place.
+    /// Whether the engine's agent has stopped reporting, and the gateway could check the engine itself.
     fn has_silent_agent(&self, now: Mono) -> bool {
         self.live_agent().is_some()
             && now.ms_since(self.polled_at) > REPORT_VALID_MS
@@ -120,8 +121,8 @@ impl Engine {
         !status.is_crashed() && status.state != State::Unknown && !status.models.is_empty()
     }
 
-    /// The engine's status after a poll by the gateway, which does not know the agent's settings. `None` if the poll has
-    /// not found the same ranks.
+    /// Merges the gateway's own poll into the engine's status, keeping the settings that only the agent knew. Returns
+    /// `None` if the poll found a different number of ranks, or no state.
     fn status_after(&self, poll: EngineStatus) -> Option<EngineStatus> {
         let EngineStatus { state, since_ms, detail, mut load, mut ranks, .. } = poll;
         if ranks.len().max(1) != self.endpoints.len() || state == State::Unknown {
@@ -195,7 +196,7 @@ impl Engine {
         self.status.state = match standing {
             OrphanState::Unproven { .. } if self.status.is_late => State::Dead,
             OrphanState::Unproven { .. } => State::Unknown,
-            // The poll that follows is compared with the last state.
+            // Keep the previous state, so that the poll that is applied next can be compared with it.
             OrphanState::Proven { is_polled: true, .. } if was_polled || self.status.is_late => self.status.state,
             OrphanState::Proven { .. } => {
                 self.down_since = None;
@@ -275,7 +276,8 @@ impl Engines {
         lost.filter_map(|engine| Some(&engine.agent.as_ref()?.host))
     }
 
-    /// The engines whose process the gateway on the host `own` has to check. Its own agent reports only changes.
+    /// The engines whose process the gateway on the host `own` has to check. The agent on that host reports only
+    /// changes, so its silence is no reason for a check.
     pub(crate) fn engines_to_check(&self, now: Mono, own: &NodeName) -> impl Iterator<Item = EngineId> {
         let is_silent = move |it: &Engine| it.live_agent() != Some(own) && it.has_silent_agent(now);
         self.iter().filter(move |engine| engine.is_provable() || is_silent(engine)).map(|engine| engine.id)
@@ -292,7 +294,7 @@ impl Engines {
         Some((engine.contact.clone(), engine.status.incarnation))
     }
 
-    /// Takes the result of a check. Returns the status of an orphan that the check has also polled.
+    /// Applies the result of a check. Returns the status of an orphan that the check has also polled.
     pub(crate) fn record_proof(&mut self, now: Mono, id: EngineId, proof: Proof) -> Option<EngineStatus> {
         if let Some(engine) = self.by_id_mut(id).filter(|engine| engine.has_silent_agent(now)) {
             // A host that is short of CPU time may still serve, so its engine stays a last resort.
@@ -300,7 +302,8 @@ impl Engines {
                 engine.mark_late(now);
                 return None;
             }
-            // A drained engine gets no requests, and the gateway's own polls would end its drain.
+            // Leave a drained engine attached to its agent. It gets no requests anyway, and the gateway's own polls
+            // would end its drain.
             if !engine.status.draining {
                 self.detach_agent(now, id);
             }
@@ -310,7 +313,8 @@ impl Engines {
             Proof::Shown { incarnation, .. } if !engine.status.incarnation.is_continued_by(incarnation) => {
                 engine.abandon(now, REPLACED);
             }
-            // A process may rename its model. A token counter alone is too weak a proof that this has happened.
+            // The same process may have renamed its model. But without a start time, only the token counter identifies
+            // the process, which is too little evidence to assume a rename.
             Proof::Shown { incarnation, models, .. }
                 if incarnation.start == 0
                     && engine.base_model().is_some_and(|base| models.iter().all(|it| it != base)) =>
@@ -349,7 +353,8 @@ impl Engines {
         }
     }
 
-    /// Demands a new proof of an orphan that could not be reached, because its address may have passed to another.
+    /// Requires a new proof of an orphan that could not be reached, because its address may have passed to another
+    /// process.
     pub(crate) fn revoke_proof(&mut self, now: Mono, id: EngineId) {
         match self.by_id_mut(id) {
             Some(engine) if engine.is_polled_orphan() => engine.expire_proof(now),

@@ -1,23 +1,24 @@
-//! Notices that an endpoint serves requests that came through no gateway of the mesh, so that its output is checked
-//! beside another router too.
+//! Detects requests that reach an endpoint without passing through a gateway of the mesh. This lets the output check
+//! run even when another router carries the traffic.
 
 use serde::{Deserialize, Serialize};
 
 use crate::base::core::Mono;
 
-/// The generated tokens that count as traffic. A check has eight, so gateways that do not know each other cannot keep
-/// an idle engine awake with their checks.
+/// The number of generated tokens that counts as traffic. An output check generates only eight, so gateways that are
+/// unaware of each other do not mistake each other's checks for traffic and keep an idle engine busy.
 const MIN_TOKENS: u64 = 256;
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct OutsideTraffic {
-    /// The engine's count of tokens, as far as they are accounted for.
+    /// The value of the engine's token counter up to which all tokens are accounted for.
     baseline: Option<u64>,
     pub(crate) seen_at: Mono,
 }
 
 impl OutsideTraffic {
-    /// Takes the engine's count of tokens. `is_in_use` says that the mesh has had requests there since the last one.
+    /// Records the engine's token counter. `is_in_use` is set if the mesh has had requests on the endpoint since the
+    /// last report.
     pub(super) fn report(&mut self, now: Mono, tokens: u64, is_in_use: bool) {
         if !is_in_use && let Some(added) = self.baseline.and_then(|baseline| tokens.checked_sub(baseline)) {
             if added < MIN_TOKENS {
@@ -28,7 +29,8 @@ impl OutsideTraffic {
         self.baseline = Some(tokens);
     }
 
-    /// Counts from the next report, so that the tokens of checks do not add up.
+    /// Restarts the count at the next report, so that tokens from output checks do not accumulate and look like
+    /// traffic.
     pub(crate) fn record_check(&mut self) {
         self.baseline = None;
     }

@@ -21,7 +21,7 @@ const MAX_SAMPLES: usize = 16;
 const SAMPLE_EXPIRY_MS: u64 = 30_000;
 /// The minimum size of a sample, in tokens. The time of a smaller one is mostly the fixed cost of a request.
 const MIN_TOKENS: u64 = 256;
-/// The number of shorter prompts that the fixed part is taken from.
+/// The number of short prompts from which the fixed part is estimated.
 const SHORT_SAMPLES: usize = 5;
 /// Endpoints are compared only by samples of at least this many tokens, in which the fixed cost is small.
 const COMPARABLE_TOKENS: u64 = 2_048;
@@ -46,7 +46,7 @@ impl Sample {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Pace {
-    /// Newest first.
+    /// The recent samples, newest first.
     samples: VecDeque<Sample>,
     short_samples: VecDeque<Sample>,
     /// The time at which the gateway has last timed a prompt itself.
@@ -79,8 +79,8 @@ impl Pace {
         }
     }
 
-    /// Takes the engine's own totals. They serve only where the gateway sees no first tokens, because the engine counts
-    /// a step once for each prompt in it.
+    /// Records the engine's own prefill counters. They are used only if the gateway has not timed a first token
+    /// recently, because the engine counts a step's time once for every prompt in that step.
     pub(super) fn report(&mut self, now: Mono, totals: Option<Prefills>) {
         let Some((old, new)) = std::mem::replace(&mut self.reported, totals).zip(totals) else { return };
         let count = new.prompts.saturating_sub(old.prompts);
@@ -121,7 +121,8 @@ impl Pace {
         (tokens > 0).then(|| self.samples.iter().map(|it| it.us(self.fixed_us)).sum::<f64>() / tokens as f64)
     }
 
-    /// The median of the newest three comparable samples: a single one may be a prompt wrongly assumed to be cached.
+    /// The median of the newest three comparable samples. A single sample is unreliable, because its prompt may have
+    /// been wrongly assumed to be cached.
     pub(super) fn current_us(&self, now: Mono) -> Option<f64> {
         let long = self.fresh(now).filter(|it| it.tokens >= COMPARABLE_TOKENS);
         let mut long = long.map(|it| it.us(self.fixed_us) / it.tokens as f64);

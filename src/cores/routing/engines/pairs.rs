@@ -52,7 +52,7 @@ impl Engines {
     }
 
     /// The context that an engine must have. Tokens are estimated, so a request that seems too long for all available
-    /// engines is tried on the largest of them, unless that has already rejected it.
+    /// engines is tried on the largest of them, unless that engine has already rejected it.
     pub(crate) fn needed_context(&self, demand: &RequestProfile) -> u64 {
         let needed = demand.tokens + demand.max_output_tokens.unwrap_or(0);
         let fits =
@@ -79,7 +79,8 @@ impl Engines {
         self.iter().filter(move |engine| engine.can_decode(demand) && prefill.pairs_with(engine, demand, context))
     }
 
-    /// One of each group of interchangeable prefill engines. There are few groups, however large the fleet is.
+    /// One representative of each group of interchangeable prefill engines. There are few groups, however large the
+    /// fleet is.
     pub(crate) fn prefill_groups(&self, demand: &RequestProfile, context: u64) -> Vec<&Engine> {
         let mut groups: Vec<&Engine> = Vec::new();
         for engine in self.iter().filter(|engine| engine.can_prefill(demand, context)) {
@@ -155,7 +156,8 @@ impl Engines {
         self.iter().any(|engine| engine.can_prefill(demand, 0)) && !self.can_split(demand)
     }
 
-    /// Excludes the prefill engines that send concurrent legs, and have failed the request with each of their partners.
+    /// Excludes each prefill engine whose connector runs both legs concurrently, if the request has already failed on
+    /// it with every one of its partners.
     pub(crate) fn exclude_cut_off(
         &self,
         demand: &RequestProfile,
@@ -195,8 +197,9 @@ impl Engines {
         hasher.finish()
     }
 
-    /// The size of the request's lease: its KV cache where that is largest, but no more than some decode engine has
-    /// free. The request may share blocks with others, so only the engine can tell whether it fits.
+    /// The size of the request's lease. For each decode engine, the size of the KV cache is capped at the engine's free
+    /// memory, and the largest result is used. The cap is needed because the request may share blocks with others, so
+    /// only the engine can tell whether it fits.
     pub(crate) fn kv_bytes(&self, demand: &RequestProfile) -> u64 {
         let decodes = self.iter().filter(|engine| engine.has_role(Role::Decode));
         let free = |load: &Load| if load.kv_tokens == 0 { u64::MAX } else { load.kv_tokens_free };
@@ -229,7 +232,8 @@ impl Engines {
         engines.peek().is_some() && !engines.any(|engine| engine.can_aggregate(demand, context))
     }
 
-    /// A message for each engine that is compatible with no engine of the other role that has its model.
+    /// A message for each engine that has no compatible partner among the engines with the same model and the opposite
+    /// role.
     pub(crate) fn mismatches(&self) -> Vec<String> {
         let engines = || self.iter().filter(|engine| engine.is_serving() && !engine.status.aggregated_only);
         let mismatch = |engine: &Engine| {

@@ -1,23 +1,24 @@
-//! This gateway's requests on an endpoint that preempts by priority, and those that a more urgent one could displace.
+//! Tracks this gateway's requests on an endpoint that preempts by priority, to tell how many a more urgent request
+//! could displace.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// The engine preempts in this order, lowest first.
+/// A request's priority inside the engine. The engine preempts the lowest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct EnginePriority {
     pub(crate) urgency: u8,
-    /// Its class has a least share, which a preemption would take away.
+    /// The request's class has a guaranteed minimum share, which preempting it would violate.
     pub(crate) is_protected: bool,
 }
 
-/// Bounded by the requests in flight, and empty unless the engine preempts.
+/// The priorities of the requests in flight on one endpoint. Empty unless the engine preempts.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Preemption {
     /// See [`EngineStatus::preemption_threshold`](crate::engines::EngineStatus::preemption_threshold).
     pub(crate) threshold: Option<u8>,
-    /// By the sequence number of the choice that has sent each.
+    /// Each request's priority, keyed by the sequence number of its routing choice.
     requests: BTreeMap<u64, EnginePriority>,
     counts: BTreeMap<EnginePriority, u32>,
 }
@@ -38,7 +39,7 @@ impl Preemption {
         }
     }
 
-    /// The requests that give way to this urgency, including those that have done so already.
+    /// The number of requests that a request of this urgency can preempt, including those already preempted.
     pub(crate) fn outranked_by(&self, urgency: u8) -> u32 {
         let Some(threshold) = self.threshold else { return 0 };
         let gives_way = |it: &EnginePriority| !it.is_protected && urgency.saturating_sub(it.urgency) > threshold;

@@ -81,7 +81,7 @@ impl Prompts {
         self.take(at).map(|(prompt, _)| prompt)
     }
 
-    /// Lets a prompt expire by its estimate, because nobody will report when it is computed.
+    /// Lets a prompt expire at its estimated completion time, because nobody will report when it is computed.
     pub(crate) fn stop_observing(&mut self, id: u64) {
         if let Some((prompt, _)) = self.position(id).and_then(|at| self.queue.get_mut(at)) {
             prompt.is_observed = false;

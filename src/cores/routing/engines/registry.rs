@@ -29,7 +29,7 @@ pub(crate) struct Engines {
     pub(super) by_agent_name: BTreeMap<NodeName, EngineId>,
     /// The engines that the gateway polls directly, by their configured names.
     pub(crate) by_direct_name: BTreeMap<NodeName, EngineId>,
-    /// By [`Engine::sibling_group`].
+    /// The evidence of lockstep in each [`Engine::sibling_group`].
     pub(super) siblings: BTreeMap<EngineId, Siblings>,
     pub(super) last_id: u32,
     pub(super) decode_hosts: BTreeSet<NodeName>,
@@ -39,13 +39,13 @@ pub(crate) struct Engines {
     pub(crate) first_status_at: Option<Mono>,
     /// The engines at these addresses count as draining, because their pods are not ready or are terminating.
     pub(super) unready_pods: BTreeSet<SocketAddr>,
-    /// The name and the base model of the engine that has last served at each of those addresses.
+    /// The name and the base model of the engine that has last served at each address in `unready_pods`.
     #[serde(default)]
     pub(crate) unready_engines: BTreeMap<SocketAddr, (NodeName, String)>,
     /// For each model, the ratio of the engines' token count to the gateway's estimate.
     pub(super) token_ratios: BTreeMap<String, f64>,
     pub(crate) catalog: Catalog,
-    /// The engines that have been dropped, until the fleet has made the other components forget them.
+    /// The dropped engines that the fleet has yet to remove from the other components.
     pub(crate) dropped: Vec<EngineId>,
 }
 
@@ -109,7 +109,7 @@ impl Engines {
         }
     }
 
-    /// An engine that is up or resting, preferably a watched one, for requests that any engine can answer.
+    /// An engine that is up, paused or asleep, preferably a watched one, for requests that any engine can answer.
     pub(crate) fn any_engine(&self) -> Option<&Contact> {
         let up = self.iter().filter(|engine| engine.is_up() || engine.is_resting());
         up.min_by_key(|engine| (engine.contact.credentials.is_untrusted, !engine.is_up(), !engine.is_watched()))

@@ -14,7 +14,7 @@ use crate::base::core::Mono;
 const STEP_TOKENS: u64 = 8_192;
 
 impl Engine {
-    /// Whether another URL has the first rank of its deployment.
+    /// Whether rank 0 of the engine's deployment is served at a different URL.
     fn lacks_first_rank(&self) -> bool {
         self.endpoints.first().is_some_and(|rank| rank.global_rank > Some(0))
     }
@@ -38,7 +38,8 @@ impl Engines {
         self.siblings.retain(|group, _| groups.contains(group));
     }
 
-    /// Takes the end of a prefill leg, which is also the end of a step. `tokens` were queued on the rank with its prompt.
+    /// Records the end of a prefill leg, which is also the end of a step. `tokens` is the length of the rank's queue
+    /// when the leg was sent, including the leg's own prompt.
     pub(crate) fn record_step(&mut self, now: Mono, rank: EndpointId, sent_at: Mono, tokens: u64) {
         let Some(engine) = self.by_id(rank.engine).filter(|it| it.role() == EngineRole::Prefill) else {
             return;
@@ -46,7 +47,7 @@ impl Engines {
         let Some(group) = engine.sibling_group else { return };
         let steps_together = engine.status.steps_together;
         let siblings = self.siblings.entry(group).or_default();
-        // A prompt that needs several steps is overtaken in any case.
+        // Ignore a prompt that needs several steps, because it can be overtaken even in lockstep.
         if tokens <= STEP_TOKENS {
             siblings.record(Finished { rank, sent_at, at: now });
         }
@@ -65,8 +66,9 @@ impl Engines {
         self.iter().filter(move |it| it.sibling_group == Some(group)).flat_map(|engine| &engine.endpoints)
     }
 
-    /// The streams that a prompt on this decode rank stalls. Those of its siblings count too, unless the model's
-    /// prefill ranks are known to step apart. A group of URLs cannot show that, because it may span deployments.
+    /// The number of streams that a prefill on this decode rank would stall. Streams on sibling ranks count too, unless
+    /// the model's prefill ranks are known to run independently. Evidence from a group of several URLs is ignored,
+    /// because the group may span deployments.
     pub(crate) fn stalled_streams(&self, engine: &Engine, rank: &Endpoint) -> u64 {
         let is_of_model = |group| {
             self.by_id(group).is_some_and(|it| it.base_model() == engine.base_model() && !it.lacks_first_rank())

@@ -10,22 +10,22 @@ use crate::engines::{Credentials, EngineKind, EngineStatus, MAX_RANKS, RankStatu
 
 use crate::base::core::Mono;
 
-/// What a status shows about an engine's process. The other components forget what no longer applies.
+/// The changes to an engine's process that a new status reveals. Other components use them to discard stale state.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Changes {
-    /// One of its ranks was asleep, and is up.
+    /// One of the engine's ranks was asleep, and is now up.
     pub(crate) has_woken: bool,
-    /// It has restarted, or has lost its state in another way.
+    /// The engine has restarted, or has lost its state in another way.
     pub(crate) has_restarted: bool,
-    /// It was not up, and now is.
+    /// The engine was not up before, and is up now.
     pub(crate) has_recovered: bool,
     pub(crate) has_crashed: bool,
-    /// It is up, and may not give the output that was last checked.
+    /// The engine is up, but may have changed since its output was last checked.
     pub(crate) is_renewed: bool,
 }
 
 impl Engine {
-    /// Takes a status from the watcher that is in charge of the engine. Its metrics are `age_ms` old.
+    /// Applies a status from the watcher that is in charge of the engine. The metrics in the status are `age_ms` old.
     pub(crate) fn accept_status(
         &mut self,
         now: Mono,
@@ -56,7 +56,8 @@ impl Engine {
     fn changes(&self, new: &EngineStatus) -> Changes {
         let old = &self.status;
         let has_recovered = old.state != State::Up && new.state == State::Up;
-        // An engine that was down has restarted or lost its state, unless the same process was only not ready.
+        // An engine that was down has restarted or lost its state, unless the same process was merely unready for a
+        // while.
         let is_same_process = old.incarnation.start != 0 && old.incarnation.is_continued_by(new.incarnation);
         let was_only_unready = old.is_late || old.state == State::Dead && !old.is_paused && is_same_process;
         let has_lost_state = has_recovered && old.state.is_down() && !was_only_unready;
@@ -76,7 +77,7 @@ impl Engine {
 
     pub(super) fn set_status(&mut self, now: Mono, mut status: EngineStatus) {
         if status.state != State::Up && status.models.is_empty() {
-            // A restarting engine lists no models yet, but will have the same again.
+            // Keep the previous models. A restarting engine lists none yet, but will serve the same ones again.
             status.models = std::mem::take(&mut self.status.models);
         }
         let ranks = std::mem::take(&mut status.ranks);

@@ -37,7 +37,8 @@ pub struct Contact {
     pub agent: Option<NodeName>,
     /// The engine's base URL.
     pub url: String,
-    /// Equal among gateways only if they mean the same engine process, as far as its URL and its metrics show.
+    /// A hash that identifies the engine's process, based on its URL and metrics. Gateways compare it to confirm that
+    /// they mean the same process.
     #[serde(default)]
     pub process: u64,
     /// The kind of engine; `None` until it is detected, and for kinds that only later versions know.
@@ -51,7 +52,7 @@ pub struct Contact {
     /// Requests select a rank by its number in the whole deployment, and not by its position.
     #[serde(default)]
     pub takes_global_ranks: bool,
-    /// Passed through to the gateway, and left out of recordings.
+    /// The engine's credentials. They are passed through to the gateway, and left out of recordings.
     #[serde(skip)]
     pub credentials: Credentials,
 }
