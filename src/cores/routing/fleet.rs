@@ -4,8 +4,8 @@
 //! reports, outcomes ──▶ Health ── a verdict for each endpoint ──▶ Placer ── the cheapest, or "all are full" ──▶ Queue
 //! ```
 //!
-//! Estimates rank, and only proof refuses: what the gateway believes about an engine may change where a request goes and
-//! when, but never fails it.
+//! Estimates are used only to rank endpoints. They may change where and when a request is sent, but a request is never
+//! refused on an estimate alone.
 
 mod output_checks;
 mod peers;
@@ -37,7 +37,7 @@ pub struct Fleet {
     pub(crate) engines: Engines,
     pub(super) health: Health,
     pub(crate) paths: Paths,
-    /// The gateway limits their number.
+    /// The abandoned legs that are still open. The gateway limits their number.
     pub(crate) abandoned: BTreeMap<u64, AbandonedLeg>,
     pub(super) placement: History,
     pub(crate) queue: Queue,
@@ -92,7 +92,7 @@ impl Fleet {
         listed.filter_map(problem).chain(unreported).take(5).collect::<Vec<_>>().join(", ")
     }
 
-    /// The engine that has the response which the request continues, if that is known.
+    /// The engine that stores the previous response that this request continues, if known.
     pub(super) fn storing_engine(&self, demand: &RequestProfile) -> Option<EngineId> {
         self.placement.affinity.storing_engine(demand)
     }

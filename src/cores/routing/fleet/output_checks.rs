@@ -5,7 +5,7 @@ use crate::cores::routing::engines::{EndpointId, Engine};
 use crate::cores::routing::health::{CheckResult, Checker, Checks, Culprit, Grade};
 
 impl Fleet {
-    /// The output check, for reading.
+    /// A read-only view of the output check.
     pub fn checker(&self) -> Checker<'_, &Checks> {
         Checker { now: self.now, engines: &self.engines, checks: &self.checks }
     }
@@ -40,7 +40,8 @@ impl Fleet {
         }
     }
 
-    /// Forgets the prefixes and sessions on the endpoints whose caches a culprit may have spoilt.
+    /// Forgets the prefixes and sessions on the endpoints whose caches may have been corrupted by the faulty endpoint
+    /// or pair.
     fn forget_caches(&mut self, culprit: Culprit) {
         let is_spoilt = |id: EndpointId| match culprit {
             Culprit::Endpoint(own) | Culprit::Sender(own) | Culprit::Receiver(own) => id == own,

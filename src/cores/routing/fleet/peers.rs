@@ -35,10 +35,11 @@ pub struct PeerUpdate {
     /// The requests queued in the gateway itself.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     backlogs: Backlogs,
-    /// The times of KV transfers, which only gateways up to Seam 0.5 send. They are kept for their routing logs.
+    /// The times of KV transfers, which only gateways up to Seam 0.5 send. The field remains so that routing logs from
+    /// those versions can be read.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     transfers: Vec<(NodeName, NodeName, Handover)>,
-    /// Likewise the verdicts of Seam 0.6.
+    /// The verdicts on pairs that Seam 0.6 sends. This field also remains only for old routing logs.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) pairs: Vec<SharedPair>,
     /// The samples of KV transfers since the last update.
@@ -47,18 +48,20 @@ pub struct PeerUpdate {
     /// The transfers since the last update whose decode ranks have counted a failed fetch.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) members: Vec<SharedMember>,
-    /// Set if the gateway checks output. The one with the lowest ticket goes first.
+    /// Set if the gateway runs output checks. The gateway with the lowest ticket is the first to run a check that is
+    /// due.
     #[serde(skip_serializing_if = "Option::is_none")]
     check_ticket: Option<u64>,
     /// The checks since the last update. They reach the router as inputs of their own, without their texts.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) checks: Vec<SharedCheck>,
-    /// All that has failed the output check, for a gateway that has joined since.
+    /// All current verdicts of wrong output, so that a gateway that joined later learns of them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     verdicts: Vec<SharedVerdict>,
 }
 
-/// The released type is `Eq`. Its floats come from clocks and from JSON, so none is NaN.
+/// `Eq` is part of the released API. It is sound because the floats come from clocks and from JSON, and so are never
+/// NaN.
 impl Eq for PeerUpdate {}
 
 impl PeerUpdate {
@@ -127,7 +130,7 @@ impl Fleet {
             // A peer that names no rank has left the choice to the engine.
             let rank = update.sent_ranks.get(at).copied().or((engine.endpoints.len() == 1).then_some(0));
             if let Some(endpoint) = rank.and_then(|rank| engine.endpoints.get_mut(usize::from(rank))) {
-                // The peer counts these tokens from now on.
+                // Stop counting these tokens as young here, because the peer counts them from now on.
                 samples(blocks).for_each(|(block, _)| endpoint.young.forget_if_idle(block));
                 endpoint.remember_prompt(blocks);
                 endpoint.served_at = self.now;

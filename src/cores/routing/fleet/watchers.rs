@@ -74,7 +74,8 @@ impl Fleet {
         }
     }
 
-    /// Whether the engine with this name has been sent a request since its last status, or has one of any gateway.
+    /// Whether the engine with this name has been sent a request since its last status, or has a request in flight from
+    /// any gateway.
     pub(crate) fn has_work_since_status(&self, name: &NodeName) -> bool {
         let is_busy = |rank: &Endpoint| rank.work().responses > 0 || rank.work().prefills > 0;
         self.engines.named(name).is_some_and(|it| {
@@ -83,9 +84,9 @@ impl Fleet {
         })
     }
 
-    /// Whether routing depends on news of the engine with this name: it has got a burst of requests that it may have no
-    /// room for, only its counters can show whose fetches fail, or some engine has aborted requests,
-    /// which an operator's pause of all engines may cause.
+    /// Whether routing needs a fresh poll of the engine with this name. There are three reasons. The engine was sent a
+    /// burst of requests that may exceed its capacity. Or its counters are needed to find the sender whose KV fetches
+    /// fail. Or some engine has aborted requests, which may mean that an operator has paused all engines.
     pub fn needs_poll(&self, name: &NodeName) -> bool {
         let is_untried =
             |rank: &Endpoint| rank.load.is_read && rank.queue.has_unknown_capacity(rank.silence.unanswered());
