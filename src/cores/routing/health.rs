@@ -1,8 +1,8 @@
 //! Health: takes the evidence about engines, and gives one [`EndpointHealth`] for each endpoint and pair.
 //!
 //! The evidence is the watchers' reports, the outcomes of legs (breaker.rs and outliers.rs), the time that requests go
-//! unanswered (silence.rs), the times of tokens (speed.rs), and the output check (checks.rs). Slowness is no
-//! verdict: placement reads it as a cost, as it does a gray path (../paths/).
+//! unanswered (silence.rs), the times of tokens (speed.rs), and the output check (checks.rs). Slowness does not affect
+//! the verdict. Placement treats it as a cost, like a gray path (../paths/).
 
 mod breaker;
 mod broken_streams;
@@ -85,7 +85,7 @@ impl Health {
         self.unreachable.get(&engine.contact.name)
     }
 
-    /// The verdict on one rank. That on its engine applies too.
+    /// The verdict on one rank alone. The caller must also apply the verdict on the rank's engine.
     #[inline(always)]
     pub(super) fn of_rank(&self, now: Mono, (id, rank): (EndpointId, &Endpoint)) -> EndpointHealth {
         match rank.state {
@@ -119,7 +119,7 @@ impl Health {
         }
     }
 
-    /// Whether a leg would run on something that gives wrong output and is not excluded.
+    /// Whether a leg would run on an endpoint or pair that gives wrong output but is not excluded.
     #[inline]
     pub(super) fn is_wrong_in_service(&self, id: EndpointId, purpose: Purpose) -> bool {
         let is_wrong = |culprit| self.output.in_service.contains(&culprit);
@@ -153,7 +153,7 @@ impl Health {
         self.breakers.is_open(now, BreakerKey::Engine(engine))
     }
 
-    /// Whether some pair is ejected or wrong.
+    /// Whether some pair is ejected or excluded for wrong output.
     pub(super) fn has_bad_pairs(&self) -> bool {
         self.breakers.has_pairs() || !self.output.excluded.is_empty()
     }
@@ -192,7 +192,7 @@ impl Health {
         self.poison.record(fingerprint, Failure { engine, sent_at, at: now, choices, is_crash, until }, has_recovered);
     }
 
-    /// Excludes the engines that have just aborted requests, probably on the same order.
+    /// Excludes the engines that have just aborted requests, probably all because of the same operator command.
     pub(crate) fn exclude_aborting(&self, from: &mut Exclusions) {
         self.aborts.keys().for_each(|engine| from.add_engine(*engine));
     }

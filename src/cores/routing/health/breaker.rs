@@ -57,7 +57,7 @@ pub(crate) struct Breakers(BTreeMap<BreakerKey, Breaker>);
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 struct Breaker {
-    /// The sequence number of the choice whose attempt failed first.
+    /// The sequence number of the routing choice for the first failed attempt.
     first_failure: u64,
     times_opened: u32,
     open_until: Mono,
@@ -107,8 +107,8 @@ impl Breakers {
         }
     }
 
-    /// Counts a failure against the smallest things that explain it, and returns those. `is_certain` says that it is not
-    /// the request's fault.
+    /// Counts a failure against the narrowest breakers that explain it, and returns their keys. `is_certain` is set if
+    /// the request itself cannot have caused the failure.
     pub(crate) fn charge(
         &mut self,
         now: Mono,
@@ -145,7 +145,7 @@ impl Breakers {
         }
     }
 
-    /// Opens a breaker whose errors are its own fault, if there are enough of them.
+    /// Marks a breaker's errors as confirmed, and opens the breaker if there are enough of them.
     fn trip(&mut self, now: Mono, key: BreakerKey) {
         let Some(breaker) = self.0.get_mut(&key) else { return };
         breaker.is_confirmed = true;
@@ -162,8 +162,8 @@ impl Breakers {
         self.0.entry(key).or_insert(Breaker { first_failure, ..Breaker::default() })
     }
 
-    /// Closes a breaker after the attempt with this sequence number has succeeded. One from before the failures proves
-    /// nothing: an engine that drains finishes its old requests, and fails all new ones.
+    /// Closes a breaker after the attempt with this sequence number has succeeded. An attempt that began before the
+    /// first failure is ignored, because a draining engine finishes its old requests while it fails all new ones.
     #[inline]
     pub(super) fn close(&mut self, key: BreakerKey, choice: u64) {
         if self.0.get(&key).is_some_and(|breaker| breaker.first_failure < choice) {

@@ -1,5 +1,5 @@
 //! Remembers the streams that broke, so that their clients' retries go to another engine. A retry would otherwise
-//! follow its cached prompt to the same one.
+//! follow its cached prompt to the same engine.
 
 use std::collections::BTreeMap;
 
@@ -11,19 +11,20 @@ use crate::cores::routing::request::RequestProfile;
 
 use crate::base::core::Mono;
 
-/// More than the streams that several engines run at once.
+/// The size limit of the table. It exceeds the number of streams that several engines run at once.
 const MAX_PROMPTS: usize = 16_384;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct BrokenStreams {
-    /// By [`key`](Self::key): the engine, the time, and the number of retries that are still expected.
+    /// For each [`key`](Self::key): the engine on which the stream broke, the time at which it broke, and the number of
+    /// retries that are still expected.
     by_prompt: BTreeMap<u64, (EngineId, Mono, u32)>,
     /// The number of streams dropped since startup because the table was full.
     pub(crate) dropped: u64,
 }
 
 impl BrokenStreams {
-    /// What a retry has in common with its request, although it may add the answer so far to the prompt.
+    /// A key that matches a retry to the original request, even if the retry appends the partial answer to the prompt.
     pub(crate) fn key(demand: &RequestProfile) -> u64 {
         demand.blocks.last().copied().unwrap_or(demand.fingerprint)
     }
@@ -37,8 +38,8 @@ impl BrokenStreams {
         self.by_prompt.insert(key, (engine, now, retries + 1));
     }
 
-    /// The engine that has broken the stream which this request seems to retry. Each stream counts once, because many
-    /// other prompts may begin like its own.
+    /// If this request looks like the retry of a broken stream, returns the engine on which that stream broke. Each
+    /// broken stream matches only once, because many other prompts may share its prefix.
     pub(crate) fn take(&mut self, demand: &RequestProfile) -> Option<EngineId> {
         self.by_prompt.first_key_value()?;
         let mut keys = demand.blocks.iter().rev().chain([&demand.fingerprint]);

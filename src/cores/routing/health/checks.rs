@@ -1,4 +1,4 @@
-//! The output check: finds endpoints and pairs that are up and fast, and give wrong answers.
+//! The output check: finds endpoints and pairs that are up and fast, but give wrong answers.
 //!
 //! ```text
 //! schedule ── a Check ──▶ gateway ── a CheckResult ──▶ evidence ── convicted cases ──▶ blame ──▶ Health

@@ -1,13 +1,13 @@
-//! An endpoint's share of errors, and the test of whether that stands out. `outliers.rs` acts on it.
+//! An endpoint's error rate, and the statistical test for whether it is an outlier. `outliers.rs` acts on the result.
 
 use serde::{Deserialize, Serialize};
 
-/// Equal endpoints reach this value of Pearson's chi-squared in about one comparison of 4,000.
+/// The threshold for Pearson's chi-squared test. It gives a false alarm in about one comparison in 4,000.
 const SIGNIFICANCE: f64 = 12.0;
 /// The same false-alarm rate, for a run of consecutive errors.
 const CHANCE: f64 = 1.0 / 4_000.0;
 
-/// The recent attempts on an endpoint, and those that it has answered with an error of any status.
+/// Decaying counts of an endpoint's recent attempts, and of its error responses of any status.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ErrorRate {
     pub(crate) attempts: f64,
@@ -38,19 +38,22 @@ impl ErrorRate {
         (self.errors / self.attempts.max(1.0)).min(1.0)
     }
 
-    /// Whether its latest attempts have had no error, where its share would lead one to expect five.
+    /// Whether the endpoint has gone without an error for so many attempts that its error rate would have predicted
+    /// five.
     pub(crate) fn has_recovered(self) -> bool {
         f64::from(self.since_error) * self.share() >= 5.0
     }
 
-    /// Peers may have had few attempts just because this endpoint has taken them all, so they count as having had as
-    /// many. The half error is Yates's correction.
+    /// Whether this error rate is significantly higher than the peers'. The peers count as having had at least as many
+    /// attempts, because this endpoint may have attracted all the traffic. Subtracting half an error is Yates's
+    /// correction.
     pub(super) fn stands_out_from(self, peers: Self) -> bool {
         let others = peers.attempts.max(self.attempts);
         let pooled = (self.errors + peers.share() * others) / (self.attempts + others);
         let excess = self.share() - 0.5 / self.attempts - peers.share();
         let variance = pooled * (1.0 - pooled) * (1.0 / self.attempts + 1.0 / others);
-        // Earlier successes would hide a run of errors until a whole backlog had been sent into it.
+        // Also test the current run of errors. Otherwise earlier successes would mask it until a whole backlog had been
+        // sent to the endpoint.
         let chance_of_run = libm::pow((peers.errors + 1.0) / (peers.attempts + 2.0), self.in_a_row.into());
         excess > peers.share() / 2.0 && (excess * excess >= SIGNIFICANCE * variance || chance_of_run < CHANCE)
     }

@@ -1,8 +1,9 @@
 //! Finds the endpoints that return more errors than their peers do at the same time, as Envoy's success-rate rule does.
 //!
-//! An endpoint that fails requests at once has no load, and would otherwise attract nearly all of them. So errors count as
-//! load, and each error of an outlier makes it sit out some rounds of its pool's attempts. Counting attempts instead of
-//! time keeps it below its round-robin share at any rate of requests, and also while all its peers are full.
+//! An endpoint that fails requests at once has no load, and would otherwise attract nearly all of them. Errors
+//! therefore count as load, and after each error an outlier is skipped for some rounds. A round is one attempt for each
+//! endpoint in the pool. Counting attempts instead of time keeps the outlier below its round-robin share at any rate of
+//! requests, and also while all its peers are full.
 
 use std::collections::BTreeMap;
 
@@ -17,10 +18,10 @@ use crate::base::core::Mono;
 
 /// The time in which old attempts lose half their weight, in milliseconds.
 const HALF_LIFE_MS: f64 = 30_000.0;
-/// The rounds that an outlier sits out for each error.
+/// The number of rounds for which an outlier is skipped after each error.
 const ROUNDS: usize = 4;
 
-/// For each outlier that sits out: the attempts that its peers get before its next.
+/// For each outlier that is being skipped, the number of attempts that its peers must get before it is used again.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Outliers(BTreeMap<EndpointId, usize>);
 
@@ -32,7 +33,7 @@ impl Outliers {
 
     pub(crate) fn record_attempt(&mut self, engines: &mut Engines, on: EndpointId) {
         engines.endpoint_mut(on).into_iter().for_each(|rank| rank.error_rate.record_attempt());
-        // Several outliers must not end each other's rounds.
+        // An attempt on one outlier does not count down the wait of the others.
         if self.0.is_empty() || engines.outlier_against(on).is_some() {
             return;
         }
@@ -43,8 +44,8 @@ impl Outliers {
         });
     }
 
-    /// Counts an error, and returns whether its endpoint is an outlier. Only an error that `is_final` makes it sit out: while
-    /// retries hide its errors, its capacity is worth having.
+    /// Counts an error, and returns whether its endpoint is an outlier. The outlier is skipped only if the error
+    /// `is_final`. As long as retries hide its errors from clients, its capacity is still useful.
     pub(crate) fn record_error(&mut self, engines: &mut Engines, id: EndpointId, is_final: bool) -> bool {
         engines.endpoint_mut(id).into_iter().for_each(|rank| rank.error_rate.record_error());
         let is_outlier = engines.outlier_against(id).is_some();
@@ -61,7 +62,7 @@ impl Outliers {
         self.0.retain(|id, _| id.engine != engine);
     }
 
-    /// Lets the attempts and errors since the last call, at `since`, lose weight.
+    /// Decays the counts of attempts and errors. `since` is the time of the last call.
     pub(super) fn decay(&mut self, engines: &mut Engines, now: Mono, since: Mono) {
         let factor = libm::exp2(-(now.ms_since(since) as f64) / HALF_LIFE_MS);
         for rank in engines.endpoints_mut() {
@@ -73,9 +74,10 @@ impl Outliers {
     }
 }
 
-/// Lets errors count as load for as long as answers take, which by Little's law is the responses in flight divided by
-/// their rate. They count twice, because real responses also cost their context and their queue. The busiest endpoint's
-/// load limits that, so that one client's bad requests do not drive others off their caches.
+/// Counts each error as load for as long as a typical response takes. By Little's law, that time is the number of
+/// responses in flight divided by their rate. Errors count double, because real responses also add context and queue
+/// costs. The penalty is capped relative to the busiest endpoint's load, so that one client's bad requests do not push
+/// other clients away from their caches.
 fn count_errors_as_load(engines: &mut Engines) {
     let mut by_model = BTreeMap::<u64, (f64, u32, u32)>::new();
     for engine in engines.iter() {
@@ -103,8 +105,8 @@ impl Engines {
         engines.flat_map(|engine| engine.ranks()).filter(move |(other, _)| *other != id).map(|(_, it)| it.error_rate)
     }
 
-    /// The sum of the peers that serve requests, if this endpoint stands out from them. Peers that fail three in four
-    /// are left out, or a majority of bad engines would hide each other.
+    /// If this endpoint is an outlier, returns the combined error rate of its peers. Peers that fail at least three
+    /// attempts in four are left out, because a majority of bad engines would otherwise mask each other.
     pub(crate) fn outlier_against(&self, id: EndpointId) -> Option<ErrorRate> {
         let own = Some(self.endpoint(id)?.error_rate).filter(|own| own.errors > 2.0)?;
         let serving = self.peer_error_rates(id).filter(|peer| peer.share() < 0.75);

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::core::Mono;
 use crate::cores::routing::engines::EngineId;
 
-/// The engines that one request, stream or kind of check may crash.
+/// The maximum number of engines that one request, stream or kind of check is allowed to crash.
 pub(crate) const MAX_CRASHES: usize = 2;
 /// The maximum number of tracked fingerprints: more than the requests that several engines run at once.
 const MAX_FINGERPRINTS: usize = 16_384;
@@ -18,8 +18,8 @@ const MAX_FINGERPRINTS: usize = 16_384;
 const MAX_FAILURES: usize = 8;
 /// A failure was a crash if its engine is found dead within this many milliseconds.
 pub(crate) const NOTICED_WITHIN_MS: u64 = 5_000;
-/// A request that crashes engines does so at about the same point each time. One that has run this many times as long
-/// as it was on an engine that crashed, plus `NOTICED_WITHIN_MS`, was not the cause of that crash.
+/// A request that crashes engines does so at about the same point each time. A request is therefore cleared of a crash
+/// once it has run elsewhere for this many times as long as it ran before the crash, plus `NOTICED_WITHIN_MS`.
 const OUTLIVED_FACTOR: u64 = 3;
 
 /// One failure of a request on an engine.
@@ -48,7 +48,8 @@ impl Poison {
         crashes.clone().nth(MAX_CRASHES - 1).and(crashes.map(|crash| crash.until).max())
     }
 
-    /// The engine and the time of each crash of a request that has not had more than the limit.
+    /// The engine and the time of each crash recorded for a request. Empty if the request has more than `MAX_CRASHES`
+    /// failures.
     pub(crate) fn crashes(&self, fingerprint: u64) -> impl Iterator<Item = (EngineId, Mono)> {
         let failures = self.by_fingerprint.get(&fingerprint).filter(|failures| failures.len() <= MAX_CRASHES);
         failures.into_iter().flatten().filter(|it| it.is_crash).map(|it| (it.engine, it.at))

@@ -1,4 +1,5 @@
-//! Whether engines can serve now or soon: the gateway's readiness check, and the wait of a request that finds none.
+//! Decides whether engines can serve now or soon. This drives the gateway's readiness check, and decides whether a
+//! request that finds no engine should wait.
 
 use super::Health;
 use super::breaker::MAX_OPEN_MS;
@@ -10,14 +11,15 @@ use crate::cores::routing::request::RequestProfile;
 use crate::base::core::Mono;
 use crate::engines::State;
 
-/// An engine that has slept for this many milliseconds is taken for a spare, which will not wake soon.
+/// An engine that has slept for this many milliseconds is assumed to be a spare, which will not wake soon.
 const SPARE_AFTER_MS: u64 = 300_000;
 
 impl Engines {
     /// Whether an engine for the request is expected back: it is paused or asleep, or its identity is being checked.
     ///
-    /// `error_from` has an engine that has answered the request with an error, and the time. While that engine serves,
-    /// the error is held for a sleeping one only as long as an ejection lasts, and not at all for a spare.
+    /// `error_from` names an engine that answered the request with an error, and the time of the error. While that
+    /// engine is still serving, the request waits for a sleeping engine no longer than the longest ejection, and does
+    /// not wait for a spare at all.
     pub(crate) fn expects_engine(
         &self,
         now: Mono,
@@ -36,8 +38,8 @@ impl Engines {
         engines.any(|it| (it.is_resting() && is_worth_waiting(it) || it.is_awaited(now)) && it.serves(demand))
     }
 
-    /// The time after which the engines that are down need another poll before a request is refused; `None` if each has
-    /// had one since it went down, and since the request arrived.
+    /// Before a request is refused, each engine that is down must be polled again. Returns the time after which those
+    /// polls must begin; `None` if each engine has been polled both since it went down and since the request arrived.
     pub(crate) fn wanted_polls(&self, arrived: Mono) -> Option<Mono> {
         let is_down = |it: &&Engine| matches!(it.status.state, State::Dead | State::Unknown) && it.is_watched();
         let due = |it: &Engine| {
@@ -51,8 +53,8 @@ impl Health {
     /// Whether some request would be routed to these engines, now or after waiting. `is_local_allowed` is `gateway.local`.
     ///
     /// Engines that are full, ejected, paused or asleep count as able to serve. Otherwise all gateways would fail their
-    /// readiness checks at once, and clients would lose what only has to wait. Other last resorts count for their
-    /// `stuck_after`, so that a balancer can fail over after that.
+    /// readiness checks at once, and requests that only need to wait would fail. Other last resorts count until they
+    /// have been down for their `stuck_after`, so that a balancer can fail over after that.
     pub(crate) fn can_serve<'a>(
         &self,
         now: Mono,

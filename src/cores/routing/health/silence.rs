@@ -67,7 +67,7 @@ impl Silence {
         self.awaited.len() as u32
     }
 
-    /// For how long the first of the newest `count` unanswered requests has been overdue, in milliseconds.
+    /// How long the oldest of the newest `count` unanswered requests has been overdue, in milliseconds.
     pub(crate) fn overdue_ms_of_newest(&self, now: Mono, count: u32) -> u64 {
         self.awaited.get(self.awaited.len().saturating_sub(count as usize)).map_or(0, |it| now.ms_since(it.due))
     }
@@ -133,7 +133,8 @@ impl Silence {
         self.overdue_ms >= MIN_SILENCE_MS
     }
 
-    /// Compares the endpoint with the peers that have responded to a request newer than its first overdue one.
+    /// Whether the endpoint is silent compared with its peers. A peer counts only if it has answered a request that is
+    /// newer than this endpoint's first overdue request.
     fn is_silent_among<'a>(&self, peers: impl Iterator<Item = &'a Self>) -> bool {
         let is_ahead =
             |peer: &&Self| !peer.is_suspect() && self.first_overdue.is_some_and(|first| peer.last_answered > first);
@@ -153,7 +154,8 @@ impl Silence {
         } else if let Some(until) = &mut self.until {
             *until = now.plus_ms(RETEST_MS);
         } else {
-            // Without metrics, nothing else shows that the endpoint has stopped.
+            // Treat the timeout as evidence of silence. If the engine has no metrics, nothing else would show that it
+            // has stopped.
             self.abandoned = MAX_ABANDONED;
             let since = self.oldest().map_or(now, |oldest| oldest.due.max(self.answered_at));
             self.overdue_ms = self.overdue_ms.max(now.ms_since(since));

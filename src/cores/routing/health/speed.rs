@@ -1,7 +1,7 @@
 //! Decides which ranks are slow, by comparing their times per token with those of the ranks with the same model.
 //!
-//! The times come without the stalls that prompts cause (`engines/rates.rs`). Agents follow this judgement, which they
-//! get as a part of each host's cost.
+//! The times exclude the stalls that prompts cause (`engines/rates.rs`). Agents follow this judgement, which they get
+//! as a part of each host's cost.
 
 use std::collections::BTreeMap;
 
@@ -29,15 +29,16 @@ pub(crate) struct Speed {
     /// See [`RankStatus::tokens_per_step`](crate::engines::RankStatus::tokens_per_step).
     pub(crate) tokens_per_step: Option<f64>,
     measured_at: Mono,
-    /// The factor by which its load at that time would slow down a healthy rank.
+    /// The factor by which the load at `measured_at` would slow down a healthy rank.
     strain: f64,
-    /// The strain when `ms` was new. It still counts, because a value is also repeated while prompts hide the true one.
+    /// The strain when the current value of `ms` was first reported. It is kept as a lower bound, because an old value
+    /// is also repeated while prefills prevent a new measurement.
     first_strain: f64,
     slowdown: Option<f64>,
     /// The time at which `slowdown` rose above the threshold.
     slow_since: Option<Mono>,
     is_slow: bool,
-    /// The end and the token time of the newest streams, if the gateway has to time them itself.
+    /// The end time and the time per token of the most recent streams. Used if the engine reports no time per token.
     streams: [Option<(Mono, f64)>; 3],
 }
 
@@ -46,20 +47,21 @@ impl Speed {
         self.streams = [Some((now, ms)), self.streams[0], self.streams[1]];
     }
 
-    /// The token time of the fastest recent stream. One that is slow alone may have had a slow client.
+    /// The token time of the fastest recent stream. The fastest is used because a single slow stream may just have had
+    /// a slow client.
     pub(crate) fn of_streams(&self, now: Mono) -> Option<f64> {
         let [Some((at, _)), Some(_), _] = self.streams else { return None };
         let fastest = self.streams.iter().flatten().map(|(_, ms)| *ms).reduce(f64::min);
         if now.ms_since(at) < TOKEN_TIME_HOLDS_MS { fastest } else { None }
     }
 
-    /// `responses` is the gateway's own count, for an engine that reports no load.
+    /// Records a load report. `responses` is the gateway's own count, which is used if the engine reports no load.
     pub(crate) fn report(&mut self, now: Mono, load: &Load, responses: u32, is_generating: bool) {
         let running = if load.is_read { load.running } else { load.running.max(responses) };
         let strain = 1.0 + (f64::from(running) / DOUBLING_LOAD.0).max(load.kv_use() / DOUBLING_LOAD.1);
         // An idle engine repeats its last value, which belongs to the load that it had then.
         if std::mem::replace(&mut self.ms, load.token_time_ms) != load.token_time_ms {
-            // The requests that the time was measured with may have just ended.
+            // If nothing is running, keep the previous strain, because the measured requests may have just ended.
             self.first_strain = if running == 0 { self.strain.max(1.0) } else { strain };
         } else if !is_generating {
             return;
@@ -68,13 +70,13 @@ impl Speed {
         self.measured_at = now;
     }
 
-    /// The rank's time per token divided by the median, as far as a larger load does not explain it; 1 if unknown.
+    /// The rank's time per token divided by the median, after allowing for a higher load; 1 if unknown.
     #[inline]
     pub(crate) fn slowdown(&self) -> f64 {
         self.slowdown.unwrap_or(1.0)
     }
 
-    /// The milliseconds per token of a slow rank, and those that it should take.
+    /// If the rank is slow, returns its actual and its expected milliseconds per token.
     #[inline]
     pub(crate) fn if_slow(&self) -> Option<(f64, f64)> {
         if self.is_slow { self.ms.map(|ms| (ms, ms / self.slowdown())) } else { None }
@@ -84,7 +86,7 @@ impl Speed {
         self.tokens_per_step.unwrap_or(1.0).max(1.0)
     }
 
-    /// `usual` has the medians of the time of a token, the time of a step, and the strain.
+    /// Updates the rank's slowdown. `usual` holds the medians of the time per token, the time per step, and the strain.
     fn compare(&mut self, usual: Option<[f64; 3]>, threshold: f64) {
         self.slowdown = self.ms.zip(usual).map(|(ms, [usual_ms, usual_step_ms, usual_strain])| {
             // With speculative decoding, text that is hard to predict takes more steps, on any rank.

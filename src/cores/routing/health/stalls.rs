@@ -67,7 +67,7 @@ impl Engines {
         rank.is_some_and(|rank| rank.silence.is_silent() && rank.silence.is_overdue(now, target.choice))
     }
 
-    /// The reason to give up a response that has begun and has had no byte for `silent_ms`, if there is one.
+    /// The reason, if any, to give up a response that has started but has been silent for `silent_ms`.
     pub(crate) fn death(&self, endpoint: EndpointId, is_pinned: bool, silent_ms: u64) -> Option<String> {
         let is_over_limit = |it: &&Engine| it.status.gives_up_requests() && silent_ms >= it.status.patience_ms();
         let engine = self.watched(endpoint).filter(is_over_limit)?;

@@ -4,27 +4,30 @@ use crate::cores::routing::engines::Engine;
 
 use crate::engines::State;
 
-/// Ordered from best to worst. A request goes only to the endpoints with the best verdict among those that could serve
-/// it.
+/// The verdict on an endpoint, ordered from best to worst. A request goes only to the endpoints with the best verdict
+/// among those that could serve it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum EndpointHealth {
     Usable,
-    /// It will probably fail the request. If nothing better is left, the request finds out, as with Envoy's panic mode.
+    /// The endpoint will probably fail the request. It is still tried if nothing better is left, as in Envoy's panic
+    /// mode.
     LastResort(Problem),
-    /// It is never used: that would be unsafe or against an order, or its port refuses connections.
+    /// The endpoint is never used, because using it would be unsafe or against an order, or because its port refuses
+    /// connections.
     Out(Problem),
 }
 
-/// The cause of a verdict, from least to most severe. Those before `Ejected` do not show that it is broken.
+/// The cause of a verdict, from least to most severe. The variants before `Ejected` do not mean that the endpoint is
+/// broken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Problem {
-    /// It has just joined or woken up, and its output has not been checked yet.
+    /// The endpoint has just joined or woken up, and its output has not been checked yet.
     Unchecked,
     /// The request is being retried, and the endpoint's last request has failed too.
     FailedOthers,
-    /// It returns more errors than its peers, and has had its share of the attempts.
+    /// The endpoint returns more errors than its peers, and is being skipped for some attempts.
     Outlier,
-    /// The engine picks the rank on this route, and one of its ranks is down or wrong.
+    /// The engine picks the rank on this route, and one of its ranks is down or gives wrong output.
     SickRank,
     /// Several ranks of the engine have failed this request, so the fault is probably the engine's.
     FailedSiblings,
@@ -38,9 +41,9 @@ pub(crate) enum Problem {
     /// The engine's polls fail or time out, or its identity is in doubt.
     Dead,
     Asleep,
-    /// The output check has excluded it.
+    /// The output check has excluded the endpoint.
     Wrong,
-    /// It is drained or removed, has not been polled yet, or has already failed this request.
+    /// The endpoint is drained or removed, has not been polled yet, or has already failed this request.
     Withdrawn,
 }
 
@@ -83,7 +86,8 @@ impl Engine {
     #[inline]
     pub(crate) fn verdict(&self) -> EndpointHealth {
         let status = &self.status;
-        // Agents of Seam 0.3 do not say whether an engine accepts connections. One that is late does.
+        // Agents of Seam 0.3 do not say whether an engine accepts connections. Assume that it does if its polls are
+        // merely late.
         let is_reachable = || status.accepts_connections || status.is_late && self.agent.is_some();
         match status.state {
             _ if status.draining || self.is_removed() => EndpointHealth::Out(Problem::Withdrawn),

@@ -1,5 +1,5 @@
-//! Explains the convicted cases by as few and as small culprits as possible, and excludes those that the fleet can
-//! spare.
+//! Finds the smallest set of faulty endpoints and pairs (*culprits*) that explains the convicted cases, and excludes
+//! those that the fleet can spare.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Deref, DerefMut};
@@ -49,8 +49,8 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
             && self.checks.cases.iter().any(is_open)
     }
 
-    /// A greedy set cover, in the order of the convictions. Each culprit comes with its first conviction, preferably one
-    /// for a kind of prompt that the model passes reliably.
+    /// Finds the culprits by a greedy set cover, and returns them in order of conviction. Each comes with its first
+    /// conviction, preferably one for a kind of prompt that the model passes reliably.
     pub(super) fn find_culprits(&self) -> Vec<(Conviction, Culprit)> {
         let convictions = self.checks.cases.iter().filter_map(|(&(subject, kind), case)| {
             case.conviction.map(|(at, last_pass)| Conviction { at, last_pass, subject, kind })
@@ -86,7 +86,7 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
         }
     }
 
-    /// Whether one side of an endpoint is at fault, given the partners with which it has `failed`.
+    /// Whether the sending or receiving side of an endpoint is at fault, given the partners with which it has `failed`.
     fn is_guilty(&self, (id, is_prefill): (EndpointId, bool), failed: &[(EndpointId, &Conviction)]) -> bool {
         let Some(engine) = self.engines.by_id(id.engine) else { return false };
         let passed_at = |id, is_prefill, it: &Conviction| {
@@ -94,7 +94,8 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
         };
         let has_passed = |(_, it): &(_, &Conviction)| passed_at(id, is_prefill, it) > it.at;
         if self.checks.culprits.contains(&if is_prefill { Culprit::Sender(id) } else { Culprit::Receiver(id) }) {
-            // While a mended side's cases end one by one, the others are no faults of pairs.
+            // After a side recovers, its cases close one at a time. Keep blaming the side meanwhile, so that the
+            // remaining cases are not mistaken for faulty pairs.
             let has_failed_since = |it: &Conviction| {
                 let case = self.checks.cases.get(&(it.subject, it.kind));
                 case.is_some_and(|case| case.passes == 0 && case.checked_at > passed_at(id, is_prefill, it))
@@ -105,12 +106,13 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
         let Some((first, _)) = failed.first() else { return false };
         let is_partner = |it: &&Engine| if is_prefill { engine.sends_to(it) } else { it.sends_to(engine) };
         let partners = Vec::from_iter(self.engines.iter().filter(is_partner));
-        // Several partners may be wrong themselves, unless one has since passed with another engine.
+        // The partners could all be faulty themselves. That is ruled out if one of them has since passed with another
+        // engine.
         let has_right_partner = failed.iter().any(|(other, it)| passed_at(*other, !is_prefill, it) > it.at);
         let fails_with_all =
             self.check_partners(engine, is_prefill).all(|it| failed.iter().any(|(other, _)| other.engine == it.id));
         match partners[..] {
-            // With one partner engine, only the ranks tell a side from the pair.
+            // With only one partner engine, a faulty side can be told from a faulty pair only by comparing ranks.
             [only] if only.endpoints.len() == 1 => engine.endpoints.len() > 1,
             [_] => failed.iter().any(|(other, _)| other != first),
             _ => (fails_with_all || has_right_partner) && failed.iter().any(|(other, _)| other.engine != first.engine),
@@ -121,7 +123,7 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
         self.checks.cases.get(&(subject, kind)).map(|case| self.checks.rate(&case.model, kind)).unwrap_or_default()
     }
 
-    /// The reason not to exclude a culprit, if there is one. `excluded` has it already.
+    /// The reason not to exclude a culprit, if there is one. `excluded` already contains the culprit.
     fn obstacle(
         &self,
         (conviction, culprit): (Conviction, Culprit),
@@ -129,7 +131,8 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
     ) -> Option<NotExcluded> {
         let engines = || conviction.subject.endpoints().filter_map(|id| self.engines.by_id(id.engine));
         let model = engines().find_map(Engine::base_model).unwrap_or_default();
-        // A pass rate near the limit must not let a wrong endpoint in and out.
+        // Apply hysteresis, so that a pass rate near the threshold does not make a faulty endpoint flap in and out of
+        // service.
         let rate = self.rate_of(conviction);
         let is_reliable = rate.is_reliable() || self.checks.verdicts.excludes(culprit) && !rate.is_hopeless();
         if self.checks.mode != CheckMode::Enforce {
@@ -143,8 +146,8 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
         }
     }
 
-    /// Whether at least half of a model's endpoints could still get requests. Those that are down count, because a
-    /// request should rather wait for them than get garbage. Drained ones do not.
+    /// Whether at least half of a model's endpoints could still get requests. Endpoints that are down count, because
+    /// waiting for them is better than getting garbage. Drained endpoints do not count.
     fn keeps_half(&self, model: &str, excluded: &BTreeSet<Culprit>) -> bool {
         let counts = |it: &&Engine| it.is_listed() && !it.status.draining && it.base_model() == Some(model);
         let pool = Vec::from_iter(self.engines.iter().filter(counts));
@@ -163,9 +166,10 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
         2 * usable.sum::<usize>() >= engines().map(|engine| engine.endpoints.len()).sum()
     }
 
-    /// What is wrong with a request on these endpoints, if one of them or their pair is excluded.
+    /// The error message for a request on these endpoints, if one of them or their pair is excluded for wrong output.
     pub(crate) fn wrong_output(&self, prefill: Option<&Target>, target: &Target) -> Option<String> {
-        // A request that selected none of several ranks may be on any of them, so it counts only if all are wrong.
+        // If the request selected no rank, it may be running on any of them. It is then affected only if all ranks give
+        // wrong output.
         let ranks = self.engines.by_id(target.endpoint.engine)?.ranks().map(|(id, _)| id);
         let mut culprits = ranks.filter(|id| *id == target.endpoint || target.rank.is_none()).map(|id| {
             let subject = CheckTarget { prefill: prefill.map(|it| it.endpoint), target: id };

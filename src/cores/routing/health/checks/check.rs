@@ -27,7 +27,7 @@ coded!(
     Grade {
         /// The output is the expected text.
         Right = "right",
-        /// The response is complete, and has another text.
+        /// The response is complete, but differs from the expected text.
         Wrong = "wrong",
         /// No complete response arrived in time.
         Timeout = "timeout",
@@ -47,7 +47,8 @@ pub struct CheckTarget<E = EndpointId> {
     pub target: E,
 }
 
-/// A [`CheckTarget`] as all gateways know it: each endpoint is its engine's name and its position there.
+/// A [`CheckTarget`] in a form that gateways can exchange. Each endpoint is given as its engine's name and the rank's
+/// position in that engine.
 pub type NamedCheckTarget = CheckTarget<(NodeName, u16)>;
 
 impl<E> CheckTarget<E> {
@@ -74,12 +75,12 @@ impl<E> CheckTarget<E> {
 }
 
 impl CheckTarget<Target> {
-    /// The endpoints as this gateway's router knows them.
+    /// The endpoints by id. The ids are valid only in this gateway's router.
     pub fn ids(&self) -> CheckTarget {
         CheckTarget { prefill: self.prefill.as_ref().map(|it| it.endpoint), target: self.target.endpoint }
     }
 
-    /// The endpoints as all gateways know them.
+    /// The endpoints by name. The names are valid in all gateways.
     pub fn names(&self) -> NamedCheckTarget {
         let name = |target: &Target| (target.engine.name.clone(), target.endpoint.rank);
         CheckTarget { prefill: self.prefill.as_ref().map(name), target: name(&self.target) }
@@ -101,12 +102,12 @@ pub struct Check {
     pub padding_tokens: u64,
     /// The prompt and its output have to fit into this many tokens.
     pub context_tokens: u64,
-    /// The control gets the prompt at the same time, and not only after a failure.
+    /// A failure is expected, so the control is sent the prompt at the same time instead of after the failure.
     pub is_failure_likely: bool,
 }
 
 impl Check {
-    /// The result of this check, which did not break.
+    /// Builds the result of this check, with `has_broken` and `is_overloaded` unset.
     #[must_use]
     pub fn result(&self, grade: Grade, control: Option<(&CheckTarget<Target>, Grade)>, took_ms: u64) -> CheckResult {
         let targets = self.legs.endpoints().chain(control.into_iter().flat_map(|(legs, _)| legs.endpoints()));
@@ -124,7 +125,7 @@ impl Check {
     }
 }
 
-/// The result of a check. It has no text, because an engine that mixes up KV caches may answer with a client's.
+/// The result of a check. It has no text, because an engine that mixes up KV caches may answer with a client's data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckResult {
     /// What was checked.
@@ -135,7 +136,7 @@ pub struct CheckResult {
     /// See [`Check::is_chat`].
     #[serde(default)]
     pub is_chat: bool,
-    /// The prompt failed after an engine had got it, so it may have crashed that engine.
+    /// The prompt failed after an engine had received it, so it may have crashed that engine.
     #[serde(default)]
     pub has_broken: bool,
     /// The engine refused the prompt with 429 or 503.

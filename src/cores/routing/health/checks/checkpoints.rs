@@ -1,7 +1,8 @@
 //! What the output check has learned about each checkpoint: the weights behind a model's name, which a rollout changes.
 //!
-//! A prompt can harm an engine, and can be beyond a healthy model. So each kind is tried on few engines first, pauses if
-//! it crashes them, and counts against an engine only after the same checkpoint has passed it.
+//! A check prompt can crash an engine, or be too hard for a healthy model. Each kind of prompt is therefore tried on a
+//! few engines first, and is paused if it crashes them. A failure counts against an engine only after the same
+//! checkpoint has passed that kind of prompt.
 
 use std::collections::BTreeSet;
 use std::ops::Deref;
@@ -17,21 +18,23 @@ use crate::cores::routing::request::hash_of;
 use crate::base::core::Mono;
 use crate::engines::copy_prompt::PromptKind;
 
-/// The first pause in milliseconds. Each further one is four times as long, up to about two days.
+/// How long a prompt is paused the first time that it crashes engines, in milliseconds. Each later pause is four times
+/// as long, up to about two days.
 const FIRST_PAUSE_MS: u64 = 600_000;
 const MAX_PAUSE_STEPS: u32 = 4;
-/// A checkpoint that has never passed gets the other form of the prompt after this many failures. A rejection counts twice.
+/// A checkpoint that has never passed switches between the completion and chat forms of the prompt after this many
+/// failures. A rejection counts twice.
 const FAILURES_TO_SWITCH: u32 = 4;
 
-/// One kind of prompt, in the checkpoint's current form.
+/// The track record of one kind of prompt, in the form (completion or chat) that the checkpoint currently uses.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Trial {
     pub(super) has_passed: bool,
-    /// An engine has survived it since the last pause.
+    /// An engine has survived the prompt since the last pause.
     pub(super) is_harmless: bool,
-    /// The crashes since an engine last survived it.
+    /// The number of crashes since an engine last survived the prompt.
     crashes: usize,
-    /// The engines that have crashed under it, and not survived it since.
+    /// The engines that crashed on the prompt, and have not survived it since.
     crashed: BTreeSet<EngineId>,
     pub(super) paused_until: Mono,
 }
@@ -40,26 +43,26 @@ pub(crate) struct Trial {
 pub(super) struct Checkpoint {
     pub(super) is_chat: bool,
     pub(super) trials: ByKind<Trial>,
-    /// The prompt of test transfers.
+    /// The track record of the prompt that test transfers use.
     tests: Trial,
-    /// The short prompts that have failed in this form, while none has passed.
+    /// The number of short prompts that have failed in the current form. Counted only until one passes.
     failures: u32,
     has_switched: bool,
     pauses: u32,
-    /// The other form has crashed engines, and pauses until this time.
+    /// The end of the pause for the prompt form that is not in use, if that form has crashed engines.
     other_paused_until: Mono,
-    /// The last time that an engine had it.
+    /// The last time that an engine served this checkpoint.
     pub(super) listed_at: Mono,
 }
 
-/// A prompt that the gateway makes up.
+/// A synthetic prompt that the gateway sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum OwnPrompt {
     Check { kind: PromptKind, is_chat: bool },
     TestTransfer,
 }
 
-/// An engine on which such a prompt has broken.
+/// An engine that may have been crashed by one of the gateway's synthetic prompts.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Suspect {
     engine: EngineId,
@@ -78,7 +81,7 @@ impl Trial {
 }
 
 impl Checkpoint {
-    /// `None` if its checks have the other form by now.
+    /// The track record of a prompt; `None` if the checkpoint has since switched to the other form.
     fn trial(&mut self, prompt: OwnPrompt) -> Option<&mut Trial> {
         match prompt {
             OwnPrompt::Check { kind, is_chat } if is_chat == self.is_chat => Some(&mut self.trials[kind]),
@@ -110,7 +113,7 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
         self.checks.checkpoints.get(&engine.checkpoint()).unwrap_or(&self.checks.untried)
     }
 
-    /// Whether the engine may get this kind of prompt now, beside the `running` checks.
+    /// Whether the engine may get this kind of prompt now, in addition to the `running` checks.
     pub(super) fn may_try(
         &self,
         engine: &Engine,
@@ -131,7 +134,8 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
         trial.paused_until <= self.now && (trial.is_harmless || has_room())
     }
 
-    /// Whether this prefill engine may get a test transfer now, beside so many others. A test is a completion.
+    /// Whether this prefill engine may get a test transfer now, while `running` others are in flight. Test transfers
+    /// are completion requests, so a pause of completions applies to them too.
     pub(crate) fn may_test(&self, engine: &Engine, running: usize) -> bool {
         let Checkpoint { tests, trials, is_chat, other_paused_until, .. } = self.checkpoint(engine);
         let completions_paused_until =
@@ -184,7 +188,7 @@ impl Checks {
 }
 
 impl Checker<'_, &mut Checks> {
-    /// Notes the engines of a check that has broken, so that their next polls can show a crash.
+    /// Remembers the engines on which a check failed midway, so that their next polls can show whether they crashed.
     pub(super) fn suspect_crash(&mut self, result: &CheckResult) {
         let engines = || result.subject.endpoints().filter_map(|(name, _)| self.engines.named(name));
         let Some(checkpoint) = engines().next().map(Engine::checkpoint) else { return };
@@ -196,7 +200,7 @@ impl Checker<'_, &mut Checks> {
         self.settle_suspects();
     }
 
-    /// The same for a test transfer. Each leg has its engine's process.
+    /// Like `suspect_crash`, for a test transfer. Each leg is given as an engine and the identity of its process.
     pub(crate) fn suspect_test(&mut self, legs: &CheckTarget<(EngineId, u64)>) {
         let Some(source) = legs.prefill.and_then(|(engine, _)| self.engines.by_id(engine)) else { return };
         let checkpoint = source.checkpoint();
@@ -261,8 +265,8 @@ impl Checker<'_, &mut Checks> {
         }
     }
 
-    /// Learns from a prompt that the engine has survived. Returns whether the result still counts, which it does not
-    /// after a change of form.
+    /// Records the result of a prompt that the engine has survived. Returns false if the result is stale, as it is once
+    /// the checkpoint has switched to the other prompt form.
     pub(super) fn learn(&mut self, id: EngineId, (kind, is_chat): (PromptKind, bool), grade: Grade) -> bool {
         let Some(engine) = self.engines.by_id(id) else { return false };
         let Some(trial) = self.trial(engine.checkpoint(), OwnPrompt::Check { kind, is_chat }) else { return false };
@@ -273,7 +277,8 @@ impl Checker<'_, &mut Checks> {
         true
     }
 
-    /// Counts a failure of a checkpoint that has never passed, and changes its form after several.
+    /// Counts a failure of a checkpoint that has never passed, and switches to the other prompt form after several
+    /// failures.
     pub(super) fn count_towards_switch(&mut self, id: EngineId, is_chat: bool, grade: Grade) {
         let Some(key) = self.engines.by_id(id).filter(|it| it.continues_chats()).map(Engine::checkpoint) else {
             return;
@@ -287,7 +292,8 @@ impl Checker<'_, &mut Checks> {
         }
     }
 
-    /// Only the first change has the engines checked at once, so that a model that passes neither form is left alone.
+    /// Switches a checkpoint between completion and chat prompts. Only the first switch triggers immediate checks, so
+    /// that a model that passes neither form is not checked in a loop.
     fn switch_form(&mut self, key: u64) {
         let Some(checkpoint) = self.checks.checkpoints.get_mut(&key) else { return };
         checkpoint.is_chat = !checkpoint.is_chat;

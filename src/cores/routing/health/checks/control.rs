@@ -11,8 +11,8 @@ use crate::cores::routing::engines::{EndpointId, Engine, Target};
 use crate::engines::copy_prompt::PromptKind;
 
 impl Checker<'_, &Checks> {
-    /// The peer that is likeliest to be healthy. `seed` spreads the controls over those that are equally likely.
-    /// What is excluded already needs none.
+    /// Chooses the peer that is most likely to be healthy as the control. `seed` breaks ties. Returns `None` for a
+    /// subject that is already excluded, because it needs no control.
     pub fn control_for(&self, (failed, kind): (CheckTarget, PromptKind), seed: u64) -> Option<CheckTarget<Target>> {
         if Culprit::all_of(failed).any(|culprit| self.checks.verdicts.excludes(culprit))
             && self.checks.is_convicted(failed, kind)
@@ -26,7 +26,7 @@ impl Checker<'_, &Checks> {
         let model = own.base_model();
         let key = own.checkpoint();
         let is_chat = self.checkpoint(own).is_chat;
-        // Another checkpoint has to have survived the prompt in this form.
+        // An engine with a different checkpoint qualifies only if that checkpoint has survived the prompt in this form.
         let takes_prompt = |engine: &&Engine| {
             let checkpoint = self.checkpoint(engine);
             engine.checkpoint() == key || checkpoint.is_chat == is_chat && checkpoint.trials[kind].is_harmless
@@ -48,7 +48,7 @@ impl Checker<'_, &Checks> {
             });
             ranked.min().map(|((is_avoided, has_failed, ..), _, id)| (id, is_avoided, has_failed))
         };
-        // The endpoint that has just failed may have the prompt cached, with the same fault.
+        // Avoid the endpoint that has just failed, because it may have a corrupt copy of the prompt cached.
         let alone = best(&mut peers().filter(|it| it.status.serves_aggregated()), Some(failed.target));
         let alone = alone.filter(|(_, is_avoided, _)| !is_avoided);
         let split = || {

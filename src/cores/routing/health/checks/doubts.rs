@@ -12,8 +12,8 @@ use crate::engines::copy_prompt::PromptKind;
 
 /// This many checks in a row without output are reported.
 pub(super) const UNANSWERED_TO_REPORT: u32 = 2;
-/// An endpoint stands out with this many recent wrong answers, if a G-test against its peers reaches that value. Equal
-/// endpoints reach it in about one comparison of 4,000.
+/// An endpoint is an outlier if it has at least this many recent wrong answers, and a G-test against its peers reaches
+/// `SIGNIFICANCE`. The false positive rate is about one comparison in 4,000.
 const MIN_WRONG: u32 = 5;
 const SIGNIFICANCE: f64 = 12.0;
 
@@ -78,8 +78,8 @@ impl Checker<'_, &mut Checks> {
         }
     }
 
-    /// An endpoint that stands out is left out of its model's pass rate. Otherwise its own failures would make the model
-    /// look too weak to be judged.
+    /// Tests whether an endpoint fails more checks than its peers. Such an outlier is left out of its model's pass
+    /// rate. Otherwise its own failures would make the model look too weak to be judged.
     fn compare_with_peers(&mut self, model: &str, id: EndpointId, kind: PromptKind) {
         let state = self.checks.of_mut(id);
         let own = state.recent[kind];
@@ -111,7 +111,7 @@ impl Checker<'_, &mut Checks> {
 }
 
 impl Checker<'_, &Checks> {
-    /// The number of an endpoint's checks in a row that have got no output, and the last one's grade.
+    /// The number of consecutive checks for which an endpoint returned no output, and the grade of the last check.
     pub(crate) fn unanswered(&self, id: EndpointId) -> Option<(u32, Grade)> {
         let state = self.checks.of(id);
         if state.unanswered < UNANSWERED_TO_REPORT || self.checks.mode == CheckMode::Off {
@@ -120,7 +120,7 @@ impl Checker<'_, &Checks> {
         Some((state.unanswered, state.grade()?))
     }
 
-    /// The pairs whose checks get no output, although their engines' own checks do.
+    /// The pairs whose checks return no output, although each engine responds when it is checked alone.
     pub(crate) fn unanswered_pairs(&self) -> impl Iterator<Item = (&Engine, &Engine)> {
         let failing = self.checks.pairs.iter().filter(|(_, pair)| pair.unanswered >= UNANSWERED_TO_REPORT);
         failing.filter_map(|((prefill, decode), pair)| {
@@ -131,7 +131,7 @@ impl Checker<'_, &Checks> {
         })
     }
 
-    /// The figures of an endpoint that fails far more checks than its peers.
+    /// Describes the failure counts of an endpoint, if it fails far more checks than its peers.
     pub(crate) fn frequent_failures(&self, id: EndpointId) -> Option<String> {
         if self.checks.mode == CheckMode::Off {
             return None;
@@ -148,7 +148,8 @@ impl Checker<'_, &Checks> {
         ))
     }
 
-    /// For each model that passes short prompts: the other kinds that fail with no control passing, and their failures.
+    /// The failure count for each kind of prompt that keeps failing and that no control passes. Covers only models that
+    /// pass short prompts.
     pub(crate) fn failing_kinds(&self) -> BTreeMap<(&str, PromptKind), u32> {
         let mut failures = BTreeMap::new();
         for (&(_, kind), case) in &self.checks.cases {

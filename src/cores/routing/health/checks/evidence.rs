@@ -9,13 +9,14 @@ use crate::engines::copy_prompt::PromptKind;
 use crate::base::core::Mono;
 use crate::engines::State;
 
-/// The passes in a row that end a conviction.
+/// The number of consecutive passes that clears a conviction.
 const PASSES_TO_ACQUIT: u32 = 5;
 /// The longest time that a new endpoint waits for its first check, in milliseconds.
 const HOLD_MS: u64 = 2_000;
-/// Clients can cause the signs of wrong output, so an endpoint is checked for one at most this often.
+/// The minimum interval between checks that are triggered by suspicious responses. It is needed because clients can
+/// provoke such responses.
 const SIGN_INTERVAL_MS: u64 = 10_000;
-/// The least time between two rounds of a cached and a long prompt.
+/// The minimum interval between rounds of extra checks. A round consists of one cached prompt and one long prompt.
 const EXTRA_INTERVAL_MS: u64 = 120_000;
 /// A case that is not followed up, and a model without engines, are forgotten after this many milliseconds.
 const EXPIRY_MS: u64 = 3_600_000;
@@ -35,7 +36,7 @@ struct Outcome {
 }
 
 impl Checker<'_, &mut Checks> {
-    /// Records a check that this gateway has made, if `is_own`, or another.
+    /// Records the result of a check. `is_own` is set if this gateway ran it, rather than a peer.
     pub(crate) fn record_check(&mut self, result: &CheckResult, is_own: bool) {
         let kind = result.kind;
         let began = Mono(self.now.0.saturating_sub(result.took_ms.saturating_mul(1_000_000)));
@@ -50,7 +51,8 @@ impl Checker<'_, &mut Checks> {
         };
         let control = result.control.as_ref().and_then(|(name, grade)| outcome((name, *grade)));
         let own = outcome((&result.subject, result.grade)).map(|own| {
-            // That other weights pass does not show that these could.
+            // The subject's own checkpoint must have passed before. A control with different weights does not show that
+            // these weights can pass.
             let engine = self.engines.by_id(own.subject.target.engine);
             let is_confirmed = control.is_some_and(|control| control.grade == Grade::Right)
                 && engine.is_some_and(|engine| self.checkpoint(engine).trials[kind].has_passed);
@@ -79,7 +81,8 @@ impl Checker<'_, &mut Checks> {
                 self.count_towards_switch(subject.target.engine, result.is_chat, grade);
             }
         }
-        // With many convictions that takes long, and other changes can wait for the next upkeep.
+        // Assigning blame is slow when there are many convictions, so it runs only if the counts have changed. Other
+        // changes wait for the periodic upkeep.
         if before.1 == 0 || tally(self) != before {
             self.assign_blame();
         }
@@ -137,7 +140,8 @@ impl Checker<'_, &mut Checks> {
     }
 
     fn judge(&mut self, model: &str, outcome @ Outcome { subject, kind, grade, began, is_own, .. }: Outcome) {
-        // The checks of a case overlap, and a pass among them outweighs the others.
+        // A case's checks run concurrently. A failed check does not count against the subject if another has passed
+        // since it began.
         if grade == Grade::Wrong && began < self.last_pass(subject, kind) && !self.checks.is_convicted(subject, kind) {
             self.checks.models.entry(model.to_owned()).or_default().rates[kind].prompts += 1;
             return;
@@ -163,7 +167,8 @@ impl Checker<'_, &mut Checks> {
             (Grade::Wrong, Some(case)) => Some(self.count_failure(outcome, case)),
             (_, case) => {
                 self.checks.models.entry(model.to_owned()).or_default().is_rejected |= grade == Grade::Rejected;
-                // Nothing could ever acquit a new process that rejects the prompt.
+                // Drop the conviction of an earlier process if the new process rejects the prompt, because no check
+                // could ever clear it.
                 let is_void = |case: &Case| match case.conviction {
                     Some((at, _)) => grade == Grade::Rejected && at < renewed_at,
                     None => case.failures == 0,
@@ -187,7 +192,7 @@ impl Checker<'_, &mut Checks> {
         }
     }
 
-    /// Returns the case if it stays open.
+    /// Records a passed check. Returns the case if it stays open.
     fn count_pass(&mut self, model: &str, kind: PromptKind, case: Option<Case>) -> Option<Case> {
         let record = self.checks.models.entry(model.to_owned()).or_default();
         let had_no_control = record.rates[kind].passed == 0 || record.failures >= FAILURES_TO_CONVICT;
@@ -229,7 +234,8 @@ impl Checker<'_, &mut Checks> {
         }
     }
 
-    /// Has a subject checked at once, unless it has a case already. If not `is_own`, another gateway goes first.
+    /// Opens a case for a subject that has none, which triggers an immediate check. Unless `is_own` is set, another
+    /// gateway has the first chance to run that check.
     pub(super) fn open_case(&mut self, subject: CheckTarget, kind: PromptKind, is_own: bool) {
         let engine = self.engines.by_id(subject.target.engine).filter(|engine| engine.has_one_model());
         let Some(model) = engine.and_then(Engine::base_model) else { return };
@@ -314,8 +320,9 @@ impl Checker<'_, &mut Checks> {
         }
     }
 
-    /// Records that an engine has joined, restarted or woken up. Requests prefer others until its first check, except
-    /// while the gateway starts: all of them would then go to the engine that passes first.
+    /// Records that an engine has joined, restarted or woken up. Requests prefer other engines until its first check.
+    /// This does not apply while the gateway starts, because all requests would then go to the engine that passes
+    /// first.
     pub(crate) fn renew(&mut self, id: EngineId, started_at: Mono) {
         self.settle_suspects();
         let is_settled = self.now.ms_since(started_at) >= HOLD_MS;
@@ -357,7 +364,7 @@ impl Checker<'_, &mut Checks> {
             let is_recent = case.conviction.is_some() || now.ms_since(case.checked_at) < EXPIRY_MS;
             is_on && is_recent && subject.endpoints().all(is_there)
         });
-        // A model is remembered through a rollout, so that its new engines are held to what the old ones could do.
+        // A model is remembered through a rollout, so that its new engines are judged by the pass rate of the old ones.
         for model in engines.iter().filter_map(Engine::base_model) {
             checks.models.get_mut(model).into_iter().for_each(|record| record.listed_at = *now);
         }

@@ -10,7 +10,7 @@ impl Checker<'_, &Checks> {
     pub(crate) fn shared_verdicts(&self) -> Vec<SharedVerdict> {
         let failed = self.checks.cases.iter().filter(|(_, case)| case.passes == 0);
         let verdicts = failed.filter_map(|(&(subject, kind), case)| {
-            // A conviction of an earlier process says nothing about this one until it has been checked.
+            // Do not share the conviction of an earlier process until the current process has been checked.
             case.conviction.filter(|(at, _)| case.checked_at.max(*at) >= self.latest(subject, |it| it.renewed_at))?;
             let process = self.processes(subject)?;
             Some(SharedVerdict {
@@ -25,7 +25,7 @@ impl Checker<'_, &Checks> {
 }
 
 impl Checker<'_, &mut Checks> {
-    /// Takes another gateway's ticket and verdicts. Without a ticket, it is gone or checks nothing.
+    /// Records another gateway's ticket and verdicts. No ticket means that the gateway is gone or runs no checks.
     pub(crate) fn set_peer(&mut self, gateway: &NodeName, ticket: Option<u64>, verdicts: &[SharedVerdict]) {
         match ticket {
             Some(ticket) => self.checks.peers.insert(gateway.clone(), (ticket, verdicts.to_vec())),
@@ -34,7 +34,8 @@ impl Checker<'_, &mut Checks> {
         self.inherit_verdicts();
     }
 
-    /// A verdict may arrive before its engine's first status, so this runs after either.
+    /// Adopts the peers' verdicts. A verdict may arrive before its engine's first status, so this runs after both
+    /// events.
     pub(super) fn inherit_verdicts(&mut self) {
         let verdicts = Vec::from_iter(self.checks.peers.values().flat_map(|(_, verdicts)| verdicts).cloned());
         if self.checks.mode != CheckMode::Off && verdicts.iter().filter_map(|it| self.inherit(it)).count() > 0 {

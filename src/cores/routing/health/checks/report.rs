@@ -58,7 +58,8 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
         let not_excluded = not_excluded.map(|why| if is_drained { NotExcluded::Drained } else { why });
         let wall_ms = |time: Mono| self.checks.wall_ms.saturating_sub(self.now.ms_since(time));
         Some(Finding {
-            // The weights of an engine that serves only in pairs cannot be told from its side of the transfer.
+            // If an engine serves only in pairs, bad weights cannot be distinguished from a fault in its side of the KV
+            // transfer, so the whole engine is reported.
             part: if decode.is_none() && !engine.status.serves_aggregated() { Part::Engine } else { part },
             engine: engine.contact.name.clone(),
             ranks: Vec::from_iter(decode.is_none().then(|| self.global_rank(id))),
@@ -100,7 +101,7 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
         })
     }
 
-    /// The wrong output that still holds, without its texts.
+    /// The current findings of wrong output, without their sample texts.
     pub(crate) fn findings(&self) -> &[Finding] {
         &self.checks.findings
     }
@@ -155,7 +156,7 @@ impl Checker<'_, &Checks> {
                 rank: None,
                 decode: Some(decode.contact.name.clone()),
                 grade: self.checks.pairs.get(&(engine.id, decode.id)).and_then(|pair| {
-                    // A pair is not checked while one of its engines is wrong.
+                    // Hide a stale grade. A pair is not checked while one of its engines gives wrong output.
                     let asked_at =
                         self.checks.latest(engine, |it| it.asked_at).max(self.checks.latest(decode, |it| it.asked_at));
                     if pair.began_at[PromptKind::Short] >= asked_at { pair.grade } else { None }

@@ -9,29 +9,29 @@ use crate::engines::copy_prompt::PromptKind;
 
 use crate::base::model::{NodeName, coded};
 
-/// `GET /v1/checks`.
+/// The response to `GET /v1/checks`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct CheckReport {
     /// The gateway's `gateway.output_check`.
     pub mode: CheckMode,
     /// Whether checks that were asked for, or that follow up a failure, are still to be made.
     pub is_pending: bool,
-    /// The wrong output that was found: first what still holds, then the newest that has ended.
+    /// The findings of wrong output: first the current ones, then those that have ended, newest first.
     pub findings: Vec<Finding>,
     /// The last result of each endpoint and pair.
     pub results: Vec<LastResult>,
-    /// How well each model passes.
+    /// The pass rate of each model.
     pub models: Vec<ModelResults>,
 }
 
 coded!(
-    /// The smallest thing that explains wrong output.
+    /// The narrowest part of the fleet that explains wrong output.
     Part {
         /// An engine, or some of its ranks.
         Engine = "engine",
-        /// The KV caches that an engine or rank sends, to whichever decode engine.
+        /// The KV caches that an engine or rank sends, to any decode engine.
         Sending = "sending",
-        /// The KV caches that an engine or rank receives, from whichever prefill engine.
+        /// The KV caches that an engine or rank receives, from any prefill engine.
         Receiving = "receiving",
         /// The KV transfer between two engines.
         Pair = "pair",
@@ -51,7 +51,7 @@ coded!(
         WeakModel = "weak_model",
         /// Fewer than half of the model's endpoints would be left.
         TooMany = "too_many",
-        /// One of these applies, but the engine is drained.
+        /// One of the other reasons applies, but the engine is drained and so gets no requests anyway.
         Drained = "drained",
     }
 );
@@ -71,19 +71,21 @@ pub struct Finding {
     pub model: String,
     /// The kind of prompt that failed.
     pub prompt: PromptKind,
-    /// `None` if it gets no requests.
+    /// Why the faulty part is not excluded from routing; `None` if it is excluded.
     pub not_excluded: Option<NotExcluded>,
-    /// The time of its last pass, in milliseconds since the Unix epoch; `None` if it never passed.
+    /// The time at which the faulty part last passed a check, in milliseconds since the Unix epoch; `None` if it never
+    /// passed.
     pub last_pass_ms: Option<u64>,
     /// The time of the verdict.
     pub since_ms: u64,
-    /// The time at which it passed again, was removed, or was explained by another finding.
+    /// The time at which the faulty part passed again, was removed, or was explained by another finding.
     pub ended_ms: Option<u64>,
     /// The endpoints of the failed checks.
     pub subject: NamedCheckTarget,
     /// The texts of the last failed check.
     pub sample: Option<Sample>,
-    /// The ids of the requests that it served since its last pass, newest first. Only with `?requests=true`.
+    /// The ids of the requests that the faulty part has served since its last pass, newest first. Set only with
+    /// `?requests=true`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requests: Option<Vec<String>>,
 }
@@ -97,7 +99,7 @@ pub struct LastResult {
     pub rank: Option<u32>,
     /// The decode engine of a pair.
     pub decode: Option<NodeName>,
-    /// `None` if it is down or drained, or has not been checked.
+    /// The outcome of the check; `None` if the endpoint or pair is down or drained, or has not been checked.
     pub grade: Option<Grade>,
 }
 
@@ -106,11 +108,11 @@ pub struct LastResult {
 pub struct ModelResults {
     /// The model's name.
     pub model: String,
-    /// The recent prompts of its healthy endpoints.
+    /// The number of prompts recently sent to the model's healthy endpoints.
     pub prompts: u32,
     /// The part of `prompts` that passed.
     pub passed: u32,
-    /// The reason why its output cannot be checked, if that is so.
+    /// The reason why the model's output cannot be checked; `None` if it can be.
     pub cannot_be_checked: Option<String>,
     /// Set if checks have crashed its engines, or if some of its engines have other weights that have never passed.
     #[serde(default)]
@@ -124,13 +126,13 @@ impl Finding {
         self.engine == *engine || self.decode.as_ref() == Some(engine)
     }
 
-    /// Whether both are about the same thing, perhaps at different times.
+    /// Whether both findings are about the same part, perhaps at different times.
     pub(crate) fn is_like(&self, other: &Self) -> bool {
         let is_same_engine = (&self.engine, &self.decode) == (&other.engine, &other.decode);
         (self.part, &self.model) == (other.part, &other.model) && (is_same_engine || self.part == Part::Model)
     }
 
-    /// Whether it touches an attempt on these engines.
+    /// Whether the finding affects an attempt on these engines.
     pub(crate) fn covers(&self, prefill: Option<&NodeName>, decode: Option<&NodeName>) -> bool {
         let is_prefill = prefill == Some(&self.engine);
         let is_decode = decode == Some(&self.engine);
@@ -167,7 +169,7 @@ impl Finding {
         }
     }
 
-    /// What the gateway does about it.
+    /// Describes what the gateway does about the finding.
     #[must_use]
     pub fn action(&self) -> &'static str {
         match self.not_excluded {

@@ -1,4 +1,5 @@
-//! Decides which checks are due. The times are those of all gateways' checks, so one gateway's check spares the others.
+//! Decides which checks are due. The schedule counts the checks of all gateways, so a check by one gateway is not
+//! repeated by the others.
 
 use std::collections::BTreeMap;
 
@@ -14,36 +15,42 @@ use crate::engines::State;
 
 /// The interval between the short checks of an endpoint or pair that serves traffic, in milliseconds.
 const INTERVAL_MS: u64 = 30_000;
-/// The same for an endpoint that is avoided as slow or silent, well below the time for which a token time is valid.
+/// The check interval for an endpoint that requests avoid because it is slow or silent. It is well below the time after
+/// which a measured time per token expires.
 const AVOIDED_INTERVAL_MS: u64 = 5_000;
-/// A prefill engine checks all its pairs in this time, if that fits its budget, and one at least that often.
+/// All pairs of a prefill engine are checked within this time, if the engine's budget allows. At least one pair is
+/// checked every `MAX_PAIR_INTERVAL_MS`.
 const PAIR_ROUND_MS: u64 = 40_000;
 const MAX_PAIR_INTERVAL_MS: u64 = 15_000;
 /// The backoff of a convicted case starts at `AVOIDED_INTERVAL_MS`, and doubles up to this.
 const MAX_RECHECK_MS: u64 = 60_000;
 /// The longest interval for an endpoint that cannot be checked.
 const MAX_BACKOFF_MS: u64 = 1_800_000;
-/// The share of an endpoint's time for each of three things: its long prompts, its pairs' long ones, and their short ones.
+/// The share of an endpoint's time that checks may use. It applies separately to the endpoint's long prompts, its
+/// pairs' long prompts, and its pairs' short prompts.
 const BUDGET_SHARE: f64 = 0.001_5;
-/// Each gateway but the first waits this much longer, and a second more for each further one before it.
+/// How long the gateway with the second-lowest ticket waits before it runs a due check. Each later gateway waits one
+/// second more.
 const FOLLOWER_DELAY_MS: u64 = 3_000;
-/// A routine check waits this much more, so that it outlasts the timeout of the first gateway's.
+/// The additional wait before a routine check, so that the first gateway's check has finished or timed out by then.
 const FOLLOWER_ROUTINE_DELAY_MS: u64 = 13_000;
-/// The cached and the long prompt are awaited by `seamctl check` for this long after an order or a start.
+/// `seamctl check` waits for the cached and long prompts for this long after an operator's request or an engine's
+/// start.
 const AWAITED_MS: u64 = 120_000;
-/// From this many confirmed failures on, which healthy endpoints rarely reach, a case makes its other checks at once.
+/// After this many confirmed failures, a case runs its remaining checks in parallel. Healthy endpoints rarely reach
+/// this number.
 const FAILURES_TO_HURRY: u32 = 2;
-/// More long prompts at once would stall the engine's streams.
+/// The limit on a case's parallel long prompts. More would stall the engine's streams.
 const MAX_PARALLEL_LONG: u32 = 4;
 /// The timeout of one prompt, which is shorter than the time after which a silent endpoint gets requests again.
 const TIMEOUT_MS: u64 = 15_000;
-/// A prompt that waits behind other requests gets up to this much longer.
+/// The maximum extension of the timeout for a prompt that is queued behind other requests.
 const MAX_EXTENSION_MS: u64 = 300_000;
 /// The limit on a gateway's checks in flight.
 const MAX_CHECKS: usize = 256;
 
 impl Engine {
-    /// The milliseconds in which one of its ranks earns the time to compute a prompt of this kind.
+    /// The interval at which one rank can compute prompts of this kind and stay within `BUDGET_SHARE`, in milliseconds.
     pub(super) fn earning_ms(&self, rank: &Endpoint, kind: PromptKind) -> u64 {
         let stalled_ranks = if self.status.steps_together { self.endpoints.len() as u64 } else { 1 };
         let tokens = (kind.max_tokens() + self.padding_tokens(kind)) * stalled_ranks;
@@ -51,7 +58,7 @@ impl Engine {
     }
 }
 
-/// The time from the start of a check that got no output to the next, if this many in a row have got none.
+/// The interval until the next check, after `unanswered` consecutive checks have returned no output.
 fn repeat_ms(unanswered: u32) -> u64 {
     if unanswered < UNANSWERED_TO_REPORT { AVOIDED_INTERVAL_MS } else { INTERVAL_MS }
 }
@@ -63,24 +70,24 @@ enum Reason {
     Rotation,
 }
 
-/// The checks that a pass looks for.
+/// The checks that the planner looks for.
 #[derive(Clone, Copy)]
 enum Wanted {
     All,
-    /// Those that are not routine: of this engine, or of all.
+    /// Only the checks that are not routine, for the given engine or for all engines.
     Pending(Option<EngineId>),
 }
 
-/// One pass over the fleet.
+/// The state of one scheduling pass over the fleet.
 struct Planner<'a> {
     checker: &'a Checker<'a, &'a Checks>,
     now: Mono,
-    /// The time by which this gateway lets the others go first.
+    /// How long this gateway delays its checks, so that gateways with lower tickets go first.
     delay_ms: u64,
     wanted: Wanted,
     /// The number of checks in flight or planned.
     running: BTreeMap<CheckTarget, u32>,
-    /// Their endpoints, and whether one of an endpoint's checks is split.
+    /// The endpoints of the checks in `running`. The value says whether the endpoint takes part in a split check.
     busy: BTreeMap<EndpointId, bool>,
     free: usize,
     due: Vec<Check>,
@@ -158,7 +165,7 @@ impl Checker<'_, &Checks> {
         for (engine, model) in engines().filter(|(engine, _)| is_on && engine.has_role(Role::Prefill)) {
             planner.plan_pairs(engine, model);
         }
-        // These take longest, and find least.
+        // Plan cached and long prompts last, because they take longest and find the fewest faults.
         for (engine, _) in engines().filter(|(engine, _)| is_on && engine.has_one_model()) {
             engine.ranks_up().for_each(|(id, _)| planner.plan_extra(engine, id));
         }
@@ -193,7 +200,7 @@ impl Planner<'_> {
         let peers = engines.iter().filter(|engine| kind != PromptKind::Short && engine.base_model() == Some(model));
         let context_tokens = peers.map(|it| it.max_model_len.min(it.max_prompt_tokens())).fold(u64::MAX, u64::min);
         let case = self.checker.checks.cases.get(&(subject, kind));
-        // In a full engine each prompt waits its turn, so the control does not wait for the result.
+        // On a full engine every prompt has to queue, so send the control at once instead of waiting for the result.
         let is_failure_likely = case.map_or(kind == PromptKind::Short && self.checker.is_full(subject), |case| {
             case.conviction.is_none() && (case.confirmed > 0 || self.checker.is_full(subject))
         });
@@ -218,8 +225,8 @@ impl Planner<'_> {
         self.has_come(time.plus_ms(if self.delay_ms > 0 { FOLLOWER_ROUTINE_DELAY_MS } else { 0 }))
     }
 
-    /// Whether a check that began at this time is older than a request for one. An operator's request does not wait for
-    /// the other gateways, which do not know of it.
+    /// Whether a new check has been requested since the one that began at `checked_at`. An operator's request applies
+    /// without the follower delay, because the other gateways do not know of it.
     fn is_asked(&self, checked_at: Mono, (asked_at, ordered_at): (Mono, Mono)) -> bool {
         checked_at < ordered_at || checked_at < asked_at && self.has_come(asked_at)
     }
@@ -227,7 +234,7 @@ impl Planner<'_> {
     fn plan_case(&mut self, subject: CheckTarget, kind: PromptKind, case: &Case) {
         let checker = self.checker;
         let checks = self.checker.checks;
-        // A fault of one endpoint explains its split checks too, so that question comes first.
+        // Resolve the cases of single endpoints first, because a faulty endpoint also explains its failed split checks.
         let is_in_doubt = |id: &EndpointId| checks.has_active_case(CheckTarget::aggregated(*id));
         let must_wait = subject.prefill.is_some() && subject.endpoints().any(is_in_doubt);
         if must_wait || !case.is_active(checks.rate(&case.model, kind)) {
@@ -243,7 +250,8 @@ impl Planner<'_> {
         if !(has_come || is_ordered || case.is_own && due_at <= self.now) {
             return;
         }
-        // No more checks run than a conviction needs, so that none which would have passed is left out.
+        // Run only as many checks as a conviction needs. With more, the case could be convicted while a check that
+        // would pass is still in flight.
         let needed = FAILURES_TO_CONVICT.saturating_sub(case.confirmed);
         let most = if kind == PromptKind::Long { MAX_PARALLEL_LONG } else { FAILURES_TO_CONVICT };
         let is_hurried =
@@ -254,7 +262,7 @@ impl Planner<'_> {
         }
     }
 
-    /// `model` is `None` if the engine's output is not graded.
+    /// Plans a short check of the endpoint, if one is due. `model` is `None` if the engine's output is not graded.
     fn plan_endpoint(&mut self, engine: &Engine, model: Option<&str>, (id, rank): (EndpointId, &Endpoint)) {
         let state = self.checker.checks.of(id);
         if self.free == 0 || self.busy.contains_key(&id) {
@@ -282,13 +290,15 @@ impl Planner<'_> {
         }
     }
 
-    /// An engine that hangs or fails counts no tokens, so it looks idle while another router keeps sending to it. Hence
-    /// its peers' traffic counts too, and one more check follows the end of all traffic.
+    /// Whether another router may have sent requests for this model since `checked_at`. An engine that hangs or fails
+    /// generates no tokens, so it looks idle even while that router keeps sending to it. Traffic on its peers therefore
+    /// counts too, and one more check runs after all traffic has ended.
     fn may_have_outside_traffic(&self, model: &str, checked_at: Mono) -> bool {
         self.outside_traffic_at.get(model).is_some_and(|at| at.plus_ms(INTERVAL_MS) > checked_at)
     }
 
-    /// Whether more prompts are needed to tell a fault that comes and goes from chance, or to see its end.
+    /// Whether the endpoint needs extra checks, either to tell an intermittent fault from chance or to notice that the
+    /// fault has ended.
     fn is_often_wrong(&self, model: &str, id: EndpointId) -> bool {
         let checks = self.checker.checks;
         let kind = PromptKind::Short;
@@ -330,19 +340,20 @@ impl Planner<'_> {
         let rate = self.checker.checks.rate(model, PromptKind::Short);
         let Some((checked_at, grade)) = state.last else { return 0 };
         let since_asked_ms = checked_at.ms_since(state.asked_at);
-        // Waiting as long again as the endpoint has not passed is an exponential backoff.
+        // Back off exponentially, by waiting for as long as the endpoint has already gone without a pass.
         let backoff_ms = since_asked_ms.min(checked_at.ms_since(state.passed_at[PromptKind::Short]));
         match grade {
             Grade::Wrong if rate.passed > 0 => INTERVAL_MS,
             Grade::Wrong | Grade::Rejected => backoff_ms.clamp(INTERVAL_MS, MAX_BACKOFF_MS),
-            // An operator's abort also ends checks, and would leave a new endpoint unchecked for a whole interval.
+            // Retry soon. An operator's abort also ends checks, and would otherwise leave a new endpoint unchecked for
+            // a whole interval.
             Grade::Timeout | Grade::Failed if since_asked_ms < INTERVAL_MS => AVOIDED_INTERVAL_MS,
             Grade::Right | Grade::Timeout | Grade::Failed => INTERVAL_MS,
         }
     }
 
-    /// A split check for an endpoint that serves only in pairs, with the healthy partner that has waited longest.
-    /// An idle partner is left alone if there is another.
+    /// A split check for an endpoint that serves only in pairs, with the healthy partner that has waited longest. An
+    /// idle partner is used only if no other is available.
     fn with_partner(&self, engine: &Engine, id: EndpointId) -> Option<CheckTarget> {
         let checks = self.checker.checks;
         let is_prefill = engine.has_role(Role::Prefill);
@@ -384,7 +395,7 @@ impl Planner<'_> {
             let long_at = began_at[PromptKind::Long];
             let (asked_at, ordered_at) = asked(decode);
             let asked = (asked_at.max(own_asked_at), ordered_at.max(own_ordered_at));
-            // An idle engine is left alone, unless it is idle because requests avoid it.
+            // Do not check an idle engine, unless it is idle because requests avoid it.
             let is_in_use = |since: Mono| {
                 let serves = |it: &Engine| it.endpoints.iter().any(|rank| rank.has_served_since(since));
                 let is_avoided = |it: &Engine| it.ranks().any(|(id, _)| checks.is_wrong(id));

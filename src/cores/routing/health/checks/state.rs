@@ -13,14 +13,17 @@ use crate::cores::routing::engines::{EndpointId, Engine, EngineId, Engines};
 use crate::base::core::Mono;
 use crate::engines::copy_prompt::PromptKind;
 
-/// The confirmed failures in a row that convict. If healthy endpoints fail one prompt in five, a check leads there with
-/// a probability of 6^-13, which is once in 12 years for 1,000 ranks that are checked every 30 s.
+/// The number of consecutive confirmed failures that convicts a case. If healthy endpoints fail one prompt in five, a
+/// check leads to a false conviction with a probability of 6^-13. That is once in 12 years for 1,000 ranks that are
+/// checked every 30 s.
 pub(super) const FAILURES_TO_CONVICT: u32 = 13;
 /// A kind of prompt that no endpoint has ever passed is given up after this many failures.
 pub(super) const FAILURES_TO_GIVE_UP: u32 = 2;
-/// A pass counts at most this many failures before it, so that a passing fault does not spoil the model's record.
+/// At most this many failures before each pass count toward the model's pass rate, so that a transient fault does not
+/// distort the rate.
 const MAX_COUNTED_FAILURES: u32 = 3;
-/// The pass rate says little below this many prompts, and older prompts lose half their weight at the larger number.
+/// The number of prompts that a meaningful pass rate needs. At `MAX_PROMPTS` the counts are halved, so that older
+/// prompts lose weight.
 const MIN_PROMPTS: u32 = 16;
 pub(super) const MAX_PROMPTS: u32 = 256;
 
@@ -55,7 +58,7 @@ impl<T> std::ops::IndexMut<PromptKind> for ByKind<T> {
 /// The last 16 graded prompts of an endpoint.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct RecentGrades {
-    /// A set bit for each wrong answer, with the newest lowest.
+    /// One bit for each prompt, set if the answer was wrong. The lowest bit is the newest.
     wrong: u16,
     prompts: u32,
 }
@@ -81,30 +84,34 @@ impl RecentGrades {
 pub(crate) struct CheckState {
     /// The weights may have changed at this time, so failures before it do not count.
     pub(crate) renewed_at: Mono,
-    /// The endpoint and its pairs need a check that begins after this time: that of its renewal, or of an order.
+    /// The time of the last renewal or operator's request. The endpoint and its pairs need a check that begins after
+    /// this time.
     pub(super) asked_at: Mono,
     /// The time of an operator's last order, and of the last one that included long prompts.
     pub(super) ordered_at: Mono,
     pub(super) long_ordered_at: Mono,
-    /// The last time that a client's response has started a check.
+    /// The last time that a suspicious response to a client triggered a check.
     pub(super) sign_at: Mono,
     /// The start and the outcome of its last short check.
     pub(super) last: Option<(Mono, Grade)>,
-    /// The short checks in a row that have got no output.
+    /// The number of consecutive short checks that returned no output.
     #[serde(default)]
     pub(super) unanswered: u32,
     #[serde(default)]
     pub(super) recent: ByKind<RecentGrades>,
-    /// The pass rate of its peers, while it fails far more often than they do.
+    /// The pass rate of the endpoint's peers. Set only while the endpoint fails far more often than they do.
     #[serde(default)]
     pub(super) worse_than: ByKind<Option<PassRate>>,
-    /// The cached or long prompt that is next, and the time at which that or the next round of both is due.
+    /// The extra prompt (cached or long) to send next. `extra_at` is the time at which that prompt, or else the next
+    /// round of both, is due.
     pub(super) extra: Option<PromptKind>,
     pub(super) extra_at: Mono,
-    /// The start of its last split check, and of its last long one as the prefill endpoint.
+    /// The start of the endpoint's last split check. `timed_at` is the start of the last long check in which it was the
+    /// prefill endpoint.
     pub(super) paired_at: Mono,
     pub(super) timed_at: Mono,
-    /// Its last passes: alone, as the prefill endpoint, and as the decode endpoint.
+    /// When the endpoint last passed a check: alone (`passed_at`), as the prefill endpoint (`sent_at`), and as the
+    /// decode endpoint (`received_at`).
     pub(super) passed_at: ByKind,
     pub(super) sent_at: ByKind,
     pub(super) received_at: ByKind,
@@ -147,7 +154,7 @@ pub(super) struct PassRate {
 
 impl PassRate {
     pub(super) fn add_pass(&mut self, failures_before: u32) {
-        // A run that long was a fault, and no chance.
+        // Ignore a failure streak this long, because it was caused by a fault rather than by chance.
         let failures_before = if failures_before >= FAILURES_TO_CONVICT { 0 } else { failures_before };
         let halvings = u32::from(self.prompts >= MAX_PROMPTS);
         self.passed = (self.passed >> halvings) + 1;
@@ -168,7 +175,8 @@ impl PassRate {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct ModelRecord {
     pub(super) rates: ByKind<PassRate>,
-    /// The short prompts that have failed since any endpoint passed one, and where the last of them did.
+    /// The number of short prompts that have failed since any endpoint passed one. `last_failure` is where the latest
+    /// one failed.
     pub(super) failures: u32,
     pub(super) last_failure: Option<CheckTarget>,
     pub(super) passed_at: Mono,
@@ -183,12 +191,12 @@ pub(super) struct Case {
     pub(super) model: String,
     /// The start of its last check, or the time at which it was opened.
     pub(super) checked_at: Mono,
-    /// This gateway has opened it or made that check.
+    /// This gateway opened the case, or ran its last check.
     pub(super) is_own: bool,
-    /// The failures in a row, and those of them whose prompt a control has passed.
+    /// The number of consecutive failures. `confirmed` counts those whose prompt a control passed.
     pub(super) failures: u32,
     pub(super) confirmed: u32,
-    /// The checks in a row that have changed nothing.
+    /// The number of consecutive checks that added no evidence.
     pub(super) fruitless: u32,
     /// The time of the conviction, and of the last pass before it.
     pub(super) conviction: Option<(Mono, Mono)>,
@@ -197,14 +205,14 @@ pub(super) struct Case {
 }
 
 impl Case {
-    /// Whether the case is followed up. Any other waits for a routine check of its subject.
+    /// Whether the case gets follow-up checks. An inactive case waits for the next routine check of its subject.
     pub(super) fn is_active(&self, rate: PassRate) -> bool {
         let limit = if rate.passed == 0 { FAILURES_TO_GIVE_UP } else { FAILURES_TO_CONVICT };
         self.conviction.is_some() || self.fruitless < limit && !rate.is_hopeless()
     }
 }
 
-/// The smallest thing that explains convicted cases.
+/// The narrowest part of the fleet whose fault would explain convicted cases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Culprit {
     Endpoint(EndpointId),
@@ -250,17 +258,18 @@ pub(crate) struct SharedVerdict {
     /// Identifies the engines' processes, because two gateways may know different engines by one name.
     pub(super) process: u64,
     pub(super) kind: PromptKind,
-    /// Whether a verdict excludes depends on how well the model passes.
+    /// The model's pass rate, which the receiver needs in order to decide whether to exclude the subject.
     pub(super) rate: PassRate,
 }
 
-/// What the output check tells health.
+/// The conclusions that the output check passes to the health component.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Verdicts {
     pub(crate) excluded: BTreeSet<Culprit>,
-    /// What is wrong, and cannot be excluded because too few endpoints would be left.
+    /// The faulty parts that stay in service, because excluding them would leave too few endpoints.
     pub(crate) in_service: BTreeSet<Culprit>,
-    /// Requests prefer others to each of these endpoints, until this time or its first check.
+    /// The endpoints that await their first check. Requests avoid each of them until that check, or at most until the
+    /// given time.
     pub(crate) unchecked: BTreeMap<EndpointId, Mono>,
 }
 
@@ -271,7 +280,8 @@ impl Verdicts {
     }
 }
 
-/// The output check with all that it reads. It can change only its own state, and only if `C` is `&mut Checks`.
+/// The output check's state together with its read-only inputs. It can change only its own state, and only if `C` is
+/// `&mut Checks`.
 pub struct Checker<'a, C> {
     pub(crate) now: Mono,
     pub(crate) engines: &'a Engines,
@@ -281,11 +291,11 @@ pub struct Checker<'a, C> {
 /// The state of the output check.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Checks {
-    /// The gateway with the lowest ticket checks first.
+    /// This gateway's ticket. The gateway with the lowest ticket checks first.
     pub(crate) ticket: u64,
     pub(crate) verdicts: Verdicts,
     pub(super) endpoints: BTreeMap<EndpointId, CheckState>,
-    /// The state of an endpoint that has none yet.
+    /// The default state, returned for endpoints that have no entry yet.
     blank: CheckState,
     pub(crate) mode: CheckMode,
     /// `gateway.local`.
@@ -297,18 +307,18 @@ pub struct Checks {
     pub(super) models: BTreeMap<String, ModelRecord>,
     #[serde(default)]
     pub(super) checkpoints: BTreeMap<u64, Checkpoint>,
-    /// The state of a checkpoint that has none yet.
+    /// The default state, returned for checkpoints that have no entry yet.
     #[serde(skip)]
     pub(super) untried: Checkpoint,
-    /// At most one for each engine.
+    /// The engines that a synthetic prompt may have crashed, with at most one entry for each.
     #[serde(default)]
     pub(super) suspects: Vec<Suspect>,
-    /// All that is wrong.
+    /// All parts that give wrong output, whether or not they are excluded.
     pub(super) culprits: BTreeSet<Culprit>,
     pub(super) findings: Vec<Finding>,
     /// The findings that have ended, oldest first.
     pub(super) past_findings: Vec<Finding>,
-    /// Rises whenever something is newly excluded.
+    /// A counter that increases with each new exclusion.
     pub(crate) exclusions: u64,
     /// The ticket and the verdicts of each other gateway that checks output.
     pub(super) peers: BTreeMap<NodeName, (u64, Vec<SharedVerdict>)>,
@@ -339,7 +349,7 @@ impl Checks {
         self.models.get(model).map(|record| record.rates[kind]).unwrap_or_default()
     }
 
-    /// Whether a case has the subject checked with this kind of prompt.
+    /// Whether the subject has an active case for this kind of prompt.
     pub(super) fn is_followed_up(&self, subject: CheckTarget, kind: PromptKind) -> bool {
         self.cases.get(&(subject, kind)).is_some_and(|case| case.is_active(self.rate(&case.model, kind)))
     }

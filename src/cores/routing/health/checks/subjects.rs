@@ -26,14 +26,15 @@ impl Engine {
             && self.is_compatible(decode)
     }
 
-    /// Whether a prompt for its base model says something about all that it serves. A plain server may list unrelated
-    /// models, and load each on demand.
+    /// Whether a check of the base model is representative of everything that the engine serves. A generic server may
+    /// list unrelated models, and load each on demand.
     pub(super) fn has_one_model(&self) -> bool {
         self.contact.kind != Some(EngineKind::FALLBACK)
             || self.status.models.iter().filter(|model| model.parent.is_none()).count() == 1
     }
 
-    /// The filler that makes a prompt reach what is special in the engine's model, in tokens.
+    /// The number of filler tokens that a check prompt needs on this engine to fill a cache block, or to reach the
+    /// length at which attention becomes sparse.
     pub(super) fn padding_tokens(&self, kind: PromptKind) -> u64 {
         let of_facts = || self.status.pairing.facts.get("block_size")?.parse().ok();
         let block_tokens = || self.endpoints.first().and_then(|rank| rank.hit_alignment).or_else(of_facts);
@@ -46,7 +47,8 @@ impl Engine {
 }
 
 impl Endpoint {
-    /// Whether it has had a client's request since this time. Checks do not count, or they would keep each other going.
+    /// Whether the endpoint has had a client request since this time. Checks do not count, because each would then
+    /// trigger the next.
     pub(crate) fn has_served_since(&self, since: Mono) -> bool {
         self.served_at.max(self.outside_traffic.seen_at) > since || self.responses > 0
     }
@@ -85,7 +87,7 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
         subject.endpoints().map(|id| time(self.checks.of(*id))).max().unwrap_or(Mono(0))
     }
 
-    /// The latest time at which a subject can last have passed this kind of prompt; zero if it never has.
+    /// An upper bound on the time at which a subject last passed this kind of prompt; zero if it never has.
     pub(super) fn last_pass(&self, subject: CheckTarget, kind: PromptKind) -> Mono {
         let Some(prefill) = subject.prefill else { return self.checks.of(subject.target).passed_at[kind] };
         let pair = self.checks.pairs.get(&(prefill.engine, subject.target.engine));
@@ -128,7 +130,7 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
         })
     }
 
-    /// One number for the processes of a subject.
+    /// A combined hash of the identities of a subject's engine processes.
     pub(super) fn processes(&self, subject: CheckTarget) -> Option<u64> {
         let process = |id: &EndpointId| Some(self.engines.by_id(id.engine)?.contact.process);
         subject.endpoints().try_fold(0, |sum: u64, id| Some(sum.wrapping_add(process(id)?)))
