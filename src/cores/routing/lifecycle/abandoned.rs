@@ -8,11 +8,13 @@ use crate::cores::routing::paths::{Ending, Owner};
 
 /// An engine's metrics show a leg within this many milliseconds.
 const SHOWS_WITHIN_MS: u64 = 1_000;
-/// The limit on abandoned legs whose prefill legs await their transfers. They delay that rank's other transfers.
+/// The limit, for each prefill rank, on abandoned legs whose prefill legs still wait for the KV transfer. Such legs
+/// delay the rank's other transfers.
 const MAX_ON_PREFILL_RANK: usize = 16;
 
 impl Dispatcher<'_> {
-    /// Counts a request's leg by itself from now on. The request still releases its own reservation of the response.
+    /// Starts counting a leg as load independently of its request. The request still releases its own reservation for
+    /// the response.
     pub(crate) fn abandon_leg(&mut self, request: u64, id: u64, leg: AbandonedLeg) {
         if let Some(rank) = self.fleet.engines.endpoint_mut(leg.decode.endpoint) {
             rank.responses += 1;
@@ -39,7 +41,7 @@ impl Dispatcher<'_> {
 }
 
 impl Fleet {
-    /// Set if an abandoned leg is to be closed although its response has not begun.
+    /// Decides whether to close an abandoned leg before its response has begun. Returns `None` to keep the leg open.
     #[must_use]
     pub fn early_end_of_leg(&self, id: u64) -> Option<LegEnd> {
         let Some(leg) = self.abandoned.get(&id) else { return Some(LegEnd::Over) };
@@ -55,8 +57,9 @@ impl Fleet {
             let mut older = self.abandoned.range(..id).filter(|(_, it)| it.prefill.endpoint == leg.prefill.endpoint);
             return older.nth(MAX_ON_PREFILL_RANK - 1).map(|_| LegEnd::Cut);
         }
-        // An unstreamed response hides its first token, and would be generated in full. A rank that generates nothing
-        // may be repeating old metrics.
+        // Infer from the metrics that the KV cache has arrived, because an unstreamed response shows no first token and
+        // would otherwise be generated in full. Require a rank that is generating, since any other may be repeating old
+        // metrics.
         let mut ranks = engine.ranks().filter(|(id, _)| *id == leg.decode.endpoint || leg.decode.rank.is_none());
         let has_arrived = !leg.is_streamed
             && engine.metrics_at.ms_since(leg.sent_at) >= SHOWS_WITHIN_MS

@@ -11,17 +11,17 @@ pub(crate) struct AbandonedLeg {
     pub(crate) decode: Target,
     pub(crate) sent_at: Mono,
     pub(crate) is_streamed: bool,
-    /// Its prefill leg runs beside it, and had not ended when it was abandoned.
+    /// The prefill leg runs concurrently, and had not ended when the decode leg was abandoned.
     pub(crate) is_prefilling: bool,
 }
 
 /// How an abandoned leg has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LegEnd {
-    /// Its response has begun.
+    /// The leg's response has begun.
     Arrived,
-    /// It has failed, or its KV cache is known not to be in flight.
+    /// The leg has failed, or its KV cache is known not to be in flight.
     Over,
-    /// The gateway has closed it at a limit, so its KV cache may still be in flight.
+    /// The gateway closed the leg because it reached a limit, so its KV cache may still be in flight.
     Cut,
 }

@@ -20,7 +20,7 @@ pub(crate) struct Dispatcher<'a> {
 }
 
 impl Fleet {
-    /// Without `now`, the time of the last input applies.
+    /// Creates a dispatcher. If `now` is `None`, it uses the time of the last input.
     pub(crate) fn dispatcher(&mut self, now: Option<Mono>) -> Dispatcher<'_> {
         self.now = now.unwrap_or(self.now);
         Dispatcher { fleet: self }

@@ -10,12 +10,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::core::Mono;
 
-/// A waiting stream renews its claim at least once a second, unless its client has stopped reading. In milliseconds.
+/// A waiting claim expires after this many milliseconds. A stream renews its claim at least once a second, unless its
+/// client has stopped reading.
 const WAITING_EXPIRY_MS: u64 = 1_500;
-/// A move that takes longer than this does not hold back others any more, in milliseconds.
+/// A granted claim expires after this many milliseconds, so that a slow move stops blocking others.
 const GRANTED_EXPIRY_MS: u64 = 30_000;
 
-/// A stream's position among the moves. The order of the fields is their priority.
+/// A stream's position in the queue of moves. Claims are sorted by their fields, in the order of declaration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Claim {
     /// A hash of the model's name. Each model has its own budget.
@@ -38,14 +39,14 @@ impl Claim {
     }
 }
 
-/// What the other endpoints can take at present.
+/// The capacity that the other endpoints currently have for moved streams.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Allowance {
     pub(super) prefill_ms: u64,
     pub(super) sessions: u32,
 }
 
-/// Bounded by the streams in flight.
+/// The waiting and granted claims. Their number is bounded by the streams in flight.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct MoveBudget {
     /// For each claim: the time that its prompt takes in milliseconds, and its expiry.
@@ -53,7 +54,8 @@ pub(crate) struct MoveBudget {
 }
 
 impl MoveBudget {
-    /// Grants a claim if those before it leave some of the allowance, and queues it otherwise. The first always fits.
+    /// Grants a claim if the claims ahead of it leave some of the allowance, and queues it otherwise. The first claim
+    /// is always granted.
     pub(crate) fn claim(&mut self, now: Mono, claim: Claim, ms: u64, allowance: Allowance) -> bool {
         self.release(claim);
         let first = Claim { model: claim.model, is_waiting: false, is_optional: false, patience: 0, request: 0 };

@@ -19,8 +19,8 @@ const MAX_DOUBLINGS: u32 = 4;
 /// How long an engine gets no prefill legs after it returned no KV cache, in milliseconds. Usually such an engine is
 /// misconfigured.
 const NO_KV_MS: u64 = 30_000;
-/// The same pause, if the engine may lack KV transfer on the request's route. It is longer, because only another
-/// version of the engine would fix that.
+/// Like `NO_KV_MS`, but used if the engine may lack KV transfer on the request's route. It is longer, because only
+/// another version of the engine would fix that.
 const NO_KV_ON_ROUTE_MS: u64 = 600_000;
 
 impl Dispatcher<'_> {
@@ -59,17 +59,17 @@ impl Dispatcher<'_> {
         self.fleet.update_checks(|checker| checker.discard_failures(engine));
     }
 
-    /// Records a stream that has broken, and that its client may send again. `key` is that of `BrokenStreams`.
+    /// Records a stream that has broken, and that its client may send again. `key` comes from `BrokenStreams::key`.
     pub(crate) fn record_broken_stream(&mut self, key: u64, engine: EngineId) {
         self.fleet.health.broken_streams.record(self.fleet.now, key, engine);
     }
 
-    /// The engine that has broken the stream which this request retries, if it seems to.
+    /// If this request looks like the retry of a broken stream, returns the engine on which that stream broke.
     pub(crate) fn take_broken_stream(&mut self, demand: &RequestProfile) -> Option<EngineId> {
         self.fleet.health.broken_streams.take(demand)
     }
 
-    /// Clears a request that was served of suspected crashes.
+    /// Records that a request was served, so that it is no longer suspected of crashing engines.
     pub(crate) fn record_completion(&mut self, demand: &RequestProfile) {
         self.fleet.health.poison.clear(demand.fingerprint);
     }
@@ -78,7 +78,7 @@ impl Dispatcher<'_> {
         self.fleet.engines.catalog.forget(demand);
     }
 
-    /// Confirms that these were at fault, because another engine has served the request.
+    /// Confirms that the `suspects` were at fault, because another engine has served the request.
     pub(crate) fn confirm(&mut self, suspects: &[BreakerKey]) {
         for key in suspects {
             self.fleet.health.breakers.confirm(self.fleet.now, *key);
@@ -99,7 +99,8 @@ impl Dispatcher<'_> {
         is_outlier
     }
 
-    /// Clears a request of the crashes that it has outlived on `target`. Media may take any time to download.
+    /// Stops suspecting a request of earlier crashes if it has run long enough on `target`. Requests with media are
+    /// skipped, because a download can take arbitrarily long.
     pub(crate) fn forget_outlived_crashes(&mut self, demand: &RequestProfile, target: &Target, sent_at: Mono) {
         if !demand.fetches_media
             && let Some(rank) = self.fleet.engines.endpoint(target.endpoint)
@@ -182,7 +183,8 @@ impl Dispatcher<'_> {
         }
     }
 
-    /// Backs off from the request's decode engines that lack capacity by these objections. Returns whether there is one.
+    /// Backs off from the request's decode engines that the agent's objections report as full. Returns whether there
+    /// were any.
     pub(crate) fn back_off_from_full_hosts(
         &mut self,
         demand: &RequestProfile,
@@ -214,14 +216,16 @@ impl Fleet {
         self.engines.endpoint_mut(id).into_iter().for_each(|endpoint| endpoint.speed.record_stream(self.now, ms));
     }
 
-    /// Whether the request with this fingerprint has seen one crash, and has failed on another engine since its last poll.
+    /// Whether the request with this fingerprint was involved in one crash, and has failed on a second engine that has
+    /// not been polled since.
     pub(crate) fn awaits_crash_report(&self, fingerprint: u64) -> bool {
         let is_unpolled = |(id, at)| self.engines.by_id(id).is_some_and(|engine| engine.polled_at <= at);
         self.health.poison.unconfirmed(fingerprint).any(is_unpolled)
     }
 
-    /// The first of two engines that have crashed under the request with this fingerprint, if it has restarted while the
-    /// request was running on the second, from `sent_at`. It may only have waited there, unless the metrics showed no queue.
+    /// For a request that was involved in two crashes, returns the first engine if it restarted while the request was
+    /// running on the second. `sent_at` is when the request was sent to the second engine. That engine's metrics must
+    /// have shown no queue, because the request might otherwise only have been waiting there.
     pub(crate) fn restarted_after(&self, fingerprint: u64, sent_at: Mono) -> Option<EngineId> {
         let mut crashes =
             self.health.poison.crashes(fingerprint).filter_map(|(id, at)| Some((self.engines.by_id(id)?, at)));

@@ -9,8 +9,8 @@ use crate::cores::routing::request::RequestProfile;
 const PROMPT_FACTOR: u64 = 3;
 
 impl Dispatcher<'_> {
-    /// Counts a leg on its endpoint; `source` is the prefill endpoint of a decode leg. Release its prompt, and then its
-    /// response or its claim on a decode endpoint.
+    /// Counts a leg on its endpoint; `source` is the prefill endpoint of a decode leg. The caller must later release
+    /// the leg's prompt, and then its response or its claim on a decode endpoint.
     pub(crate) fn reserve(&mut self, demand: &RequestProfile, choice: &Choice, source: Option<&Target>) {
         let now = self.fleet.now;
         let Choice { target, purpose, remembers_prompt, .. } = choice;
@@ -38,7 +38,7 @@ impl Dispatcher<'_> {
                 endpoint.token_ratio = Some(demand.tokens as f64 / demand.block_tokens.max(1) as f64);
             }
             let known = endpoint.prefixes.matching(&demand.blocks) as u64;
-            // Twice, because the index counts estimated tokens.
+            // Double the count as a margin, because the index counts estimated tokens.
             let unconfirmed_tokens = 2 * (endpoint.queued_tokens() + demand.tokens);
             endpoint.prefixes.allow_undo_of(unconfirmed_tokens);
             endpoint.remember_prompt(&demand.blocks);
@@ -61,7 +61,7 @@ impl Dispatcher<'_> {
         }
     }
 
-    /// Records how an aggregated request ranks in its engine, until its response is released.
+    /// Records an aggregated request's priority in its engine, until its response is released.
     pub(crate) fn record_priority(&mut self, target: &Target, priority: EnginePriority) {
         if let Some(endpoint) = self.fleet.engines.endpoint_mut(target.endpoint) {
             endpoint.preemption.add(target.choice, priority);
@@ -72,8 +72,8 @@ impl Dispatcher<'_> {
         self.fleet.placement.record_prefix_use(self.fleet.now, prefix_use);
     }
 
-    /// Counts a request where an agent will probably place it, so that the next one does not see the same costs; or
-    /// stops counting it.
+    /// Adds `change` to the number of requests that an agent is expected to place on this endpoint. Counting a request
+    /// early keeps the next request from seeing the same costs.
     pub(crate) fn expect_decode(&mut self, id: EndpointId, change: i32) {
         if let Some(endpoint) = self.fleet.engines.endpoint_mut(id) {
             endpoint.expected = endpoint.expected.saturating_add_signed(change);

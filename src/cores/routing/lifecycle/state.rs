@@ -55,7 +55,7 @@ pub(crate) use waiting::QUEUE_FULL;
 
 use crate::base::core::Mono;
 
-/// The most attempts kept in a request's record. One that waits for capacity may have many.
+/// The maximum number of attempts kept in a request's record. A request that waits for capacity may make many.
 const MAX_ATTEMPTS: usize = 8;
 const _: () = assert!(MAX_ATTEMPTS <= 10, "`DecisionId::of_gateway` has one digit for the decisions of a request");
 
@@ -74,19 +74,21 @@ pub(crate) struct RequestState {
     deadline: Option<Mono>,
     stage: Stage,
     terms: QueueTerms,
-    /// The share of the capacity that its next attempt must leave free. It is its class's, unless that is owed a turn.
+    /// The share of capacity that the next attempt must leave free. This is the class's setting, unless the class is
+    /// below its minimum share.
     leaves: f64,
-    /// Set while it counts toward the least share of its class.
+    /// Set while the request counts toward the minimum share of its class.
     counted_as: Option<ShareClaim>,
     attempts: Vec<Attempt>,
-    /// The choices of paths in those attempts, unless an agent has recorded all that mattered.
+    /// The path choices made in those attempts, except choices that an agent has already recorded in full.
     choices: Vec<PathChoice>,
     /// What was known to be faulty when the endpoints of the last attempt were chosen.
     faults: KnownFaults,
     attempt_count: u32,
     is_traced: bool,
     not_split: Option<NotSplit>,
-    /// The local and the split cost, in milliseconds, while a lower local cost is the reason for not splitting.
+    /// The costs of serving locally and of splitting, in milliseconds. Set if the request is not split because serving
+    /// locally is cheaper.
     local_costs: Option<(u64, u64)>,
     /// All the request's engines are aggregated engines.
     is_pooled: bool,
@@ -99,13 +101,15 @@ pub(crate) struct RequestState {
     failures: u32,
     /// Excluded engines that come up after this time may be tried again.
     failed_at: Mono,
-    /// The breakers that have counted its failures. They are at fault if another engine serves it.
+    /// The breakers that the request's failures were counted against. Their faults are confirmed if another engine
+    /// serves the request.
     suspects: Vec<BreakerKey>,
     /// The number of overload responses from engines.
     overloads: u32,
     /// An engine has responded that it does not have the model.
     is_model_missing: bool,
-    /// The engine whose error response the client gets if there is no further attempt, and the first one's time.
+    /// The engine whose error response the client gets if there is no further attempt, and the time of the first such
+    /// error.
     error_from: Option<(EngineId, Mono)>,
     outcome: Outcome,
     /// No attempt starts before this time.
@@ -120,28 +124,29 @@ pub(crate) struct RequestState {
     aborted: Option<(Target, Mono)>,
     /// The request's place while it is in the queue.
     ticket: Option<Ticket>,
-    /// Set once it has left the queue to start.
+    /// The amount that fair queueing charged to the request's client. Set when the request leaves the queue to start.
     charge: Option<Charge>,
     waiting_since: Option<Mono>,
-    /// The reason for its present wait in the queue, and the start of that.
+    /// The reason for the request's current wait in the queue. `queued_at` is when that wait began.
     waited_for: Option<WaitReason>,
     queued_at: Mono,
-    /// The request has had its turn in the queue.
+    /// The request has already been admitted once.
     was_admitted: bool,
     /// The start of its last attempt.
     sent_at: Mono,
     /// The only engine that may get its next attempt, after two crashes.
     confined_to: Option<EngineId>,
-    /// The legs of the current attempt stay open without the request.
+    /// The legs of the current attempt stay open, although the request no longer waits for them.
     has_abandoned_legs: bool,
     copy_of: Option<u64>,
     /// The request has had a copy because its handover was overdue, or is such a copy.
     is_hedged: bool,
-    /// The `retries` and `wait_ms` that such a copy gets back if it responds, so that its stream can be resumed.
+    /// The `retries` and `wait_ms` to restore if a hedged copy responds, so that its stream can be resumed.
     suspended_limits: Option<(u32, u64)>,
-    /// The key that matches its client's retry, kept because `demand.blocks` is freed when the response begins.
+    /// The key by which a retry from the client is recognised. It is stored because `demand.blocks` is freed when the
+    /// response begins.
     retry_key: u64,
-    /// The engine that its first attempt avoids, because that has broken the client's last stream.
+    /// The engine that the first attempt avoids, because the client's previous stream broke on it.
     avoided: Option<EngineId>,
     history: MoveHistory,
     pinned: Option<PinnedPrompt>,
@@ -175,9 +180,9 @@ enum Outcome {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Deferral {
     None,
-    /// The request waits in a lane of cold prompts of about its size, where other requests pass it.
+    /// The request waits in a lane for cold prompts of similar size, and other requests may overtake it.
     Waiting,
-    /// Its wait has reached the limit, so it goes ahead of its client's other requests.
+    /// The wait has reached its limit, so the request goes ahead of its client's other requests.
     Over,
 }
 
@@ -192,7 +197,7 @@ enum DecodePlan {
     Router,
 }
 
-/// The mode of a request's next attempt, for when it may start.
+/// The mode that a request's next attempt will use.
 #[derive(Clone, Copy, Debug, Hash, Serialize, Deserialize)]
 enum NextAttempt {
     /// No engine is known for the request yet.
@@ -394,7 +399,8 @@ impl RequestState {
             (self.rules.retries, self.rules.wait_ms) = limits;
         }
         match &self.stage {
-            // An engine that can generate nothing may still reject requests, and count tokens.
+            // These responses do not count as successes. An engine that cannot generate may still reject requests and
+            // count tokens.
             _ if self.outcome == Outcome::Invalid || self.demand.route.only_tokenizes() => {}
             Stage::Decoding { prefill, decode } => fleet.record_success(decode, Some(prefill)),
             Stage::Aggregated { target } => fleet.finish_prompt(target),
@@ -414,7 +420,7 @@ impl RequestState {
             }
         }
         self.retry_key = BrokenStreams::key(&self.demand);
-        // A continuation would bring its own hashes.
+        // Free the block hashes. If the stream is resumed, the continuation has its own.
         self.demand.blocks = Blocks::default();
     }
 
@@ -422,7 +428,8 @@ impl RequestState {
     pub(crate) fn mark_invalid(&mut self, fleet: &mut Dispatcher<'_>) {
         self.outcome = Outcome::Invalid;
         self.discard_prompt(fleet);
-        // The gateway does not say which of two concurrent legs was rejected. The comparison with the peers shows that.
+        // Count the error against both concurrent legs, because the gateway does not say which was rejected. Outlier
+        // detection will show which endpoint is at fault.
         let (first, second) = match &self.stage {
             Stage::Prefilling { prefill, .. } => (Some(prefill), None),
             Stage::Concurrent { prefill, decode } => (Some(prefill), Some(decode)),
@@ -448,7 +455,7 @@ impl RequestState {
     pub(crate) fn record_usage(&self, fleet: &mut Dispatcher<'_>, usage: Usage) {
         let computed_on = match &self.stage {
             Stage::Prefilling { prefill: target, .. } | Stage::Aggregated { target } => Some(target),
-            // A decode engine counts what it has fetched as cached.
+            // Ignore a decode engine's count of cached tokens, because it includes the tokens that the engine fetched.
             Stage::Decoding { .. } | Stage::Concurrent { .. } => None,
             Stage::New | Stage::Waiting(_) | Stage::Placing { .. } | Stage::Done => return,
         };
@@ -542,7 +549,7 @@ impl RequestState {
         }
     }
 
-    /// Why the request's output cannot be trusted, if that is so.
+    /// The reason why the request's output cannot be trusted, if any.
     pub(crate) fn wrong_output(&self, fleet: &Fleet) -> Option<String> {
         self.legs().and_then(|(prefill, target)| fleet.checker().wrong_output(prefill, target))
     }

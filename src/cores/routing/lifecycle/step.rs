@@ -36,7 +36,8 @@ pub enum Step {
         /// Whether `decode` is on the host that the agent chose, so that its lease applies.
         is_placed: bool,
     },
-    /// Send both legs at once. Report [`Input::PrefillDone`](crate::cores::routing::Input::PrefillDone) when the first has succeeded.
+    /// Send both legs at once. Report [`Input::PrefillDone`](crate::cores::routing::Input::PrefillDone) when the
+    /// prefill leg has succeeded.
     Concurrent {
         /// The endpoint that computes the prompt.
         prefill: Target,
@@ -122,7 +123,7 @@ pub struct Trace {
     pub not_split: Option<NotSplit>,
     /// The attempts, in order.
     pub attempts: Vec<Attempt>,
-    /// Their choices of paths, where no agent has the whole record.
+    /// The path choices of those attempts, except choices that an agent has recorded in full.
     pub choices: Vec<PathChoice>,
     /// What was known to be faulty when the endpoints of the last attempt were chosen.
     pub faults: KnownFaults,

@@ -25,7 +25,7 @@ const STALL_MS: u64 = 5_000;
 const ALLOWANCE_MS: u64 = 500;
 /// The request to evacuate an engine may arrive this many milliseconds before the status that shows its drain.
 const EVACUATION_GRACE_MS: u64 = 5_000;
-/// The engines that are asked in turn for the text of some tokens.
+/// The maximum number of engines that are tried in turn to convert token ids to text.
 const MAX_TOKENIZERS: usize = 3;
 
 /// A reason to leave an endpoint whose connection is still open.
@@ -43,7 +43,7 @@ pub(crate) enum Trouble {
     Stopping,
     /// The engine takes no new requests. Holds its milliseconds per token, if they are known.
     Draining(Option<f64>),
-    /// The endpoint's milliseconds per token, and those of its peers.
+    /// The endpoint is slow. Holds its milliseconds per token, and those of its peers.
     Slow { own_ms: f64, usual_ms: f64 },
 }
 
@@ -51,8 +51,8 @@ pub(crate) enum Trouble {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct SuspectedFailure {
     endpoint: EndpointId,
-    /// The process whose polls were late. `None` if it answered them and made no progress, which the request may have
-    /// caused even if it recovers afterwards.
+    /// The engine's process, if its polls were late. `None` if the engine answered polls but made no progress. The
+    /// request may have caused such a stall, even if the engine recovers afterwards.
     late_process: Option<Incarnation>,
 }
 
@@ -62,7 +62,7 @@ pub(crate) struct Offer {
     /// The time until its first token, in milliseconds.
     pub(crate) delay_ms: u64,
     pub(crate) token_ms: Option<f64>,
-    /// It is neither slow, nor behind a slow path, nor full.
+    /// The endpoint is not slow, not behind a slow path, and not full.
     pub(crate) is_fast: bool,
     /// The endpoint that computes the prompt has a prefix cache.
     pub(crate) keeps_prompts: bool,
@@ -74,16 +74,16 @@ pub(crate) struct Offer {
 /// How the engines of a model can continue a chat.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ChatSupport {
-    /// The flag for lack of which some of them ignore the token ids of a chat.
+    /// The flag that some of the engines lack, and without which they ignore token ids in a chat request.
     pub(crate) missing_flag: Option<&'static str>,
-    /// One of them takes those ids.
+    /// At least one engine accepts token ids in a chat request.
     pub(crate) has_taker: bool,
-    /// Their shortest context in tokens, if they report one.
+    /// The shortest context length among the engines, in tokens, if any reports one.
     pub(crate) context: Option<u64>,
 }
 
 impl Engine {
-    /// The rank that a request is on. One that selected none of several ranks may be on any of them.
+    /// The rank that a request runs on; `None` if the engine has several ranks and the request selected none.
     fn rank_of(&self, target: &Target) -> Option<&Endpoint> {
         let is_rank_known = target.rank.is_some() || self.endpoints.len() == 1;
         if is_rank_known { self.endpoints.get(usize::from(target.endpoint.rank)) } else { None }
@@ -134,7 +134,8 @@ impl Engines {
         };
         let own = engine.rank_of(target);
         let mut states = engine.down_since.map(|_| engine.status.state).into_iter().chain(own.map(|rank| rank.state));
-        // One long step is no stall, although a stream that gets several tokens at once may be silent for longer.
+        // Require the whole endpoint to be quiet for a while. One long step is not a stall, and a stream that gets its
+        // tokens in batches may be silent for longer than a step.
         let has_stopped = |it: &Endpoint| it.quiet_since.is_some_and(|since| now.ms_since(since) >= STALL_MS / 2);
         match states.find(|state| matches!(state, State::Dead | State::Stuck)) {
             Some(state) if silent_ms >= DOWN_SILENCE_MS => Some(Trouble::Down(state)),
@@ -188,7 +189,7 @@ impl Engines {
         }
     }
 
-    /// Whether `engine` would read the token ids of a stream on `origin` as that does.
+    /// Whether `engine` would interpret a stream's token ids in the same way as `origin`.
     fn is_alike(&self, origin: &Target, engine: &Engine) -> bool {
         let model = self.by_id(origin.endpoint.engine).and_then(Engine::base_model);
         engine.contact.kind == origin.engine.kind && model.is_none_or(|model| engine.base_model() == Some(model))
@@ -206,7 +207,7 @@ impl Engines {
         ignoring.for_each(|engine| from.add_engine(engine.id));
     }
 
-    /// What the engines that could continue a chat offer for that.
+    /// How well the available engines support resuming a chat.
     pub(crate) fn chat_support(&self, demand: &RequestProfile) -> ChatSupport {
         let engines = || self.iter().filter(|engine| engine.is_available() && engine.serves(demand));
         let ignoring = engines().find(|engine| engine.status.ignores_chat_ids);
@@ -217,8 +218,8 @@ impl Engines {
         }
     }
 
-    /// The prefill time of a continuation in milliseconds, and what the endpoints that are not `excluded` allow for all
-    /// moves together. `None` if there are no such endpoints.
+    /// The prefill time of a continuation in milliseconds, and the total capacity for moves on the endpoints that are
+    /// not `excluded`. `None` if there are no such endpoints.
     pub(crate) fn move_allowance(
         &self,
         now: Mono,

@@ -21,7 +21,8 @@ impl RequestState {
         let is_outlier = failure.cause == Cause::ServerError
             && fleet.record_error(&self.demand, leg.target(), self.failures >= self.rules.retries);
         let is_certain = is_outlier || failure.signature.is_none();
-        // A second 500 may be the last response of a second engine that the request has crashed.
+        // After a 500 from a second engine, wait for the next poll before retrying. The request may have crashed both
+        // engines.
         let own = leg.target().endpoint.engine;
         let mut tried = self.failed_decode.clone();
         tried.add_engine(own);
@@ -69,7 +70,8 @@ impl RequestState {
             return None;
         }
         let seconds = fleet.health.poison.refused_until(self.demand.fingerprint)?.ms_since(fleet.now).div_ceil(1_000);
-        // In a rolling restart, innocent requests meet two crashes. Going back to the first engine risks no third.
+        // In a rolling restart, a harmless request can run into two crashes. Retry it on the first engine, which puts
+        // no third engine at risk.
         let restarted = || fleet.restarted_after(self.demand.fingerprint, self.sent_at);
         self.confined_to = if self.is_pooled && self.failures > 1 { self.confined_to.or_else(restarted) } else { None };
         if let Some(engine) = self.confined_to {

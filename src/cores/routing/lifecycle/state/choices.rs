@@ -8,8 +8,9 @@ use crate::cores::routing::report::{PathChoice, PathOption};
 use crate::cores::routing::rules::Policy;
 
 impl RequestState {
-    /// Call this before the request counts on its decode endpoint. If an agent has placed it, that agent has a record,
-    /// which lacks only the paths of other prefill engines and of single ranks.
+    /// Records the choice of a path. Call this before the request is counted on its decode endpoint. If an agent placed
+    /// the request, the agent's record already covers everything except the paths of other prefill engines and of
+    /// individual ranks.
     pub(super) fn record_split(&mut self, fleet: &Fleet, ends: (EndpointId, EndpointId), is_placed: bool) {
         let others = fleet.placer().other_paths(&self.demand, ends);
         if !is_placed || !others.is_empty() {

@@ -1,4 +1,5 @@
-//! Lets a cold prompt wait for a bounded time while it would evict young tokens. `cache/protection.rs` measures that.
+//! Defers a cold prompt for a bounded time while it would evict young tokens. `cache/protection.rs` defines and tracks
+//! both.
 
 use super::{NextAttempt, RequestState};
 use crate::cores::routing::fleet::Fleet;
@@ -8,19 +9,22 @@ use crate::cores::routing::rules::Policy;
 use crate::base::core::Mono;
 
 impl RequestState {
-    /// The time until which the request may be deferred. That must not make it miss a limit, so it leaves half of each.
+    /// The time until which the request may be deferred. Deferral uses at most half of the request's wait limit and
+    /// half of the time to its deadline, so that it does not cause a timeout.
     pub(super) fn deferral_limit(&self) -> Mono {
         let until_deadline_ms = self.deadline.map_or(u64::MAX, |deadline| deadline.ms_since(self.arrived));
         self.arrived.plus_ms(self.rules.new_conversation_wait_ms.min(self.wait_ms().min(until_deadline_ms) / 2))
     }
 
-    /// The time at which a deferred request looks again, in case its prompt is not cold any more. The interval doubles.
+    /// The time at which a deferred request checks again whether its prompt is still cold. The interval doubles each
+    /// time.
     pub(super) fn next_look(&self, now: Mono) -> Mono {
         self.deferral_limit()
             .min(self.arrived.plus_ms(1_000 * (now.ms_since(self.arrived) / 1_000 + 1).next_power_of_two()))
     }
 
-    /// The endpoint for a request whose cheapest is `best`: that one, another with room, or `None` if it is deferred.
+    /// Applies cache protection to `best`, the request's cheapest endpoint. Returns `best`, another endpoint with
+    /// enough cache space, or `None` if the request is deferred.
     pub(super) fn find_room<'a>(&self, fleet: &'a Fleet, best: Pick<'a>) -> Option<Pick<'a>> {
         let demand = &self.demand;
         let left_ms = self.deferral_limit().ms_since(fleet.now);
@@ -46,7 +50,8 @@ impl RequestState {
             false => fleet.placer().choose_aggregated(demand, Policy::Seam, &excluded),
         };
         let other = other.filter(|other| !other.is_held)?;
-        // An endpoint may have room only because it is very slow. No request waits while one is idle, though.
+        // The other endpoint may have space only because it is very slow. In that case use `best` at once, because no
+        // request should wait while an endpoint is idle.
         Some(if other.cost.total_us() <= best.cost.total_us().saturating_add(left_ms * 1_000) { other } else { best })
     }
 }

@@ -10,7 +10,7 @@ use crate::cores::routing::report::NotSplit;
 use crate::cores::routing::rules::{DEFAULT_WAIT_MS, Policy};
 
 impl RequestState {
-    /// Whether the request's KV transfer hangs, and a retry would find a better way.
+    /// Whether the request's KV transfer hangs, and a retry would find a better path or avoid the transfer.
     pub(super) fn can_leave_hanging_path(&self, fleet: &Fleet) -> bool {
         // An unstreamed response may be half generated already.
         let is_surely_waiting = self.demand.is_streamed || matches!(self.stage, Stage::Concurrent { .. });
@@ -40,7 +40,8 @@ impl RequestState {
         self.proceed(fleet, next)
     }
 
-    /// Excludes the two ranks if there are others, since each has its own NIC, and otherwise the pair.
+    /// Excludes the two ranks if their engines have other ranks, since each rank has its own NIC. Otherwise, or after
+    /// an earlier failure, excludes the pair.
     pub(super) fn exclude_path(&mut self, prefill: &Target, decode: &Target) {
         if prefill.has_siblings() {
             self.failed_prefill.add(prefill, true);
@@ -79,7 +80,8 @@ impl RequestState {
         }
     }
 
-    /// The request cannot return to its leg, so its retry must not run into a short limit on waiting.
+    /// Whether a retry on this endpoint is safe. An abandoned leg cannot be taken up again, so a full endpoint is
+    /// acceptable only if the request may wait long enough.
     fn can_retry_on(&self, pick: &Pick<'_>) -> bool {
         !pick.verdict.is_failing() && (!pick.is_held || self.rules.wait_ms >= DEFAULT_WAIT_MS)
     }

@@ -1,4 +1,4 @@
-//! Counts a request toward the least share of its class, and lets it use that share. `queue/shares.rs` has the rule.
+//! Counts a request toward the minimum share of its class, and lets it use that share. `queue/shares.rs` has the rule.
 
 use super::RequestState;
 use crate::cores::routing::engines::{Admission, Engine};
@@ -8,7 +8,8 @@ use crate::cores::routing::queue::{LaneId, ShareClaim};
 use crate::cores::routing::rules::QueueMode;
 
 impl RequestState {
-    /// `None` unless the operator has set reserves, and an engine is known for the request.
+    /// The request's claim on its class's share. `None` if the operator has set no reserves, or no engine is known for
+    /// the request.
     pub(super) fn share_claim(&self, fleet: &Fleet) -> Option<ShareClaim> {
         let share = self.terms.share?;
         if self.demand.route.only_tokenizes() {
@@ -18,7 +19,8 @@ impl RequestState {
         Some(ShareClaim { pool, urgency: self.class.urgency, share, leaves: self.class.leaves })
     }
 
-    /// Decides how much capacity the next attempt must leave free. `lane` is the request's, unless the queue is empty.
+    /// Decides how much capacity the next attempt must leave free. `lane` is the request's lane, or `None` if the queue
+    /// is empty.
     pub(super) fn claim_share(&mut self, fleet: &Fleet, lane: Option<LaneId>, claim: Option<ShareClaim>) {
         let Some(claim) = claim.filter(|claim| claim.leaves > 0.0) else { return };
         let is_owed = match lane {
@@ -45,7 +47,7 @@ impl RequestState {
         }
     }
 
-    /// Later calls have no effect.
+    /// Stops counting the request toward its class's share. Calling it again has no effect.
     pub(super) fn release_share(&mut self, fleet: &mut Dispatcher<'_>) {
         if let Some(claim) = self.counted_as.take() {
             fleet.queue_mut().shares.end(claim);

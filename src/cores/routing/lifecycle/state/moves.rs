@@ -1,7 +1,7 @@
 //! Decides whether a stream that has begun moves to another endpoint.
 //!
 //! A broken stream moves as soon as the move budget allows. One that still flows moves only if the gain clearly exceeds
-//! the cost, or its engine is about to go. Either way the continuation is routed as a request of its own.
+//! the cost, or its engine is about to stop. Either way the continuation is routed as a request of its own.
 
 use serde::{Deserialize, Serialize};
 
@@ -20,13 +20,15 @@ use crate::cores::routing::rules::ResumeMode;
 use crate::base::core::Mono;
 
 const MAX_MOVES: u8 = 8;
-/// A request that is slow on this many endpoints is slow by itself. It keeps its other moves for failures.
+/// The limit on moves away from slow endpoints. If a request is slow on this many endpoints, the request itself is the
+/// cause. Its remaining moves are kept for failures.
 const MAX_MOVES_FOR_SPEED: u8 = 2;
-/// A move for speed must save this many times its delay.
+/// A move away from a slow endpoint must save this many times the delay that it causes.
 const GAIN_FACTOR: f64 = 2.0;
 /// A drain that is not urgent waits for streams that end within this many milliseconds.
 const DRAIN_PATIENCE_MS: f64 = 10_000.0;
-/// A continuation with a longer delay first warms its caches while the stream goes on, in milliseconds.
+/// If a move would pause the stream for more than this many milliseconds, the new endpoint's cache is warmed first
+/// while the stream continues.
 const MAX_PAUSE_MS: u64 = 1_000;
 /// The pause after an abandoned move, in milliseconds. It doubles each time, at most `MAX_DOUBLINGS` times.
 const BACKOFF_MS: u64 = 1_000;
@@ -71,7 +73,8 @@ impl MoveCause {
 pub struct Move {
     /// The kind of reason.
     pub cause: MoveCause,
-    /// The reason with its numbers, for `explain`. Empty for a broken stream, whose failure the gateway knows better.
+    /// The reason with its numbers, for `explain`. Empty for a broken stream, because the gateway has the details of
+    /// that failure.
     pub why: String,
     /// The expected time until the continuation's first token, in milliseconds.
     pub delay_ms: u64,
@@ -84,16 +87,16 @@ pub struct Move {
 pub enum Verdict {
     /// The stream stays where it is.
     Stay,
-    /// It is to move, but other moves come first, or an engine for it is expected back. Ask again soon.
+    /// The stream should move, but other moves come first, or an engine for it is expected back. Ask again soon.
     Wait,
-    /// Continue it now. End the request afterwards, or report that the move was abandoned.
+    /// Resume the stream elsewhere now. End the request afterwards, or report that the move was abandoned.
     Move(Move),
     /// The broken stream is not resumed, for this reason.
     Refuse(&'static str),
 }
 
 impl Verdict {
-    /// The only reason for a refusal that lies in the fleet, and not in the request.
+    /// The only refusal that is caused by the state of the fleet rather than by the request.
     pub(crate) const NO_ENGINE: &'static str = "no other engine is up that could continue it";
     pub(crate) const WRONG_OUTPUT: &'static str = "its text so far may be wrong";
 }
@@ -104,7 +107,8 @@ pub(super) struct MoveHistory {
     moves: u8,
     /// The engines that broke the stream.
     engine_failures: u8,
-    /// The endpoints that the stream left before it broke; at most one for each move.
+    /// The endpoints that the stream left because they seemed to have failed, although the connection was still open.
+    /// Each move adds at most one.
     suspected: Vec<SuspectedFailure>,
     /// This request continues a stream that still flows, so it does not wait for capacity.
     pub(super) is_optional: bool,
@@ -124,7 +128,7 @@ impl MoveHistory {
 }
 
 impl RequestState {
-    /// Whether a review could have another result than [`Verdict::Stay`]. Cheap enough to ask often.
+    /// Whether a review could return anything other than [`Verdict::Stay`]. Cheap enough to call often.
     pub(crate) fn needs_review(&self, fleet: &Fleet, silent_ms: u64) -> bool {
         let is_allowed = |trouble| match self.rules.resume {
             ResumeMode::Off => false,
@@ -191,8 +195,9 @@ impl RequestState {
         Verdict::Move(granted)
     }
 
-    /// The engines that have broken this stream, and those that it has left as failed and that have not recovered, if
-    /// it leaves its present one for `cause`. An engine that aborts a request, or cannot continue it, has not failed.
+    /// The stream's failure history, assuming that it now leaves its engine for `cause`. Returns the number of engines
+    /// that broke the stream, and the suspected failures that have not proved to be false alarms. An engine that aborts
+    /// a request, or cannot continue it, does not count as failed.
     fn engine_failures(&self, fleet: &Fleet, cause: MoveCause) -> (u8, Vec<SuspectedFailure>) {
         let MoveHistory { engine_failures, broken_by, suspected, .. } = &self.history;
         let mut suspected = Vec::from_iter(suspected.iter().copied().filter(|it| !fleet.engines.is_false_alarm(*it)));
@@ -206,7 +211,7 @@ impl RequestState {
         (*engine_failures, suspected)
     }
 
-    /// The move of a stream that has not broken, if it is worthwhile.
+    /// Weighs the gain of moving an unbroken stream against the cost. Returns the move if it is worthwhile.
     fn weigh(
         &self,
         fleet: &Fleet,
@@ -220,7 +225,7 @@ impl RequestState {
         let may_aggregate = self.rules.allows_aggregated(fleet, demand);
         let Offer { delay_ms, token_ms, is_fast, keeps_prompts, is_held, .. } =
             fleet.offer(demand, may_aggregate, excluded)?;
-        // A stream is expected to have as many tokens ahead as behind it.
+        // Assume that the stream will generate as many more tokens as it has generated so far.
         let expected = progress.output_tokens.max(EXPECTED_TOKENS);
         let ahead = progress.remaining_tokens.map_or(expected, |remaining| remaining.min(expected)) as f64;
         let pays = |gain_ms: &f64| is_fast && *gain_ms > GAIN_FACTOR * delay_ms as f64;
@@ -250,7 +255,7 @@ impl RequestState {
 
     /// The endpoints that must not continue this request's stream.
     fn excluded_for_move(&self, fleet: &Fleet) -> Exclusions {
-        // An engine that could not continue the stream leaves the earlier reasons in force.
+        // If the new engine could not continue the stream, this is still the same move, so keep the earlier exclusions.
         let is_same_move = self.history.broken_by == Some(Cause::Unsupported);
         let mut excluded = if is_same_move { self.failed_decode.clone() } else { Exclusions::default() };
         if let Some(origin) = self.responder() {

@@ -1,4 +1,4 @@
-//! What the router makes of an agent's response to a placement query.
+//! Handles an agent's response to a placement query.
 //!
 //! The router takes the agent's host, unless the agent passed over a better one without proof. If the agent found no
 //! host, the router chooses among those that no order and no limit rules out.
@@ -20,8 +20,9 @@ impl RequestState {
         self.objections.as_deref().unwrap_or_default()
     }
 
-    /// A host that was full before the prompt was computed may have a free session by now. If none has, the request
-    /// waits in an engine as it would without agents, because a wait in the gateway would lose its KV cache.
+    /// Drops the objections to full hosts. A host that was full before the prompt was computed may have a free session
+    /// by now. If none has, the request waits in an engine as it would without agents, because a wait in the gateway
+    /// would lose its KV cache.
     pub(super) fn expire_full_objections(&mut self) {
         if let Some(objections) = &mut self.objections {
             objections.retain(|(_, objection)| *objection != Objection::Full);
@@ -35,7 +36,8 @@ impl RequestState {
         excluded
     }
 
-    /// Whether the agent has found hosts at their set limits, and the router knows of no free session on another.
+    /// Whether the agent found hosts at their configured session limits, and the router knows of no other host with a
+    /// free session.
     pub(super) fn has_met_session_limit(&self, fleet: &Fleet, prefill: EndpointId) -> bool {
         let excluded = self.forbidden_decodes(fleet, prefill.engine);
         let best = fleet.placer().best_decode(self.decode_search(prefill, &excluded, Scope::Any));
@@ -94,7 +96,8 @@ impl RequestState {
         Ok(DecodeChoice { choice: pick.choice(&self.demand), why, placement: Some(placement) })
     }
 
-    /// An endpoint that is worth giving up the lease on `placed` for, and the reason.
+    /// Looks for an endpoint that is so much better than `placed` that the lease should be given up. Returns it with
+    /// the reason.
     fn better_decode<'a>(
         &self,
         fleet: &'a Fleet,
@@ -116,7 +119,8 @@ impl RequestState {
         };
         let other = fleet.placer().choose_decode(self.decode_search(prefill, &excluded, Scope::Any))?;
         if placed.is_held && !has_failed {
-            // The lease has a session, so a wait behind it beats a worse path, or another host that has none.
+            // The lease guarantees a session, so waiting on the leased host is better than taking a worse path or a
+            // host without a free session.
             let is_better = !placed.is_only_out_of_leases(excluded.admission)
                 && other.has_slot(excluded.admission)
                 && other.verdict <= placed.verdict

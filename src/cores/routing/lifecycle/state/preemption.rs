@@ -7,7 +7,8 @@ use crate::cores::routing::placement::{Exclusions, Pick};
 use crate::cores::routing::request::Route;
 
 impl RequestState {
-    /// The best endpoint for an aggregated attempt. Preempted work is computed again, so any open endpoint comes first.
+    /// The best endpoint for an aggregated attempt. Any endpoint with free capacity is preferred to preemption, because
+    /// preempted work has to be recomputed.
     pub(super) fn choose_aggregated<'a>(&self, fleet: &'a Fleet) -> Option<Pick<'a>> {
         let choose = |excluded| fleet.placer().choose_aggregated(&self.demand, self.rules.policy, excluded);
         let best = choose(&self.failed_decode)?;

@@ -73,7 +73,7 @@ impl RequestState {
         }
         self.update_attempt(|attempt| attempt.failed = Some(format!("{target}: {failure}")));
         if let (Cause::KvHangs, Some(prefill)) = (failure.cause, source) {
-            // A copy has one attempt. The path has failed it, so neither engine is blamed.
+            // A copy gets only one attempt. The path is at fault, so neither engine is blamed.
             if self.is_copy() {
                 return self.reject(RejectReason::EnginesFailed, failure.detail.clone());
             }
@@ -102,7 +102,8 @@ impl RequestState {
                 }
                 return self.proceed(fleet, NextAttempt::split_if(split));
             }
-            // Neither the engine nor the request has failed, and the engine's state keeps the request away.
+            // The engine is paused or asleep, which is not a failure. Its state already keeps the next attempt away
+            // from it.
             Cause::Lost if fleet.engines.is_resting(target) && self.is_copy() => {
                 return self.proceed(fleet, NextAttempt::split_if(split));
             }
@@ -110,9 +111,10 @@ impl RequestState {
                 self.suspect_crash(fleet, leg, failure.cause);
                 return self.proceed(fleet, NextAttempt::split_if(split));
             }
-            // Placement avoids whichever part is wrong, and the retry adds no load that the others would not get anyway.
+            // Placement already avoids the faulty part. The retry only adds load that the other endpoints would get
+            // anyway.
             Cause::WrongOutput if self.failures < self.rules.retries => {
-                // The decode engine has cached the KV that it received, and would use that again.
+                // Avoid the decode engine if possible, because it has cached the bad KV data and would reuse it.
                 let mut others = self.failed_decode.clone();
                 others.add_engine(target.endpoint.engine);
                 if source.is_some() && fleet.offer(&self.demand, false, &others).is_some() {
@@ -178,19 +180,19 @@ impl RequestState {
             Cause::Connect | Cause::Disconnected if is_only_engine && self.awaits_model(fleet) => {
                 self.not_before = fleet.now.plus_ms(NEXT_POLL_MS);
             }
-            // No other engine has the response that it continues.
+            // Do not exclude the engine, because no other engine stores the response that this request continues.
             Cause::Aborted if self.demand.previous_response.is_some() => {}
             cause => self.exclude(fleet, leg, cause, is_rank_fault),
         }
         if failure.cause == Cause::ServerError && source.is_none() && !self.has_route(fleet) {
-            // Its only chance is that an error does not recur.
+            // No other endpoint is left, so allow the failed ones again in case the error was transient.
             for key in &self.suspects {
                 self.failed_prefill.remove(*key);
                 self.failed_decode.remove(*key);
             }
         }
         self.failures += u32::from(is_retry);
-        // The time on the engine was no wait.
+        // The time spent on the engine does not count toward the wait limit.
         self.waiting_since = self.waiting_since.map(|since| since.plus_ms(fleet.now.ms_since(self.sent_at)));
         let is_last_decode = || {
             !self.rules.allows_aggregated(fleet, &self.demand)
@@ -206,7 +208,8 @@ impl RequestState {
         self.proceed(fleet, NextAttempt::split_if(split))
     }
 
-    /// After the longest ejection all engines get another chance, or the request could wait beside one that has recovered.
+    /// Excluded engines that came up after the returned time may be tried again. Once the longest ejection has passed,
+    /// all engines qualify. Otherwise the request could keep waiting although an engine has recovered.
     pub(super) fn readmits_since(&self, now: Mono) -> Mono {
         if now.ms_since(self.failed_at) >= MAX_OPEN_MS { Mono(0) } else { self.failed_at }
     }
@@ -236,7 +239,8 @@ impl RequestState {
     fn exclude(&mut self, fleet: &Fleet, leg: FailedLeg<'_>, cause: Cause, is_rank_fault: bool) {
         match leg {
             FailedLeg::Prefill { prefill, .. } => self.failed_prefill.add(prefill, is_rank_fault),
-            // A decode engine returns the same error when it cannot reach its prefill engine.
+            // Avoid the prefill engine too, because a decode engine also returns a server error when it cannot reach
+            // its prefill engine.
             FailedLeg::Decode { prefill, decode } if cause == Cause::ServerError => {
                 let mut others = self.failed_prefill.clone();
                 others.add_engine(prefill.endpoint.engine);
@@ -264,7 +268,8 @@ impl RequestState {
             let has_failed = |prefill, decode| self.unusable_decodes(fleet, prefill).covers_engine(decode);
             fleet.engines.exclude_cut_off(&self.demand, has_failed, &mut excluded);
         }
-        // A copy has one attempt, so it rather waits for a full prefill engine than takes a path that is known to hang.
+        // A copy gets only one attempt, so waiting for a full prefill engine is better than taking a path that is known
+        // to hang.
         if self.is_copy() && fleet.paths.estimates.has_gray() {
             let context = fleet.engines.needed_context(&self.demand);
             for prefill in fleet.engines.iter().filter(|it| it.can_prefill(&self.demand, context)) {
@@ -285,7 +290,8 @@ impl RequestState {
         excluded
     }
 
-    /// As [`excluded_decodes`](Self::excluded_decodes), with the engines to which all paths are taken out.
+    /// Like [`excluded_decodes`](Self::excluded_decodes), but also includes the engines to which all paths are taken
+    /// out.
     pub(super) fn unusable_decodes(&self, fleet: &Fleet, prefill: EngineId) -> Exclusions {
         let mut excluded = self.excluded_decodes(prefill);
         fleet.engines.exclude_taken_out(prefill, &mut excluded);

@@ -14,8 +14,8 @@ use crate::cores::routing::report::NotSplit;
 use crate::cores::routing::response::{Cause, Failure};
 use crate::cores::routing::rules::{Policy, Rules};
 
-/// How often placement is retried for a request that may not be aggregated, while decode capacity appears to be free.
-/// One late response, or a load report from half a second ago, is no reason to reject the request.
+/// How many times placement is retried for a request that may not be aggregated, while decode capacity appears to be
+/// free. One late response, or a load report from half a second ago, is no reason to reject the request.
 const MAX_UNPLACED: u32 = 30;
 
 const NO_DECODE: &str = "no compatible decode engine has capacity";
@@ -74,7 +74,7 @@ impl RequestState {
         let Some(query) = self.ask_agent(fleet, &prefill) else {
             return self.split_without_agent(fleet, prefill, (Scope::Any, ""));
         };
-        // Do not compute a prompt that no decode host may take.
+        // If there may be no decode host for the request, get the placement before computing the prompt.
         let is_concurrent = prefill.engine.pairing.connector.is_concurrent();
         if is_concurrent
             || self.unplaced > 0
@@ -87,8 +87,8 @@ impl RequestState {
         self.prefill(prefill, DecodePlan::Agent, Some(query))
     }
 
-    /// Whether one engine should serve the request because the best pair has this verdict, or is full while an
-    /// aggregated engine is not.
+    /// Whether to serve the request on one engine instead of the best pair. That is done if the pair is failing and a
+    /// single engine has a better verdict, or if the pair is full and an aggregated engine is not.
     fn prefers_aggregated(&self, fleet: &Fleet, verdict: EndpointHealth, is_full: bool) -> bool {
         let best = || fleet.placer().choose_aggregated(&self.demand, self.rules.policy, &self.failed_decode);
         (verdict.is_failing() || is_full)
@@ -102,8 +102,8 @@ impl RequestState {
             })
     }
 
-    /// The query for the agent of `prefill`, if that chooses the decode host. The request then counts where it is
-    /// cheapest until the agent's choice is used.
+    /// The query for the agent of `prefill`, if that agent is to choose the decode host. Until the agent's choice is
+    /// applied, the request counts as load on the cheapest decode endpoint.
     fn ask_agent(&mut self, fleet: &mut Dispatcher<'_>, prefill: &Target) -> Option<PlacementQuery> {
         if prefill.engine.agent.is_none() || self.rules.decode_policy != Policy::Seam {
             return None;
@@ -125,7 +125,8 @@ impl RequestState {
     }
 
     /// Whether cost decides between splitting and serving aggregated on a decode engine. That applies only to a
-    /// request's first attempt: later, a decode engine is credited with a prompt that may never have arrived.
+    /// request's first attempt. After that, a decode engine's prefix index may list the prompt although its KV cache
+    /// never arrived.
     fn may_stay_local(&self, fleet: &Fleet) -> bool {
         let Rules { splits_by_cost, policy, prefill_policy, decode_policy, .. } = self.rules;
         splits_by_cost
@@ -367,7 +368,8 @@ impl RequestState {
     fn on_no_decode(&mut self, fleet: &mut Dispatcher<'_>, prefill: &Target, message: String) -> Step {
         self.update_attempt(|attempt| attempt.failed = Some(message));
         if fleet.back_off_from_full_hosts(&self.demand, self.objections.as_deref().unwrap_or_default()) {
-            // An aggregated request would need a lease there too. The next attempt asks before it computes the prompt.
+            // Wait, because an aggregated request would need a lease on the same hosts. The next attempt gets its
+            // placement before it computes the prompt.
             self.unplaced = 1;
             return self.wait(fleet, NextAttempt::Split, WaitReason::Capacity);
         }

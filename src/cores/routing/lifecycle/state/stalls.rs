@@ -1,4 +1,5 @@
-//! Requests that an engine has accepted but does not finish: they show no progress, or it has aborted them.
+//! Requests that an engine has accepted but does not finish: either they show no progress, or the engine has aborted
+//! them.
 //!
 //! Neither is proof that the engine has failed, because an operator may have paused all engines. So such a request is
 //! tried elsewhere only if a healthy endpoint can take it. Otherwise it stays, or its client gets the aborted response.
@@ -18,12 +19,12 @@ use crate::cores::routing::rules::{DEFAULT_WAIT_MS, Rules};
 const STUCK_RESPONSE_MS: u64 = 300_000;
 const KV_HANGS: &str = "the KV transfer hangs";
 
-/// What to do about a leg that shows no progress. Holds the sign of that.
+/// What to do about a leg that shows no progress. Each variant holds a description of the symptom.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Remedy {
     /// Begin a copy, unless one is running. Whichever responds first is served, and the other is given up.
     Copy(String),
-    /// Likewise, for a strict request whose KV transfer is overdue. Begin the copy with `Input::Hedge`.
+    /// Like `Copy`, for a strict request whose KV transfer is overdue. Begin the copy with `Input::Hedge`.
     Hedge(String),
     /// Give up the leg, and report it as lost.
     Abandon(String),
@@ -36,7 +37,7 @@ pub enum Remedy {
 impl RequestState {
     /// The remedy for the leg on `target`, if it needs one. `loss` is the reason to think that its engine has lost it.
     pub(crate) fn remedy(&self, fleet: &Fleet, target: &Target, loss: Option<String>) -> Option<Remedy> {
-        // A prefill leg that runs beside its decode leg may have to finish, so only the latter is given up.
+        // Discard only the leg that generates the response. A concurrent prefill leg may have to run to completion.
         let is_responder = self.legs().is_some_and(|(_, responder)| responder.endpoint == target.endpoint);
         if is_responder && let Some(why) = self.wrong_output(fleet) {
             return Some(Remedy::Discard(why));
@@ -59,7 +60,7 @@ impl RequestState {
             return Some(Remedy::Reroute(KV_HANGS.to_owned()));
         }
         let loss = loss.or_else(|| self.is_copy().then(is_ignored)?.map(str::to_owned));
-        // Nothing is lost with a copy or an optional move, because the original is still running.
+        // Abandoning a copy or an optional move loses nothing, because the original is still running.
         if loss.is_some()
             && (self.is_copy() || self.history.is_optional || fleet.engines.gives_up_requests(target.endpoint))
         {
@@ -73,7 +74,8 @@ impl RequestState {
                     .offer(&self.demand, may_aggregate, &self.without(fleet, target))
                     .is_some_and(|offer| offer.makes_progress && (may_wait || !offer.is_held))
         };
-        // A leg that is given up is lost, so its retry must not run into a short limit on waiting.
+        // Abandoning a leg is final, so count on a full endpoint for the retry only if the request may wait long
+        // enough.
         let abandon = |why| can_go_elsewhere(self.rules.wait_ms >= DEFAULT_WAIT_MS).then_some(Remedy::Abandon(why));
         if self.stalled_leg().is_none() {
             if loss.is_none() && is_responder && self.can_leave_hanging_path(fleet) {
@@ -82,11 +84,13 @@ impl RequestState {
             return abandon(loss?);
         }
         let why = loss.as_deref().or_else(is_ignored)?;
-        // One copy may try other ranks of the same pair. The last retries are kept until there is a good path.
+        // The first copy may try other ranks of the same pair. Save the remaining retries until a healthy path exists.
         if hangs && loss.is_none() && self.failures > 0 && self.has_only_gray_paths(fleet) {
             return None;
         }
-        // After one crash, a leg and its copy could cause two more. A hang counts as the second, which stops the copy.
+        // If the request has already crashed one engine, running a leg and its copy together could crash two more, so
+        // abandon the leg instead. If this engine has hung, that counts as the second crash, and the copy will be
+        // rejected.
         if fleet.health.poison.has_crashed_another(self.demand.fingerprint, target.endpoint.engine)
             && !fleet.engines.has_hung(fleet.now, target)
             && let Some(remedy) = abandon(why.to_owned())
@@ -96,7 +100,7 @@ impl RequestState {
         can_go_elsewhere(self.rules.wait_ms > 0).then(|| Remedy::Copy(format!("{target}: {why}")))
     }
 
-    /// The reason to give up a response that has begun and has had no byte for `silent_ms`, if there is one.
+    /// The reason, if any, to give up a response that has started but has been silent for `silent_ms`.
     pub(crate) fn death(&self, fleet: &Fleet, silent_ms: u64) -> Option<String> {
         let target = self.responder()?;
         if fleet.engines.gives_up_requests(target.endpoint) {
@@ -110,13 +114,15 @@ impl RequestState {
         peer.is_some_and(|peer| peer.makes_progress).then(why)
     }
 
-    /// Whether other engines still serve after the request's own has aborted it; `None` while it is too early to tell.
+    /// Whether other engines are still serving after the request's engine has aborted it; `None` while it is too early
+    /// to tell.
     pub(crate) fn is_abort_isolated(&self, fleet: &Fleet) -> Option<bool> {
         self.may_retry_abort(fleet, &self.demand, &Exclusions::default())
     }
 
-    /// The leg in flight, if the request can be copied. Legs that run together hold slots for minutes after they are
-    /// given up, and an engine may store a response.
+    /// The leg in flight, if the request can be copied. Concurrent legs cannot be, because they hold their slots for
+    /// minutes after they are abandoned. Nor can a request to the Responses API, because the engine may store the
+    /// response.
     fn stalled_leg(&self) -> Option<FailedLeg<'_>> {
         let leg = match &self.stage {
             Stage::Aggregated { target } => FailedLeg::Aggregated(target),
@@ -145,7 +151,8 @@ impl RequestState {
         excluded
     }
 
-    /// The state of a copy of this request. It counts as one of its retries, and has none of its own.
+    /// Creates the state for a copy of this request. The copy uses up one of the original's retries, and has none of
+    /// its own.
     pub(crate) fn copy(&mut self, fleet: &mut Dispatcher<'_>, name: String) -> Option<Self> {
         let target = self.stalled_leg()?.target().clone();
 
@@ -159,10 +166,10 @@ impl RequestState {
         let mut failed_prefill = excluded.clone();
         if awaits_kv && let Some((Some(prefill), _)) = self.legs() {
             if self.failures > 1 && self.rules.allows_aggregated(fleet, &self.demand) {
-                // A copy between other ranks has hung too, so the next one needs no transfer from this engine.
+                // A copy between other ranks has hung too, so the next copy must avoid any transfer from this engine.
                 failed_prefill.add_engine(prefill.endpoint.engine);
             } else if prefill.has_siblings() {
-                // That rank has the prompt cached, and would be chosen again.
+                // Exclude the prefill rank. It has the prompt cached, so it would otherwise be chosen again.
                 failed_prefill.add(prefill, true);
             }
         }
@@ -171,12 +178,13 @@ impl RequestState {
         Some(Self { failed_prefill, failed_decode: excluded, was_admitted: true, ..copy })
     }
 
-    /// The original of a copy that has waited and reached no engine.
+    /// If this is a copy that waited and never reached an engine, returns the id of its original.
     pub(crate) fn original_if_unused(&self) -> Option<u64> {
         if self.attempt_count == 0 && self.waiting_since.is_some() && !self.is_hedged { self.copy_of } else { None }
     }
 
-    /// Returns the retry of such a copy. The request could otherwise stay on its stalled engine for ever.
+    /// Refunds the retry that was spent on a copy that never reached an engine. The request could otherwise stay on its
+    /// stalled engine for ever.
     pub(crate) fn refund_copy(&mut self) {
         self.failures = self.failures.saturating_sub(1);
     }
@@ -186,8 +194,8 @@ impl RequestState {
         self.aborted = Some((target.clone(), fleet.now));
     }
 
-    /// Whether an aborted request may go to another engine; `None` while it is too early to tell whether the same order
-    /// has reached that one too. True for a request that was not aborted.
+    /// Whether an aborted request may go to another engine; `None` while it is too early to tell whether the operator's
+    /// abort has reached the other engines too. True for a request that was not aborted.
     pub(super) fn may_retry_abort(
         &self,
         fleet: &Fleet,

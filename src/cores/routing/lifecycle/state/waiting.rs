@@ -1,8 +1,8 @@
 //! Admission control: decides when a request starts an attempt, waits, or has waited too long.
 //!
-//! No estimate ends a wait. A request fails here only if the queue is full, the gateway stops, or a limit has run out
-//! that the operator or the client set. Retries and copies pass the same admission as other requests, so they need no
-//! budget of their own.
+//! A waiting request is never rejected because of an estimate. It fails here only if the queue is full, the gateway
+//! stops, or a time limit set by the operator or the client expires. Retries and copies pass the same admission as
+//! other requests, so they need no budget of their own.
 
 use std::cmp::Reverse;
 
@@ -20,7 +20,8 @@ use crate::cores::routing::request::RejectReason;
 use crate::base::core::Mono;
 
 pub(crate) const QUEUE_FULL: &str = "all engines are at capacity and the queue is full; retry later, or add engines";
-/// A request waits this many milliseconds for an engine with right output, before it goes to a wrong one.
+/// A request waits this many milliseconds for an engine with correct output, before it falls back to an engine that
+/// gives wrong output.
 const WAIT_FOR_RIGHT_MS: u64 = 60_000;
 const STOPPING: &str = "this gateway is stopping, and no engine had capacity for the request; send it to another one";
 
@@ -84,8 +85,8 @@ impl RequestState {
         }
         self.await_late_poll(fleet);
         if fleet.now < self.not_before {
-            // This wait protects the engines, so `gateway.wait` does not shorten it. Nor does free capacity, for
-            // which the queue would wake the request again and again.
+            // This wait protects the engines, so `gateway.wait` does not shorten it. Free capacity does not shorten it
+            // either, so leave the queue, which would otherwise keep waking the request.
             self.leave_queue(fleet, false);
             self.stage = Stage::Waiting(next);
             return Step::Wait(self.deadline.into_iter().fold(self.not_before, Mono::min));
@@ -168,7 +169,8 @@ impl RequestState {
 
     pub(super) fn lane_of(&self, fleet: &Fleet, next: NextAttempt, is_deferred: bool) -> LaneId {
         let failed = (self.failed_prefill.endpoints(), self.failed_decode.endpoints(), &self.failed_pairs);
-        // A large prompt, which has to wait for much room, must not block small ones.
+        // Deferred prompts get separate lanes by size, so that a large prompt waiting for cache space does not block
+        // small ones.
         let size = is_deferred.then(|| self.demand.tokens.max(1).ilog(4));
         let kind = (
             self.history.is_continuation(),
