@@ -70,7 +70,7 @@ impl History {
     }
 }
 
-/// All that one choice reads.
+/// A read-only view of all the state that a placement decision needs.
 #[derive(Clone, Copy)]
 pub(crate) struct Placer<'a> {
     pub(super) now: Mono,

@@ -73,7 +73,7 @@ impl Affinity {
         self.sessions.dropped_early() + self.responses.dropped_early()
     }
 
-    /// The engine that has the response which the request continues, if that is known.
+    /// The engine that stores the previous response that this request continues, if known.
     pub(crate) fn storing_engine(&self, demand: &RequestProfile) -> Option<EngineId> {
         self.responses.get(demand.previous_response?)
     }

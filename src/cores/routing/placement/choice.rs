@@ -41,7 +41,7 @@ pub(crate) enum Scope<'a> {
 }
 
 impl<'a> Placer<'a> {
-    /// Chooses a prefill endpoint. Its verdict and whether it is held cover its decode partners too.
+    /// Chooses a prefill endpoint. The pick's `verdict` and `is_held` also take its decode partners into account.
     pub(crate) fn choose_prefill(
         self,
         demand: &RequestProfile,
@@ -78,7 +78,8 @@ impl<'a> Placer<'a> {
             if policy == Policy::Seam && self.paths.may_cost_more(engine.id) {
                 path_us = self.best_path_us(engine, receivers.get_or_init(|| self.receivers(demand, excluded)));
             }
-            // The agents also blame a host for what its own records have told them, which must not count twice.
+            // Apply the agents' blame only if the gateway's own path estimates show nothing. The agents may have
+            // derived the blame from the same evidence, which must not count twice.
             let has_slow_path = engine.is_blamed && path_us == 0 && !self.paths.estimates.has_gray_from(engine.id)
                 || all_partners(&|it| of_pair(it).is_failing());
             let verdict = if has_slow_path && has_bad_pairs {
@@ -91,7 +92,8 @@ impl<'a> Placer<'a> {
         self.best(Search { purpose: Purpose::Prefill, policy, demand, excluded }, candidates)
     }
 
-    /// The best verdict among these decode engines, and whether the running prefills will fill all with that verdict.
+    /// The best verdict among these decode engines, and whether the running prefills will fill all the endpoints that
+    /// have that verdict.
     fn outlook<'e>(
         self,
         decodes: impl Iterator<Item = &'e Engine>,
@@ -109,7 +111,7 @@ impl<'a> Placer<'a> {
             ));
             (best, free) = if verdict < best { (verdict, 0_u32) } else { (best, free) };
             if verdict == best && rank.has_slot(self.now, admission) {
-                // An agent that is short of KV memory may refuse the lease, so it is asked for one at a time.
+                // An agent that is short of KV memory may refuse the lease, so request only one lease at a time.
                 let leases = if rank.is_short_of_leases(demand) { 1 } else { rank.free_sessions() };
                 free = free.saturating_add(rank.openings(admission).min(leases));
             }
@@ -126,7 +128,8 @@ impl<'a> Placer<'a> {
         is_full && !verdict.is_out()
     }
 
-    /// Whether a class must wait because it leaves this share of the sessions and KV memory to more urgent ones.
+    /// Whether a request must wait because its class has to leave this share of the sessions and KV memory to more
+    /// urgent classes.
     pub(crate) fn is_reserved(self, demand: &RequestProfile, leaves: f64, split: bool) -> bool {
         let mut engines: Vec<&Engine> = if split { self.engines.paired_decodes(demand).collect() } else { Vec::new() };
         if engines.is_empty() {
@@ -143,10 +146,11 @@ impl<'a> Placer<'a> {
             || ranks.clone().next().is_some() && sum(|rank| rank.free_sessions().into()) <= taken
     }
 
-    /// Chooses a decode endpoint. The prompt may be computed already, so a full one will do.
+    /// Chooses a decode endpoint. The prompt may be computed already, so a full endpoint is acceptable.
     pub(crate) fn choose_decode(self, search: DecodeSearch<'_>) -> Option<Pick<'a>> {
         let pick = self.best_decode(search)?;
-        // An engine that serves only in pairs would queue without limit, and block its prefill engine too.
+        // Require a lease or a free session on an engine that serves only in pairs. It would otherwise queue without
+        // limit, and block its prefill engine too.
         let is_leased = matches!(search.scope, Scope::Host(_));
         let has_session = || pick.endpoint.has_session(search.excluded.admission);
         (is_leased || pick.engine.status.serves_aggregated() || has_session()).then_some(pick)
@@ -184,8 +188,8 @@ impl<'a> Placer<'a> {
         )
     }
 
-    /// Chooses an endpoint for an aggregated request. The engine with the request's previous response, unless it is out,
-    /// is the only candidate.
+    /// Chooses an endpoint for an aggregated request. If an engine stores the request's previous response and is not
+    /// out of service, it is the only candidate.
     pub(crate) fn choose_aggregated(
         self,
         demand: &RequestProfile,
@@ -200,8 +204,9 @@ impl<'a> Placer<'a> {
         stored.or_else(|| self.best(search, self.engines.iter().filter(fits).map(Candidate::from)))
     }
 
-    /// Decides whether a decode engine should serve the request aggregated. If so, returns that cost and the higher
-    /// cost of splitting, in milliseconds, and the wait that it avoids.
+    /// Decides whether a decode engine should serve the request aggregated. If so, returns the local cost and the
+    /// higher cost of splitting, in milliseconds, together with the wait that the request would have had on a prefill
+    /// engine.
     ///
     /// Only a decode endpoint that has most of the prompt cached is considered. A cold prompt goes to the prefill
     /// engines however busy they are, because computing it on a decode engine would stall the running streams. The wait

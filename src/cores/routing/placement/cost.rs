@@ -1,4 +1,4 @@
-//! The cost of serving a request on one endpoint. Among those with the best verdict, the lowest cost wins.
+//! The cost of serving a request on one endpoint. Among the endpoints with the best verdict, the lowest cost wins.
 
 use std::fmt;
 
@@ -9,7 +9,8 @@ pub(crate) const UNNOTICED_TOKENS: u64 = 256;
 /// The cost of a faulty NIC, and of each other reason for doubt, in microseconds. It is a cost rather than a ban,
 /// because such an endpoint still beats a long queue, or computing a long cached prompt again.
 pub(crate) const SUSPICION_US: u64 = 1_000_000;
-/// The cost of an endpoint that gives wrong output and cannot be excluded, so that it takes only what would wait long.
+/// The cost of an endpoint that gives wrong output but cannot be excluded. It is so high that the endpoint gets only
+/// requests that would otherwise wait very long.
 const WRONG_US: u64 = 120_000_000;
 /// The wait inside a full engine counts this many times, because the request also delays those that come after it.
 const BACKLOG_WEIGHT: u64 = 2;
@@ -33,7 +34,7 @@ pub(crate) enum Work {
 }
 
 impl Work {
-    /// The share of a prompt's time that counts for each response that it stalls, in percent.
+    /// The percentage of a prompt's prefill time that is charged for each response that the prompt stalls.
     fn stall_percent(self) -> u64 {
         match self {
             Self::Prefill | Self::Decode { .. } => 0,
@@ -43,8 +44,7 @@ impl Work {
     }
 }
 
-/// The time that a response loses on an endpoint with the first milliseconds per token instead of the second, in
-/// microseconds.
+/// The extra time that a response takes at `own_ms` per token instead of `usual_ms`, in microseconds.
 pub(crate) fn slow_us((own_ms, usual_ms): (f64, f64), max_tokens: Option<u64>) -> u64 {
     ((own_ms - usual_ms) * 1e3 * max_tokens.map_or(EXPECTED_TOKENS, |max| max.min(EXPECTED_TOKENS)) as f64).min(1e15)
         as u64
@@ -69,12 +69,12 @@ pub(crate) struct Terms {
     pub(crate) lockstep: Lockstep,
 }
 
-/// The load of ranks that take each step together; zero for others.
+/// The combined load of ranks that run in lockstep; zero for independent ranks.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Lockstep {
-    /// The responses that a prompt on any of them stalls, the request's own included.
+    /// The number of responses that a prompt on any of the ranks would stall, including the request's own.
     pub(super) responses: u64,
-    /// The time until all of them have computed their prompts, in microseconds.
+    /// The time until all the ranks have computed their prompts, in microseconds.
     pub(super) queue_us: u64,
 }
 
@@ -106,9 +106,10 @@ pub(crate) struct Quote<'a> {
     /// The request belongs to a session on another endpoint.
     pub(crate) leaves_session: bool,
     pub(crate) has_faulty_nic: bool,
-    /// The number of these that apply: a blamed host, a lost agent, and a sibling rank that has failed the request.
+    /// The number of reasons to doubt the endpoint. Each of these counts as one: a blamed host, a lost agent, and a
+    /// sibling rank that has failed the request.
     pub(crate) suspicions: u64,
-    /// The cost of a KV path that is in doubt, gray or far, in microseconds.
+    /// The cost of a KV path that is suspect, gray or distant, in microseconds.
     pub(crate) path_us: u64,
     pub(crate) lockstep: Lockstep,
     pub(crate) is_wrong: bool,
@@ -203,13 +204,14 @@ impl Quote<'_> {
         }
     }
 
-    /// The share of a prompt's time that counts for all the responses that it stalls, in percent.
+    /// The percentage of a prompt's prefill time that is charged for all the responses that the prompt stalls.
     #[inline]
     fn stall_percent(&self) -> u64 {
         self.responses.max(self.lockstep.responses) * self.work.stall_percent()
     }
 
-    /// The fuller a cache is of young tokens, the younger is what it evicts. The cube keeps that from mattering early.
+    /// The weight of the eviction cost. The more young tokens a cache holds, the more recently used are the tokens that
+    /// it evicts. The share is cubed, so that the cost stays small until the cache is nearly full.
     #[inline]
     fn evict_percent(&self) -> u32 {
         self.weights.evict_percent.saturating_mul(self.young_percent.pow(3) / 10_000) / 100
@@ -235,7 +237,7 @@ impl Cost {
         self.handicap_us() + prompt + self.session + self.adapter + self.headroom
     }
 
-    /// The part that no cached prefix lowers: other requests, and the endpoint's faults.
+    /// The part of the cost that a cached prefix cannot lower: the load of other requests, and the endpoint's faults.
     #[inline]
     pub(crate) fn handicap_us(&self) -> u64 {
         self.queue + self.backlog + self.batch + self.context + self.fault_us()
@@ -245,12 +247,12 @@ impl Cost {
         self.slow + self.doubt + self.wrong + self.path > 0
     }
 
-    /// The part that avoids a gray failure.
+    /// The part of the cost that penalises gray failures.
     pub(crate) fn fault_us(&self) -> u64 {
         self.slow + self.doubt + self.wrong + self.nic + self.path
     }
 
-    /// The part that depends on the KV path.
+    /// The part of the cost that depends on the KV path.
     pub(crate) fn path_us(&self) -> u64 {
         self.transfer + self.path
     }
@@ -259,7 +261,7 @@ impl Cost {
         self.stall
     }
 
-    /// The part that is the request's own time until its first token.
+    /// The part of the cost that estimates the request's own time to first token.
     pub(crate) fn delay_us(&self) -> u64 {
         self.queue + self.backlog / BACKLOG_WEIGHT + self.adapter + self.compute + self.offload + self.transfer
     }

@@ -1,4 +1,4 @@
-//! The figures of a request's transfer to one decode engine, for an agent's decision and for the gateway's own record.
+//! Estimates a request's KV transfer to each decode engine, for an agent's decision and for the gateway's own record.
 
 use super::Placer;
 use super::choice::DecodeSearch;
@@ -15,7 +15,8 @@ use crate::base::model::{NodeName, Role};
 pub(crate) struct HostEstimate<'a> {
     pub(crate) host: &'a NodeName,
     pub(crate) estimate: PathEstimate,
-    /// The cost for an agent before 0.7, which is offered only the kind of path that the router would take.
+    /// The cost to send to agents older than Seam 0.7. They are offered only paths in the same condition as the path
+    /// that the router would choose.
     pub(crate) offered_ms: Option<u32>,
 }
 
@@ -24,7 +25,7 @@ fn millis(us: u64) -> u32 {
 }
 
 impl<'a> Placer<'a> {
-    /// The figures of each decode engine that has an agent.
+    /// The estimate for each decode engine that has an agent.
     pub(crate) fn host_estimates(self, search: DecodeSearch<'_>, chosen: Option<&Pick<'_>>) -> Vec<HostEstimate<'a>> {
         let admission = search.excluded.admission;
         let is_copy = search.excluded.is_copy;
@@ -32,7 +33,8 @@ impl<'a> Placer<'a> {
         let best = chosen.map_or(EndpointHealth::Usable, |pick| pick.verdict);
         let full = if chosen.is_none() { self.best_decode(search) } else { None };
         let own_choice = chosen.or(full.as_ref());
-        // A ledger learns of a request without a lease only from its next poll, and would lease that session again.
+        // Hide ranks without a free session. An agent's ledger learns of an unleased request only at its next poll, and
+        // could lease out the same session meanwhile.
         let needs_session = own_choice.is_some_and(|pick| pick.has_slot(admission));
         let is_open = |_, rank: &Endpoint| {
             !rank.is_unavailable_to_agents(self.now)
@@ -55,7 +57,7 @@ impl<'a> Placer<'a> {
                 None => self.unavailable(search, engine, Unavailable::Unknown),
             };
             let mut offered_ms = self.cost_for(&estimate, &search.excluded.limits);
-            // Only the router knows that a cheaper engine has enough requests waiting.
+            // Mark the cheaper engine as full, because only the router knows that its queue is at the limit.
             if offered_ms.take_if(|_| state(engine) != wanted).is_some_and(|ms| ms < own_ms) {
                 estimate.unavailable = Some(Unavailable::Full);
             }
@@ -64,7 +66,7 @@ impl<'a> Placer<'a> {
         all
     }
 
-    /// The engine's cheapest rank that `is_open` and has a verdict as good as `best`, with its figures.
+    /// The engine's cheapest rank that `is_open` and has a verdict as good as `best`, with its estimate.
     pub(super) fn estimate(
         self,
         decode: DecodeSearch<'_>,
@@ -122,7 +124,8 @@ impl<'a> Placer<'a> {
         }
     }
 
-    /// The cost of an estimate for a class, by the same verdict as its assessment.
+    /// The cost of an estimate for a class with these limits. It uses the same admissibility rule as the path's
+    /// assessment.
     pub(crate) fn cost_for(self, estimate: &PathEstimate, limits: &Limits) -> Option<u32> {
         estimate.cost_for(limits, self.health.thresholds.prs_reject_threshold)
     }

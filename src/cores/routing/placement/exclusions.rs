@@ -16,13 +16,14 @@ pub(crate) struct Exclusions {
     /// The request is a copy, which is of use only on a healthy endpoint that makes progress.
     pub(crate) is_copy: bool,
     pub(crate) admission: Admission,
-    /// They decide which gray paths the request avoids.
+    /// The limits of the request's class, which decide which gray paths it avoids.
     pub(crate) limits: Limits,
-    /// The gray part whose half-open permit the request holds.
+    /// The gray part of a KV path for which the request holds a trial permit, as in a half-open circuit breaker.
     pub(crate) permit: Option<Part>,
-    /// An endpoint counts as full if the prompt would evict young tokens of a class that is this urgent.
+    /// If set, an endpoint counts as full when the prompt would evict young tokens of a class with at least this
+    /// urgency.
     pub(crate) needs_room_for: Option<u8>,
-    /// A full endpoint counts as open if it would preempt another request for one that is this urgent.
+    /// If set, a full endpoint counts as open when it would preempt another request for a request of this urgency.
     pub(crate) preempts_as: Option<u8>,
 }
 

@@ -12,11 +12,12 @@ use crate::cores::routing::rules::Policy;
 
 use crate::cores::policy::forecast::{PathEstimate, Unavailable};
 
-/// The maximum number of hosts that a placement query excludes, and of those that it has costs for.
+/// The maximum number of hosts in each list of a placement query.
 const MAX_QUERY_HOSTS: usize = 1_000;
 
 impl Engines {
-    /// Whether this engine has its prefill engine free a KV cache by rejecting the request's leg, which takes no transfer.
+    /// Whether this decode engine, when it rejects the request's leg, tells the prefill engine to free the KV cache.
+    /// That frees the cache without a transfer.
     pub(crate) fn frees_by_rejection(&self, demand: &RequestProfile, decode: EngineId) -> bool {
         self.by_id(decode).is_some_and(|engine| {
             !engine.status.pairing.connector.protocol().pushes_by_id

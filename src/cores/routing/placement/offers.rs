@@ -1,4 +1,5 @@
-//! The endpoints that a policy without Seam's estimates could give a split request. Only a replay reads them.
+//! Lists the endpoints from which a baseline policy, without Seam's estimates, could choose for a split request. Used
+//! only in replays.
 
 use super::exclusions::Exclusions;
 use crate::cores::routing::engines::{EndpointId, EndpointName, Engine, Engines};
@@ -14,7 +15,7 @@ pub(crate) struct OfferedEndpoint {
     pub(crate) capacity: Capacity,
 }
 
-/// An engine that picks the rank itself is one endpoint.
+/// The engine's endpoints that are up. An engine that picks the rank itself counts as one endpoint.
 fn offers<'a>(engine: &'a Engine, demand: &RequestProfile) -> impl Iterator<Item = OfferedEndpoint> + use<'a> {
     let count = if engine.obeys_rank(demand) { engine.endpoints.len() } else { 1 };
     let up = engine.ranks().filter(|(_, rank)| engine.is_serving() && !rank.state.is_down());

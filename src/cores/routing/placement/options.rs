@@ -13,13 +13,14 @@ use crate::cores::routing::rules::Policy;
 
 use crate::base::model::{Blame, Role};
 
-/// The most candidates of a record. Its `topology` counts all.
+/// The maximum number of candidates that a record lists. The record's `topology` still counts all of them.
 const MAX_OPTIONS: usize = 8;
 
 type Ends = (EndpointId, EndpointId);
 
 impl Placer<'_> {
-    /// The paths from the search's prefill endpoint, of which that to `chosen` is the first, and then `others`.
+    /// The paths to show in a record: first the path to `chosen`, then other paths from the same prefill endpoint, and
+    /// then `others`.
     pub(crate) fn path_options(
         self,
         search: DecodeSearch<'_>,
@@ -71,8 +72,9 @@ impl Placer<'_> {
         own.chain(others.into_iter().filter_map(|ends| self.option_without_cost(search.demand, ends))).collect()
     }
 
-    /// The paths that matter to a choice, although no other decode engine leads there: those over a gray rank or from a
-    /// gray prefill engine. If the chosen path's own sender is gray, it is one from a healthy sender.
+    /// The paths that matter to a choice, but that a list of the other decode engines would miss: paths over a gray
+    /// rank, or from a gray prefill engine. If the chosen path's own sender is gray, one path from a healthy sender is
+    /// added for comparison.
     pub(crate) fn other_paths(self, demand: &RequestProfile, (from, to): Ends) -> Vec<Ends> {
         let mut all = Vec::new();
         for (part, (late_from, late_to)) in self.gray_examples() {

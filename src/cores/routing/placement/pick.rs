@@ -33,7 +33,7 @@ pub(crate) struct Explanation {
     pub(crate) faults: KnownFaults,
 }
 
-/// The best candidate, with the numbers that decided.
+/// The best candidate, with the numbers that decided the choice.
 pub(crate) struct Pick<'a> {
     pub(super) placer: Placer<'a>,
     pub(crate) engine: &'a Engine,
@@ -44,7 +44,7 @@ pub(crate) struct Pick<'a> {
     pub(crate) verdict: EndpointHealth,
     /// All endpoints with this verdict are full, so the request should wait.
     pub(crate) is_held: bool,
-    /// Its output is wrong, and it was picked because the right endpoints have no free session.
+    /// The endpoint gives wrong output, and was picked only because the correct endpoints have no free session.
     pub(crate) is_wrong_overflow: bool,
     pub(crate) cost: Cost,
     pub(super) cached_tokens: u64,
@@ -86,7 +86,7 @@ impl Pick<'_> {
         demand.tokens - self.cached_tokens
     }
 
-    /// What the path of this decode leg costs beyond the usual, in microseconds.
+    /// The cost of this decode leg's path in excess of a usual path, in microseconds.
     pub(crate) fn path_excess_us(&self, demand: &RequestProfile) -> u64 {
         self.cost.path_us().saturating_sub(self.uncached_tokens(demand) * self.engine.usual_transfer_us())
     }
@@ -235,7 +235,7 @@ impl Pick<'_> {
         penalty_us(engine) > penalty_us(self.engine).max(distance_us) || self.is_prefill() && has_refused_link()
     }
 
-    /// The same for the faults of one rank.
+    /// Like `has_costlier_path`, for the faults of one rank.
     fn has_costlier_rank(&self, id: EndpointId, tokens: u64, needs: Needs) -> bool {
         let Placer { engines, paths, .. } = self.placer;
         let penalty_us = |id: EndpointId| {
@@ -246,7 +246,7 @@ impl Pick<'_> {
     }
 
     /// Adds the other endpoints for this leg that are unhealthy or slow. A path's fault counts only if it has raised
-    /// the cost, because a class that tolerates it may as well have taken that path.
+    /// the cost, because a class that tolerates the fault did not avoid the path on that account.
     fn find_avoided(&self, demand: &RequestProfile, needs: Needs, faults: &mut KnownFaults) {
         let Placer { now, engines, health, .. } = self.placer;
         let role = if self.purpose == Purpose::Prefill { Role::Prefill } else { Role::Decode };

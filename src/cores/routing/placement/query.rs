@@ -1,4 +1,4 @@
-//! The question that a gateway asks the agent of a prefill host.
+//! The placement query that a gateway sends to the agent of a prefill host.
 
 use crate::base::model::NodeName;
 use crate::cores::policy::forecast::PathEstimate;
@@ -8,10 +8,11 @@ use crate::cores::policy::forecast::PathEstimate;
 pub struct PlacementQuery {
     /// The size of the request's KV cache.
     pub kv_bytes: u64,
-    /// The figures of each decode host's best endpoint. Sorted by host; at most 1,000.
+    /// The estimate for each decode host's best endpoint. Sorted by host; at most 1,000.
     pub estimates: Vec<(NodeName, PathEstimate)>,
-    /// For agents before 0.7: the hosts that have no suitable endpoint, or another kind of path than the best. Sorted.
+    /// For agents older than Seam 0.7: the hosts that have no suitable endpoint, or whose path is in a different
+    /// condition from the best path. Sorted.
     pub exclude: Vec<NodeName>,
-    /// For those agents: the cost on each other host, in milliseconds. Sorted by host.
+    /// For agents older than Seam 0.7: the cost on each host that is not in `exclude`, in milliseconds. Sorted by host.
     pub costs: Vec<(NodeName, u32)>,
 }

@@ -7,17 +7,18 @@ use serde::{Deserialize, Serialize};
 use crate::base::model::NodeName;
 use crate::cores::routing::cache::Blocks;
 
-/// The limit on prompt blocks kept for peers, and so on those in one update: at least 4 million tokens.
+/// The limit on the prompt blocks kept for peers, which also bounds the size of one update. It covers at least 4
+/// million tokens.
 const MAX_BLOCKS: usize = 65_536;
 const MAX_PROMPTS: usize = 4_096;
 
 /// This gateway's newest prompts.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct RecentPrompts {
-    /// Each with its engine and rank, oldest first.
+    /// Each prompt with its engine and rank, oldest first.
     pub(crate) prompts: VecDeque<(NodeName, u16, Blocks)>,
     blocks: usize,
-    /// The number of prompts before the first one here.
+    /// The number of older prompts that have been dropped from the log.
     pub(crate) dropped: usize,
 }
 

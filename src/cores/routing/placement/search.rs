@@ -1,7 +1,7 @@
 //! Finds the best endpoint among candidates: by [`EndpointHealth`], then by [`Cost`], then by how long ago it was last chosen.
 //!
-//! What runs for every rank is `#[inline(always)]`. The release profile optimises for size, and would otherwise pass
-//! each quote and cost through memory.
+//! Functions that run for every rank are `#[inline(always)]`. The release profile optimises for size, and would
+//! otherwise pass each quote and cost through memory.
 
 use std::hash::BuildHasher;
 
@@ -35,7 +35,7 @@ pub(super) struct Candidate<'a> {
     pub(super) verdict: EndpointHealth,
     /// The agents blame this prefill engine's host, or all its pairs are failing.
     pub(super) has_slow_path: bool,
-    /// What the best path of this prefill engine costs beyond the usual, in microseconds.
+    /// The cost of this prefill engine's best path in excess of a usual path, in microseconds.
     pub(super) path_us: u64,
     /// All decode endpoints that can pair with this prefill engine are full.
     pub(super) is_stranded: bool,
@@ -61,7 +61,7 @@ impl<'a> From<&'a Engine> for Candidate<'a> {
 struct Leader<'a> {
     candidate: Candidate<'a>,
     rank: (EndpointId, &'a Endpoint),
-    /// The verdict, and whether the endpoint may not be sent the request now.
+    /// The verdict, and a flag that is set if the endpoint cannot take the request now. Lower is better.
     grade: (EndpointHealth, bool),
     /// The endpoint's cost, or the score that another policy gives it. Lowest wins.
     score: u64,
@@ -88,9 +88,9 @@ impl<'a> Placer<'a> {
         let mut may_join_queue = search.policy == Policy::Seam
             && matches!(search.excluded.admission, Admission::Normal | Admission::Backlog);
         let mut found = self.scan(search, (0, may_join_queue), engines.clone())?;
-        // In a large fleet some costly endpoint is always open. If that let every request join a full one, the backlog
-        // would wait inside the engines, where classes and fairness do not apply. Only a better cache or health is worth
-        // that.
+        // Prefer an open endpoint, unless the full one has more of the prompt cached or is healthier. In a large fleet
+        // some costly endpoint is always open, so the gateway holds no request back. If each request then queued on a
+        // cheaper full endpoint, the backlog would wait inside the engines, where classes and fairness do not apply.
         let is_decode = matches!(search.purpose, Purpose::Decode { .. });
         if found.is_over_limit && !found.pick.is_in_session {
             let open = self.scan(search, (0, false), engines.clone())?;
@@ -114,7 +114,8 @@ impl<'a> Placer<'a> {
                 return Some(Pick { prefix_use: Some(PrefixUse::Spread { last_block }), ..other });
             }
         }
-        // Turns that add no block have the same prefix, but a second copy is of no use to one conversation.
+        // A single conversation must not make its own prefix hot. Its turns share a prefix if they add no block, but a
+        // second cached copy would not help it.
         let blocks = &search.demand.blocks;
         let is_unshared = || {
             (search.purpose == Purpose::Aggregated && blocks.last() == Some(&last_block))
@@ -154,14 +155,15 @@ impl<'a> Placer<'a> {
             .max(Problem::FailedSiblings.last_resort_if(search.excluded.count(engine.id) > 1))
     }
 
-    /// The verdict on a rank for one request, apart from that on its engine.
+    /// The verdict on a rank for one request, not including the verdict on its engine.
     #[inline(always)]
     pub(super) fn judge_rank(self, search: Search<'_>, (id, rank): (EndpointId, &Endpoint)) -> EndpointHealth {
         let Search { purpose, demand, excluded, .. } = search;
         let is_at_home = || !excluded.is_retry && self.history.affinity.has_served(demand, purpose, (id, rank));
         match self.health.of_leg(self.now, (id, rank), purpose) {
             _ if excluded.covers_rank(id) => EndpointHealth::Out(Problem::Withdrawn),
-            // The errors may all be one client's, which must not drive the others off their caches.
+            // Keep using an outlier for requests whose session or prefix it has. Its errors may all come from one
+            // client, which must not push other clients away from their caches.
             EndpointHealth::LastResort(Problem::Outlier) if is_at_home() => EndpointHealth::Usable,
             EndpointHealth::Usable if rank.nic_is_down == Some(true) && purpose != Purpose::Aggregated => {
                 EndpointHealth::LastResort(Problem::DeadNic)
@@ -196,7 +198,7 @@ impl<'a> Placer<'a> {
             let terms = self.terms(search, candidate);
             for (id, endpoint) in engine.ranks() {
                 let verdict = match of_engine.max(self.judge_rank(search, (id, endpoint))) {
-                    // The tokenizer does not sleep.
+                    // A sleeping engine can still tokenize.
                     EndpointHealth::Out(Problem::Asleep) if demand.route.only_tokenizes() => EndpointHealth::Usable,
                     EndpointHealth::Out(_) => continue,
                     verdict => verdict,
@@ -328,7 +330,7 @@ impl<'a> Placer<'a> {
 /// The request's cost on `endpoint` if it is below `to_beat`, and otherwise some value of at least `to_beat`. `cold` is
 /// the cost with only `free_tokens` cached.
 ///
-/// This is branch and bound: one lookup rules out an endpoint that cannot win, where finding its longest prefix takes
+/// This is branch and bound: one lookup rules out an endpoint that cannot win, whereas finding its longest prefix takes
 /// several.
 #[inline(always)]
 fn cost_if_below(

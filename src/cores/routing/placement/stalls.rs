@@ -24,7 +24,7 @@ impl Placer<'_> {
         if pick.is_aggregated_only() {
             return StallCost { model, total_us: own_us, mean_s: 0.0 };
         }
-        // A decode rank has timed few prompts, so it is never taken for faster than the others.
+        // A decode rank has few prefill samples, so never assume that it is faster than the median.
         let pace_us = pick.endpoint.pace.own_us.max(pick.endpoint.pace.usual_us);
         let tokens = pick.uncached_tokens(demand);
         let stalled = self.engines.stalled_streams(pick.engine, pick.endpoint);
@@ -36,8 +36,8 @@ impl Placer<'_> {
         StallCost { model, total_us: total_us.max(own_us), mean_s }
     }
 
-    /// Whether a prompt may cause this stall instead of being transferred between these ranks. Beyond the budget it may
-    /// only if the transfer would cost more than the stall.
+    /// Whether a prompt may cause this stall instead of being transferred between these ranks. Once the stall budget is
+    /// used up, this is allowed only if the transfer would cost more than the stall.
     pub(crate) fn may_stall(self, stall: StallCost, ends: (EndpointId, EndpointId), tokens: u64) -> bool {
         let is_affordable = stall.mean_s == 0.0 || self.paths.remedies.budget(stall.model).allows_stall();
         is_affordable

@@ -1,18 +1,20 @@
 //! The weights of the cost function that an operator may set, as `[gateway.cost]`.
 //!
-//! `testbed/incidents/run tune` varies the defaults on modelled engines. That of `offload` is a ratio of times instead:
-//! PCIe loads a token of Llama 3.1 8B in about a seventh of the time in which an H100 computes it, and a load waits a
-//! step.
+//! The defaults are tuned on modelled engines with `testbed/incidents/run tune`. The default for `offload` comes from a
+//! ratio of times instead: PCIe loads a token of Llama 3.1 8B in about a seventh of the time that an H100 needs to
+//! compute it, and each load also waits for one step.
 
 use serde::{Deserialize, Serialize};
 
-/// Factors are in percent, so that costs stay integers.
+/// The weights of the cost function. Factors are in percent, so that costs stay integers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Weights {
-    /// The extra cost of a computed token, relative to its time: it delays later prompts and is cached twice.
+    /// The extra cost of an uncached token, relative to the time to compute it. Such a token delays later prompts, and
+    /// ends up cached twice.
     pub cache_percent: u32,
-    /// The cost of a token in a cache that is full of young ones, relative to the time to compute it.
+    /// The cost of adding a token to a cache that is full of young (recently used) tokens, relative to the time to
+    /// compute it.
     pub evict_percent: u32,
     /// The cost of loading an offloaded token, relative to the time to compute it. At most 100.
     pub offload_percent: u32,
