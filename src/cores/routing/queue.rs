@@ -1,13 +1,13 @@
 //! The requests that wait in the gateway, and the order in which freed capacity is offered to them.
 //!
 //! Requests of one urgency that need the same engines share a *lane*. After anything that may have freed capacity, the
-//! head of each lane tries to start, the most urgent first. A head that fails blocks its lane until the next such event,
-//! so the work for an event does not grow with the queue. A class that is below its least share goes before more urgent
-//! ones (`shares.rs`).
+//! head of each lane tries to start, the most urgent first. A head that fails blocks its lane until the next such
+//! event, so the work for an event does not grow with the queue. A class that is below its minimum share goes before
+//! more urgent ones (`shares.rs`).
 //!
-//! Within a lane, clients take turns by tokens: this is self-clocked fair queueing (Golestani, 1994). A request is due
-//! when its client's earlier ones and itself would have been served at a rate equal for all clients. Each client's
-//! own requests go by their `priority`, and then in order of arrival. `account.rs` counts the tokens.
+//! Within a lane, clients take turns by tokens: this is self-clocked fair queueing (Golestani, 1994). A request is
+//! *due* at the virtual time at which it would finish if all clients were served at the same rate. Each client's own
+//! requests are ordered by `priority`, and then by arrival. `account.rs` counts the tokens.
 
 mod account;
 mod demand_meter;
@@ -29,17 +29,19 @@ use shares::Shares;
 
 /// The limit on the bodies of all waiting requests, in KiB: half of the gateway's memory for bodies.
 const MAX_WAITING_KIB: u64 = 2 << 20;
-/// Each request counts for at least this many KiB, so that at most 13,107 wait, which leaves connections for others.
+/// Each request counts as at least this many KiB. At most 13,107 requests can therefore wait, which leaves connections
+/// free for other requests.
 const MIN_REQUEST_KIB: u64 = 160;
 
-/// Why a request waits in the gateway. One that has waited for several reasons is explained by the last in this list.
+/// Why a request waits in the gateway. If it has waited for several reasons, the one that comes last in this list is
+/// reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum WaitReason {
-    /// Its endpoints are full, or reserved for other classes. `gateway.wait` limits this.
+    /// The request's endpoints are full, or reserved for other classes. `gateway.wait` limits this.
     Capacity,
-    /// Its engines are paused, asleep, being polled or expected to start. `gateway.wait` limits this too.
+    /// The request's engines are paused, asleep, being polled or expected to start. `gateway.wait` limits this too.
     Engine,
-    /// It would evict young tokens. `gateway.new_conversation_wait` limits this.
+    /// The request would evict young (recently used) tokens from a cache. `gateway.new_conversation_wait` limits this.
     Cache,
 }
 
@@ -74,7 +76,8 @@ struct Precedence {
     urgency: Reverse<u8>,
 }
 
-/// A request's priority, lowest first, and its number in the order of arrival. One that has had its turn has no priority.
+/// A request's priority, lowest first, and its number in the order of arrival. A request that was already admitted has
+/// the priority `None`, which sorts first.
 type Position = (Option<i64>, u64);
 
 /// A request's place in the queue.
@@ -96,7 +99,8 @@ pub(crate) struct Charge {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Waiter {
     request: u64,
-    /// What its client is charged for when it starts; `None` if it has had its turn.
+    /// The size that the client is charged for when the request starts; `None` if the request was already admitted
+    /// once.
     size: Option<Size>,
     kib: u64,
     model: Arc<str>,
@@ -111,7 +115,7 @@ struct Client {
 }
 
 impl Client {
-    /// The time at which its first request is due, in tokens, and that request's number in the order of arrival.
+    /// The virtual time, in tokens, at which the client's first request is due, and that request's arrival number.
     fn due(&self) -> Option<(u64, u64)> {
         let ((_, number), waiter) = self.waiting.first_key_value()?;
         Some((waiter.size.map_or(self.account.clock, |size| self.account.due(size)), *number))
@@ -124,43 +128,45 @@ struct Lane {
     turns: BTreeMap<(u64, u64), u64>,
     /// The clients that have waiting requests, or unsettled charges.
     clients: BTreeMap<u64, Client>,
-    /// The sequence number of its first request. Earlier charges belong to a lane that has emptied since.
+    /// The sequence number of the lane's first request. Older charges belong to an earlier lane with the same id, which
+    /// was removed when it emptied.
     opened: u64,
     kib: u64,
     ratio: OutputRatio,
-    /// The time at which the last served request was due.
+    /// The lane's virtual time, which is when the last served request was due.
     clock: u64,
-    /// The sequence number of the last service. Lanes of one urgency take turns.
+    /// The sequence number at which the lane last started a request. Lanes of equal urgency use it to take turns.
     served: u64,
-    /// Set if the operator has set reserves.
+    /// The claim of the lane's class on its minimum share. Set only if the operator has configured reserves.
     claim: Option<ShareClaim>,
-    /// The more urgent requests for its pool that have started since its last service.
+    /// The number of more urgent requests for the same pool that have started since this lane last started one.
     passed_over: u32,
-    /// Its head has failed to start since capacity was last freed.
+    /// The lane's first request has failed to start since capacity was last freed.
     is_blocked: bool,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Queue {
-    /// No lane is empty.
+    /// The lanes that have waiting requests. A lane is removed when it empties.
     lanes: BTreeMap<LaneId, Lane>,
     /// Each client's backlog in KiB. Within a class, the largest is last, and is shed first.
     backlogs: BTreeSet<(Reverse<u8>, u64, LaneId, u64)>,
     kib: u64,
-    /// The requests that have been shed, and do not know it yet.
+    /// The requests that have been shed, but not yet woken up to be rejected.
     shed: BTreeSet<u64>,
     sequence: u64,
-    /// The totals for each model; the empty name stands for none.
+    /// The totals for each model. Requests without a model count under the empty name.
     pub(super) by_model: BTreeMap<Arc<str>, Backlog>,
     pub(crate) shares: Shares,
     /// The gateway is stopping, so a request that cannot start is rejected.
     pub(crate) is_closed: bool,
-    /// The waits since startup.
+    /// The number of waits since startup, by reason.
     pub(super) waits: BTreeMap<WaitReason, u64>,
 }
 
 impl Queue {
-    /// Queues a request. One without a `priority`, such as a retry, goes to the front of its client's, and is not charged.
+    /// Queues a request. A request without a `priority`, such as a retry, goes ahead of its client's other requests,
+    /// and is not charged.
     pub(crate) fn enter(
         &mut self,
         lane: LaneId,
@@ -194,8 +200,8 @@ impl Queue {
         ticket
     }
 
-    /// A lane of the least urgent class that takes more of the queue than its reserve. A class that could not wait at
-    /// all would not get its least share.
+    /// A lane of the least urgent class that takes more of the queue than its reserve. Classes within their reserve are
+    /// spared, because a class needs some queue space to get its minimum share.
     fn lane_over_reserve(&self) -> Option<LaneId> {
         let mut kib_by_class = BTreeMap::<Reverse<u8>, u64>::new();
         for (id, lane) in self.lanes.iter().rev() {
@@ -242,7 +248,7 @@ impl Queue {
         self.change_client(ticket, |own| own.account.settle(size, estimate, output));
     }
 
-    /// Returns the request, and its charge if it is served.
+    /// Removes a request from its lane. Returns its id, and its charge if it is served.
     fn remove(&mut self, ticket: Ticket, is_served: bool) -> Option<(u64, Option<Charge>)> {
         let lane = self.lanes.get_mut(&ticket.lane)?;
         let client = lane.clients.get(&ticket.client)?;
@@ -269,7 +275,7 @@ impl Queue {
         Some((request, charge))
     }
 
-    /// Changes a ticket's client in its lane, and keeps the totals and the turns right.
+    /// Applies `change` to a ticket's client, and updates the totals and the order of turns to match.
     fn change_client(&mut self, Ticket { lane: id, client, position }: Ticket, change: impl FnOnce(&mut Client)) {
         let lane = self.lanes.entry(id).or_insert_with(|| Lane { opened: position.1, ..Lane::default() });
         let newcomer = || Client { account: Account::new(lane.ratio), ..Client::default() };
@@ -325,7 +331,7 @@ impl Queue {
         }
     }
 
-    /// Whether the requests of a lane are below their least share. `claim` applies if the lane has none yet.
+    /// Whether the requests of a lane are below their minimum share. `claim` applies if the lane has none yet.
     pub(crate) fn is_owed(&self, id: LaneId, claim: Option<ShareClaim>) -> bool {
         let (claim, passed_over) = self.lanes.get(&id).map_or((claim, 0), |lane| (lane.claim, lane.passed_over));
         claim.is_some_and(|claim| self.shares.is_owed(claim, passed_over))
@@ -335,7 +341,7 @@ impl Queue {
         Precedence { has_its_share: !self.is_owed(id, claim), urgency: id.urgency }
     }
 
-    /// The request that is to try next.
+    /// The request that should try to start next.
     pub(crate) fn next(&self) -> Option<u64> {
         let open = self.lanes.iter().filter(|(_, lane)| !lane.is_blocked);
         let head = || open.min_by_key(|(id, lane)| (self.precedence(**id, None), lane.served))?.1.head();

@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::cores::routing::request::RequestProfile;
 
-/// The output that is expected of a request without a lower limit, until real outputs are known.
+/// The initial estimate of a request's output tokens, unless the request's own limit is smaller. Used until real
+/// outputs are known.
 const FIRST_ESTIMATE: u64 = 1_024;
 /// The weight of the newest output in the EWMA of [`OutputRatio`].
 const NEWEST_WEIGHT: f64 = 0.25;
@@ -30,7 +31,7 @@ impl Size {
     }
 }
 
-/// The ratio of real outputs to their first estimates; `None` until one has ended.
+/// The ratio of real outputs to their first estimates; `None` until a request has ended.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct OutputRatio(Option<f64>);
 
@@ -47,17 +48,17 @@ impl OutputRatio {
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Account {
-    /// The time on the lane's clock at which its last request was due, or at which it began to wait.
+    /// The virtual time at which the client's last request was due, or at which the client began to wait.
     pub(super) clock: u64,
-    /// The tokens that it has got beyond its charges; negative if it has paid too much.
+    /// The tokens that the client has used beyond what it was charged; negative if it was overcharged.
     debt: i64,
     ratio: OutputRatio,
-    /// Its requests that have been charged, and have not ended.
+    /// The number of the client's requests that have been charged and have not ended.
     pub(super) unsettled: u32,
 }
 
 impl Account {
-    /// A new client is expected to be like the others of its lane.
+    /// Creates an account that starts with its lane's output ratio, assuming that a new client behaves like the others.
     pub(super) fn new(ratio: OutputRatio) -> Self {
         Self { ratio, ..Self::default() }
     }

@@ -18,11 +18,11 @@ const NEGLIGIBLE: f64 = 0.005;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Backlog {
-    /// The requests in its queue.
+    /// The number of queued requests.
     pub(crate) requests: u64,
     /// Their prompt tokens.
     pub(super) tokens: u64,
-    /// Those of the requests that wait for room in a cache.
+    /// The number of those requests that are waiting for cache space.
     pub(crate) deferred: u64,
 }
 
@@ -46,7 +46,7 @@ pub(crate) struct DemandMeter {
     /// This gateway's backlogs at the last sample.
     pub(crate) backlogs: Backlogs,
     pub(super) peer_backlogs: BTreeMap<NodeName, Backlogs>,
-    /// For each rank: the batch size at which it has stopped growing while requests waited, and since when.
+    /// For each rank: the batch size at which its batch stopped growing while requests waited, and since when.
     pub(super) plateaus: BTreeMap<EndpointId, (u32, Mono)>,
 }
 

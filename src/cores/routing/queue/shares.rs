@@ -1,7 +1,7 @@
-//! Gives each class its reserve as its least share of a model's running requests.
+//! Guarantees each class a minimum share of a model's running requests. The share equals the class's reserve.
 //!
-//! A class below that share is *owed* a turn, and goes before more urgent ones. Shares round down to whole requests.
-//! If one rounds to none, the class gets that share of the turns instead, for one request at a time.
+//! A class below that share is *owed* a turn, and goes before more urgent ones. Shares round down to whole requests. If
+//! a share rounds to zero, the class gets that share of the turns instead, for one request at a time.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 /// Keeps a share such as 0.3 of 10 requests from being rounded down to 2.
 const ROUNDING: f64 = 1e-9;
 
-/// A request's class, among the requests for the same engines.
+/// The claim of a request's class on a share of one model's engines.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct ShareClaim {
     /// The key of the base model.
@@ -28,7 +28,7 @@ struct Running {
     leaves: f64,
 }
 
-/// The running requests by pool and urgency. It has no entry without a request, so the limit on requests bounds it.
+/// The running requests by pool and urgency. Empty entries are removed, so the limit on requests bounds the map's size.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Shares(BTreeMap<(u64, u8), Running>);
 
@@ -54,15 +54,17 @@ impl Shares {
         self.classes(pool).map(|it| f64::from(it.requests)).sum::<f64>() + 1.0
     }
 
-    /// `passed_over` counts the more urgent requests that have started since the class had its last turn.
+    /// Whether the class is below its minimum share. `passed_over` counts the more urgent requests that have started
+    /// since the class had its last turn.
     pub(crate) fn is_owed(&self, claim: ShareClaim, passed_over: u32) -> bool {
         let own = self.0.get(&(claim.pool, claim.urgency)).map_or(0, |it| it.requests);
         let has_share_of = |total: f64| f64::from(own + 1) <= claim.share * total + ROUNDING;
         has_share_of(self.total_with_next(claim.pool)) || own == 0 && has_share_of(f64::from(passed_over) + 1.0)
     }
 
-    /// The share that a class must leave free although it is owed a turn: what the more urgent classes do not use of
-    /// their reserves. Otherwise a class could never start while those kept the engines almost full.
+    /// The share that a class must leave free even when it is owed a turn. This is only the unused part of the more
+    /// urgent classes' reserves. If it had to leave their whole reserves free, it could never start while they kept the
+    /// engines almost full.
     pub(crate) fn unused_reserve(&self, claim: ShareClaim) -> f64 {
         let total = self.total_with_next(claim.pool);
         let unused = |leaves: f64| {
