@@ -1,4 +1,4 @@
-//! Says whether requests really keep off a fault, so that no finding claims a remedy that is not in effect.
+//! Determines whether requests really avoid a fault, so that no finding claims a remedy that is not in effect.
 
 use super::diagnosis::{Diagnosis, Topic};
 use super::path_findings::PathFinding;
@@ -12,12 +12,12 @@ use crate::base::model::NodeName;
 /// What routing does about a gray part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Avoidance {
-    /// The classes whose limits it exceeds take other paths.
+    /// Classes take other paths if the fault exceeds their limits.
     ByClass,
     NoHealthyPath,
-    /// The leg that could avoid it is placed by round robin or at random.
+    /// The leg that could avoid the fault is placed by round robin or at random.
     FixedPolicy,
-    /// The gateway only watches.
+    /// The gateway only watches, and another router carries the traffic.
     OtherRouter,
 }
 
@@ -49,13 +49,15 @@ impl Fleet {
         if policy == Policy::Seam { Avoidance::ByClass } else { Avoidance::FixedPolicy }
     }
 
-    /// The engine as a whole comes first, which saves going through the ranks of a gray one.
+    /// Whether some rank of `to` has a healthy path from `from`. The engine as a whole is tested first, to skip the
+    /// ranks of a gray engine.
     fn has_healthy_path(&self, from: End, to: &Engine) -> bool {
         let is_healthy = |rank| self.paths.estimates.condition(to.path_from(from, rank)) != PathCondition::Gray;
         is_healthy(None) && to.ranks_up().any(|(id, _)| is_healthy(Some(id.rank)))
     }
 
-    /// A notice that the policy ignores costs, while there is a fault that only costs would keep requests off.
+    /// A notice that the configured policy ignores costs. It is shown while there is a fault that only cost-based
+    /// routing would avoid.
     pub(crate) fn ignored_faults(&self, gateway: &NodeName, rules: &Rules) -> Option<Diagnosis> {
         let mut ranks = self.engines.iter().filter(|it| it.is_serving()).flat_map(|it| &it.endpoints);
         let (key, policy, leg) = match (rules.prefill_policy, rules.decode_policy) {

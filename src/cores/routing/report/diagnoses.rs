@@ -15,16 +15,17 @@ use crate::engines::copy_prompt::PromptKind;
 use crate::base::core::Mono;
 use crate::engines::State;
 
-/// The most diagnoses of one gateway. The least harmful are left out.
+/// The maximum number of diagnoses that one gateway reports. The least harmful are left out.
 const MAX_DIAGNOSES: usize = 50;
-/// From this share of recomputed tokens on, KV memory is reported as the limit although no request waits for it.
+/// If at least this share of tokens is recomputed, KV memory is reported as the bottleneck even when no request is
+/// waiting for it.
 const NOTABLE_RECOMPUTED_SHARE: f64 = 0.5;
 const RESTART: &str = "read its log, and restart it";
 
 impl Fleet {
-    /// All problems that the router knows of, the most harmful first. The caller has the texts, which stay out of the
-    /// router: `wrong` are the output check's findings, and `last_error` gives an engine's last error response.
-    /// `of_path` puts a gray part into words.
+    /// All problems that the router knows of, the most harmful first. The router stores no response texts, so the
+    /// caller supplies them: `wrong` are the output check's findings, and `last_error` gives an engine's last error
+    /// response. `of_path` turns a path finding into a diagnosis.
     pub(crate) fn diagnoses(
         &self,
         gateway: &NodeName,
@@ -43,7 +44,8 @@ impl Fleet {
                         .with_evidence(&view.detail),
                 );
             }
-            // An operator who repairs a drained engine needs to see its faults. A pod that stops has none to repair.
+            // Report the faults of an engine that an operator has drained, because the operator may be repairing it.
+            // Skip a pod that is stopping, which needs no repair.
             let is_leaving = view.draining && !self.engines.restrictions.drains(engine);
             let found = match view.state {
                 State::Up if is_leaving && !is_watching || view.ranks.iter().all(|rank| rank.wrong) => None,
@@ -91,7 +93,8 @@ impl Fleet {
         Some(found.with_evidence(&view.detail).with_advice("check the engine's log").with_alert("SeamEngineDown"))
     }
 
-    /// Neither a drain nor a restart would help an engine that has another key than the gateway.
+    /// The diagnosis for an engine that rejects the gateway's API key. It is separate from other errors, because
+    /// neither a drain nor a restart would help.
     fn rejected_key(&self, engine: &Engine) -> Option<Diagnosis> {
         let rejected_at = *self.health.key_rejections.get(&engine.id)?;
         if !self.is_recent(rejected_at) || self.checker().passed_at(engine) > Some(rejected_at) {
@@ -155,7 +158,7 @@ impl Fleet {
         })
     }
 
-    /// The figures of an endpoint that returns errors for what its peers serve.
+    /// Describes the error rates of an endpoint and its peers, if the endpoint is an outlier.
     fn outlier_figures(&self, id: EndpointId) -> Option<String> {
         let own = Some(self.engines.endpoint(id)?.error_rate).filter(|own| !own.has_recovered())?;
         let peers = self.engines.outlier_against(id).filter(|peers| peers.attempts - peers.errors >= 1.0)?;
@@ -163,7 +166,8 @@ impl Fleet {
         Some(format!("has failed {own:.0} % of its recent requests, and its peers {usual:.0} %"))
     }
 
-    /// The pairs that fail requests or checks. If an engine is in several, they make one diagnosis.
+    /// The pairs that fail requests or checks. If an engine is in several such pairs, they are merged into one
+    /// diagnosis.
     fn failing_pairs(&self, faulty: &BTreeSet<&NodeName>, gray: &[Diagnosis]) -> Vec<Diagnosis> {
         let checker = self.checker();
         let ejected = self
@@ -192,7 +196,7 @@ impl Fleet {
         BTreeSet::from_iter(sides).into_iter().map(diagnose).collect()
     }
 
-    /// The failures that all engines of a model share, so that no peer can prove them wrong.
+    /// Diagnoses for check failures that all engines of a model share, so that no control can confirm them.
     fn model_doubts(&self) -> Vec<Diagnosis> {
         let checker = self.checker();
         let mut all = Vec::new();
@@ -221,7 +225,8 @@ impl Fleet {
         all
     }
 
-    /// Another router's transfers are invisible, so only the gateway's own long prompts show the speed of a pair in use.
+    /// Reports the pairs in use whose speed has not been measured. The gateway cannot see another router's transfers,
+    /// so only its own long prompts measure them.
     fn untimed_pairs(&self) -> Option<Diagnosis> {
         let checker = self.checker();
         let views = self.pair_views();
@@ -244,7 +249,8 @@ impl Fleet {
         Some(Diagnosis::new(Topic::Unmeasured, line).with_advice("run seamctl check"))
     }
 
-    /// This is only a hint, because some frontends export a connector's metrics without having one.
+    /// Reports aggregated engines that seem to have a KV connector. This is only a hint, because some frontends export
+    /// a connector's metrics without having one.
     fn unused_connectors(&self) -> Option<Diagnosis> {
         let pooled = self.engines.iter().filter(|it| it.is_serving() && it.status.is_pooled);
         let count = pooled.filter(|engine| engine.status.transfer_failures.is_some()).count();
@@ -271,7 +277,7 @@ impl Fleet {
         let passed_at = |engine: &Engine| self.checker().passed_at(engine).filter(|at| self.is_recent(*at));
         let has_traffic =
             |rank: &Endpoint| rank.responses > 0 || self.is_recent(rank.served_at.max(rank.outside_traffic.seen_at));
-        // Requests on one rank say nothing about another that hangs.
+        // Traffic does not count if a check has timed out, because one rank may serve requests while another hangs.
         let is_in_use = |it: &Engine| it.endpoints.iter().any(has_traffic) && !self.checker().has_timed_out(it);
         let unmeasured = serving().filter(|it| passed_at(it).is_none() && !is_in_use(it));
         Coverage {

@@ -1,4 +1,4 @@
-//! A problem as an operator reads it, and the evidence behind a claim that there is none.
+//! A problem as it is shown to an operator, and the measurement coverage that supports a report of no problems.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -19,20 +19,21 @@ pub(crate) enum Topic {
     /// Path scoring keeps requests away from hosts that have capacity.
     PathScoring,
     Admission,
-    /// What agents have found on the KV network, which is the cause of what its paths show.
+    /// A fault that agents have found on the KV network. It comes before `Paths`, because it is the cause of what the
+    /// paths show.
     KvNetwork,
     Paths,
     /// An engine or host is down, which every router notices.
     Host,
     Speed,
-    /// An agent itself.
+    /// A problem in an agent itself.
     Agent,
-    /// Failed requests follow the topics that can be their cause.
+    /// Requests have failed. This comes after the topics that can be the cause.
     Failures,
     Capacity,
     /// Evidence is missing.
     Unmeasured,
-    /// It may be intended.
+    /// Something looks unusual, but may be intended.
     Hint,
     #[default]
     #[serde(other)]
@@ -49,7 +50,7 @@ pub struct Diagnosis {
     pub evidence: String,
     /// What to do; may be empty.
     pub advice: String,
-    /// The drained hosts or engines that have this fault. With any, the fault raises no alert.
+    /// The drained hosts or engines that have this fault. If there are any, the fault raises no alert.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub drained: BTreeSet<NodeName>,
     /// The engines or hosts at fault.
@@ -59,7 +60,7 @@ pub struct Diagnosis {
     pub(crate) class: Option<WorkloadName>,
     pub(crate) topic: Topic,
     pub(crate) is_critical: bool,
-    /// Draining its only part would help.
+    /// Draining the single engine or host in `parts` would help.
     pub(crate) wants_drain: bool,
     /// The alert whose runbook applies.
     pub(crate) alert: Option<String>,
@@ -103,14 +104,14 @@ impl fmt::Display for Diagnosis {
     }
 }
 
-/// What one gateway has lately measured of the engines that are in service.
+/// How many of the engines in service one gateway has recently measured.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Coverage {
     pub(crate) engines: u64,
-    /// Those that have neither had a request nor passed a check.
+    /// The engines that have neither had a request nor passed a check.
     pub(crate) unmeasured: BTreeSet<NodeName>,
-    /// The time within which all have passed the output check, in milliseconds.
+    /// The time within which all engines have passed the output check, in milliseconds.
     pub(crate) passed_within_ms: Option<u64>,
     /// Clients use another router, so a drain would not affect them.
     pub(crate) is_watching: bool,

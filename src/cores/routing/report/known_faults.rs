@@ -24,7 +24,7 @@ pub struct KnownFaults {
     pub accepted: Vec<EndpointFault>,
     /// The first few endpoints that a fault has ruled out, or has made costlier than the chosen one.
     pub avoided: Vec<EndpointFault>,
-    /// The number of further such endpoints.
+    /// The number of avoided endpoints that are not listed in `avoided`.
     pub more_avoided: u32,
 }
 
@@ -33,7 +33,7 @@ impl KnownFaults {
         self.accepted.is_empty() && self.avoided.is_empty()
     }
 
-    /// Adds those of the attempt's other leg.
+    /// Adds the faults of the attempt's other leg.
     pub(crate) fn extend(&mut self, other: Self) {
         if !other.is_empty() {
             self.accepted.extend(other.accepted);

@@ -11,7 +11,7 @@ use crate::base::model::NodeName;
 use crate::cores::routing::engines::Engine;
 use crate::cores::routing::fleet::Fleet;
 
-/// A finding names this many pods.
+/// A finding names at most this many pods.
 const MAX_NAMED_PODS: usize = 3;
 
 /// What is known about one base model.
@@ -30,7 +30,7 @@ impl Fleet {
         all.filter_map(|(model, deployment)| Some((model.to_owned(), self.is_available(model, &deployment)?))).collect()
     }
 
-    /// The models that are down while others are served. If all are, the engines' own findings say enough.
+    /// The models that are down while others are served. If all models are down, the engines' own findings say enough.
     pub(super) fn model_outages(&self) -> Vec<Diagnosis> {
         if !self.can_serve(self.checks.may_aggregate) {
             return Vec::new();
@@ -53,7 +53,8 @@ impl Fleet {
         }
         let waiting = self.queue.backlogs(&self.engines).filter_map(|(model, _)| model);
         for model in self.demand.rejected_models().chain(waiting) {
-            // While no engine listed it, an alias or an adapter could not be told from a base model.
+            // Resolve the name again. It may be an alias or an adapter that was recorded as a base model while no
+            // engine listed it.
             let model = self.engines.base_model_of(Some(model)).unwrap_or(model);
             all.entry(model).or_default().has_unserved_requests = true;
         }

@@ -100,7 +100,7 @@ impl RequestRecord {
 pub struct Attempt {
     /// The attempt's id in engines, leases and decisions.
     pub name: String,
-    /// The index of the attempt's choice, if the request was served in parts.
+    /// The index of the choice that this attempt generates, if the request was divided into one request per choice.
     pub choice: Option<usize>,
     /// The engine of the prefill leg.
     pub prefill: Option<NodeName>,
@@ -118,8 +118,8 @@ pub struct Attempt {
     pub failed: Option<String>,
 }
 
-/// The released type cannot gain fields, and earlier gateways send only the sentences. So these two facts are kept in
-/// `failed`, and this is the only code that knows how.
+/// Whether an attempt was moved or went unused is encoded in the text of `failed`, because the released type cannot
+/// gain fields and older gateways send only that text. Only these methods know the encoding.
 impl Attempt {
     const MOVED: &'static str = "moved after ";
     const NOT_USED: &'static str = "not used: ";

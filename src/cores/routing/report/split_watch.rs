@@ -9,18 +9,20 @@ use super::diagnosis::{Coverage, Diagnosis, Topic};
 use crate::base::core::Mono;
 use crate::cores::routing::engines::{Engine, EngineRole, Engines, Target};
 
-/// A run of this many prompts is a finding.
+/// This many unsplit prompts in a row raise a finding.
 const MIN_PROMPTS: u64 = 8;
-/// The finding ends this long after the last of them, since an idle fleet cannot show a repair.
+/// The finding expires this long after the last unsplit prompt, because an idle fleet would never show that the problem
+/// is fixed.
 const HOLDS_MS: u64 = 60_000;
 
-/// The long prompts of one model since its last split one.
+/// The long prompts of one model that were served unsplit since a prompt was last split.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct UnsplitRun {
     prompts: u64,
     last_at: Mono,
     reason: String,
-    /// The last failure of a split attempt. It keeps later requests from trying, so it explains them too.
+    /// The last failure of a split attempt. Such a failure stops later requests from trying to split, so it also
+    /// explains why they were not split.
     failure: Option<String>,
 }
 
@@ -60,7 +62,8 @@ impl UnsplitRuns {
         self.0.retain(|_, run| now.ms_since(run.last_at) < Coverage::VALID_MINUTES * 60_000);
     }
 
-    /// Nothing is reported while an operator has drained all prefill engines.
+    /// A diagnosis for each model whose prompts are not being split. Nothing is reported while an operator has drained
+    /// all prefill engines.
     pub(super) fn diagnoses(&self, now: Mono, engines: &Engines) -> impl Iterator<Item = Diagnosis> {
         let should_split = |model: &str| {
             let mut prefills = engines.iter().filter(|it| it.is_listed() && it.role() == EngineRole::Prefill);

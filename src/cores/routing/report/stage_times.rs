@@ -13,13 +13,13 @@ pub struct StageTimes {
     /// The request waited in the gateway for capacity, or for an agent's choice.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub queue: Option<f64>,
-    /// The legs that failed, and the time before a copy that has won.
+    /// The time spent on legs that failed, or before the start of a copy that responded first.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retry: Option<f64>,
     /// An engine queued and computed the prompt.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prefill: Option<f64>,
-    /// The KV transfer. Unless an engine has timed it, it lasts until the first token.
+    /// The KV transfer. If no engine reported its duration, this stage lasts until the first token.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub transfer: Option<f64>,
     /// The decode engine's wait and first step, if an engine has timed the transfer.
@@ -28,10 +28,10 @@ pub struct StageTimes {
     /// The generation of a response that is not streamed, if an engine has timed the transfer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub decode: Option<f64>,
-    /// The transfer and the generation of such a response, if no engine has.
+    /// The transfer and the generation of a response that is not streamed, if no engine has timed the transfer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub transfer_and_decode: Option<f64>,
-    /// All that an aggregated engine did for a response that is not streamed.
+    /// The prefill and the generation of a response that is not streamed, on an aggregated engine.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prefill_and_decode: Option<f64>,
 }
@@ -84,7 +84,7 @@ impl StageTimes {
         }
     }
 
-    /// Gives a copy the time that its original spent in the queue, which the copy has counted as a failed attempt.
+    /// For a copy, moves the time that its original spent in the queue from `retry` to `queue`.
     pub(crate) fn inherit_queue(&mut self, original: &Self) {
         if let (Some(retry), Some(queued)) = (&mut self.retry, original.queue) {
             let queued = queued.min(*retry);
@@ -93,7 +93,7 @@ impl StageTimes {
         }
     }
 
-    /// Takes the time that the decode engine gives for the transfer. The rest of its leg was its own work.
+    /// Divides the decode leg into the transfer time that the decode engine reported, and the engine's own work.
     pub(crate) fn split_decode_leg(&mut self, transfer_ms: f64) {
         let (leg_ms, rest) = match (self.transfer_and_decode.take(), self.transfer) {
             (Some(leg_ms), _) => (leg_ms, &mut self.decode),
@@ -105,8 +105,8 @@ impl StageTimes {
         self.transfer = Some(transfer_ms);
     }
 
-    /// Takes the time that the prefill engine gives for a transfer which ends with its own leg. All that follows that
-    /// leg is then the decode engine's work.
+    /// Divides the prefill leg by the transfer time that the prefill engine reported, for connectors whose prefill leg
+    /// includes the transfer. Everything after that leg then counts as the decode engine's work.
     pub(crate) fn split_prefill_leg(&mut self, transfer_ms: f64) {
         let Some(leg_ms) = self.prefill else { return };
         let transfer_ms = transfer_ms.min(leg_ms);
@@ -115,8 +115,8 @@ impl StageTimes {
         self.decode = self.transfer_and_decode.take();
     }
 
-    /// Makes the stages add up to `total_ms`. The last one gets the time since it was measured, which is long only if
-    /// the gateway has waited for the other choices of a response.
+    /// Makes the stages add up to `total_ms`. The remainder is added to the last stage. It is large only if the gateway
+    /// has waited for the other choices of a response.
     pub(crate) fn extend_to(&mut self, total_ms: f64) {
         let mut rest_ms = (total_ms - self.total_ms()).max(0.0);
         for ms in self.all_mut().into_iter().rev().filter_map(|(_, ms)| ms.as_mut()) {

@@ -22,9 +22,9 @@ coded!(
         Transfer = "transfer",
         /// The tokens after the first.
         Decode = "decode",
-        /// Both, because a response that is not streamed does not show its first token.
+        /// The transfer and the decode together. They cannot be told apart if the response is not streamed.
         TransferAndDecode = "transfer_and_decode",
-        /// The same on an aggregated engine.
+        /// The prefill and the decode together, for a response from an aggregated engine that is not streamed.
         PrefillAndDecode = "prefill_and_decode",
     }
 );
@@ -32,13 +32,13 @@ coded!(
 /// One stage of one attempt.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Stage {
-    /// What happened in it.
+    /// The kind of stage.
     pub kind: StageKind,
     /// The name of the newest attempt at that time; empty before the first.
     pub attempt: String,
-    /// Its start, in milliseconds after the request's arrival.
+    /// The stage's start, in milliseconds after the request's arrival.
     pub start_ms: f64,
-    /// Its end, likewise.
+    /// The stage's end, in milliseconds after the request's arrival.
     pub end_ms: f64,
 }
 
@@ -65,20 +65,21 @@ pub struct TimedRequest {
     /// The client has asked for a stream, so the first byte is its first token.
     #[serde(default)]
     pub is_streamed: bool,
-    /// Where the time to the first byte went, or else the time to the request's end.
+    /// The time to the first byte, broken down by stage. If there was no first byte, it covers the time to the
+    /// request's end.
     #[serde(default)]
     pub stage_ms: StageTimes,
     /// The name of the attempt that gave the first byte, or else of the last one; empty if there was none.
     #[serde(default)]
     pub timed_attempt: String,
-    /// The KV connector of that attempt, if it was split.
+    /// The KV connector of `timed_attempt`, if it was split.
     #[serde(default)]
     pub connector: Option<Connector>,
-    /// What was known to be faulty when its endpoints were chosen.
+    /// What was known to be faulty when the endpoints of `timed_attempt` were chosen.
     #[serde(default)]
     pub faults: KnownFaults,
-    /// The id in the body of the response, unless it follows from an attempt's name. It can give access to a stored
-    /// response, so it only serves to find the request.
+    /// The id in the body of the response, unless it is derived from an attempt's name. It can give access to a stored
+    /// response, so it is used only to look up the request.
     #[serde(skip)]
     pub(crate) response_id: Option<String>,
 }
@@ -89,7 +90,8 @@ impl TimedRequest {
         self.tries.iter().find(|attempt| attempt.name == self.timed_attempt).or_else(|| self.responder())
     }
 
-    /// Whether the stage `prefill` includes the KV transfer, because the prefill leg ends with it and has not timed it.
+    /// Whether the stage `prefill` includes the KV transfer, because the prefill leg waits for the transfer and the
+    /// engine did not report its duration.
     pub(crate) fn has_transfer_in_prefill(&self) -> bool {
         let is_timed = self.stage_ms.first_step.or(self.stage_ms.decode).is_some();
         !is_timed && self.connector.is_some_and(|it| it.protocol().prefill_awaits_transfer)

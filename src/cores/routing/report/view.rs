@@ -51,7 +51,7 @@ pub struct EngineView {
 coded!(
     /// The reason why an engine that has not failed is not ready.
     DownReason {
-        /// Its server is running, and has not been ready yet.
+        /// The engine's server is running, but has never been ready.
         Loading = "loading",
         /// An operator has paused it.
         Asleep = "asleep",
@@ -72,7 +72,7 @@ pub struct RankView {
     /// The output check blames the rank, or its side of KV transfers.
     #[serde(default)]
     pub wrong: bool,
-    /// The rank's last checks have got no output.
+    /// The rank's last checks returned no output.
     #[serde(default)]
     pub failing: bool,
     /// The token time divided by the model's median, if the rank counts as slow.
@@ -98,9 +98,9 @@ pub struct RankView {
 #[derive(Debug, PartialEq)]
 pub(crate) struct CacheView {
     pub(crate) model: String,
-    /// The median age of what the full caches evict next.
+    /// The median age of the entries that full caches will evict next.
     pub(crate) lifetime_s: Option<f64>,
-    /// The share of the recent prefill that has only computed evicted tokens again.
+    /// The share of recent prefill work that recomputed evicted tokens.
     pub(crate) recomputed_share: f64,
     pub(crate) waiting: u64,
 }
@@ -201,7 +201,8 @@ impl Fleet {
         self.queue.waits.get(&reason).copied().unwrap_or(0)
     }
 
-    /// The engines that live agents report as up, each with its URL. No poll of this gateway shows that it reaches them.
+    /// The engines that live agents report as up, each with its URL. This gateway does not poll them, so it may be
+    /// unable to reach them.
     pub(crate) fn reported_engines(&self) -> Vec<(NodeName, String)> {
         let reported = self.engines.iter().filter(|engine| engine.is_up() && engine.live_agent().is_some());
         reported.map(|engine| (engine.contact.name.clone(), engine.contact.url.clone())).collect()
