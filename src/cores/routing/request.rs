@@ -61,7 +61,7 @@ const INCIDENTAL_FIELDS: [&str; 7] =
 const MAX_FIELDS: usize = 1_000;
 const MAX_MODEL_BYTES: usize = 1_024;
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
-/// Holds the options of a native route.
+/// The field that holds the options of a native route.
 const SAMPLING_PARAMS: &str = "sampling_params";
 
 /// The reason why a request body cannot be served.
@@ -119,7 +119,7 @@ pub struct Request {
     fields: Vec<Field>,
     /// `fields` differ from `body`.
     is_modified: bool,
-    /// The summary that the router decides by.
+    /// The summary of the request that the router bases its decisions on.
     pub demand: RequestProfile,
     /// The response includes prompt logprobs, in a form that can be copied from the prefill into the decode response.
     pub(crate) needs_prompt_logprobs: bool,
@@ -128,11 +128,11 @@ pub struct Request {
     is_only_tokens: bool,
     /// For the continuation of a chat: the JSON list of token ids that replaces its messages.
     chat_token_ids: Option<Bytes>,
-    /// The stream may be resumed, so engines that can are asked for its token ids.
+    /// The stream may be resumed, so token ids are requested from engines that can return them.
     pub(crate) needs_token_ids: bool,
-    /// The gateway may edit the stream, and so has its output counted by the engine.
+    /// The gateway may edit the stream, so it can ask the engine for usage counts.
     pub(crate) needs_usage: bool,
-    /// An abort must not reach the client as a whole response.
+    /// The gateway must detect aborts, so that an aborted response does not reach the client looking complete.
     pub(crate) needs_abort_signs: bool,
 }
 
@@ -248,7 +248,8 @@ impl Request {
         })
     }
 
-    /// Takes what an auxiliary request has outside a JSON body: its model, and whatever tells it from other requests.
+    /// Adds what an auxiliary request carries outside a JSON body: its model, and an `identity` that distinguishes it
+    /// from other requests.
     ///
     /// # Errors
     /// The name of the model is too long.
@@ -309,7 +310,7 @@ fn parse_model(text: &str) -> Result<Arc<str>, BadBody> {
     })
 }
 
-/// The name in a field that has one, or one for each prompt.
+/// The first name in a field that holds either a single name or a list with one name per prompt.
 fn first_name(json: &str) -> Option<Arc<str>> {
     let of_list = || serde_json::from_str::<Vec<Option<Text<'_>>>>(json).ok()?.into_iter().flatten().next();
     let Text(name) = serde_json::from_str(json).ok().or_else(of_list)?;

@@ -20,7 +20,8 @@ impl Class {
     /// A class that yields to no other.
     pub const FIRST: Self = Self { urgency: 100, leaves: 0.0 };
 
-    /// The limits of a request that brings none: a strict one tolerates no gray path, and the others do as `batch` does.
+    /// The limits for a request that has none. A strict request tolerates no gray path, and any other gets the limits
+    /// of `batch`.
     pub(crate) fn default_limits(self) -> Limits {
         let tight = Limits { criticality: f64::from(self.urgency) / 100.0, ..Limits::TIGHTEST };
         if tight.is_strict() {
@@ -39,7 +40,7 @@ impl Class {
     }
 }
 
-/// What else a request may expect of the queue. [`Class`] is a released type, and cannot hold this.
+/// Further queue settings of a request. [`Class`] is a released type, so they cannot be added to it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct QueueTerms {
@@ -49,13 +50,14 @@ pub struct QueueTerms {
     /// The client's limit on the wait before the first attempt, in milliseconds. It can only shorten the wait.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<u64>,
-    /// The least share of its class among the running requests; `None` unless the operator has set reserves.
+    /// The minimum share of its class among the running requests; `None` unless the operator has set reserves.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub share: Option<f64>,
 }
 
 impl QueueTerms {
-    /// The least share of `class`. The queue tells classes apart by their urgency, so equally urgent ones pool theirs.
+    /// The minimum share of `class`. The queue tells classes apart by their urgency, so equally urgent classes pool
+    /// their shares.
     pub(crate) fn share_of(class: Class, all: &[Workload], reserve: &BTreeMap<WorkloadName, f64>) -> f64 {
         let equal = all.iter().filter(|other| hundredths(other.effective_criticality()) == class.urgency);
         equal.filter_map(|other| reserve.get(&other.name)).sum()

@@ -1,4 +1,4 @@
-//! What an engine is asked to add to its response for the gateway's sake. The client never sees it.
+//! Extra data that the gateway asks an engine to add to its response. The client never sees it.
 
 use super::legs::members_without;
 use super::resume_plan::is_set;
@@ -9,7 +9,8 @@ use crate::cores::routing::engines::Contact;
 const STREAM_OPTIONS: &str = "stream_options";
 const FINAL_USAGE: &str = "include_usage";
 const RUNNING_USAGE: &str = "continuous_usage_stats";
-/// With these fields a whole response may end in a token that is part of its text.
+/// If a request sets any of these fields, a complete response may end in an ordinary text token, so its last token
+/// cannot reveal an abort.
 const OTHER_ENDINGS: [&str; 4] = ["stop", "stop_token_ids", "include_stop_str_in_output", "repetition_detection"];
 
 /// The additions that a client has not asked for itself.
@@ -17,14 +18,14 @@ const OTHER_ENDINGS: [&str; 4] = ["stop", "stop_token_ids", "include_stop_str_in
 pub struct Extras {
     /// A last event with the usage, which counts the output of a stream that has no token ids.
     pub(crate) final_usage: bool,
-    /// The usage in every event, by which a chat without token ids can be continued.
+    /// The usage in every event, which is needed to resume a chat without token ids.
     pub(crate) running_usage: bool,
-    /// The field that adds the raw tokens to a response, whose last one shows whether it was aborted.
+    /// The field that adds the raw tokens to a response. The last token shows whether the response was aborted.
     pub(crate) raw_output: Option<&'static str>,
 }
 
 impl Extras {
-    /// The field of the request that asks for them, if there are any.
+    /// The field of the request that asks for these extras, if there are any.
     pub(crate) fn field(self) -> Option<&'static str> {
         self.raw_output.or((self.final_usage || self.running_usage).then_some(STREAM_OPTIONS))
     }
@@ -50,7 +51,8 @@ impl Request {
                 let last = member(options, FINAL_USAGE);
                 let running = member(options, RUNNING_USAGE).is_some_and(is_set);
                 Extras {
-                    // vLLM would take it as the signal to send the running usage too.
+                    // Do not add `include_usage` if the client set `continuous_usage_stats`, because vLLM would then
+                    // start to send the running usage too.
                     final_usage: !last.map_or(engine.streams_usage, is_set) && !running,
                     running_usage: self.needs_token_ids && streams.continues_text.is_some() && !running,
                     raw_output: None,

@@ -23,7 +23,7 @@ const OUTPUT_FIELDS: [&str; 7] = [
     "min_tokens",
     "return_token_ids",
 ];
-/// Fields by which the first token could end the response. An engine then offers no KV cache.
+/// Fields that could make the first token stop the response, in which case the engine would offer no KV cache.
 const STOP_FIELDS: [&str; 4] = ["ignore_eos", "stop", "stop_token_ids", "stop_sequences"];
 const PARAMETERS: &str = r#""kv_transfer_params":"#;
 /// The start of transfer parameters that replace a chat's messages with token ids.
@@ -71,7 +71,7 @@ pub struct Additions<'a> {
     pub ignores_stops: bool,
     /// Asks for the token ids of the prompt and of each event.
     pub returns_token_ids: bool,
-    /// What else the response is to have.
+    /// The extra data to request in the response.
     pub extras: Extras,
 }
 

@@ -29,7 +29,7 @@ impl Request {
 
 /// An upper bound on the words and numbers in a JSON text.
 fn max_words(json: &[u8]) -> usize {
-    // The bytes above ASCII are those with which Unicode's white space begins.
+    // The non-ASCII bytes are the first bytes of Unicode white space characters in UTF-8.
     let ends_word = |(before, byte): (&u8, &u8)| {
         usize::from((*before != b' ') & matches!(byte, b' ' | b'\\' | b',' | 0xc2 | 0xe1..=0xe3))
     };

@@ -46,7 +46,7 @@ impl<'a> Outline<'a> {
         Self { whole, short: if cuts.is_empty() { rest.into() } else { (short + rest).into() }, cuts }
     }
 
-    /// An outline that has every number of the text, because it cuts either only strings or nothing.
+    /// An outline that keeps all numbers: this outline if it has cut only strings, and otherwise the uncut text.
     pub(crate) fn with_all_numbers(&self) -> Cow<'_, Self> {
         if self.cuts.iter().all(|(at, _)| self.short.as_bytes().get(*at) == Some(&b'"')) {
             return Cow::Borrowed(self);

@@ -12,7 +12,8 @@ use super::{BadBody, Request, is_prompt_list};
 /// The limit on prompts times choices. A larger request goes to one engine.
 const MAX_PARTS: usize = 4_096;
 
-/// The choices of a request, in the order in which engines number them: those of the first prompt come first.
+/// A request divided into one part per choice. The parts are in the order in which engines number them: those of the
+/// first prompt come first.
 #[derive(Clone, Debug)]
 pub(crate) struct Parts {
     pub(crate) request: Request,

@@ -12,8 +12,8 @@ use crate::cores::routing::cache::{Blocks, prefix};
 
 use crate::engines::{Feature, Features};
 
-/// The plausible range of tokens per four bytes of text. A count outside it includes input that the gateway does not
-/// see.
+/// The plausible range of tokens per four bytes of text. A ratio outside this range means that the engine counted input
+/// that the gateway does not see.
 pub(crate) const TOKEN_RATIOS: RangeInclusive<f64> = 0.1..=4.0;
 
 /// The properties of a request that routing depends on.
@@ -156,7 +156,8 @@ pub enum Lookup {
     Unknown,
     /// An engine has loaded the model on demand, so every engine whose base model has this key can load it too.
     OnDemand(u64),
-    /// No engine lists the model, but all have the base model with this key, so the name cannot reach a wrong one.
+    /// No engine lists the model, but all engines have the base model with this key, so the request cannot reach the
+    /// wrong model.
     Alias(u64),
 }
 

@@ -1,7 +1,8 @@
 //! Approximates a prompt as the model reads it, without the model's chat template and tokenizer.
 //!
 //! The text does not depend on how the JSON was written: on escapes, whitespace, the order of a message's fields, or
-//! whether content is a string or a list of parts. Its length estimates the tokens, and its hashes are the prefix.
+//! whether content is a string or a list of parts. Its length estimates the tokens, and its block hashes are used for
+//! prefix matching.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -22,7 +23,7 @@ const MEDIA_TOKENS: u64 = 1_000;
 const VIDEO_TOKENS: u64 = 8 * MEDIA_TOKENS;
 /// Media are padded to their estimated size only up to this total, so that a small body cannot make the text huge.
 const MAX_MEDIA_BYTES: usize = 1 << 20;
-/// Objects below this depth keep the order of their fields, because sorting copies their text at each level.
+/// Objects nested deeper than this keep the order of their fields, because sorting copies their text at each level.
 const MAX_SORTED_DEPTH: u8 = 4;
 /// Claude Code starts `system` with this line, which differs in each request. vLLM drops it.
 const BILLING_HEADER: &str = "x-anthropic-billing-header";
@@ -69,7 +70,8 @@ impl Prompt {
         !self.has_other_parts
     }
 
-    /// Adds a top-level field. `json` must be a valid value of the text that `outline` has, with all its numbers.
+    /// Adds a top-level field. `json` must be a valid value within the text of `outline`, and the outline must have
+    /// kept all numbers.
     pub(super) fn add(&mut self, field: &str, json: &str, outline: &Outline<'_>) {
         let first = json.bytes().find(|byte| *byte != b'[' && !byte.is_ascii_whitespace());
         if first.is_some_and(|byte| byte.is_ascii_digit()) {
@@ -159,7 +161,7 @@ enum Form {
 /// Appends one JSON value to a prompt.
 struct Walk<'a> {
     prompt: &'a mut Prompt,
-    /// The parser reads this, so long strings arrive empty.
+    /// The outline that the parser reads. Long strings arrive empty, and are looked up here.
     outline: &'a Outline<'a>,
     form: Form,
 }
@@ -276,7 +278,7 @@ impl<'de> Visitor<'de> for Walk<'_> {
     }
 
     fn visit_f64<E>(self, value: f64) -> Result<(), E> {
-        // With an exponent, because `1e300` would otherwise take 301 bytes.
+        // Use exponent notation, because `1e300` would otherwise take 301 bytes.
         self.scalar(format_args!("{value:e}"))
     }
 

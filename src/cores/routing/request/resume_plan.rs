@@ -1,5 +1,5 @@
 //! Decides whether another engine could continue a request's stream, and keeps what the continuation needs. The
-//! prompt is kept only for an engine that streams no token ids, which would replace it.
+//! prompt's text is kept only if the engine streams no token ids, because the ids otherwise replace it.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
@@ -51,12 +51,12 @@ const REPLACED_FIELDS: [&str; 9] = [
     "max_completion_tokens",
     "min_tokens",
 ];
-/// The fields of a chat that a completion lacks or reads otherwise. None affects a chat that is plain text.
+/// The fields of a chat that a completion lacks or interprets differently. None affects a chat that is plain text.
 const CHAT_FIELDS: [&str; 6] =
     ["logprobs", "top_logprobs", "tools", "tool_choice", "response_format", "add_special_tokens"];
-/// OpenAI's limit on a completion that names none. vLLM and SGLang follow it.
+/// OpenAI's default `max_tokens` for a completion. vLLM and SGLang follow it.
 const DEFAULT_COMPLETION_TOKENS: u64 = 16;
-/// The limits on stop strings. The search for a cut may take four calls for each character of the longest.
+/// The limits on stop strings. The search for a cut may take four calls for each character of the longest stop string.
 const MAX_STOPS: usize = 64;
 const MAX_STOP_CHARS: usize = 128;
 
@@ -178,7 +178,7 @@ impl Request {
     }
 }
 
-/// Engines also accept numbers as strings.
+/// Parses a number, which may be quoted because engines also accept numbers as strings.
 fn number(json: &str) -> Option<f64> {
     json.trim_matches('"').trim().parse().ok()
 }
@@ -207,7 +207,8 @@ impl ResumePlan {
             ..self.options.clone()
         };
         let mut transcript = Transcript::new(options, marks);
-        // The engine was asked for more than the client, which still has to be hidden.
+        // Return a transcript even if the stream cannot be resumed, because the extra data requested from the engine
+        // still has to be hidden from the client.
         if !has_ids && self.options.wants_logprobs {
             transcript.give_up("its logprobs need token ids, which this kind of engine does not stream");
         } else if !has_ids && self.messages.is_none() {
@@ -225,7 +226,7 @@ impl ResumePlan {
     #[must_use]
     pub fn remaining_tokens(&self, output_tokens: usize) -> Option<u64> {
         let output = output_tokens as u64;
-        // An engine that has gone beyond the default has another.
+        // If the output has already reached the usual default limit, the engine must have a different default.
         let has_default = self.demand.route == Route::Completions && output < DEFAULT_COMPLETION_TOKENS;
         Some(self.max_tokens.or(has_default.then_some(DEFAULT_COMPLETION_TOKENS))?.saturating_sub(output))
     }
@@ -244,8 +245,8 @@ impl ResumePlan {
         self.request((self.demand.route, &self.members), ids, output_tokens, self.remaining_tokens(output_tokens))
     }
 
-    /// Like [`continuation`](Self::continuation), but continues a chat as a completion. That needs a limit on tokens,
-    /// so one without gets the rest of the engine's `context`.
+    /// Like [`continuation`](Self::continuation), but continues a chat as a completion. A completion needs a token
+    /// limit, so a chat without one gets the rest of the engine's `context`.
     ///
     /// # Errors
     /// The body has too many fields.
@@ -331,8 +332,9 @@ impl ResumePlan {
         Ok(request)
     }
 
-    /// The hashes of the original prompt, which lead to an endpoint that has it cached, followed by hashes of the other
-    /// ids, which lead a second continuation to the endpoint of the first.
+    /// The block hashes of a continuation. The original prompt's hashes come first, so that it is routed to an endpoint
+    /// that has the prompt cached. Hashes of the remaining ids follow, so that a second continuation is routed to the
+    /// same endpoint as the first.
     fn blocks(&self, ids: &[u32], prompt_tokens: u64) -> Blocks {
         let RequestProfile { blocks, block_tokens, fingerprint, .. } = &self.demand;
         let boundary = |count| (tokens_of(count) * prompt_tokens / (*block_tokens).max(1)) as usize;

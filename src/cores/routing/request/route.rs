@@ -3,7 +3,8 @@
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// A route that engines serve. Engines also have administrative routes, so others are forwarded only on request.
+/// A route that engines serve. Engines also have administrative routes, so unknown routes are forwarded only if
+/// `gateway.forward` lists them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Route {
     /// OpenAI's `/v1/chat/completions`.
@@ -28,7 +29,8 @@ const SPLITTABLE: [Route; 6] =
 const REALTIME: &str = "/v1/realtime";
 const VOICES: &str = "/v1/audio/voices";
 
-/// `/invocations` and `/generative_scoring` are left to `gateway.forward`, because vLLM's API key does not cover them.
+/// The routes that are forwarded but never split. `/invocations` and `/generative_scoring` are left to
+/// `gateway.forward`, because vLLM's API key does not cover them.
 const AUXILIARY: &[&str] = &[
     "/v1/embeddings",
     "/v2/embed",
@@ -75,7 +77,7 @@ const AUXILIARY: &[&str] = &[
 impl Route {
     /// The WebSocket of OpenAI's realtime API.
     pub(crate) const REALTIME: Self = Self::Auxiliary(REALTIME);
-    /// Any route of `gateway.forward`, and the same for a request that only reads.
+    /// Stands for any route listed in `gateway.forward`. `LISTED_READ` does the same for read-only requests.
     pub(crate) const LISTED: Self = Self::Auxiliary("gateway.forward");
     pub(crate) const LISTED_READ: Self = Self::Auxiliary("GET gateway.forward");
 
@@ -102,7 +104,8 @@ impl Route {
         matches!(self, Self::Auxiliary(_))
     }
 
-    /// Whether the responses have choices whose finish reason the engine has set. Derendering repeats the client's.
+    /// Whether the responses have choices whose finish reason the engine has set. The derender routes do not count,
+    /// because they only echo the reason that the client sent.
     pub(crate) fn has_finish_reasons(self) -> bool {
         matches!(
             self,

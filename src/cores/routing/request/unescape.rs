@@ -1,5 +1,5 @@
 //! Decodes the content of a long JSON string straight into a buffer. The JSON parser would decode it into a buffer of
-//! its own, with one call to copy for each escape, and code has an escape in every line.
+//! its own, with one copy for each escape. That is slow for source code, which has an escape in every line.
 
 use wide::u8x16;
 
@@ -73,7 +73,7 @@ fn code_point(text: &[u8]) -> Option<(usize, char)> {
 #[inline(always)]
 fn code_unit(text: &[u8]) -> Option<u16> {
     let [b'\\', b'u', a, b, c, d, ..] = *text else { return None };
-    // Only letters have bit 6 set, and their low bits count from 1.
+    // Among hex digits, only letters have bit 6 set, and their low bits count up from 1 for `a` or `A`.
     let value = |digit: u8| u16::from((digit & 0xf) + 9 * (digit >> 6));
     Some(value(a) << 12 | value(b) << 8 | value(c) << 4 | value(d))
 }
