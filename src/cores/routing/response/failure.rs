@@ -46,7 +46,7 @@ pub enum Cause {
     KvUnreachable,
     /// The output check has excluded the endpoint or its pair.
     WrongOutput,
-    /// The KV transfer is far later than a slow path explains.
+    /// The KV transfer has taken far longer than a slow path would explain.
     KvHangs,
     /// The engine returned 401 for a request that had the gateway's key, and not the client's.
     KeyRejected,

@@ -1,4 +1,4 @@
-//! Merges the responses to a request's [`Parts`](super::Parts) into the one that a single engine would give.
+//! Merges the responses to a request's [`Parts`](super::Parts) into the response that a single engine would give.
 
 use std::collections::BTreeMap;
 

@@ -24,7 +24,7 @@ pub(crate) struct Signs {
 }
 
 impl Signs {
-    /// Whether this frame has the response's first sign.
+    /// Scans a frame. Returns true only for the first sign of garbage in the response.
     pub(crate) fn find(&mut self, frame: &[u8]) -> bool {
         static REPLACEMENT: LazyLock<[Finder<'_>; 2]> = LazyLock::new(|| ["\u{fffd}", r"\ufffd"].map(Finder::new));
         if self.has_found {

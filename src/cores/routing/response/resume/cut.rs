@@ -2,7 +2,8 @@
 //!
 //! An engine's text lags behind its tokens: it withholds half a character, the length of a stop string, and whatever
 //! its parsers cannot classify yet. That state is lost with the engine. So the last tokens are detokenized, and
-//! compared with the text that the client has, one token earlier each time until nothing is left open.
+//! compared with the text that the client has, stepping back one token at a time until the cut depends on no withheld
+//! state.
 
 use super::event::Channel;
 use super::text::TextSearch;
@@ -11,8 +12,8 @@ use super::text::TextSearch;
 const CONTEXT_TOKENS: usize = 128;
 /// The search goes back this many tokens, plus four for each character of the longest stop string.
 const MAX_REWIND: usize = 8;
-/// The characters at the end of the client's text that are looked for. The shorter match is for text from which the
-/// engine has removed a special token.
+/// The number of characters from the end of the client's text that are searched for in the detokenized text. The
+/// shorter length is a fallback for text from which the engine has removed a special token.
 pub(super) const MATCHED_CHARS: [usize; 2] = [24, 3];
 
 pub(super) const NO_CUT: &str = "its last tokens cannot be matched with its text";
@@ -43,7 +44,7 @@ impl Cut {
 pub enum Search {
     /// The stream has token ids.
     Tokens(CutSearch),
-    /// It has only text.
+    /// The stream has only text.
     Text(TextSearch),
 }
 
@@ -68,8 +69,8 @@ pub(super) struct Withholding {
     pub(super) releases_partial_tokens: bool,
 }
 
-/// A search in progress. Detokenize [`tokens`](Self::tokens), and pass the text to [`advance`](Self::advance), until
-/// that has a result.
+/// A search in progress. Detokenize [`tokens`](Self::tokens), and pass the text to [`advance`](Self::advance), until it
+/// returns a result.
 #[derive(Clone, Debug)]
 pub struct CutSearch {
     /// The last tokens, up to the candidate cut.
@@ -94,7 +95,8 @@ struct Alignment {
 }
 
 impl CutSearch {
-    /// `ids` are those of the prompt and of `output` tokens. If `must_keep_all`, no token may be generated again.
+    /// Starts a search. `ids` holds the prompt's token ids, followed by `output` generated ones. If `must_keep_all`, no
+    /// token may be generated again.
     pub(super) fn new(ids: &[u32], output: usize, tail: &Tail, withholding: Withholding, must_keep_all: bool) -> Self {
         let candidate = if withholding.lag_chars > 0 || must_keep_all { output } else { tail.tokens };
         let longest_stop = withholding.stops.iter().map(|stop| stop.chars().count()).max().unwrap_or(0);
@@ -152,7 +154,8 @@ impl CutSearch {
         let Withholding { lag_chars, is_plain, .. } = self.withholding;
         let released = text.strip_suffix(last_chars(text, lag_chars))?;
         let [long, short] = MATCHED_CHARS.map(|count| last_chars(&self.tail, count));
-        // The stream leaves out special tokens, which the text has, so the long ending may be missing or come early.
+        // The stream omits special tokens, but the detokenized text includes them. The long match may therefore fail,
+        // or be found too early.
         let is_complete = is_plain && lag_chars == 0 && text.ends_with(last_chars(&self.tail, 1));
         let unique = || released.rfind(short).filter(|at| released.find(short) == Some(*at)).map(|at| at + short.len());
         let delivered =

@@ -130,8 +130,8 @@ impl<'a> Event<'a> {
     }
 }
 
-/// The tokens in a frame that is not passed on yet, and whether it has the response's last. This only searches, so it
-/// may miss what a frame boundary cuts in two.
+/// Scans a frame that has not been relayed yet. Returns its number of tokens, and whether it ends the response. This is
+/// a plain byte search, so it may miss a field that is split across frames.
 #[must_use]
 pub fn glance(frame: &[u8]) -> (usize, bool) {
     static NAMES: LazyLock<[Finder<'_>; 3]> =
@@ -163,8 +163,9 @@ pub(super) fn ids_in(list: &[u8]) -> impl Iterator<Item = Option<u32>> {
     })
 }
 
-/// The number at the start of `text`, and its digits, if it has at most seven and a comma follows. It takes all digits
-/// at once, because the ids of a prompt are the larger part of a stream, and their lengths defeat branch prediction.
+/// Parses the number at the start of `text`, if it has at most seven digits and a comma follows. Returns its value and
+/// its length. All digits are processed at once, because prompt ids make up most of a stream, and their varying lengths
+/// defeat branch prediction.
 #[inline(always)]
 fn short_id(text: &[u8]) -> Option<(u32, usize)> {
     const EACH_BYTE: u64 = u64::MAX / 0xff;
@@ -174,7 +175,7 @@ fn short_id(text: &[u8]) -> Option<(u32, usize)> {
     if !(1..8).contains(&length) || text.get(length) != Some(&b',') {
         return None;
     }
-    // With leading zeros, then joined into pairs, into fours, and into one number.
+    // Pad with leading zeros, then combine the digits into pairs, into groups of four, and into one number.
     let id = digits << (64 - 8 * length);
     let id = (id.wrapping_mul(10) + (id >> 8)) & 0x00ff_00ff_00ff_00ff;
     let id = (id.wrapping_mul(100) + (id >> 16)) & 0x0000_ffff_0000_ffff;
@@ -198,7 +199,7 @@ impl<'a> Edits<'a> {
         Self { line, replacements: Vec::new() }
     }
 
-    /// `value` must have been parsed from this line, and is replaced at most once.
+    /// Replaces a value. It must have been parsed from this line, and may be replaced only once.
     pub(super) fn replace(&mut self, value: &RawValue, with: impl Into<Cow<'static, str>>) {
         self.replacements.push((range_in(self.line, value), with.into()));
     }
@@ -241,7 +242,7 @@ impl Head {
         Self { id: text(event.id), object: text(event.object), created: text(event.created), model: text(event.model) }
     }
 
-    /// Makes another engine's event one of this response.
+    /// Rewrites the `id` and `created` of another engine's event to match this response.
     pub(super) fn adopt(&self, event: &Event<'_>, edits: &mut Edits<'_>) {
         for (value, own) in [(event.id, &self.id), (event.created, &self.created)] {
             if let Some(value) = value {
@@ -250,7 +251,7 @@ impl Head {
         }
     }
 
-    /// A completion's event as one of this chat. `None` if it is no completion's.
+    /// Converts a completion event into an event of this chat. Returns `None` if it is not a completion event.
     pub(super) fn as_chat(&self, event: &Event<'_>) -> Option<String> {
         let json = |value: Option<&'_ RawValue>| value.map_or("null".to_owned(), |value| value.get().to_owned());
         let usage = event.usage.map(|usage| format!(r#","usage":{usage}"#)).unwrap_or_default();

@@ -1,7 +1,7 @@
 //! Reads the usual event of a stream without parsing its JSON.
 //!
-//! Nearly all events of a stream differ only in their text and their token ids. One that was parsed in full gives the
-//! bytes around those two values, and a later event with the same bytes means the same.
+//! Nearly all events of a stream differ only in their text and their token ids. One fully parsed event therefore serves
+//! as a template. If a later event has the same bytes around those two values, only the values need to be read.
 
 use std::ops::Range;
 

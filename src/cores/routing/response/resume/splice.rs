@@ -9,20 +9,20 @@ use super::event::{Channel, Edits, Event, ids_in, unquote};
 use super::transcript::StreamOptions;
 
 /// A continuation may begin with this many tokens without text, plus four for each character of its engine's lag. More
-/// means that a parser does not know where it is, and swallows the text.
+/// means that the engine's output parser is in the wrong state, and is swallowing the text.
 const MAX_SILENT_TOKENS: usize = 16;
 
 /// The reason why a continuation is not used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Mismatch {
-    /// The engine has computed another prompt than the one that it was sent.
+    /// The engine has computed a different prompt from the one that it was sent.
     #[error("the engine did not accept the output so far as part of its prompt")]
     Prompt,
-    /// The engine has sampled other text than the client already has. Another attempt may match.
+    /// The engine has sampled text that differs from what the client already has. Another attempt may match.
     #[error("the new text differs from the last characters that the client has")]
     Text,
     /// The engine has gone on with content after reasoning, or the reverse. Either the reasoning ended exactly at the
-    /// cut, or its parser does not know where it is. A cut with an overlap tells the two apart.
+    /// cut, or the engine's parser is in the wrong state. A cut with an overlap tells the two apart.
     #[error("the engine did not continue the reasoning or the content that the client had last")]
     Channel,
     /// The engine's reasoning or tool parser cannot start in the middle of a response.
@@ -77,7 +77,7 @@ impl Splice {
                 let is_same = |ids: &RawValue| ids_in(ids.get().as_bytes()).eq(sent.iter().copied().map(Some));
                 Some(event.prompt_token_ids().is_some_and(is_same))
             }
-            // The first engine has sent nothing, not even a count.
+            // The first engine sent no token count, so there is nothing to compare with.
             Prompt::Counted(0) => Some(true),
             Prompt::Counted(tokens) => event.counts().map(|counts| counts.prompt_tokens == tokens),
         };

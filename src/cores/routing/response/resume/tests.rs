@@ -1,4 +1,4 @@
-//! Tests of streams that move between mock engines. This file has the fixture: the gateway's part and the client's.
+//! Tests of streams that move between mock engines. This file has the fixture, which plays the gateway and the client.
 
 mod continuations;
 mod from_text;

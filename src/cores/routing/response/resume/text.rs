@@ -1,8 +1,8 @@
 //! Continues a chat from its text, for an engine that streams no token ids.
 //!
-//! The text becomes the start of the assistant's turn. Token counts are the evidence: the next engine's prompt must have
-//! exactly the tokens of the first one's and of that text. The marks around reasoning are not streamed, so the text is
-//! tried with the usual ones, and must then have as many tokens as the engine has generated.
+//! The text becomes the start of the assistant's turn. The continuation is verified by token counts: the new engine's
+//! prompt must have exactly as many tokens as the original prompt plus that text. The markers around reasoning are not
+//! streamed, so the usual markers are tried, and the result must have as many tokens as the first engine generated.
 
 use super::cut::{Cut, NO_CUT};
 use super::event::Channel;
@@ -25,7 +25,8 @@ impl Text {
     }
 
     pub(super) fn push(&mut self, channel: Channel, text: &str) {
-        // Text that is out of order has no count that fits, so it is not continued.
+        // The order of reasoning and content is not recorded. If they were interleaved, the token count will not match,
+        // and the stream is not resumed.
         match channel {
             Channel::Reasoning => self.reasoning += text,
             Channel::Content => self.content += text,
@@ -56,7 +57,8 @@ impl Text {
             texts.extend_from_within(..);
             texts.iter_mut().skip(candidates).for_each(|text| text.truncate(text.len() - overlap.len()));
         }
-        // Sampled tokens are not always those of the tokenizer, but the marks differ by only one token.
+        // Allow some tolerance, because re-tokenizing does not always give the sampled tokens. With reasoning the count
+        // must be exact, because the candidates differ by only one marker token.
         let tolerance = if reasoning.is_empty() { 2 + tokens / 32 } else { 0 };
         TextSearch { texts, candidates, tokens, tolerance, overlap: overlap.to_owned() }
     }
@@ -72,10 +74,10 @@ fn last_word(text: &str) -> &str {
 /// A search in progress. Count the tokens of each of [`texts`](Self::texts), and pass those to [`finish`](Self::finish).
 #[derive(Clone, Debug)]
 pub struct TextSearch {
-    /// What the model may have written; then each of those without the overlap, if there is one.
+    /// The candidates for what the model wrote. If there is an overlap, they are followed by the same texts without it.
     texts: Vec<String>,
     candidates: usize,
-    /// The tokens that the right candidate has, and by how many it may differ.
+    /// The token count that the right candidate must have, give or take `tolerance`.
     tokens: usize,
     tolerance: usize,
     overlap: String,
@@ -88,7 +90,7 @@ impl TextSearch {
         &self.texts
     }
 
-    /// Takes the number of tokens of each text.
+    /// Chooses the cut, given the token count of each text.
     ///
     /// # Errors
     /// No text has the tokens that the engine has generated.

@@ -38,12 +38,12 @@ pub(super) struct TokenIds {
     is_kept: bool,
 }
 
-/// A list has an item that is no token id.
+/// A list has an item that is not a token id.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct InvalidId;
 
 impl TokenIds {
-    /// Without `extracts_prompt`, the prompt's ids stay in their event.
+    /// Creates an empty list. Unless `extracts_prompt` is set, the prompt's ids are left in their event.
     pub(super) fn new(extracts_prompt: bool) -> Self {
         let position = if extracts_prompt { Position::Before } else { Position::After };
         Self {
@@ -200,7 +200,7 @@ fn opens_prompt_list(json: &[u8]) -> bool {
 mod tests {
     use super::*;
 
-    /// The stream without the prompt's ids, and those.
+    /// Returns the stream without the prompt's ids, and the extracted ids.
     fn cut(stream: &str, frame_bytes: usize) -> (String, TokenIds) {
         let mut ids = TokenIds::new(true);
         let mut left = Vec::new();

@@ -19,7 +19,7 @@ use crate::base::sse;
 
 /// The recorded end of the text is cut back when it has this many bytes.
 const MAX_TAIL_BYTES: usize = 256;
-/// The limit on one event. The first has the token ids of the prompt.
+/// The size limit for one event. It is large because the first event holds the prompt's token ids.
 const MAX_EVENT_BYTES: usize = 64 << 20;
 /// An event up to this size is held until it is complete, even when memory is short.
 const MAX_USUAL_EVENT_BYTES: usize = 4 << 10;
@@ -35,9 +35,9 @@ pub(crate) struct StreamOptions {
     pub(crate) wants_logprobs: bool,
     pub(crate) wants_usage: bool,
     pub(crate) has_tools: bool,
-    /// It asks for structured output, or forces a tool call.
+    /// The request asks for structured output, or forces a tool call.
     pub(crate) has_grammar: bool,
-    /// It has a penalty that counts only output tokens, and so starts again after a move.
+    /// The request has a penalty that counts only output tokens, and so starts again after a move.
     pub(crate) has_penalty: bool,
     pub(crate) stops: Vec<String>,
     /// The characters that the engine holds back in case they begin a stop string.
@@ -54,7 +54,7 @@ impl StreamOptions {
 /// The reason why the rest of a stream is not passed on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Interruption {
-    /// The engine has aborted the request. Holds the events from the one that says so.
+    /// The engine has aborted the request. Holds the abort event and the events after it.
     Aborted(Bytes),
     /// The engine has sent an error event, with this JSON.
     Error(Bytes),
@@ -64,10 +64,10 @@ pub enum Interruption {
     Mismatch(Mismatch),
 }
 
-/// The events from the start of a tool call or of structured output on, which the client gets when they are complete.
+/// The events of a tool call or of structured output, which are held back from the client until they are complete.
 #[derive(Clone, Debug)]
 struct Held {
-    /// The output tokens before them.
+    /// The number of output tokens before the held events.
     after_tokens: usize,
     events: Vec<u8>,
 }
@@ -88,7 +88,8 @@ pub struct Transcript {
     /// The current event was too large to hold, so it goes to the client unread.
     is_overflowing: bool,
     head: Option<Head>,
-    /// The shape of the last event that had a usual one. A continuation's events need more edits, so it has none.
+    /// The template from the last ordinary event, for the fast path. `None` for a continuation, whose events need more
+    /// edits.
     shape: Option<Shape>,
     /// The prompt's token ids, then the output's. Empty once there is an `obstacle`.
     ids: TokenIds,
@@ -173,7 +174,8 @@ impl Transcript {
         self.relay_events(&events, out)
     }
 
-    /// Appends all that is held back to `out`. The stream cannot be resumed afterwards, for this reason.
+    /// Appends all that is held back to `out`. The stream cannot be resumed afterwards, and `why` is recorded as the
+    /// reason.
     pub(crate) fn overflow(&mut self, why: &'static str, out: &mut Vec<u8>) {
         self.give_up(why);
         if let Some(held) = self.held.take() {
@@ -221,7 +223,7 @@ impl Transcript {
         Ok(())
     }
 
-    /// Passes on an event that has the usual shape. Returns whether it has.
+    /// Passes on an event if it has the usual shape, and returns whether it did.
     fn relay_usual(&mut self, line: &[u8], out: &mut Vec<u8>) -> bool {
         let Some((channel, values)) = self.shape.as_ref().and_then(|it| Some((it.channel, it.read(line)?))) else {
             return false;
@@ -241,7 +243,7 @@ impl Transcript {
         self.relay_events(events, out)
     }
 
-    /// Returns whether the event is passed on. `rest` has its line and the events after it.
+    /// Relays one data line, and returns false if its event is dropped. `rest` holds that line and the events after it.
     fn relay_data(&mut self, (line, rest): (&[u8], &[u8]), out: &mut Vec<u8>) -> Result<bool, Interruption> {
         let data = sse::data(line).unwrap_or_default().trim_ascii();
         let Ok(event) = serde_json::from_slice::<Event<'_>>(data) else {
@@ -269,7 +271,7 @@ impl Transcript {
         self.relay_event(&event, line, out)
     }
 
-    /// Returns whether the event, which was parsed from `line`, is passed on.
+    /// Relays an event that was parsed from `line`. Returns false if the event is dropped.
     fn relay_event(&mut self, event: &Event<'_>, line: &[u8], out: &mut Vec<u8>) -> Result<bool, Interruption> {
         let mut edits = Edits::new(line);
         self.record(event, &mut edits).map_err(Interruption::Mismatch)?;
@@ -346,7 +348,8 @@ impl Transcript {
         Ok(())
     }
 
-    /// Adds the event's output tokens. Returns whether it has what a continuation needs for them.
+    /// Counts the event's output tokens. Returns whether the event has the token ids or counts that a continuation
+    /// needs.
     fn count(&mut self, event: &Event<'_>) -> bool {
         if self.text.is_none()
             && let Some(ids) = event.token_ids()
@@ -365,8 +368,8 @@ impl Transcript {
         self.text.is_some()
     }
 
-    /// A parser or a grammar cannot start in the middle of a tool call or of structured output. So once one of those
-    /// begins, either the client does not get it yet, or the stream stays where it is.
+    /// A parser or a grammar cannot start in the middle of a tool call or of structured output. Once either begins,
+    /// this holds its events back from the client, or else marks the stream as not resumable.
     fn watch_for_unrepeatable(&mut self, event: &Event<'_>) {
         let is_structured = self.options.has_grammar && event.texts().any(|(channel, _)| channel == Channel::Content);
         if self.held.is_some() || !is_structured && !event.has_tool_call() {
@@ -381,7 +384,8 @@ impl Transcript {
         self.shape = None;
     }
 
-    /// Takes what `out` has from `start` on while events are held, and returns them all once they may go.
+    /// While events are held, moves the bytes of `out` from `start` on into the held buffer. Releases the whole buffer
+    /// to `out` once the response is finished or cannot be resumed.
     fn hold_back(&mut self, out: &mut Vec<u8>, start: usize) {
         let Some(held) = &mut self.held else { return };
         held.events.extend(out.drain(start..));
@@ -391,7 +395,7 @@ impl Transcript {
         }
     }
 
-    /// Returns the number of ids in the list.
+    /// Records a list of token ids, and returns their number.
     fn push_ids(&mut self, list: &[u8]) -> usize {
         let (count, result) = self.ids.push(list);
         if result.is_err() {
@@ -439,8 +443,8 @@ impl Transcript {
         usage.to_string()
     }
 
-    /// Frees what a continuation would need, because the stream cannot be resumed for this reason. The first reason
-    /// stays. Events that are held go to the client with the next one.
+    /// Marks the stream as not resumable, and frees what a continuation would need. Only the first reason is kept. Held
+    /// events go to the client together with the next event.
     pub fn give_up(&mut self, why: &'static str) {
         self.obstacle.get_or_insert(why);
         self.ids.discard();
@@ -484,12 +488,13 @@ impl Transcript {
         self.held.as_ref().map(|held| held.events.len())
     }
 
-    /// The same, with the start of an incomplete event.
+    /// Like `held_bytes`, but also counts the start of an incomplete event.
     pub(crate) fn buffered_bytes(&self) -> usize {
         self.held_bytes().unwrap_or(0) + self.partial.len()
     }
 
-    /// An event of this stream that adds nothing to the response. There is none before its first or after its last.
+    /// An event of this stream that adds nothing to the response. Returns `None` before the stream's first event, and
+    /// once it has finished.
     pub(crate) fn empty_event(&self) -> Option<String> {
         if self.is_finished || self.is_done {
             return None;
@@ -530,7 +535,7 @@ impl Transcript {
         route == Route::Chat && is_content && !has_tools && !wants_logprobs && self.text.is_none()
     }
 
-    /// Has this continuation of a plain chat take the events of a completion.
+    /// Makes this continuation of a plain chat convert the engine's completion events into chat events.
     pub fn convert_from_text(&mut self) {
         self.is_converted = true;
     }
@@ -547,7 +552,7 @@ impl Transcript {
         self.ids.memory() + self.text.as_ref().map_or(0, Text::memory)
     }
 
-    /// Whether the events so far may go to the client. Those of a continuation may not at first.
+    /// Whether the events so far may go to the client. A continuation's events must be verified first.
     #[must_use]
     pub fn is_verified(&self) -> bool {
         self.splice.is_none()

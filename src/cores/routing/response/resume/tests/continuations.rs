@@ -18,7 +18,7 @@ fn tools() -> Value {
     json!([{"type": "function", "function": {"name": "f"}}])
 }
 
-/// Checks that a move after any event leads to the unbroken response, and returns that.
+/// Checks that a move after any event leads to the unbroken response, and returns that response.
 #[track_caller]
 fn assert_moves_after_any_event(route: Route, options: &Value, engine: &Engine) -> Response {
     let mut stream = Stream::start(route, options, engine);

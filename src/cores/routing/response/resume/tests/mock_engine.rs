@@ -49,9 +49,9 @@ pub(super) fn detokenize(ids: &[u32]) -> String {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Parser {
     Off,
-    /// It starts within the reasoning if the prompt ends there.
+    /// The parser starts within the reasoning if the prompt ends there.
     ReadsPrompt,
-    /// It takes all text for content until it sees the reasoning begin.
+    /// The parser treats all text as content until it sees the reasoning begin.
     Restarts,
 }
 
@@ -63,7 +63,7 @@ pub(super) struct Engine {
     pub(super) script: Vec<u32>,
     pub(super) tokens_per_event: usize,
     pub(super) parser: Parser,
-    /// It uses the original prompt in place of any token ids that it is sent.
+    /// The engine uses the original prompt in place of any token ids that it is sent.
     pub(super) ignores_token_ids: bool,
 }
 
@@ -96,7 +96,8 @@ impl Engine {
             let mut event = json!({"id": id, "object": object, "created": self.number, "model": "m"});
             event["choices"] = choices;
             if has_usage {
-                let (prompt, total) = (prompt.len(), prompt.len() + tokens);
+                let prompt = prompt.len();
+                let total = prompt + tokens;
                 event["usage"] = json!({"prompt_tokens": prompt, "completion_tokens": tokens, "total_tokens": total});
             }
             event
@@ -235,7 +236,7 @@ impl Detokenizer {
 struct ParserState {
     /// The field of a delta that the text goes to.
     field: &'static str,
-    /// Text that may be the beginning of a special token's.
+    /// Text that is withheld because it may be the start of a special token.
     withheld: String,
 }
 

@@ -6,7 +6,7 @@ use rand_chacha::ChaCha8Rng;
 use super::*;
 
 const SEEDS: u64 = 600;
-/// They have characters of up to four bytes, characters that JSON escapes, and parts of the stop strings.
+/// The words include characters of up to four bytes, characters that JSON escapes, and parts of the stop strings.
 const WORDS: [&str; 16] =
     [" the", " cat", " end", ".", "\n\n", "User", ":", " EN", "D", "E", " 你好", "。", "🙂", " café", " \"a\"", "\\"];
 const STOPS: [&str; 7] = ["END", ".", "\n\nUser:", "好。", " the end", "🙂🙂", "cat cat"];
@@ -82,8 +82,8 @@ impl Case {
         self.options["return_token_ids"] == true || self.options["logprobs"] == true
     }
 
-    /// Whether one of the last tokens ends a text that the client has, with a whole character and outside any stop
-    /// string.
+    /// Whether a simple cut exists among the last tokens: the client has all text up to it, and it splits neither a
+    /// character nor a stop string.
     fn has_plain_cut(&self, stream: &Stream) -> bool {
         let response = Response::of(&stream.received);
         let output = &stream.transcript.ids()[tokens(PROMPT).len()..];
