@@ -67,7 +67,7 @@ struct Gateway {
     /// The current attempt and step of each request.
     steps: BTreeMap<u64, (String, Step)>,
     traces: BTreeMap<u64, Trace>,
-    /// Those of the next requests.
+    /// The limits and the queue terms that new requests get.
     limits: Option<crate::cores::policy::limits::Limits>,
     terms: QueueTerms,
 }
@@ -397,7 +397,7 @@ fn prompt(text: &str) -> RequestProfile {
     demand(Route::Completions, &json!({"model": "m", "prompt": text, "stream": true}))
 }
 
-/// A prompt of runs of one letter, each with its tokens.
+/// A prompt made of runs of repeated letters. Each run is given as its letter and its length in tokens.
 fn runs(runs: &[(char, usize)]) -> RequestProfile {
     prompt(&String::from_iter(runs.iter().map(|(letter, tokens)| letter.to_string().repeat(4 * tokens))))
 }

@@ -1,4 +1,4 @@
-//! Agents that are slow or know too little: their orders and limits hold, and nothing else stops a request.
+//! Agents that are slow or lack information. Orders and limits still apply, but nothing else blocks a request.
 
 use super::*;
 use crate::cores::policy::objections::Objection::{self, Draining, Forbidden, Full, Gray, Unconfirmed};

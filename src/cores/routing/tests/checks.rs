@@ -1,4 +1,4 @@
-//! The output check. This file has the fixture, which plays the gateway's part and the engines'.
+//! The output check. This file has the fixture, which plays the gateway and the engines.
 
 mod actions;
 mod checkpoints;
@@ -12,7 +12,7 @@ use rand_chacha::ChaCha8Rng;
 use super::*;
 use crate::engines::copy_prompt::PromptKind;
 
-/// The time that a check takes, and between two requests to each endpoint while there is traffic.
+/// The duration of one check. It is also the interval between requests to each endpoint while there is traffic.
 const STEP_MS: u64 = 250;
 
 /// Gives the grade of a prompt. The subject is written as `w0`, `w0/1` or `p0>d1/1`.
@@ -22,7 +22,7 @@ type Oracle = Box<dyn FnMut(&str, PromptKind) -> Grade>;
 struct Lab {
     gateways: Vec<Gateway>,
     oracle: Oracle,
-    /// These subjects fail every prompt that is no chat.
+    /// These subjects fail every prompt that is not a chat.
     needs_chat: &'static [&'static str],
     has_traffic: bool,
     running: Vec<(usize, Check)>,
@@ -129,7 +129,7 @@ impl Lab {
         self
     }
 
-    /// The findings that hold, as the last gateway has them.
+    /// The current findings of the last gateway.
     fn findings(&self) -> Vec<String> {
         let describe =
             |it: &Finding| it.headline() + &it.not_excluded.map(|why| format!(" ({why})")).unwrap_or_default();

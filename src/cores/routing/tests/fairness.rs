@@ -114,8 +114,9 @@ fn a_stream_of_new_clients_does_not_starve_one_that_has_been_served() {
     assert!(!waiting.contains(&2), "{waiting:?}");
 }
 
-/// Keeps each client's requests in flight for four sessions, each of which generates one token in a step. All requests
-/// have the same limit, and their real outputs are these. Returns the tokens that each client has got.
+/// Simulates two clients on an engine with four sessions, each of which generates one token per step. Each client is
+/// given as its number of requests in flight and their real output length. All requests have the same token limit.
+/// Returns the tokens that each client received.
 fn generate(clients: [(usize, u64); 2], steps: u64) -> [u64; 2] {
     let mut gateway = Gateway::direct([("w0", EngineStatus { is_pooled: true, ..worker() })]);
     let mut tokens = [0; 2];

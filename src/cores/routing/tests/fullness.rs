@@ -1,4 +1,4 @@
-//! An endpoint is full when the engine shows it, and estimates of its memory only rank it.
+//! An endpoint counts as full only when the engine reports it. Estimates of its memory affect only its ranking.
 
 use super::*;
 
@@ -21,7 +21,7 @@ impl Gateway {
         });
     }
 
-    /// Begins requests until one waits, which then leaves. Returns the others.
+    /// Begins requests until one has to wait, and ends that one. Returns the others.
     fn fill(&mut self, class: Class) -> Vec<u64> {
         let mut sent = Vec::new();
         loop {

@@ -1,4 +1,4 @@
-//! The least share that a reserve gives its class beside more urgent ones.
+//! The minimum share that a reserve guarantees a class when it competes with more urgent classes.
 
 use super::*;
 
@@ -36,7 +36,7 @@ fn take_turns(gateway: &mut Gateway, mut running: Vec<u64>, turns: usize) -> Vec
 
 #[test]
 fn a_class_gets_its_reserve_and_no_more_under_a_backlog_of_a_more_urgent_one() {
-    // One session has no fifth, so there the class gets a fifth of the turns.
+    // A single session cannot be divided, so in that case the class gets a fifth of the turns.
     for (sessions, share, expected) in [(10, 0.2, 10), (1, 0.2, 10), (10, 0.0, 0)] {
         let mut gateway = with_sessions(sessions);
         let interactive = begin(&mut gateway, INTERACTIVE, 100);

@@ -183,7 +183,8 @@ fn a_thousand_replacements_leave_nothing_behind() {
     let mut gateway = Gateway::with_agents([("p0", prefill())]);
     let mut sizes = Vec::new();
     for round in 1..=1_000 {
-        let (pod, peer) = (format!("pod-{:08x}", rng.random::<u32>()), name(&format!("pod-gateway-{round}")));
+        let pod = format!("pod-{:08x}", rng.random::<u32>());
+        let peer = name(&format!("pod-gateway-{round}"));
         let ending = rng.random_range(0..5);
         if ending == 0 {
             gateway.poll(&pod, decode());

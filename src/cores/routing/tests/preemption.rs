@@ -20,7 +20,7 @@ fn full_of_batch(status: EngineStatus, share: Option<f64>) -> Gateway {
     gateway
 }
 
-/// The number of six requests that start.
+/// Begins six requests, and returns how many of them start.
 fn started(mut gateway: Gateway, demand: &RequestProfile, class: Class) -> usize {
     (0..6).filter(|_| gateway.begin_as(demand, class, None).1 != "wait").count()
 }

@@ -41,7 +41,8 @@ fn converse_with(
     running.unwrap()
 }
 
-/// Afterwards tokens are young for 500 ms, and 8,192 of the 8,500 that a small cache protects are in use.
+/// Runs two conversations. Afterwards, tokens stay young for 500 ms, and 8,192 of the 8,500 that a small cache protects
+/// are in use.
 fn converse(gateway: &mut Gateway) -> [u64; 2] {
     converse_with(gateway, 400, Class::FIRST, turn)
 }

@@ -104,7 +104,7 @@ fn with_queue(waiting: usize) -> Gateway {
 fn the_queue_counts_for_the_role_that_it_waits_for() {
     assert_eq!(with_queue(6).settled(), ["m prefill 0.0", "m decode 2.5"]);
 
-    // All decode sessions wait for prompts that SGLang has yet to compute. The queue has another 5 s of those.
+    // All decode sessions wait for prompts that SGLang has yet to compute. The queue has another 5 s of prefill work.
     let mut gateway = Gateway::direct([("p", sglang(prefill())), ("d", sglang(decode()))]);
     for letter in ['a', 'b', 'c', 'd'] {
         gateway.begin(&runs(&[(letter, 12_500)]), "concurrent p and d");

@@ -1,4 +1,4 @@
-//! Holding a request hides it from the engine, so the queue owes it what the engine would have done.
+//! A request in the gateway's queue is invisible to the engine, so the queue must treat it as the engine would have.
 
 use super::*;
 use crate::engines::Priority;

@@ -14,7 +14,7 @@ const TICK_MS: u64 = 250;
 #[derive(Clone, Copy, Debug)]
 enum Reports {
     True,
-    /// The last one is repeated.
+    /// The last report is repeated.
     Stale,
     Missing,
     /// Every figure is multiplied by this.

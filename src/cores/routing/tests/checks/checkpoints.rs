@@ -1,4 +1,4 @@
-//! Checks compare like with like, and stop when they crash engines.
+//! Checks compare only engines with the same weights, and stop when they crash engines.
 
 use super::*;
 
@@ -39,8 +39,8 @@ fn a_model_that_does_not_continue_a_bare_list_is_checked_as_a_chat() {
     assert_eq!(lab.spoil(|it| it == "w3").run(40_000).findings(), ["w3 gives wrong output"]);
 }
 
-/// Runs checks for an hour and a half, while engines restart at once after each that `is_fatal`. Returns the minute of each
-/// crash.
+/// Runs checks for an hour and a half, in which each check that `is_fatal` crashes its engine, and the engine restarts
+/// at once. Returns the minute of each crash.
 fn crashes(gateway: &mut Gateway, is_fatal: impl Fn(&Check) -> bool) -> Vec<u64> {
     let mut minutes = Vec::new();
     let mut is_idle = false;

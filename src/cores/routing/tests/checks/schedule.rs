@@ -114,8 +114,8 @@ fn nothing_is_checked_when_the_check_is_off_or_a_plain_server_has_several_models
     }
 }
 
-/// Runs for this many seconds, in which `engine` generates `rate` tokens a second for others. Each check of it costs the
-/// tokens of five, as if four gateways outside the mesh made the same.
+/// Runs for this many seconds, while `engine` generates `rate` tokens a second for another router. The tokens of each
+/// check count five times, as if four gateways outside the mesh ran the same checks.
 fn watch(lab: &mut Lab, engine: &str, rate: u64, seconds: u64) {
     for _ in 0..seconds {
         let known = lab.prompts.len();
