@@ -25,7 +25,8 @@ pub(crate) struct Recent<V> {
     old: Map<V>,
     old_since: Mono,
     dropped_early: u64,
-    /// What clients have added beyond their share, so that a flood from one evicts only what floods have added.
+    /// The entries that clients added beyond their share. They are kept apart, so that a flood from one client evicts
+    /// only other excess entries.
     overflow: Option<Box<Recent<V>>>,
     /// The entries that each client has added to `new` since `counted_since`.
     added: Map<usize>,
@@ -95,7 +96,7 @@ impl<V: Copy> Recent<V> {
     }
 }
 
-/// Looks first, because a write would copy a map that a snapshot shares.
+/// Removes a key. Checks for it first, because any write would copy a map that is shared with a snapshot.
 fn remove_from<V: Clone>(map: &mut Map<V>, key: u64) {
     if map.contains_key(&key) {
         map.remove(&key);

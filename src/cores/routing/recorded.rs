@@ -1,4 +1,5 @@
-//! Judges KV paths by the transfers that another router has recorded, with the estimates and the words of a gateway.
+//! Judges KV paths by the transfers that another router has recorded, using the same estimates and wording as a
+//! gateway.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use super::report::{Diagnosis, PathNames};
 use crate::base::core::Mono;
 use crate::base::model::{NodeName, PathState};
 
-/// The most that is saved up for judging, in late transfers. See [`RecordedPaths::credit`].
+/// The cap on the budget for judging paths, counted in late transfers. See [`RecordedPaths::credit`].
 const MAX_CREDIT: u64 = 100_000;
 
 /// One rank of a worker that [`RecordedPaths::add_worker`] has numbered.
@@ -53,7 +54,7 @@ pub(crate) enum Measured {
 /// A gray part of the paths.
 #[derive(Debug)]
 pub(crate) struct Fault {
-    /// The transfers that it is about: `to d0 rank 3`.
+    /// A description of the affected transfers, such as `to d0 rank 3`.
     pub(crate) scope: String,
     pub(crate) diagnosis: Diagnosis,
     /// The sending and the receiving worker, unless the fault spans several.
@@ -77,8 +78,9 @@ pub(crate) struct RecordedPaths {
     workers: Vec<Worker>,
     transfers: u64,
     now: Mono,
-    /// Judging takes time for each late transfer that is kept, and each transfer earns the time for one. So the work
-    /// grows only with the length of a recording, and a short one is judged after every transfer.
+    /// A token bucket that limits how often paths are judged. Judging costs one unit for each late transfer that is
+    /// kept, and each observed transfer adds one unit. The total work is thus linear in the length of a recording,
+    /// while a short recording is still judged after every transfer.
     credit: u64,
     cost: u64,
 }
@@ -90,7 +92,7 @@ impl Default for RecordedPaths {
 }
 
 impl RecordedPaths {
-    /// Returns the worker's number.
+    /// Adds a worker, and returns its number.
     pub(crate) fn add_worker(&mut self, name: String) -> u32 {
         self.workers.push(Worker { name, ranks: BTreeSet::new() });
         self.workers.len() as u32 - 1
@@ -111,7 +113,8 @@ impl RecordedPaths {
         self.name_of(self.end(rank)).unwrap_or_default()
     }
 
-    /// Takes the transfers in the order of their starts. Returns whether the paths have been judged again.
+    /// Records a transfer. Transfers must be passed in order of start time. Returns whether the paths have been judged
+    /// again.
     pub(crate) fn observe(&mut self, route: Route, began_ms: f64, measured: Measured) -> bool {
         let began = Mono(0).plus(duration(began_ms));
         self.now = self.now.max(began);
@@ -200,7 +203,7 @@ impl PathNames for RecordedPaths {
         &self.paths
     }
 
-    /// An address has characters that the name of a node cannot have.
+    /// Sanitizes the worker's name, because it may be an address with characters that node names do not allow.
     fn engine_name(&self, id: EngineId) -> Option<NodeName> {
         let name = self.worker_name(id.0);
         let plain = name.replace(|c: char| !c.is_ascii_alphanumeric() && c != '.', "-");

@@ -85,7 +85,7 @@ pub enum Input {
     CheckNow {
         /// The engine to check with its pairs; `None` for all.
         engine: Option<NodeName>,
-        /// Only with the short prompt.
+        /// Whether to check with the short prompt only.
         is_quick: bool,
     },
     /// The mean milliseconds between the tokens of a stream that has ended, on an endpoint that does not report them.
@@ -136,13 +136,13 @@ pub enum Input {
         demand: RequestProfile,
         /// The request's priority.
         class: Class,
-        /// The name of its class, for a replay. Logs before Seam 0.7 lack it, and the limits too.
+        /// The name of the request's class, for replays. Logs from before Seam 0.7 have neither this nor `limits`.
         #[serde(default)]
         workload: Option<WorkloadName>,
         /// The class's limits on its KV path.
         #[serde(default)]
         limits: Option<Limits>,
-        /// Its terms in the queue.
+        /// The request's queue settings.
         #[serde(default, skip_serializing_if = "QueueTerms::is_default")]
         terms: QueueTerms,
         /// The time by which the response must begin.
@@ -169,7 +169,7 @@ pub enum Input {
     /// Asks whether a request's stream should move to another endpoint. Send it after [`Input::Broken`], and while
     /// `Router::needs_review` holds.
     Review(u64, Progress),
-    /// A request begins that continues the stream of another, whose move was granted.
+    /// Starts a request that continues another request's stream, after the move was granted.
     Continue {
         /// The number of the new request.
         request: u64,
@@ -180,7 +180,7 @@ pub enum Input {
         /// The number of the request that it continues.
         origin: u64,
     },
-    /// A copy begins of a request that has stalled, after `Router::remedy` has asked for one.
+    /// Starts a copy of a stalled request, after `Router::remedy` has asked for one.
     Copy {
         /// The number of the new request.
         request: u64,
@@ -189,7 +189,7 @@ pub enum Input {
         /// The number of the request that it copies.
         origin: u64,
     },
-    /// As `Copy`, after [`Remedy::Hedge`]. It has no output if the copy is no longer wanted.
+    /// Like `Copy`, but sent after [`Remedy::Hedge`]. It has no output if the copy is no longer wanted.
     Hedge {
         /// The number of the new request.
         request: u64,
@@ -208,7 +208,8 @@ pub enum Input {
     End(u64),
     /// A request ends because its client has disconnected.
     Cancel(u64),
-    /// While the router has more requests than this, each new one sheds the least urgent of those that wait.
+    /// Sets the limit on requests. While the router has more than this, each new request causes the least urgent
+    /// waiting request to be shed.
     RequestLimit(usize),
     /// The gateway has stopped listening, so the requests that it holds get an answer now.
     Stop,
@@ -237,7 +238,8 @@ pub enum Output {
 pub struct Router {
     fleet: Fleet,
     rules: Rules,
-    /// Bounded by the gateway's limits on connections and on the parts of a request.
+    /// The requests in progress. Their number is bounded by the gateway's limits on connections and on the parts of a
+    /// request.
     requests: BTreeMap<u64, CopyOnWrite<RequestState>>,
     request_limit: Option<usize>,
     next_upkeep: Mono,
@@ -279,7 +281,8 @@ impl Router {
         self.fleet.can_serve(self.rules.local)
     }
 
-    /// The waiting request that is to get [`StepResult::Waited`] now. Ask after every step, until there is none.
+    /// The waiting request that is to get [`StepResult::Waited`] now. Call this after every step, until it returns
+    /// `None`.
     #[must_use]
     pub fn next_waiter(&self) -> Option<u64> {
         self.fleet.queue.next()
@@ -296,7 +299,8 @@ impl Router {
         }
     }
 
-    /// Why a request's output cannot be trusted, if the output check has excluded what generates it.
+    /// Why a request's output cannot be trusted, if the output check has excluded the endpoint or pair that generates
+    /// it.
     pub fn wrong_output(&self, request: u64) -> Option<String> {
         self.requests.get(&request)?.wrong_output(&self.fleet)
     }
@@ -306,7 +310,7 @@ impl Router {
         self.requests.get(&request).is_some_and(|state| state.needs_review(&self.fleet, silent_ms))
     }
 
-    /// The reason to give up a response that has begun and has had no byte for `silent_ms`, if there is one.
+    /// The reason, if any, to give up a response that has started but has been silent for `silent_ms`.
     pub fn death(&self, request: u64, silent_ms: u64) -> Option<String> {
         self.requests.get(&request)?.death(&self.fleet, silent_ms)
     }
@@ -316,7 +320,8 @@ impl Router {
         self.requests.get(&request).is_some_and(|state| state.has_failed(&self.fleet, silent_ms))
     }
 
-    /// Whether only its own engine has aborted a request's stream; `None` while it is too early to tell.
+    /// Whether the abort of a request's stream was limited to that request's engine; `None` while it is too early to
+    /// tell.
     pub(crate) fn is_abort_isolated(&self, request: u64) -> Option<bool> {
         self.requests.get(&request).map_or(Some(false), |state| state.is_abort_isolated(&self.fleet))
     }

@@ -29,11 +29,11 @@ pub enum Policy {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ResumeMode {
-    /// None. The gateway does not read token ids.
+    /// Streams are never resumed, and the gateway does not read token ids.
     Off,
-    /// Its engine fails, or is drained with `--now`.
+    /// A stream is resumed if its engine fails, or is drained with `--now`.
     Failures,
-    /// Also when its endpoint is slow, drained or stopping.
+    /// A stream is also resumed if its endpoint is slow, drained or stopping.
     #[default]
     All,
 }
@@ -53,10 +53,10 @@ pub enum QueueMode {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum HedgeMode {
-    /// Those of strict classes.
+    /// Requests of strict classes are hedged.
     #[default]
     Strict,
-    /// None.
+    /// No request is hedged.
     Off,
 }
 
@@ -64,10 +64,10 @@ pub enum HedgeMode {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TestMode {
-    /// It tests the KV paths that are in doubt or gray.
+    /// The gateway tests KV paths that are suspect or gray.
     #[default]
     On,
-    /// Only clients' requests and the output check cross them.
+    /// No test transfers are sent. Only client requests and the output check use the KV paths.
     Off,
 }
 
@@ -107,7 +107,7 @@ pub struct Rules {
     /// Where a backlog waits.
     #[serde(default)]
     pub queue: QueueMode,
-    /// Whether a request for a model of `gateway.models` waits while that has no engine.
+    /// Whether a request for a model of `gateway.models` waits while that model has no engine.
     #[serde(default)]
     pub awaits_models: bool,
     /// Which overdue requests get a copy.
