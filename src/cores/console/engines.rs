@@ -38,7 +38,8 @@ fn member(node: &NodeName, role: Role, state: &str) -> MemberLine {
     }
 }
 
-/// An engine with the report that an agent would give of it, apart from the progress of a drain.
+/// Presents an engine as a member, with the report that an agent beside it would send. The report lacks only the
+/// progress of a drain.
 pub(crate) fn as_member(engine: &EngineView, now_ms: u64) -> (MemberLine, Report) {
     let sum = |of: fn(&RankView) -> u64| engine.ranks.iter().map(of).fold(0, u64::saturating_add);
     let kv_tokens = sum(|rank| rank.kv_tokens);
@@ -65,8 +66,8 @@ pub(crate) fn as_member(engine: &EngineView, now_ms: u64) -> (MemberLine, Report
     (member, report)
 }
 
-/// The overview that follows from a gateway's router alone, for simulations. `requests` and `failed` are those of the
-/// last minute, and `down` has the members that are down.
+/// Builds an overview from nothing but a gateway's router, for simulations. `requests` and `failed` are the counts of
+/// the last minute, and `down` lists the members that are down.
 #[must_use]
 pub fn gateway_overview(
     gateway: &NodeName,

@@ -1,4 +1,4 @@
-//! What members report beside their [`Report`](super::Report), whose fields are fixed.
+//! The data that members send in addition to their [`Report`](super::Report), whose set of fields is fixed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,9 +14,9 @@ pub(crate) struct Evidence {
     pub(crate) wrong: Vec<WrongOutput>,
     pub(crate) nics: NicsByHost,
     pub(crate) diagnoses: Vec<Diagnosis>,
-    /// Other members' words for the same faults.
+    /// Diagnoses of faults that are already in `diagnoses`, as other members worded them.
     pub(crate) repeated: Vec<Diagnosis>,
-    /// One for each gateway.
+    /// Each gateway's summary of which engines it has measured.
     pub(crate) coverage: Vec<Coverage>,
     pub(crate) readings: Readings,
     /// The hosts that are known to be drained, even if they send no report.
@@ -24,8 +24,8 @@ pub(crate) struct Evidence {
 }
 
 impl Evidence {
-    /// Adds one member's diagnoses. Gateways word one fault of transfers with different figures, so only the first that
-    /// blames some engines is kept.
+    /// Adds one member's diagnoses. Several gateways may report the same transfer fault with different figures, so only
+    /// the first diagnosis that blames a given set of engines is kept. The rest go to `repeated`.
     pub(crate) fn add_diagnoses(&mut self, new: Vec<Diagnosis>) {
         let is_same = |one: &Diagnosis, other: &Diagnosis| {
             one.topic == other.topic && one.parts == other.parts && one.alert == other.alert
@@ -37,7 +37,7 @@ impl Evidence {
         self.repeated.extend(repeated);
     }
 
-    /// Whether the clients use another router than Seam's gateways.
+    /// Whether Seam's gateways only watch the engines, while the clients use a different router.
     pub(crate) fn is_watching(&self) -> bool {
         !self.coverage.is_empty() && self.coverage.iter().all(|it| it.is_watching)
     }

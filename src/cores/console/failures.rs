@@ -1,4 +1,4 @@
-//! Requests that failed at a gateway in the last minute, and wrong output, which may be their cause.
+//! The requests that failed at a gateway in the last minute, and the findings of wrong output that may explain them.
 
 use serde::{Deserialize, Serialize};
 
@@ -30,11 +30,12 @@ pub(crate) struct LastFailure {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct WrongOutput {
-    /// What is wrong. Gateways that have found the same thing agree on it.
+    /// A summary of the problem. Gateways that have found the same problem send the same headline.
     pub(crate) headline: String,
-    /// The same with the evidence and the next step. It is also a note of the report, which older consoles show.
+    /// The headline together with the evidence and the next step. The report's notes repeat this text for older
+    /// consoles.
     pub(crate) text: String,
-    /// The engine that gets no requests because of it.
+    /// The engine that is excluded from routing because of this finding, if any.
     pub(crate) excluded: Option<NodeName>,
     pub(crate) is_drained: bool,
 }
@@ -75,7 +76,7 @@ impl Failures {
         }
         let found =
             Diagnosis::new(Topic::Failures, format!("{failed} of {all} failed in the last minute at {gateways}"));
-        // This is the threshold of the alert.
+        // The alert `SeamGatewayFailures` uses the same threshold.
         let is_critical = failed >= 3 && failed.saturating_mul(50) > requests;
         Some(Diagnosis {
             is_critical,

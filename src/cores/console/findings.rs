@@ -45,7 +45,8 @@ pub struct Finding {
     pub alert: Option<String>,
 }
 
-/// Orders the findings of one level. The fault of a single pair costs less than an engine that is down.
+/// The sort key for findings of the same level. A fault of a single pair does less harm than an engine that is down, so
+/// it sorts later.
 fn harm_rank(diagnosis: &Diagnosis) -> (Topic, Option<Topic>) {
     match diagnosis.topic {
         topic @ (Topic::KvNetwork | Topic::Paths) if diagnosis.parts.len() == 2 => (Topic::Host, Some(topic)),
@@ -100,10 +101,12 @@ impl<'a> Findings<'a> {
         nodes.into_iter().filter(|node| self.is_drained(node)).cloned().collect()
     }
 
-    /// Adds a warning, or what else the diagnosis calls for. If a drain would help, the advice begins with what can be
-    /// done about that here.
+    /// Adds a finding for the diagnosis. It is a warning, unless the diagnosis is critical, is only informational, or
+    /// concerns a drained host. If a drain would help, the advice also says how to move traffic off the host in this
+    /// deployment.
     fn warn(&mut self, mut diagnosis: Diagnosis) {
-        // Only its gateway knows whether wrong output still reaches clients.
+        // A drain does not downgrade a finding of wrong output here, because only the gateway knows whether that output
+        // still reaches clients.
         if diagnosis.topic != Topic::Output {
             diagnosis.drained.extend(self.drained_among(&diagnosis.parts));
         }
@@ -140,7 +143,7 @@ impl<'a> Findings<'a> {
         self.add(level, diagnosis, next);
     }
 
-    /// Whether a host that is in good health, as far as is known, can take this one's traffic.
+    /// Whether another host with no known fault can take over the traffic of `host`.
     fn has_replacement(&self, host: &Host) -> bool {
         let is_alike = |other: &&Host| other.node != host.node && other.roles == host.roles && other.pool == host.pool;
         let is_to_be_drained = |node: &NodeName| {
@@ -157,7 +160,8 @@ impl<'a> Findings<'a> {
         cells.peek().is_some() && cells.all(|(_, cell)| cell.is_bad() && cell.only_rail.is_none())
     }
 
-    /// Puts the worst fault that can fail requests before the count of those failures.
+    /// Raises the likeliest cause of the failed requests to critical, so that it is listed before the finding that
+    /// counts them.
     fn raise_likely_cause(&mut self) {
         let faults =
             self.all.iter_mut().filter(|(it, finding)| it.topic <= Topic::Host && finding.level != Level::Notice);
@@ -168,7 +172,8 @@ impl<'a> Findings<'a> {
         }
     }
 
-    /// `is_absorbed` says that gateways serve their clients all the same, by queueing or by not splitting.
+    /// Reports problems with admitting requests to decode hosts. `is_absorbed` means that the gateways still serve
+    /// their clients, by queueing requests or by serving them aggregated.
     fn admission(&mut self, reports: &BTreeMap<&NodeName, &Report>, is_absorbed: bool) {
         let hosts = &self.mesh.hosts;
         let decodes = || hosts.iter().filter(|host| host.is(Role::Decode));
@@ -200,7 +205,7 @@ impl<'a> Findings<'a> {
                 self.add(Level::Critical, found, next);
             }
         } else if let Some((node, its, refusal)) = worst {
-            // Such refusals are the remedy for a fault that has its own finding.
+            // These refusals only keep requests off a faulty path, and that fault has its own finding.
             if is_absorbed && is_refused_only_for_path_health(refusal, hosts) && self.transfer_faults().next().is_some()
             {
                 return;
@@ -228,12 +233,12 @@ impl<'a> Findings<'a> {
         }
     }
 
-    /// Adds what the members have diagnosed themselves, unless another member or a host's condition says the same.
+    /// Adds the members' own diagnoses, except those that repeat another member's diagnosis or a host's condition.
     fn diagnoses(&mut self) {
         let evidence = self.evidence;
         let mut seen = BTreeSet::new();
         let known = self.all.len();
-        // Of several members' diagnoses with the same line, a critical one is kept.
+        // Sort critical diagnoses first, so that they are the ones kept when several members send the same line.
         let mut diagnoses = Vec::from_iter(&evidence.diagnoses);
         diagnoses.sort_by_key(|it| !it.is_critical);
         for diagnosis in diagnoses.into_iter().filter(|it| seen.insert(&it.line)) {
@@ -256,7 +261,7 @@ impl<'a> Findings<'a> {
                 None => self.warn(diagnosis.clone()),
             }
         }
-        // Gateways up to Seam 0.5 send only this.
+        // Gateways up to Seam 0.5 report wrong output only in this list, without a diagnosis.
         for wrong in evidence.wrong.iter().filter(|it| seen.insert(&it.headline)) {
             let found = Diagnosis::new(Topic::Output, &wrong.text).with_alert("SeamWrongOutput");
             self.warn(Diagnosis { is_critical: !wrong.is_drained, ..found });
@@ -371,7 +376,7 @@ impl<'a> Findings<'a> {
         }
     }
 
-    /// Reports the engines and paths for which nothing recent shows either health or a fault.
+    /// Reports the engines and paths that have no recent measurements, and whose health is therefore unknown.
     fn unmeasured(&mut self) {
         let is_unexplained = |node: &NodeName| self.all.iter().all(|(it, _)| !it.parts.contains(node));
         let engines = self.evidence.coverage.iter().flat_map(|it| &it.unmeasured).filter(|node| is_unexplained(node));

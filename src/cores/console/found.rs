@@ -16,19 +16,20 @@ use crate::engines::connector::Connector;
 pub struct Found {
     /// The gateways' records of requests with this id, newest first.
     pub requests: Vec<RequestRecord>,
-    /// The decisions that were made for them, in order.
+    /// The decisions that were made for those requests, in order.
     pub decisions: Vec<Arc<DecisionRecord>>,
     /// Members that did not respond, or run version 0.1.
     pub not_asked: Vec<NodeName>,
 }
 
-/// [`Found`], with the figures of each request that the released type has no fields for.
+/// Like [`Found`], but with additional figures for each request. `Found` is a released type, and has no fields for
+/// them.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TimedFound {
     /// The gateways' records of requests with this id, newest first.
     pub requests: Vec<TimedRequest>,
-    /// The decisions that were made for them, in order.
+    /// The decisions that were made for those requests, in order.
     pub decisions: Vec<Arc<DecisionRecord>>,
     /// Members that did not respond, or run version 0.1.
     pub not_asked: Vec<NodeName>,
@@ -72,8 +73,8 @@ impl TimedFound {
         self.decisions.sort_by_key(|decision| decision.ts);
     }
 
-    /// The JSON that `seamctl explain` prints. A record has `nixl` for every connector, so here each path between
-    /// engines ends with the real one.
+    /// The JSON that `seamctl explain` prints. In a stored record, a path between engines ends with `nixl` whichever
+    /// connector they use. The JSON names the actual connector instead.
     ///
     /// # Errors
     /// A record cannot be serialized.
@@ -95,7 +96,7 @@ impl TimedFound {
 }
 
 impl DecisionRecord {
-    /// Whether it is a decision for the attempt with this name.
+    /// Whether this decision was made for the named attempt.
     pub(crate) fn is_for(&self, attempt: &str) -> bool {
         self.request_id.as_ref().is_some_and(|id| id.as_str() == attempt)
     }

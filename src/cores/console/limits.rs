@@ -1,4 +1,4 @@
-//! Diagnoses limits and declarations that healthy paths do not meet. They are no fault of any path.
+//! Diagnoses configured limits and bandwidths that even healthy paths do not meet. No path is at fault in these cases.
 
 use super::PathDetail;
 use crate::base::model::{NodeName, PathState, RailName, Workload};
@@ -8,7 +8,7 @@ use crate::cores::routing::{Diagnosis, Topic};
 /// A rail gets a note if it has not reached this share of its declared bandwidth.
 const NOTED_BELOW: f64 = 0.5;
 
-/// Diagnoses a class whose latency limit none of the healthy paths from `node` meets. `is_refused` says that the
+/// Diagnoses a class whose latency limit is too tight for every healthy path from `node`. `is_refused` means that the
 /// class's newest request found no decode host.
 pub(crate) fn unmet_latency_limit(
     node: &NodeName,
@@ -33,8 +33,8 @@ pub(crate) fn unmet_latency_limit(
     Some(Diagnosis { class: Some(class.name.clone()), is_critical: is_refused, ..found })
 }
 
-/// Notes a rail whose transfers stay far below its declared bandwidth. The line names no host, so that the hosts of one
-/// rail give one note.
+/// Returns a hint about a rail whose transfers stay far below its declared bandwidth. The summary line names no host,
+/// so that the hints from all hosts on the rail merge into one.
 pub(crate) fn unreached_bandwidth(
     node: &NodeName,
     rail: &RailName,

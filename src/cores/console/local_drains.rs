@@ -1,7 +1,9 @@
-//! What a member remembers of the drains that other hosts were given without a name.
+//! Tracks the local drains of other hosts. A drain is local if it was requested on the host itself, without naming a
+//! host.
 //!
-//! Such a drain ends when its host restarts. The other members remember it for longer, for two reasons. The reboot is
-//! planned work, and the `undrain` that follows it must not end somebody else's order.
+//! A local drain ends when its host restarts, but the other members remember it for longer, for two reasons. First, the
+//! reboot is planned maintenance and not an outage. Second, the `undrain` that follows the reboot must not cancel
+//! another operator's order.
 
 use std::collections::BTreeMap;
 
@@ -15,10 +17,11 @@ pub(crate) const ANNOUNCE_INTERVAL_MS: u64 = 10_000;
 const VALID_MS: u64 = 4 * ANNOUNCE_INTERVAL_MS;
 /// A host that stopped while it was drained is expected back within this many milliseconds.
 const ABSENCE_MS: u64 = 3_600_000;
-/// An `undrain` belongs to a drain that was last announced at most this many milliseconds ago.
+/// An `undrain` is matched to a local drain if that drain was last announced within this many milliseconds.
 const REMEMBERED_MS: u64 = 24 * ABSENCE_MS;
 
-/// The incarnation and the time of each host's last announcement. The incarnation is `None` once a later one has run.
+/// The incarnation and the time of each host's last announcement. The incarnation is `None` once the host has
+/// restarted.
 #[derive(Default)]
 pub(crate) struct LocalDrains(BTreeMap<NodeName, (Option<Generation>, Mono)>);
 
@@ -33,7 +36,7 @@ impl LocalDrains {
         oldest.and_then(|host| self.0.remove(&host)).is_none_or(|(_, at)| now.ms_since(at) >= ABSENCE_MS)
     }
 
-    /// Forgets a host's drain. Returns whether it had one that no `undrain` had followed.
+    /// Forgets a host's local drain. Returns whether such a drain was still waiting for its `undrain`.
     pub(crate) fn end(&mut self, now: Mono, host: &NodeName) -> bool {
         self.0.remove(host).is_some_and(|(_, at)| now.ms_since(at) < REMEMBERED_MS)
     }

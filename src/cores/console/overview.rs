@@ -17,13 +17,13 @@ const MAX_SHOWN: usize = 1_000;
 const NEWEST: usize = 4;
 /// Milliseconds for which a member that went down stays listed.
 const GONE_FOR_MS: u64 = 600_000;
-// The starts of the answers that report no problem.
+// The prefixes of the answers that report no problem.
 const NO_BAD_PATH: &str = "none of";
 const NOT_SEAM: &str = "no: path scoring is not keeping requests from hosts with capacity";
 const ADMITTED: &str = "requests are admitted:";
 const NO_DRAIN: &str = "none: no drain would help";
 const NO_CHANGE: &str = "nothing in the last hour";
-// The caveats with which such an answer still has something to say.
+// An answer that contains one of these caveats is not an all-clear, even if it has one of the prefixes above.
 const NO_REPORT: &str = "no report from";
 const NO_RESPONSE: &str = "with a host that does not answer or is frozen";
 
@@ -117,7 +117,8 @@ impl Overview {
         Self::with_evidence(asked, members, &Evidence::default(), orders, history).0
     }
 
-    /// As [`of`](Self::of), with all that members report. Also returns the diagnosis behind each finding.
+    /// As [`of`](Self::of), but also uses the members' additional `evidence`. Also returns the diagnosis behind each
+    /// finding.
     pub(crate) fn with_evidence(
         (by, now_ms): (NodeName, u64),
         mut members: Vec<(MemberLine, Heard)>,
@@ -169,7 +170,8 @@ impl Overview {
         };
         let reports = members.iter().filter_map(|(member, heard)| Some((&member.node, heard.report()?)));
         let findings = Findings::of(&mesh, &reports.collect::<BTreeMap<_, _>>(), evidence);
-        // This follows the findings, which would otherwise report such an engine as down too.
+        // Mark the engines that are excluded for wrong output only after the findings are built. Otherwise the findings
+        // would also report these engines as down.
         for host in mesh.hosts.iter_mut().filter(|host| host.takes_work()) {
             if evidence.wrong.iter().any(|it| it.excluded.as_ref() == Some(&host.node)) {
                 host.condition = Condition::EngineDown;

@@ -40,10 +40,10 @@ pub struct EnginePair {
     pub prefill: NodeName,
     /// The receiving engine.
     pub decode: NodeName,
-    /// The sending rank; `None` stands for what all ranks share.
+    /// The sending rank; `None` if the entry covers all sending ranks.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prefill_rank: Option<u32>,
-    /// The receiving rank, likewise.
+    /// The receiving rank; `None` if the entry covers all receiving ranks.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub decode_rank: Option<u32>,
     /// The hosts of the two engines, if both have agents.
@@ -52,12 +52,12 @@ pub struct EnginePair {
     /// The engines' KV connector; `None` from gateways up to Seam 0.7.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connector: Option<Connector>,
-    /// The times of the two engines' recent transfers. Entries for ranks lack them.
+    /// The durations of the two engines' recent transfers; `None` in an entry for specific ranks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub transfers: Option<TransferTimes>,
-    /// The age of the latest timely transfer; `None` if there is no recent one.
+    /// The age of the latest transfer that finished on time; `None` if there is no recent one.
     pub age_ms: Option<u64>,
-    /// The timely transfers of the two engines that the gateway keeps.
+    /// The number of on-time transfers between the two engines that the gateway has on record.
     #[serde(default)]
     pub samples: u32,
     /// Set if the path is suspect or gray.
@@ -68,7 +68,7 @@ pub struct EnginePair {
     pub taken_out: Option<OverrideLine>,
 }
 
-/// The stage `transfer` of the recent requests of a pair.
+/// The time that a pair's recent requests spent in the `transfer` stage.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TransferTimes {
     /// The number of requests.
@@ -90,7 +90,8 @@ impl TransferTimes {
 /// The worst part of a path that is suspect or gray.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PairFault {
-    /// Its figures. The latency is the delay that it adds to a transfer, and the state is degraded if it is gray.
+    /// The measurements of the faulty part. The latency is the delay that the part adds to a transfer. The state is
+    /// degraded if the part is gray.
     pub health: PathHealth,
     /// The start of its first late transfer, in milliseconds since the Unix epoch.
     pub since_ms: Option<u64>,
@@ -104,7 +105,8 @@ pub struct PairFault {
 }
 
 impl Pairs {
-    /// Merges the gateways' responses. Where they differ, the worse figure wins, and then the newer one.
+    /// Merges the gateways' responses. If several list the same path, the entry with the worse GFS wins, and a tie goes
+    /// to the newer entry.
     pub(crate) fn merge(responses: Vec<Self>, not_asked: Vec<NodeName>) -> Self {
         let omitted = responses.iter().map(|it| it.omitted).max().unwrap_or(0);
         let mut resolutions = BTreeMap::<String, Resolution>::new();
@@ -143,7 +145,7 @@ impl EnginePair {
         PathId { rail: rail.parse().unwrap_or(path.rail), ..path }
     }
 
-    /// The path's name for people. Unlike its id, it ends with the real connector.
+    /// The path's display name. Unlike the id, it ends with the connector that the engines actually use.
     #[must_use]
     pub fn name(&self) -> String {
         let path = self.path();
@@ -163,12 +165,14 @@ impl EnginePair {
         self.fault.as_ref().map(|fault| fault.health.gfs)
     }
 
-    /// Whether its agents' path stands for it where only one of the two is wanted.
+    /// Whether a list can omit this pair and show only the path between its agents. This is the case if both engines
+    /// have agents and the pair is not degraded.
     pub(crate) fn is_covered_by_agents(&self) -> bool {
         self.hosts.is_some() && self.health().is_none_or(|health| !health.state.is_degraded())
     }
 
-    /// Its entry in a list of paths. A pair that is not measured is left out, because every entry has to have a state.
+    /// The pair's entry in a list of paths. A pair that is not measured is left out, because every entry has to have a
+    /// state.
     pub(crate) fn line(&self) -> Option<PathLine> {
         let health = self.health()?;
         let age_ms = if self.fault.is_some() { None } else { self.age_ms };
@@ -191,7 +195,8 @@ impl EnginePair {
     }
 }
 
-/// Adds what the router does not know to its view of the paths: the names of the classes, and the time of day.
+/// Completes the router's view of the paths with two things that the router does not know: the class names and the
+/// wall-clock time.
 pub(crate) struct PathReporter {
     pub(crate) classes: Vec<(WorkloadName, Limits)>,
     pub(crate) now: Now,
@@ -224,7 +229,7 @@ impl PathReporter {
         }
     }
 
-    /// The finding with its start, and with the classes that avoid its paths.
+    /// Turns a finding into a diagnosis, and adds its start time and the classes that avoid its paths.
     pub(crate) fn diagnose(&self, fleet: &Fleet, rules: &Rules, finding: &PathFinding) -> Diagnosis {
         let [refused, admitted] = [false, true].map(|is_admitted| {
             let classes = self.classes_where(|limits| {

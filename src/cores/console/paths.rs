@@ -33,8 +33,8 @@ pub struct PathDetail {
     pub health: PathHealth,
     /// Set if the measurements cannot be trusted.
     pub doubt: Option<Doubt>,
-    /// The start of its degradation, or else of its current state, in milliseconds since the Unix epoch; `None` if it
-    /// never changed state.
+    /// When the path became degraded or, if it is not degraded, when it entered its current state. The time is in
+    /// milliseconds since the Unix epoch, and is `None` if the path never changed state.
     pub since_ms: Option<u64>,
     /// The location of the fault, if the path is degraded and it can be determined.
     pub blame: Option<Blame>,
@@ -194,7 +194,8 @@ pub(crate) struct CellReading {
 }
 
 impl CellReading {
-    /// `reported` has what gateways report about the transfers to each host.
+    /// Returns the reading for each destination of `paths`. `reported` holds the gateways' reports on the transfers to
+    /// each host.
     pub(crate) fn all(
         paths: &[PathDetail],
         reported: &BTreeMap<NodeName, PathHealth>,
@@ -224,7 +225,8 @@ impl CellReading {
         if health.mean_drop_rate > 0.0 {
             causes.push(format!("{:.1} % loss", 100.0 * health.mean_drop_rate));
         }
-        // Transfers that are only late do not explain a path that probes have found unusable.
+        // If probes have found the path unusable, a gateway's report of merely late transfers does not explain that
+        // state.
         let is_reported = report.is_some_and(|it| health.state.carries() || !it.state.carries());
         let is_recovering = report.is_none() && causes.is_empty() && health.gfs < RELEASE_BELOW && path.doubt.is_none();
         if health.mean_drop_rate < 1.0 && health.p99_latency_ms > 0.0 {

@@ -9,8 +9,8 @@ use crate::base::model::{Action, Generation, Mode, NodeName, Order, PathId, Work
 /// Maximum number of orders in effect at a time.
 pub const MAX_ORDERS: usize = 1_024;
 
-/// The [`Order::life`] of a drain that outlives restarts. Agents of every release obey a drain up to the incarnation that
-/// it names. This is the largest integer that all readers of JSON keep exact.
+/// The [`Order::life`] of a drain that outlives restarts. In every release, a drain applies to all incarnations up to
+/// the one that it names. The value is the largest integer that all JSON parsers represent exactly.
 pub(crate) const EVERY_INCARNATION: Generation = (1 << 53) - 1;
 
 /// The result of adding an order.
@@ -84,8 +84,9 @@ impl Book {
         drains.filter_map(|(order, _)| order.host.clone().filter(|host| order.life >= alive(host))).collect()
     }
 
-    /// Makes the drains of Seam 0.5 outlive restarts too. Each names one incarnation, and is extended only while that
-    /// one runs. If a later one runs, the drain has already ended. Returns whether an order was extended.
+    /// Makes drains that were ordered by Seam 0.5 outlive restarts too. Such a drain names one incarnation of its host,
+    /// and is extended only if that incarnation is still running. If the host has restarted, the drain has already
+    /// ended. Returns whether any order was extended.
     pub(crate) fn extend_old_drains(&mut self, alive: impl Fn(&NodeName) -> Option<Generation>) -> bool {
         let mut has_changed = false;
         for (order, ends) in self.0.iter_mut().filter(|(it, _)| it.life.is_some_and(|life| life < EVERY_INCARNATION)) {
@@ -112,7 +113,7 @@ impl Book {
     }
 }
 
-/// Sort key: later orders compare greater, and so does the extended copy of a drain.
+/// The sort key of an order. A later order compares greater, and an extended drain compares greater than its original.
 fn recency(order: &Order) -> (u64, &NodeName, Option<Generation>) {
     (order.given_ms, &order.by, order.life)
 }

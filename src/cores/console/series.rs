@@ -10,15 +10,17 @@ use crate::cores::routing::StageTimes;
 
 /// The length of one interval, in milliseconds.
 pub(super) const INTERVAL_MS: u64 = 5_000;
-/// The most models that one interval tells apart.
+/// The maximum number of models that are counted separately in one interval.
 const MAX_MODELS: usize = 256;
-/// Intervals this far in the future are left from before the clock was set back.
+/// An interval that starts this far in the future is dropped, because it was recorded before the clock was set back.
 const FUTURE_MS: u64 = 60_000;
-/// A histogram's smallest time, in milliseconds, and its buckets for each doubling. A quantile is within 5 %.
+/// The smallest duration in a histogram, in milliseconds, and the number of buckets per doubling. Quantiles are
+/// accurate to within 5 %.
 const SMALLEST_MS: f64 = 0.1;
 const BUCKETS_PER_DOUBLING: f64 = 8.0;
 
-/// Durations in logarithmic buckets: the number and the count of each that is not empty, in order.
+/// A histogram of durations with logarithmic buckets. It holds the index and the count of each non-empty bucket, sorted
+/// by index.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Histogram(Vec<(u8, u32)>);
 
@@ -45,7 +47,7 @@ impl Histogram {
         other.0.iter().for_each(|(bucket, count)| self.add(*bucket, *count));
     }
 
-    /// The duration that this share of all does not exceed, in milliseconds; `None` if there are none.
+    /// The quantile `share` of the durations, in milliseconds; `None` if the histogram is empty.
     pub(crate) fn quantile(&self, share: f64) -> Option<f64> {
         let total = self.0.iter().map(|(_, count)| f64::from(*count)).sum::<f64>();
         let mut below = 0.0;
@@ -57,12 +59,12 @@ impl Histogram {
     }
 }
 
-/// The time that some streams have spent in each stage before their first tokens.
+/// The total time that a set of streams spent in each stage before their first tokens.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StageSums {
     streams: u64,
-    /// By the name of the stage, in microseconds.
+    /// The total microseconds, by stage name.
     sums_us: BTreeMap<String, u64>,
 }
 
@@ -86,19 +88,19 @@ impl StageSums {
     }
 }
 
-/// What happened in some interval. Later versions may add fields.
+/// The traffic counters of one interval. Later versions may add fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Counts {
     /// Requests that ended.
     pub requests: u64,
-    /// Those of them that failed.
+    /// Requests that failed.
     pub errors: u64,
     /// Streams that moved to another endpoint.
     pub moves: u64,
     /// The prompt tokens of successful requests.
     pub prompt_tokens: u64,
-    /// Those of them that were cached.
+    /// The number of those prompt tokens that were cache hits.
     pub cached_tokens: u64,
     /// The most requests that waited in the gateway at once.
     pub queued: u64,
@@ -106,7 +108,7 @@ pub struct Counts {
     pub first_token: Histogram,
     /// The same times by class. Only configured classes are served, which limits their number.
     pub first_token_by_class: BTreeMap<WorkloadName, Histogram>,
-    /// The stages of those streams that have ended, by class.
+    /// The stage times of the streams that have ended, by class.
     pub stages_by_class: BTreeMap<WorkloadName, StageSums>,
     /// Each stream's mean time between tokens.
     pub per_token: Histogram,
@@ -159,14 +161,14 @@ impl Counts {
     }
 }
 
-/// The counts of each interval, by its start in milliseconds since the Unix epoch, and of each model. The model `""`
-/// stands for requests without a known one.
+/// The counts by interval and then by model. An interval's key is its start, in milliseconds since the Unix epoch. The
+/// model `""` collects the requests without a known model.
 #[derive(Debug, Default)]
 pub struct Series(BTreeMap<u64, BTreeMap<String, Counts>>);
 
 impl Series {
-    /// Changes a model's current counts. Returns false if the interval has too many models, so that those of `""` were
-    /// changed instead.
+    /// Applies `change` to a model's counts in the current interval. If the interval already has too many models,
+    /// applies it to the model `""` instead and returns false.
     pub fn count(&mut self, now_ms: u64, model: &str, change: impl FnOnce(&mut Counts)) -> bool {
         let start = now_ms - now_ms % INTERVAL_MS;
         if !self.0.contains_key(&start) {
@@ -182,7 +184,8 @@ impl Series {
         fits
     }
 
-    /// The counts of one model or of all from `since_ms` on, in steps that begin at multiples of `step_ms`.
+    /// The counts since `since_ms`, summed into steps that begin at multiples of `step_ms`. If `model` is `None`, all
+    /// models are included.
     pub(super) fn steps(&self, since_ms: u64, step_ms: u64, model: Option<&str>) -> Vec<(u64, Counts)> {
         let mut steps = BTreeMap::<u64, Counts>::new();
         for (start, models) in self.0.range(since_ms..) {

@@ -14,11 +14,11 @@ const MINUTE_MS: u64 = 60_000;
 pub const MAX_MINUTES: u64 = super::HISTORY_MS / MINUTE_MS;
 /// The most points in a range.
 const MAX_POINTS: u64 = 120;
-/// The most failed requests in a list, and the most others.
+/// The maximum numbers of failed requests and of other requests in a list.
 const MAX_FAILED: usize = 10;
 const MAX_OTHERS: usize = 20;
 
-/// The measure by which the requests that have not failed are listed, the highest first.
+/// The sort key for listing the requests that have not failed. The highest value comes first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Sort {
@@ -33,14 +33,14 @@ pub enum Sort {
     Newest,
 }
 
-/// What a viewer wants to see.
+/// Selects the traffic to show.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct TrafficQuery {
     /// Only this model's points and requests.
     pub model: Option<String>,
     /// Only this class's requests.
     pub class: Option<WorkloadName>,
-    /// The range, up to now.
+    /// The length of the time range, which ends now.
     pub minutes: u64,
     /// The order of the requests.
     pub sort: Sort,
@@ -63,13 +63,14 @@ pub struct GatewayTraffic {
 pub struct Figures {
     /// Requests that ended, per second.
     pub requests_per_s: f64,
-    /// Those of them that failed.
+    /// Requests that failed, per second.
     pub errors_per_s: f64,
     /// The median time to the first token of a stream.
     pub first_token_p50_ms: Option<f64>,
     /// Its 99th percentile.
     pub first_token_p99_ms: Option<f64>,
-    /// The same for each class that had a response. Gateways up to Seam 0.6 do not count here.
+    /// The percentiles of the time to the first token, for each class that had a response. Traffic of gateways up to
+    /// Seam 0.6 is not included.
     #[serde(default)]
     pub first_token_by_class: BTreeMap<WorkloadName, Percentiles>,
     /// The median of streams' mean times between tokens.
@@ -114,7 +115,7 @@ pub struct MeshTraffic {
     pub requests: Vec<TimedRequest>,
     /// The gateways that responded.
     pub gateways: Vec<NodeName>,
-    /// Members that did not respond, or whose version keeps no traffic.
+    /// Members that did not respond, or whose version does not record traffic.
     pub not_asked: Vec<NodeName>,
 }
 
@@ -131,7 +132,8 @@ impl TrafficQuery {
         now_ms.saturating_sub(self.range_ms()).next_multiple_of(self.step_ms())
     }
 
-    /// Whether a request has failed, and its key in the list; `None` if it is in flight or outside the query.
+    /// Returns whether a request has failed, and its sort key; `None` if the request is in flight or does not match the
+    /// query.
     #[must_use]
     pub fn rank(&self, request: &TimedRequest, now_ms: u64) -> Option<(bool, f64)> {
         let ended_ms = request.ts.saturating_add(request.total_ms.unwrap_or(0.0) as u64);
@@ -224,7 +226,7 @@ impl MeshTraffic {
         let step_ms = query.step_ms();
         let point =
             |start: u64| (start, Figures::of(&steps.remove(&start).unwrap_or_default(), step_ms.min(now_ms - start)));
-        // The rates of a step that has only just begun would jump about.
+        // Omit a step that has only just begun, because its rates would be noisy.
         let starts = (query.since_ms(now_ms)..now_ms.saturating_sub(step_ms / 2)).step_by(step_ms as usize);
         let minute_ms = now_ms.saturating_sub(last_minute(now_ms));
         Self {

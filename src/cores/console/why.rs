@@ -32,7 +32,7 @@ impl Why {
 pub struct Explanation {
     /// One short sentence.
     pub sentence: String,
-    /// Where the request went, where its time went, and what it avoided, in the first five lines.
+    /// A summary whose first five lines say where the request went, where its time went, and what it avoided.
     pub answer: String,
     /// Every attempt and candidate.
     pub details: String,

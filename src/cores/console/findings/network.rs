@@ -24,7 +24,8 @@ impl<'a> Findings<'a> {
         let cells =
             self.cells().filter(|(source, cell)| cell.lossy || reports.get(source).is_none_or(|report| !report.frozen));
         let bad = cells.filter(|(_, cell)| cell.is_bad() && self.is_reachable(&cell.to));
-        // An agent keeps a report a little longer than its gateway does, so only gateways make findings of those.
+        // Leave the faults that a gateway has reported to that gateway's own findings, because an agent keeps such a
+        // report a little longer than the gateway does.
         let has_gateway = !self.evidence.coverage.is_empty() || self.transfer_faults().next().is_some();
         let bad =
             bad.filter(|(source, cell)| !(has_gateway && self.reading(source, cell).is_some_and(|it| it.is_reported)));
@@ -37,7 +38,8 @@ impl<'a> Findings<'a> {
                 Some(Blame::Source) => (Blame::Source, source, &cell.to),
                 Some(Blame::Between) | None => continue,
             };
-            // Work on a drained host is no evidence against its partners.
+            // Do not blame a host for its path to a drained partner, because maintenance on the partner may be the
+            // cause.
             if self.is_drained(node) || !self.is_drained(partner) {
                 blamed.entry((node, blame)).or_default().push((source, cell));
             }
@@ -57,18 +59,21 @@ impl<'a> Findings<'a> {
         self.mesh.host(node).is_some_and(|host| !matches!(host.condition, Condition::Down | Condition::Unanswered))
     }
 
-    /// What gateways have found in the engines' transfers. They see ranks and racks, so their blame is the better one.
+    /// The faults that gateways have found in the engines' KV transfers. Gateways know about ranks and racks, so they
+    /// locate a fault more precisely than agents do.
     pub(super) fn transfer_faults(&self) -> impl Iterator<Item = &Diagnosis> {
         self.evidence.diagnoses.iter().filter(|it| it.topic == Topic::Paths)
     }
 
-    /// Whether an agent has named a fault of this pair, or of one of its hosts, which explains the path's state.
+    /// Whether an agent has diagnosed a KV network fault of this pair or of one of its hosts. Such a fault already
+    /// explains the path's state.
     fn has_kv_network_fault(&self, source: &NodeName, to: &NodeName) -> bool {
         let mut faults = self.evidence.diagnoses.iter().filter(|it| it.topic == Topic::KvNetwork);
         faults.any(|fault| fault.parts.iter().all(|part| part == source || part == to))
     }
 
-    /// Reports each faulty NIC, the slowest first, except those that a finding about their host's paths has named.
+    /// Reports each faulty NIC, the slowest first. A NIC is skipped if the finding about its host's paths already names
+    /// it.
     fn nics(&mut self, nics: &NicsByHost, is_blamed: impl Fn(&NodeName) -> bool) {
         let mut faults = Vec::new();
         for (node, nics) in nics {
@@ -78,7 +83,8 @@ impl<'a> Findings<'a> {
                 let Some(fault) = self.nic_fault(node, nic) else { continue };
                 let mut found =
                     Diagnosis { drained: self.drained_among([node]), ..Diagnosis::new(Topic::Paths, fault) };
-                // A gateway's finding about the same host then becomes the evidence of this one.
+                // Blame the host, so that a gateway's finding about the same host is merged into this finding as
+                // evidence.
                 if likely_cause(nics) == Some(nic) && self.transfer_faults().any(|it| it.parts.iter().eq([node])) {
                     found = found.blaming([node]);
                 }
@@ -107,7 +113,7 @@ impl<'a> Findings<'a> {
         worst.map(|it| format!("{}, GFS {:.2}", it.cause, it.gfs)).unwrap_or_default()
     }
 
-    /// Reports `what` as recovering if all its cells are, and returns whether it did.
+    /// If all of `cells` are recovering, adds a notice that `what` is recovering and returns true.
     pub(super) fn report_recovery(&mut self, what: &str, cells: &[(&NodeName, &Cell)]) -> bool {
         let is_recovering =
             cells.iter().all(|(source, cell)| self.reading(source, cell).is_some_and(|it| it.is_recovering));

@@ -1,4 +1,4 @@
-//! The one finding for a fault that most paths share.
+//! Reports a fault that affects most paths as a single finding.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ impl<'a> Findings<'a> {
         let (shared, others): (Vec<_>, Vec<_>) = bad.iter().copied().partition(|pair| self.is_witness(pair));
         let sources: BTreeSet<&NodeName> = shared.iter().map(|(source, _)| *source).collect();
         let destinations: BTreeSet<&NodeName> = shared.iter().map(|(_, cell)| &cell.to).collect();
-        // A host is itself at fault if it is an end of every bad pair, and there are good pairs without it.
+        // A single host is at fault if it belongs to every bad pair, and some pairs without that host are good.
         let explains_all = |node: &&NodeName| {
             let is_end = |(source, cell): &Pair<'_>| source == node || cell.to == **node;
             shared.iter().all(is_end) && !all.iter().all(is_end)

@@ -1,4 +1,4 @@
-//! The order of findings, their advice, and when all is not well.
+//! Tests of the order of findings, their advice, and the cases in which the headline must not say "all well".
 
 use super::*;
 

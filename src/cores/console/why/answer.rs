@@ -9,7 +9,7 @@ use crate::cores::policy::is_health_refusal;
 use crate::cores::policy::record::{CandidateRecord, DecisionRecord};
 use crate::cores::routing::{Attempt, EndpointFault, TimedRequest};
 
-/// The most refused candidates that are named beside the gateway's own list.
+/// The maximum number of refused candidates to name, in addition to the endpoints that the gateway avoided.
 const MAX_REFUSED: usize = 3;
 
 /// Where a request went, and the stage that took most of its time.
@@ -100,7 +100,7 @@ fn times(request: &TimedRequest) -> Option<String> {
         _ => "the response began",
     };
     let mut text = format!("{event} after {} ms", number(total_ms));
-    // A stage below half a per cent would only hide the others.
+    // Omit very short stages (below both 0.5 % of the total and 10 ms), because they would clutter the line.
     let stages = request.stage_ms.iter().filter(|(_, ms)| *ms >= (total_ms / 200.0).min(10.0));
     for (index, (stage, ms)) in stages.enumerate() {
         text += &format!(" {} {} {}", if index == 0 { '=' } else { '+' }, stage.replace('_', " "), number(ms));
@@ -195,7 +195,8 @@ fn refused_candidates<'a>(decisions: &[&'a DecisionRecord]) -> Vec<(&'a Decision
     all.filter(|(_, it)| !it.admissible && is_health_refusal(it.code)).collect()
 }
 
-/// The gateway knows the fault of each avoided endpoint, and a decision record the limit that it exceeds.
+/// Lists the endpoints that the request avoided. Each endpoint's fault comes from the gateway's record, and the
+/// exceeded limit comes from a decision record.
 fn avoided(request: &TimedRequest, decisions: &[&DecisionRecord]) -> String {
     let mut refused = refused_candidates(decisions);
     let mut all = Vec::new();
@@ -219,7 +220,7 @@ fn avoided(request: &TimedRequest, decisions: &[&DecisionRecord]) -> String {
     format!("avoided {}", all.join(", "))
 }
 
-/// The first attempt that failed or moved, and the number of the others.
+/// Describes the first attempt that failed or moved, and says how many more did.
 fn mishaps(request: &TimedRequest) -> Option<String> {
     let mut ended = (1..).zip(&request.tries).filter(|(_, it)| it.error().is_some() || it.was_moved());
     let (number, attempt): (u32, _) = ended.next()?;
