@@ -18,8 +18,8 @@ use super::{
 use crate::base::core::{Core, Mono, Now};
 use crate::base::model::{BackendKind, PathHealth, PathId, PathSpec, RailName};
 
-/// A canary's timeout, as a multiple of its usual time plus the path's latency: enough for a path that is merely slow,
-/// and far less than a transfer gets.
+/// A canary's timeout, as a multiple of its usual time plus the path's latency. This is long enough for a path that is
+/// merely slow, but far shorter than the timeout of a transfer.
 pub const CANARY_SLACK: f64 = 4.0;
 /// Minimum timeout of a canary, in milliseconds, since it may have to connect first.
 pub const MIN_CANARY_DEADLINE_MS: u64 = 250;
@@ -160,7 +160,8 @@ impl HealthCore {
         let share = if checks_timing && sample.kind == SampleKind::Probe { rail.share(now) } else { None };
         let validated = validation::validate(&self.settings, tracked.bandwidth_gbps * share.unwrap_or(1.0), &sample);
         let is_late = validation::is_late(&self.settings, &sample);
-        // A transfer can cause its own stalls, so a late one does not show that this host cannot time small probes.
+        // A transfer can stall this host by itself, so a late transfer is no evidence that the host cannot time small
+        // probes.
         let is_self_inflicted = is_late && self.settings.discounts_stalls(&sample);
         if checks_timing && !is_self_inflicted && validated != Err(Discard::Invalid) {
             out.extend(self.stall.record(now, is_late).map(Output::Frozen));

@@ -96,7 +96,7 @@ pub struct MeshTrack {
     /// The start times of the recent bulk probes that tested a suspect transfer.
     #[serde(default)]
     tests: VecDeque<Mono>,
-    /// The delay of the newest transfer or bulk probe in milliseconds, if it was slow enough to call for such a test.
+    /// The delay of the newest transfer or bulk probe in milliseconds, if it was slow enough to call for a test probe.
     #[serde(default)]
     suspect_delay_ms: Option<f64>,
 }
@@ -239,7 +239,7 @@ impl MeshTrack {
         PathHealth {
             state: self.state(),
             gfs: gfs(thresholds, &stats).max(gfs_of_state(self.handovers.state())),
-            // A class feels the whole latency, whether or not other paths share it.
+            // Report the full latency, because requests experience it even if other paths share it.
             p99_latency_ms: measured_p99_ms,
             jitter_ms: stats.jitter_ms,
             mean_drop_rate: stats.mean_drop_rate,

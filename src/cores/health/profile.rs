@@ -20,7 +20,7 @@ impl Settings {
     }
 
     /// Whether this host's stalls are subtracted from a successful sample, instead of discarding it. Moving bytes keeps
-    /// an agent busy, so nearly every long transfer meets a stall.
+    /// an agent busy, so nearly every long transfer overlaps a stall.
     pub(super) fn discounts_stalls(&self, sample: &Sample) -> bool {
         self.profile == Profile::Mesh && sample.kind != SampleKind::Probe && sample.outcome == SampleOutcome::Ok
     }

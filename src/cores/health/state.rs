@@ -27,7 +27,8 @@ pub const QUARANTINE_ABOVE: f64 = 0.65;
 /// quarantined.
 pub const RELEASE_BELOW: f64 = 0.15;
 
-/// The GFS that stands for a state which other evidence than latency and loss has caused: the middle of its band.
+/// The nominal GFS of a state that was caused by evidence other than latency and loss. It is the middle of the state's
+/// GFS band.
 pub(crate) fn gfs_of_state(state: PathState) -> f64 {
     match state {
         PathState::Healthy | PathState::Restored => 0.0,

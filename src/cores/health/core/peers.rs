@@ -11,15 +11,15 @@ use crate::cores::health::{Canary, MeshTrack, SampleKind};
 
 /// A path is compared with at most this many peers, which bounds the samples that one comparison reads.
 const MAX_PEERS: usize = 8;
-/// The most tests that all paths together may have had recently. The default budget of bulk probes covers as many.
+/// The maximum number of recent test probes across all paths. The default bulk probe budget allows the same number.
 const MAX_RECENT_TESTS: usize = 5;
 
 impl HealthCore {
-    /// Returns the track of `path` and those of its peers for samples of this kind. Healthy peers are preferred. The
-    /// others only contribute what they measured before they were degraded.
+    /// Returns the track of `path` and those of its peers for samples of this kind. Healthy peers are preferred.
+    /// Degraded peers contribute only what they measured before they were degraded.
     ///
     /// Any path is a peer for small probes, so that a noisy rail stands out against a quiet one. For other samples, a
-    /// peer has the same rail, backend and declared bandwidth, because a slower NIC is no fault.
+    /// peer has the same rail, backend and declared bandwidth, because a slower NIC is not a fault.
     pub(super) fn with_peers(&self, path: &PathId, kind: SampleKind) -> Vec<&MeshTrack> {
         let Some(own) = self.paths.get(path) else { return Vec::new() };
         let Some(own_track) = own.track.as_mesh() else { return Vec::new() };
@@ -38,8 +38,9 @@ impl HealthCore {
         std::iter::once(own_track).chain(healthy.chain(degraded).take(MAX_PEERS)).collect()
     }
 
-    /// Starts a bulk probe on a path whose last transfer was suspect, if the budget allows it. Transfers may be too
-    /// rare to confirm a fault soon. The probe has the size of an earlier one, or it could not be judged.
+    /// Starts a bulk probe on a path whose last transfer was suspect, if the budget allows it. Real transfers may be
+    /// too rare to confirm a fault quickly. The probe reuses the size of an earlier bulk probe, so that there is a
+    /// baseline to compare it with.
     pub(super) fn start_test(&mut self, now: Mono, path: &PathId, delay_ms: f64) -> Option<Canary> {
         let tracks = self.paths.values().filter_map(|tracked| tracked.track.as_mesh());
         if tracks.map(|track| track.recent_tests(now)).sum::<usize>() >= MAX_RECENT_TESTS {
@@ -47,7 +48,8 @@ impl HealthCore {
         }
         let peers = self.with_peers(path, SampleKind::Bulk);
         let bytes = peers.iter().find_map(|track| track.bulk_probe_bytes())?;
-        // A short probe shows only a collapse. Other hosts' transfers explain a lesser delay, and would repeat it.
+        // A short probe can only reveal a collapse of the bandwidth, so do not use it to test a small delay. Other
+        // hosts' transfers can cause such a delay, and would delay the probe too.
         if Reference::for_bulk_probe(now, bytes, &peers).usual_ms() < MIN_BULK_WIRE_MS && delay_ms < LONG_WIRE_MS {
             return None;
         }

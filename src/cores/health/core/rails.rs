@@ -1,4 +1,4 @@
-//! What is true of this host's rails as a whole, and so counts against none of their paths.
+//! Measurements of this host's rails as a whole. They do not count against any individual path.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,8 @@ use crate::base::model::RailName;
 use crate::cores::health::live::Noise;
 
 impl HealthCore {
-    /// The highest rate of a recent large sample on each rail that has had one, in gigabits per second.
+    /// The highest rate that a recent large sample achieved on each rail, in gigabits per second. Rails without such a
+    /// sample are omitted.
     pub(crate) fn achieved_gbps(&self, now: Mono) -> BTreeMap<RailName, f64> {
         let mut achieved = BTreeMap::new();
         for ((rail, _), proven) in &self.rails {

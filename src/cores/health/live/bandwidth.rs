@@ -24,10 +24,10 @@ pub const MIN_BULK_WIRE_MS: f64 = 4.0;
 pub const BULK_SAMPLES: usize = 5;
 /// Minimum number of large samples for a state change.
 pub const MIN_BULK_SAMPLES: usize = 2;
-/// Number of large samples that decide their median: more than half of those kept.
+/// The number of large samples that is enough to determine the median: a majority of the samples kept.
 pub const PROOF_SAMPLES: usize = 3;
-/// Minimum usual time, in milliseconds, for a single transfer to show a collapse. With few transfers and many paths, no
-/// path has three fresh samples.
+/// Minimum usual time, in milliseconds, for a single transfer to show a collapse. A single transfer must suffice
+/// because, with few transfers and many paths, no path has three fresh samples.
 pub const LONG_WIRE_MS: f64 = 50.0;
 /// Age at which a large sample expires, in milliseconds. They are rarer than small ones, so they are kept longer.
 pub const BULK_FRESH_MS: u64 = 60_000;

@@ -1,8 +1,9 @@
 //! Estimates how long a transfer should take, from the transfers of a similar size that healthy paths have made.
 //!
-//! No backend reaches a NIC's line rate: it copies, hashes, schedules and polls. So the expected time is measured, by
-//! the nearest neighbours in size and load, and no declared bandwidth enters it. Each path keeps its own [`Baseline`].
-//! [`Expected::of`] pools those of a path and its peers, so a path without peers is compared with its own past.
+//! No backend reaches a NIC's line rate: it copies, hashes, schedules and polls. The expected time is therefore
+//! estimated from the measured transfers that are nearest in size and load, and never from a declared bandwidth. Each
+//! path keeps its own [`Baseline`]. [`Expected::of`] pools the baselines of a path and its peers, so a path without
+//! peers is compared with its own past.
 
 #[cfg(test)]
 mod tests;
@@ -17,10 +18,11 @@ use crate::base::stats::quantile;
 
 /// The most samples that one path keeps.
 const MAX_SAMPLES: usize = 64;
-/// This many samples show how much the times of one size vary. With fewer, a wider spread is assumed.
+/// The number of samples needed to tell how much the durations of one size vary. With fewer samples, a wider spread is
+/// assumed.
 const ENOUGH_SAMPLES: usize = 16;
-/// Once a size class has enough samples, it accepts one more in this many milliseconds. This keeps slowly growing
-/// congestion from becoming the norm.
+/// Once a size class has enough samples, it accepts only one new sample per interval of this many milliseconds. This
+/// keeps slowly growing congestion from becoming the norm.
 const RENEW_MS: u64 = 10_000;
 /// An outlier may be noise, or the first sign of a fault. It counts as noise if its path is still healthy after this
 /// many milliseconds, and after this many ordinary transfers.
@@ -29,19 +31,19 @@ const PROBATION_TRANSFERS: u8 = 4;
 /// A sample is a neighbour if its distance is at most this many times that of the nearest one. At equal load, that is a
 /// factor of two in size.
 const NEIGHBOURHOOD: f64 = 4.0;
-/// A sample at a greater distance, which is a factor of 16 in size, says nothing about a transfer.
+/// The maximum distance at which a sample is still comparable to a transfer. It corresponds to a factor of 16 in size.
 const MAX_DISTANCE: f64 = 256.0;
-/// A path whose median time is this many times that of the fastest path says nothing about healthy paths. It may have
-/// been slow from the start.
+/// A path is left out of the estimate if its median time exceeds the fastest path's by this factor, because the path
+/// may have been slow from the start.
 const SLOW_PATH: f64 = 2.0;
-/// The quantile of the neighbours' times that is still ordinary.
+/// The quantile of the neighbours' times up to which a time counts as normal.
 const TAIL: f64 = 0.9;
 
-/// The size of a transfer, and the load that it met.
+/// The size of a transfer, and the load that was in flight with it.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Size {
     bytes: f64,
-    /// Its own bytes plus concurrent ones.
+    /// The transfer's own bytes plus the bytes of concurrent transfers.
     all_bytes: f64,
 }
 
@@ -61,7 +63,7 @@ impl Size {
         (self.bytes as u64).max(1).ilog(4)
     }
 
-    /// Returns 1 for equal sizes and loads, and more the more they differ.
+    /// The distance between two transfers. It is 1 if their sizes and loads are equal, and grows as they differ.
     fn distance(self, other: Self) -> f64 {
         let ratio = |one: f64, other: f64| (one / other).max(other / one);
         ratio(self.bytes, other.bytes) * ratio(self.all_bytes, other.all_bytes)
@@ -75,7 +77,7 @@ struct BaselineSample {
     bytes: f64,
     all_bytes: f64,
     ms: f64,
-    /// For an outlier, the ordinary transfers that its path has made since.
+    /// For an outlier, the number of normal transfers that its path has made since; `None` for a normal sample.
     #[serde(default)]
     ordinary_since: Option<u8>,
 }
@@ -149,7 +151,7 @@ impl Baseline {
     }
 }
 
-/// What healthy paths take for one size.
+/// The time that healthy paths need for a transfer of a given size.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Expected {
     /// The median time, in milliseconds.
@@ -201,7 +203,8 @@ impl Expected {
     }
 }
 
-/// The factor by which a figure from so few samples may be too low: 4 for one sample, and 1 for enough of them.
+/// The factor by which an estimate from this many samples may be too low. It falls from 4 for a single sample to 1 for
+/// `ENOUGH_SAMPLES`.
 fn widening(samples: usize) -> f64 {
     libm::sqrt(ENOUGH_SAMPLES as f64 / samples as f64).max(1.0)
 }

@@ -1,7 +1,8 @@
 //! The delays of a path's small transfers.
 //!
-//! They have a window of their own, so that neither good probes nor good transfers dilute what the others show. A probe
-//! can be repeated to confirm a delay, but a transfer cannot. So delays count only once several are in the window.
+//! Transfers and probes have separate windows, so that good samples of one kind do not dilute bad samples of the other
+//! kind. A probe can be repeated to confirm a delay, but a transfer cannot. So delays count only once several are in
+//! the window.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,10 +11,10 @@ use crate::base::core::Mono;
 use crate::cores::health::window::{Point, WindowStats};
 use crate::cores::health::{SampleKind, Thresholds};
 
-/// Delays count once this many samples of the window have one.
+/// The number of delayed samples that the window must hold before any delay counts.
 const DELAYS_TO_CONFIRM: usize = 4;
-/// One stall of the peer delays all transfers in flight. So the window takes at most one of Seam's own transfers in
-/// this many milliseconds, whether that one is delayed or not.
+/// The minimum interval between two of Seam's own transfers in the window, in milliseconds, whether or not they were
+/// delayed. A single stall of the peer delays all transfers in flight, and should count only once.
 const SPACING_MS: u64 = 250;
 
 /// A path's newest small transfers, each with its delay beyond the usual time.
@@ -24,7 +25,8 @@ pub(super) struct Delays {
 
 impl Delays {
     /// Adds a sample, and returns false if it is out of order. Only Seam's own transfers are spaced out. Bulk probes
-    /// never overlap, and an engine reports in batches, so its end times do not show which transfers met one stall.
+    /// never overlap, and an engine reports in batches, so its end times do not show which transfers were hit by the
+    /// same stall.
     pub(super) fn add(&mut self, taken: Mono, point: Point, kind: SampleKind) -> bool {
         if let Some(newest) = self.window.newest() {
             if taken < newest {

@@ -6,7 +6,8 @@ use super::baseline::{Baseline, Expected, Size};
 use crate::base::core::Mono;
 use crate::cores::health::{Handover, Thresholds};
 
-/// With fewer handovers of a similar size than this, the margins are too narrow, and the expected time is widened.
+/// If fewer handovers of a similar size are known, the expected time is widened, because the margins alone would be too
+/// narrow.
 const MIN_SAMPLES: usize = 8;
 /// Tolerated multiple of the expected time, because sizes are estimated from text length.
 const MARGIN: f64 = 1.5;
@@ -18,9 +19,9 @@ pub(super) fn size_of(handover: &Handover) -> Size {
     Size::new(handover.bytes, handover.beside_bytes)
 }
 
-/// Returns the handover's speed as a fraction of the expected one, in (0, 1], and adds a normal one to `baseline`,
-/// if that is given. Returns `None` if no similar handover is known, or if the handover is normal at the lower bound
-/// of its duration but slow at the upper bound.
+/// Returns the handover's speed as a fraction of the expected speed, in (0, 1]. A handover that is not slow is also
+/// added to `baseline`, if one is given. Returns `None` if no similar handover is known, or if the handover is normal
+/// at the lower bound of its duration but slow at the upper bound.
 pub(super) fn relative_speed(
     thresholds: &Thresholds,
     now: Mono,

@@ -9,11 +9,12 @@ use crate::cores::health::validation::ValidSample;
 use crate::cores::health::window::Point;
 use crate::cores::health::{Sample, SampleKind, Settings};
 
-/// A test counts against the budgets of tests for this many milliseconds.
+/// A test probe counts against the test budgets for this many milliseconds.
 const TEST_PERIOD_MS: u64 = 10_000;
-/// The most tests of one path in that period: enough to move the median of the bandwidth track.
+/// The maximum number of test probes on one path in that period. It is enough to move the median of the bandwidth
+/// track.
 const MAX_TESTS: usize = PROOF_SAMPLES;
-/// The shortest time of a transfer, in milliseconds. It keeps every ratio of times finite.
+/// The lower bound for a transfer's duration, in milliseconds. It prevents a division by zero in ratios of durations.
 const MIN_MOVING_MS: f64 = 0.001;
 
 impl MeshTrack {
@@ -29,8 +30,9 @@ impl MeshTrack {
     ) -> bool {
         let thresholds = &settings.thresholds;
         let moving_ms = (sample.elapsed_ms - self.stats(thresholds).base_latency_ms).max(MIN_MOVING_MS);
-        // The neighbours may have overlapped their concurrent traffic less than this transfer did. So it is always
-        // allowed the time that all the bytes in flight need at the rail's best rate, or at first at its declared one.
+        // The baseline's transfers may have overlapped less with their concurrent traffic than this transfer did. So
+        // always allow at least the time that all bytes in flight need at the rail's best measured rate, or at its
+        // declared rate if none is measured yet.
         let best_wire_ms = measured.idle_wire_ms / rail.share(taken).unwrap_or(1.0);
         let shared_wire_ms = best_wire_ms / timing::size_of(sample).own_share();
         let timing =
@@ -39,7 +41,7 @@ impl MeshTrack {
             self.baseline_mut(sample.kind).record(taken, timing::size_of(sample), moving_ms, timing.is_outlier());
         }
         let is_own = sample.kind != SampleKind::Reported;
-        // The whole time counts, because what is left of it after the round trip can be next to nothing.
+        // Divide by the whole elapsed time, because subtracting the round trip can leave almost zero.
         let achieved_share = measured.idle_wire_ms / sample.elapsed_ms.max(MIN_MOVING_MS);
         if !timing.is_large {
             // The bandwidth of a rail that carries no KV caches does not matter.
@@ -78,8 +80,8 @@ impl MeshTrack {
         self.bandwidth.add(taken, timing.speed)
     }
 
-    /// Returns the delay of the newest sample in milliseconds, if it calls for a bulk probe. It does so only once. A
-    /// collapse first shows as the delay of small transfers, so a path with only a latency fault is still tested.
+    /// Takes the pending request for a test probe, and returns the delay that caused it, in milliseconds. A path whose
+    /// only fault is latency is still tested, because a bandwidth collapse first shows up as delayed small transfers.
     pub(in crate::cores::health) fn take_test_request(&mut self, now: Mono) -> Option<f64> {
         let delay_ms = self.suspect_delay_ms.take()?;
         let mut states = self.speed_tracks().map(|track| track.state()).chain([self.transfers.state()]);
@@ -101,7 +103,7 @@ impl MeshTrack {
         self.usual_bulk_probes.newest_bytes()
     }
 
-    /// Whether this path has anything to say about a peer's sample of this kind.
+    /// Whether this path has measurements with which a peer's sample of this kind can be compared.
     pub(in crate::cores::health) fn has_measured(&self, kind: SampleKind) -> bool {
         match kind {
             SampleKind::Probe => self.window.newest().is_some(),

@@ -1,7 +1,8 @@
 //! Separates the steady latency and jitter that all paths share from those of a single path.
 //!
-//! Each path keeps the mean and the spread of its small probes. It learns only probes that fit its past, so a path that
-//! gets worse keeps the figures that it had before. The quietest of several paths shows what they all share.
+//! Each path keeps the mean and the spread of its small probes. Only probes that are consistent with the path's history
+//! update these figures, so a path that gets worse keeps its earlier baseline. The noise of the quietest path is taken
+//! as the noise that all paths share.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,9 +11,10 @@ use crate::cores::health::score::gfs;
 use crate::cores::health::state::RESTRICTED_ABOVE;
 use crate::cores::health::window::{WINDOW_SAMPLES, WindowStats};
 
-/// The first probes of a path are all learned, because it has no past yet.
+/// This many initial probes always update the estimate, because there is no history to compare them with.
 const FIRST_PROBES: u32 = 4;
-/// A probe fits the past if it is at most this many standard deviations above the mean, plus `QUIET_JITTER_MS`.
+/// A probe is consistent with the history if it is at most this many standard deviations above the mean, plus
+/// `QUIET_JITTER_MS`.
 const FITTING_DEVIATIONS: f64 = 4.0;
 /// The p99 of a window rarely exceeds the mean by this many standard deviations.
 const TAIL_DEVIATIONS: f64 = 3.0;
@@ -32,12 +34,14 @@ pub(crate) struct Noise {
 }
 
 impl Noise {
-    /// Learns an answered probe, if it fits the path's past. `is_healthy` is the path's condition after that probe.
+    /// Updates the estimate with an answered probe, if the probe is consistent with the path's history. `is_healthy` is
+    /// the path's condition after that probe.
     pub(super) fn learn(&mut self, latency_ms: f64, is_healthy: bool) {
         let difference_ms = latency_ms - self.mean_ms;
         let fits = difference_ms <= FITTING_DEVIATIONS * self.jitter_ms() + QUIET_JITTER_MS;
-        // Each learned probe widens what fits, so a degraded path would in time learn its fault. It learns only if it
-        // has been noisy from the start, and may be degraded just because that noise is not known well yet.
+        // Each accepted probe widens the accepted range, so a degraded path would eventually absorb its fault into the
+        // estimate. A degraded path therefore learns only if it has been noisy from the start, because it may then be
+        // degraded merely for lack of a good noise estimate.
         let is_warming_up = self.probes < WINDOW_SAMPLES as u32 && !self.is_quiet();
         if self.probes >= FIRST_PROBES && !(fits && (is_healthy || is_warming_up)) {
             return;
@@ -48,10 +52,10 @@ impl Noise {
         self.variance = (1.0 - weight) * (self.variance + weight * difference_ms * difference_ms);
     }
 
-    /// Returns the noise that all these paths share, if it is more than that of a quiet network. A single path shares
-    /// nothing. Noise that would restrict a path is a fault even if all paths have had it from the start.
+    /// Returns the noise that all these paths share, if it is more than that of a quiet network. At least two measured
+    /// paths are needed. Noise that would restrict a path is a fault even if all paths have had it from the start.
     pub(super) fn shared_by(thresholds: &Thresholds, paths: impl Iterator<Item = Self> + Clone) -> Option<Self> {
-        // A path that has just joined would look quieter than it is.
+        // Ignore paths with few probes, because a path that has just joined looks quieter than it is.
         let most_probes = paths.clone().map(|noise| noise.probes).max()?;
         let measured = paths.filter(move |noise| noise.probes >= (most_probes / 2).max(1));
         if measured.clone().count() < 2 {

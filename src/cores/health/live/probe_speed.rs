@@ -1,8 +1,8 @@
 //! Derives a path state from *short* bulk probes, by comparing each with the path's earlier ones.
 //!
 //! On a fast rail a bulk probe needs less than a millisecond, too little to measure bandwidth. But it does show that a
-//! path has lost most of its bandwidth, usually before a transfer does, and also while the path is avoided. The track
-//! is separate from that of transfers, because a path can be slow for those and not for probes.
+//! path has lost most of its bandwidth, usually before a transfer does, and also while the path is avoided. Probes have
+//! their own track, because a path can be slow for transfers and still be fast for probes.
 
 use std::collections::VecDeque;
 
@@ -36,14 +36,15 @@ pub(super) struct ProbeSpeed {
 }
 
 impl ProbeSpeed {
-    /// Adds a probe. It is evidence if it and the one before are far slower than usual, or if the path is already in
-    /// doubt, by probes or by `transfers`. Otherwise it joins the baseline. Until there is one, `of_peers_ms` applies.
+    /// Adds a probe. It counts as evidence if both it and the previous probe are far slower than usual, or if the
+    /// probes or the state `transfers` already put the path in doubt. Otherwise, a probe of normal speed joins the
+    /// baseline. While the baseline is empty, the peers' time `of_peers_ms` is used instead.
     pub(super) fn add(&mut self, taken: Mono, (bytes, ms): (u64, f64), of_peers_ms: Option<f64>, transfers: PathState) {
         let is_in_doubt = transfers != PathState::Healthy
             || self.track.state() != PathState::Healthy
             || self.track.ratio().is_some_and(|ratio| ratio * FAR_SLOWER <= 1.0);
         if bytes != self.bytes {
-            // A canary of another size must not cost a degraded path its baseline.
+            // Do not let a canary of a different size reset the baseline of a degraded path.
             if is_in_doubt && !self.baseline.is_empty() {
                 return;
             }

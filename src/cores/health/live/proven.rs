@@ -1,5 +1,5 @@
 //! The best bandwidth that any path of a rail has achieved recently. The declared bandwidth is the NIC's limit. A
-//! backend may never approach it, which is no fault of a path.
+//! backend may never come close to that limit, even on a healthy path.
 
 use serde::{Deserialize, Serialize};
 

@@ -10,7 +10,7 @@ use crate::cores::health::{Handover, Sample, SampleKind, Thresholds};
 /// The reference by which a sample is judged.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(in crate::cores::health) struct Reference {
-    /// For a transfer or a bulk probe, what healthy paths take for its size.
+    /// For a transfer or a bulk probe, the time that healthy paths need for its size.
     pub(super) expected: Option<Expected>,
     /// For a small probe, the noise that all paths share.
     pub(super) shared_noise: Option<Noise>,
@@ -19,7 +19,7 @@ pub(in crate::cores::health) struct Reference {
 }
 
 impl Reference {
-    /// `tracks` has the sample's own path and its peers.
+    /// Builds the reference for a sample. `tracks` holds the sample's own path and that path's peers.
     pub(in crate::cores::health) fn for_sample(
         thresholds: &Thresholds,
         now: Mono,
@@ -35,13 +35,13 @@ impl Reference {
         Self { expected: Expected::of(&baselines, now, timing::size_of(sample)), shared_noise: None, has_transfers }
     }
 
-    /// `tracks` has the handover's own path and its peers.
+    /// Builds the reference for a handover. `tracks` holds the handover's own path and that path's peers.
     pub(in crate::cores::health) fn for_handover(now: Mono, handover: &Handover, tracks: &[&MeshTrack]) -> Self {
         let baselines: Vec<&Baseline> = tracks.iter().map(|track| &track.usual_handovers).collect();
         Self { expected: Expected::of(&baselines, now, handovers::size_of(handover)), ..Self::default() }
     }
 
-    /// `tracks` has the probe's own path and its peers.
+    /// Builds the reference for a bulk probe. `tracks` holds the probe's own path and that path's peers.
     pub(in crate::cores::health) fn for_bulk_probe(now: Mono, bytes: u64, tracks: &[&MeshTrack]) -> Self {
         let baselines: Vec<&Baseline> = tracks.iter().map(|track| &track.usual_bulk_probes).collect();
         Self { expected: Expected::of(&baselines, now, Size::new(bytes, 0)), ..Self::default() }

@@ -4,8 +4,7 @@ use super::MIN_BULK_WIRE_MS;
 use super::baseline::{Expected, Size};
 use crate::cores::health::Sample;
 
-/// A transfer is an outlier if the allowed time is less than this share of its own time, and a far outlier below the
-/// second share.
+/// The ratios of allowed time to actual time below which a transfer is an outlier and a far outlier, respectively.
 const OUTLIER_BELOW: f64 = 0.6;
 const FAR_OUTLIER_BELOW: f64 = 0.4;
 /// A stall of this host explains a delay of up to this many times its length, because the timer that measures stalls
@@ -14,10 +13,10 @@ pub(crate) const LATENESS_FACTOR: f64 = 2.0;
 /// The time of a transfer of up to this many bytes is mostly overhead, however long it is.
 const SMALL_BYTES: u64 = 64 * 1024;
 
-/// One transfer, compared with what healthy paths take for its size.
+/// One transfer, compared with the time that healthy paths need for its size.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Timing {
-    /// The speed as a fraction of the lowest ordinary one, in (0, 1].
+    /// The transfer's speed as a fraction of the lowest speed that is still normal, in (0, 1].
     pub(super) speed: f64,
     /// The time beyond the usual one if the transfer is an outlier, and otherwise 0, in milliseconds.
     pub(super) delay_ms: f64,
@@ -27,12 +26,13 @@ pub(super) struct Timing {
     pub(super) unexplained_ms: f64,
     /// The transfer is long enough to measure bandwidth. Otherwise it measures delay.
     pub(super) is_large: bool,
-    /// The allowed time as a share of the transfer's, in (0, 1].
+    /// The allowed time divided by the transfer's time, in (0, 1].
     allowed_share: f64,
 }
 
 impl Timing {
-    /// `moving_ms` is the sample's time less the path's round trip. Without an expected time, the transfer is ordinary.
+    /// Compares a sample with its expected time. `moving_ms` is the sample's time minus the path's round trip. If there
+    /// is no expected time, the transfer counts as normal.
     pub(super) fn of(sample: &Sample, moving_ms: f64, expected: Option<Expected>) -> Self {
         let expected = expected.unwrap_or(Expected { usual_ms: moving_ms, tail_ms: moving_ms, samples: 1 });
         let unexplained_ms = (moving_ms - LATENESS_FACTOR * sample.late_ms).max(0.0);
@@ -41,7 +41,8 @@ impl Timing {
         let allowed_share = allowed_ms / unexplained_ms.max(allowed_ms);
         let is_outlier = allowed_share < OUTLIER_BELOW;
         Self {
-            // The margins decide whether a transfer is different, but must not understate by how much.
+            // The margins only decide whether a transfer is an outlier. An outlier's speed is computed without them, so
+            // that they do not understate the slowdown.
             speed: if is_outlier { expected.tail_ms / unexplained_ms } else { allowed_share },
             allowed_share,
             delay_ms: if is_outlier { unexplained_ms - expected.usual_ms } else { 0.0 },
@@ -65,7 +66,7 @@ pub(super) fn is_large(sample: &Sample, usual_ms: f64) -> bool {
     sample.bytes.max(sample.attempted_bytes) > SMALL_BYTES && usual_ms * size_of(sample).own_share() >= MIN_BULK_WIRE_MS
 }
 
-/// The bytes that a sample moved or attempted, and the load that it met.
+/// The bytes that a sample moved or attempted, and the load that was in flight with it.
 pub(super) fn size_of(sample: &Sample) -> Size {
     Size::new(sample.bytes.max(sample.attempted_bytes), sample.inflight_bytes)
 }

@@ -75,7 +75,7 @@ pub struct TransferTrack {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct LastSuccess {
     at: Mono,
-    /// Capped at the canary size, since a larger success proves no more.
+    /// The transfer's size. It is capped at the canary size, because a larger success proves nothing more.
     bytes: u64,
 }
 
