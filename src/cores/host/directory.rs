@@ -50,7 +50,7 @@ impl Directory {
         self.peers.values().flat_map(|peer| &peer.paths)
     }
 
-    /// Whether KV caches are on their way to a peer, as far as gossip has told.
+    /// Whether KV caches are on their way to a peer, according to its last gossiped load record.
     pub(crate) fn is_receiving(&self, node: &NodeName) -> bool {
         self.receiving.contains(node)
     }

@@ -41,8 +41,8 @@ const EXPLORE_SHARE: f64 = 0.05;
 const EXPLORE_TERM_MS: u64 = 30_000;
 /// Minimum interval between recomputations of the active set, in milliseconds.
 const REVIEW_MS: u64 = 1_000;
-/// A host's first bulk probes are only [`EARLY_SPACING_MS`] apart on each path, if the budget allows it. Without this
-/// many earlier ones to compare it with, the probe of a collapsed path could be taken for usual.
+/// The number of initial bulk probes that a host sends only [`EARLY_SPACING_MS`] apart on each path, if the budget
+/// allows it. They build a baseline quickly. Without one, the probe of a collapsed path could be mistaken for normal.
 const EARLY_BULK_PROBES: u32 = 8;
 const EARLY_SPACING_MS: u64 = 1_000;
 
@@ -118,7 +118,7 @@ pub struct Prober {
     rng: ChaCha8Rng,
     paths: BTreeMap<PathId, ProbedPath>,
     probes: Budget,
-    /// The bytes of bulk and screening probes together, and those of screening probes alone.
+    /// The byte budget that bulk and screening probes share. `screening_bytes` is an additional limit on screening.
     bytes: Budget,
     screening_bytes: Budget,
     reviewed: Option<Mono>,

@@ -76,7 +76,8 @@ pub(crate) struct Expected {
 }
 
 impl Expected {
-    /// Whether the verdict on a probe depends on [`Interference`], so that the responder is worth asking.
+    /// Whether the verdict on a probe depends on [`Interference`], in which case the responder should be asked about
+    /// it.
     pub(crate) fn needs_explanation(&self, kind: SampleKind, measured: &Measured) -> bool {
         let measured = &self.without_minor_stalls(kind, *measured);
         match measured.ended {
@@ -86,8 +87,8 @@ impl Expected {
         }
     }
 
-    /// Takes this host's stalls out of a small probe, if they explain at most half of its delay. The longer a probe
-    /// takes, the more stalls it meets. So a busy host would otherwise discard exactly the probes of a slow path.
+    /// Subtracts this host's stalls from a small probe, if they explain at most half of its delay. A longer probe
+    /// overlaps more stalls, so without this correction a busy host would discard precisely the probes of a slow path.
     pub(super) fn without_minor_stalls(&self, kind: SampleKind, measured: Measured) -> Measured {
         let explained_ms = LATENESS_FACTOR * measured.late_ms;
         let excess_ms = measured.elapsed_ms - self.usual_ms;
@@ -296,7 +297,7 @@ impl BulkFilter {
         self.is_confirmed = false;
     }
 
-    /// Lets the probe in flight count without a repeat, if it is slow and nothing excuses that.
+    /// Accepts the probe in flight without a repeat, even if it is slow for no known reason.
     pub(super) fn skip_next_repeat(&mut self) {
         self.is_confirmed = true;
     }

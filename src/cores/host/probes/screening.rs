@@ -19,11 +19,12 @@ use crate::cores::host::transfers::{Ended, Measured};
 const PER_BULK_INTERVAL: u64 = 8;
 /// Screening probes, and the bulk probes that they cause, may use this share of the budget for bulk probes.
 const BUDGET_SHARE: f64 = 0.25;
-/// A shorter delay than this many milliseconds is common on a busy host.
+/// The minimum delay for a screening probe to count as slow, in milliseconds. Shorter delays are common on a busy host.
 const MIN_DELAY_MS: f64 = 15.0;
 /// A slow probe is repeated after this many milliseconds, when a transfer that delayed it has probably ended.
 const REPEAT_AFTER_MS: u64 = 100;
-/// The usual time is the lower quartile of this many probes. Slow ones count too, so a lasting change becomes usual.
+/// The usual time is the lower quartile of this many probes. Slow probes are included, so a lasting change becomes the
+/// new baseline.
 const BASELINE_SIZE: usize = 8;
 
 /// The screening probes of one path.
@@ -79,7 +80,8 @@ impl ProbedPath {
 impl Prober {
     /// Returns the screening probes that are due, with paths in use first and then the most overdue.
     pub(super) fn due_screenings(&mut self, now: Mono) -> Vec<Probe> {
-        // Without limits every probe has to be a sample, which a screening probe is not.
+        // There are no limits under the reference profile. Every probe must then become a sample, which rules out
+        // screening.
         if self.limits.is_none() {
             return Vec::new();
         }
@@ -87,7 +89,8 @@ impl Prober {
         screening_bytes.refill(now);
         let is_due = |path: &&mut ProbedPath| {
             let is_idle = path.bulk.is_none() && path.screening.in_flight.is_none();
-            // If a bulk probe is hardly larger, it is cheaper to send those more often.
+            // Skip screening if a bulk probe is hardly larger, because sending bulk probes more often would then be
+            // cheaper.
             let is_worthwhile = rates.bulk_bytes_on(&path.spec) >= 2 * SCREENING_BYTES;
             path.active && path.screening.due <= now && is_idle && rates.is_proven(path) && is_worthwhile
         };
@@ -115,7 +118,8 @@ impl Prober {
         let is_slow = if measured.ended == Ended::Landed {
             path.screening.record((measured.elapsed_ms - measured.late_ms).max(0.0))
         } else {
-            // Small probes and transfers show such a failure. Until it is over, frequent screening would be wasted.
+            // The probe failed outright, which small probes and transfers also detect. Back off, because frequent
+            // screening is wasted while the failure lasts.
             path.screening.due = measured.at.plus_ms(self.rates.bulk_interval_ms);
             false
         };
@@ -131,7 +135,7 @@ impl Prober {
             return Verdict::Repeat { probe: repeat, at: measured.at.plus_ms(REPEAT_AFTER_MS) };
         }
         let bulk_bytes = self.rates.bulk_bytes_on(&path.spec);
-        // The debt is limited, because many paths may raise an alarm at once.
+        // Limit how far the budget can be overdrawn, because many paths may raise an alarm at once.
         if !self.screening_bytes.has(-f64::from(bulk_bytes)) {
             return Verdict::Withhold;
         }

@@ -22,14 +22,15 @@ const FOLLOW_UPS: usize = 3;
 pub(crate) enum Verdict {
     /// Record the result, and send its sample to the health core.
     Report(Probed),
-    /// Send this probe at that time.
+    /// Send `probe` at the time `at`.
     Repeat { probe: Probe, at: Mono },
     /// Send no sample to the health core.
     Withhold,
 }
 
 impl Probe {
-    /// Whether a bulk probe is too short to measure bandwidth. Over QUIC the CPU is the limit, so none is.
+    /// Whether a bulk probe is too short to measure bandwidth. This is never the case over QUIC, where the CPU limits
+    /// the speed.
     fn is_short(&self) -> bool {
         self.path.id.backend != BackendKind::Quic
             && wire_ms(self.bytes.into(), self.path.bandwidth_gbps) < MIN_BULK_WIRE_MS
@@ -56,7 +57,7 @@ impl Prober {
         let Some(probed) = self.ended(probe, measured) else { return Verdict::Withhold };
         let is_small = probe.kind == SampleKind::Probe;
         let is_suspect = probe.expected.is_some_and(|expected| expected.needs_explanation(probe.kind, &measured));
-        // Transfers from other hosts crowd a short bulk probe as other bulk probes do.
+        // Transfers from other hosts slow down a short bulk probe, just as overlapping bulk probes do.
         let is_crowded = !is_small && probe.is_short() && remote.is_receiving;
         let has_bulk_probe = is_crowded || remote.has_bulk_probe || (is_suspect && self.overlaps_bulk_probe(&measured));
         if !is_small && measured.ended == Ended::Landed {

@@ -326,8 +326,8 @@ fn a_link_so_slow_that_all_bulk_probes_overlap_is_noticed() {
 
 #[test]
 fn a_lasting_loss_of_bandwidth_costs_one_more_bulk_probe() {
-    // The bandwidth track takes the median of five samples. A short probe's delay counts once four have had it,
-    // which the follow-up probes supply at once.
+    // The bandwidth track takes the median of five samples. A short probe's delay counts once four probes have been
+    // delayed, and the follow-up probes reach that number immediately.
     for (backend, samples) in [("quic", 3), ("verbs", 4)] {
         let mut bench = Bench::warm(backend, Profile::Mesh, 200);
         let mut sent = 0;
