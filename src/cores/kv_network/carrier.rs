@@ -9,20 +9,24 @@ use std::net::IpAddr;
 use super::tcp::DECAY;
 use crate::base::model::NodeName;
 
-/// Fewer recent bytes prove nothing.
+/// The minimum number of recent bytes that is needed for a verdict.
 const MIN_BYTES: f64 = 1_048_576.0;
-/// The same over RDMA and over TCP, for an engine that reports none. The first is above what probes send.
+/// The minimum numbers of bytes over RDMA and over TCP if the engine reports no byte count. The RDMA minimum is higher
+/// than the traffic that probes cause.
 const MIN_UNCOUNTED_BYTES: (f64, f64) = (256.0 * MIN_BYTES, 16.0 * MIN_BYTES);
-/// A port, an interface or a peer counts from this share of the bytes on.
+/// A port, an interface or a peer counts as a carrier if it has at least this share of the busiest channel's bytes.
 const MIN_SHARE: f64 = 0.02;
-/// The network is idle below this share of the engines' bytes, which leaves room for probes and side channels.
+/// The network counts as idle if it receives less than this share of the engines' bytes. The margin allows for probes
+/// and side channels.
 const MAX_IDLE_SHARE: f64 = 0.05;
-/// A verdict that replaces another must hold for this many readings with traffic.
+/// The number of consecutive readings with traffic that must contradict the current verdict before it is replaced.
 const READINGS_TO_CHANGE: u32 = 3;
-/// A suspended verdict returns after this many readings in a row in which requests have waited and nothing has arrived.
+/// A suspended verdict is restored after this many readings in a row in which requests have waited and nothing has
+/// arrived.
 const READINGS_TO_RESTORE: u32 = 3;
 
-/// What has carried the KV caches. If all is empty, they took shared memory, NVLink or something out of sight.
+/// The ports and interfaces that have carried the KV caches. If all fields are empty, the caches came over shared
+/// memory, NVLink or another route that the agent cannot observe.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Carrier {
     pub(crate) rdma: Vec<String>,
@@ -34,7 +38,7 @@ pub(crate) struct Carrier {
     pub(crate) routes: BTreeMap<NodeName, BTreeSet<String>>,
 }
 
-/// A way by which bytes arrive.
+/// An RDMA port or a TCP route over which bytes arrive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Channel {
     Rdma(String),
@@ -42,12 +46,13 @@ pub(crate) enum Channel {
 }
 
 impl Carrier {
-    /// Whether a prefill host uses this interface, or may.
+    /// Whether a prefill host uses this interface. Also true if the host's route is not known yet.
     pub(crate) fn serves(&self, peer: &NodeName, interface: &str) -> bool {
         self.routes.get(peer).is_none_or(|used| used.contains(interface))
     }
 
-    /// Takes from `recent` only the peers that use an interface which is new for them. Avoiding a link cannot cause that.
+    /// Copies a peer's route from `recent` only if the peer has started to use a new interface. That is a real move,
+    /// because merely avoiding a faulty link cannot add an interface.
     fn follow_moves(&mut self, recent: &Self) {
         for (peer, used) in &recent.routes {
             if self.routes.get(peer).is_some_and(|known| used.is_subset(known)) {
@@ -99,17 +104,18 @@ pub(crate) struct Detector {
     contradictions: u32,
     /// The host has RDMA ports whose bytes cannot be read.
     pub(crate) lacks_rdma_counters: bool,
-    /// Requests avoid a faulty link, so its lack of traffic does not show that the KV caches take another way.
+    /// A link is faulty. Requests avoid it, so its lack of traffic does not mean that the engines have switched to
+    /// another route.
     pub(crate) has_faulty_link: bool,
     pub(crate) verdict: Option<Carrier>,
     had_faulty_link: bool,
-    /// An engine has restarted since the verdict, so the next bytes replace all of it.
+    /// An engine has restarted since the verdict was reached, so the next traffic replaces the whole verdict.
     is_outdated: bool,
-    /// The verdict that a restart has suspended, and the readings in a row that speak for its return.
+    /// The verdict that a restart has suspended, and the number of consecutive readings that support restoring it.
     suspended: Option<(Carrier, u32)>,
     /// The readings in a row in which KV caches have arrived while the network was idle.
     idle_readings: u32,
-    /// The network was not idle at the last such reading without a faulty link.
+    /// The network carried traffic at the last reading in which KV caches arrived and no link was faulty.
     was_network_used: bool,
 }
 
@@ -119,8 +125,8 @@ impl Detector {
         self.idle_readings >= READINGS_TO_CHANGE && self.verdict.as_ref().is_some_and(|it| it.kinds() == (true, true))
     }
 
-    /// A new process may use other ports. A faulty link would keep away the transfers that can show this, so the
-    /// verdict is then suspended.
+    /// Records an engine restart, after which the engine may use other ports. If a link is faulty, the verdict is
+    /// suspended. Otherwise requests would keep avoiding the link, and no transfer would reveal the new ports.
     pub(crate) fn record_restart(&mut self) {
         self.forget_bytes();
         self.is_outdated = true;
@@ -133,7 +139,8 @@ impl Detector {
         }
     }
 
-    /// Restores a suspended verdict if requests wait in vain, because the restart has then repaired nothing.
+    /// Restores a suspended verdict if requests keep waiting and nothing arrives, because that shows that the restart
+    /// did not fix the fault.
     pub(crate) fn record_waiting(&mut self, is_waiting: bool) {
         let Some((_, readings)) = &mut self.suspended else { return };
         *readings = if is_waiting { *readings + 1 } else { 0 };
@@ -147,7 +154,8 @@ impl Detector {
         self.received.clear();
     }
 
-    /// Takes the bytes since the last reading. `fetched` is `None` if the engines do not count theirs.
+    /// Updates the verdict with the bytes received since the last reading. `fetched` is the engines' own count, or
+    /// `None` if they report none.
     pub(crate) fn update(&mut self, fetched: Option<u64>, received: Vec<(Channel, u64)>) {
         if self.has_faulty_link && !self.had_faulty_link {
             self.forget_bytes();
@@ -167,7 +175,8 @@ impl Detector {
         }
         let Some((over_rdma, over_tcp)) = self.kinds(fetched) else { return };
         if is_first && fetched.is_some() && !over_tcp && !over_rdma {
-            // The first count covers the engine's whole past, of which only lasting connections keep a record.
+            // The engine's first count covers its whole lifetime, but the kernel has counts only for connections that
+            // are still open. A mismatch therefore proves nothing.
             self.fetched = f64::MIN_POSITIVE;
             return;
         }
@@ -194,7 +203,7 @@ impl Detector {
                 carrier = known;
             }
             Some(known) => {
-                // An RDMA port that carries nothing any more may be the one that is broken, so it stays.
+                // Keep an RDMA port that no longer carries traffic, because it may be the broken one.
                 if over_rdma {
                     known.rdma.iter().for_each(|port| carrier.add(&Channel::Rdma(port.clone())));
                 }
@@ -213,7 +222,8 @@ impl Detector {
         if !self.has_faulty_link {
             self.was_network_used = !is_idle;
         }
-        // A network that was in use falls idle when requests avoid its faulty link.
+        // Do not count an idle reading if the network was in use before, because it also falls idle when requests avoid
+        // a faulty link.
         self.idle_readings = if is_idle && !self.was_network_used { self.idle_readings.saturating_add(1) } else { 0 };
     }
 
@@ -226,7 +236,7 @@ impl Detector {
         let [rdma, tcp] = [false, true].map(|is_tcp| self.channels(is_tcp).map(|(_, bytes)| bytes).sum::<f64>());
         match fetched {
             None if self.lacks_rdma_counters => None,
-            // Without the engine's count, only a way that stands alone is the one.
+            // Without the engine's count, the carrier is clear only if exactly one of RDMA and TCP has enough traffic.
             None => match (rdma >= MIN_UNCOUNTED_BYTES.0, tcp >= MIN_UNCOUNTED_BYTES.1) {
                 (true, true) | (false, false) => None,
                 kinds => Some(kinds),
@@ -235,7 +245,8 @@ impl Detector {
             Some(_) => {
                 let rdma = rdma / self.fetched;
                 let tcp = tcp / self.fetched;
-                // RDMA ports also carry collectives and storage, so a close match of the connections outweighs them.
+                // RDMA ports also carry collectives and storage traffic. So if the TCP bytes closely match the engines'
+                // count, prefer TCP.
                 let over_tcp = (0.8..=1.5).contains(&tcp) || tcp >= 0.1 && rdma < 0.95 && !self.lacks_rdma_counters;
                 Some((rdma >= 0.2 && !(over_tcp && tcp >= 0.8), over_tcp))
             }

@@ -1,4 +1,4 @@
-//! What is wrong with a link, in words and as the health of a path.
+//! Describes a link's fault, both as text and as path health.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use super::train::FLOWS;
 use crate::base::model::{PathHealth, PathState};
 use crate::cores::health::gfs_of_state;
 
-/// From this share of lost packets on, transfers hang or fail instead of slowing down.
+/// At or above this share of lost packets, transfers hang or fail instead of slowing down.
 const SEVERE_LOSS: f64 = 0.2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,7 +15,7 @@ pub(crate) enum Cause {
     Loss,
     /// Only this many flows lose packets.
     SomeFlows(u32),
-    /// Small packets pass, and none of this size does.
+    /// Small packets pass, but all packets of `frame_bytes` are lost.
     BlackHole {
         frame_bytes: u16,
     },
@@ -62,7 +62,7 @@ impl Fault {
     }
 }
 
-/// The text follows the name of a port or a network.
+/// Formats the fault as a phrase that follows the name of a port or a network, such as "drops all packets".
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.cause {

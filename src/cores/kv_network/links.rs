@@ -1,4 +1,4 @@
-//! The links of a prefill host: which to probe next, and whose fault a bad one is.
+//! Tracks the links of a prefill host. Decides which link to probe next, and which end of a bad link is at fault.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -11,19 +11,19 @@ use super::train::{Ack, Train};
 use crate::base::core::Mono;
 use crate::base::model::NodeName;
 
-/// Further links are not probed.
+/// The maximum number of links. Any beyond it are not probed.
 const MAX_LINKS: usize = 8_192;
-/// The most faulty links that are remembered after they have gone.
+/// The maximum number of faulty links that are remembered after their removal.
 const MAX_GONE: usize = 256;
 /// The interval between a link's trains if the budget allows it, and between its RDMA writes, in milliseconds.
 pub(crate) const TRAIN_INTERVAL_MS: u64 = 250;
 const WRITE_INTERVAL_MS: u64 = 500;
 /// The longest backoff of writes over links that have never worked, in milliseconds.
 const MAX_WRITE_BACKOFF_MS: u64 = 60_000;
-/// If the budget is short, a link that may be turning bad gets this many turns for each turn of a healthy one.
+/// If the budget is tight, suspect links and faulty links are probed this many times as often as healthy links.
 const SUSPECT_WEIGHT: u64 = 64;
 const FAULTY_WEIGHT: u64 = 8;
-/// This many failed RDMA writes in a row are a fault, and twice as many good ones end it.
+/// This many consecutive failed RDMA writes mark a link as faulty. Twice as many successful writes clear the fault.
 const WRITES_TO_FAIL: u32 = 3;
 /// After this many writes that could not be sent, the earlier results no longer count.
 const MAX_UNSENT_WRITES: u32 = 20;
@@ -40,7 +40,8 @@ pub(crate) struct Link {
     probed_at: Mono,
 }
 
-/// The RDMA writes of one link. The transport resends lost packets, so these show only whether anything passes.
+/// The RDMA writes of one link. The transport resends lost packets, so writes cannot measure loss, and show only
+/// whether the link works at all.
 #[derive(Debug, Default)]
 pub(super) struct WriteTrack {
     /// The time of the quickest write; `None` until one has passed.
@@ -50,7 +51,7 @@ pub(super) struct WriteTrack {
     streak: u32,
     /// The writes in a row that could not be sent.
     unsent: u32,
-    /// The writes that have failed before any has passed.
+    /// The number of writes that have failed while none has succeeded yet.
     vain_attempts: u32,
     is_in_flight: bool,
     began_at: Mono,
@@ -85,7 +86,7 @@ impl Link {
         self.own.frame_bytes.min(self.theirs.frame_bytes)
     }
 
-    /// The link's next train; `None` if its ports have no addresses of one family.
+    /// The link's next train; `None` if its ports have no addresses of the same IP family.
     pub(super) fn train(&self, id: u64) -> Option<Train> {
         let from = self.own.address()?;
         let to = self.theirs.address()?;
@@ -101,7 +102,8 @@ impl Link {
         self.own.has_verbs && self.theirs.has_verbs
     }
 
-    /// A verdict that no probe can revise would last for ever.
+    /// Drops the results of each kind of probe that the link no longer supports. No probe could revise them, so they
+    /// would otherwise last forever.
     fn forget_unprobed(&mut self) {
         if self.train(0).is_none() {
             self.trains = LossTrack::default();
@@ -141,7 +143,7 @@ pub(crate) struct Turn {
     pub(crate) writes: bool,
 }
 
-/// The smallest thing that a link's fault counts against.
+/// The narrowest set of transfers that a link's fault counts against.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scope {
     /// The ranks that use this host's port.
@@ -159,9 +161,11 @@ pub(crate) enum Scope {
 pub(crate) struct Links {
     all: BTreeMap<u64, Link>,
     next_id: u64,
-    /// The links that were faulty when they went, newest first. A restart of the peer's agent repairs nothing.
+    /// The links that were faulty when they were removed, newest first. They are kept because a restart of the peer's
+    /// agent does not repair a link.
     gone: Vec<Link>,
-    /// Work on these hosts explains their bad links, so those are no evidence against this host's ports.
+    /// The drained hosts. Maintenance may explain their bad links, so those links are not evidence against this host's
+    /// ports.
     pub(crate) drained: BTreeSet<NodeName>,
 }
 
@@ -179,7 +183,8 @@ impl Links {
         self.all.get(&id)
     }
 
-    /// Sets the links to a peer from its response to a request of `asked_at`. Returns the number beyond the limit.
+    /// Replaces the links to a peer, based on its response to a request that was sent at `asked_at`. Returns the number
+    /// of links that were left out because of the limit.
     pub(crate) fn update_peer(
         &mut self,
         now: Mono,
@@ -240,7 +245,8 @@ impl Links {
         }
     }
 
-    /// Counts the losses of some links up to `until`, although their peer has not confirmed them.
+    /// Treats the losses up to `until` as confirmed on the links that `is_meant` selects, even though the peer has not
+    /// confirmed them.
     pub(crate) fn confirm(&mut self, now: Mono, until: Mono, is_meant: &dyn Fn(&Link) -> bool) {
         self.all.values_mut().filter(|link| is_meant(link)).for_each(|link| link.trains.confirm(now, until));
     }
@@ -250,9 +256,9 @@ impl Links {
         TRAIN_INTERVAL_MS.div_ceil(self.all.len().max(1) as u64).max(1_000_u64.div_ceil(budget_per_s.max(1).into()))
     }
 
-    /// Takes the link that has waited longest for its weight.
+    /// Starts the turn of the due link with the longest weighted waiting time.
     pub(crate) fn next_turn(&mut self, now: Mono) -> Option<Turn> {
-        // A timer's jitter must not cost a link its turn.
+        // Allow 10 % of slack, so that timer jitter does not make a link miss its turn.
         let due = self.all.iter().filter(|(_, link)| now.ms_since(link.probed_at) >= TRAIN_INTERVAL_MS * 9 / 10);
         let (&id, link) = due.max_by_key(|(_, link)| now.ms_since(link.probed_at) * link.weight())?;
         let writes = self.is_write_due(now, link);
@@ -268,8 +274,9 @@ impl Links {
         Some(Turn { link: id, train, writes })
     }
 
-    /// A failed write adds timeouts to its port's counters, which other monitors read too. So a port has one write in
-    /// flight, and its links that have never worked take turns, with one exponential backoff for all.
+    /// Whether the link should send an RDMA write now. A failed write adds timeouts to its port's counters, which other
+    /// monitors also read. Each port therefore has at most one write in flight. Those of its links that have never
+    /// worked take turns, and share one exponential backoff.
     fn is_write_due(&self, now: Mono, link: &Link) -> bool {
         let of_port = self.iter().filter(|other| other.own.name == link.own.name).map(|other| &other.writes);
         if !link.has_verbs() || of_port.clone().any(|it| it.is_in_flight) {
@@ -324,11 +331,12 @@ impl Links {
         }
     }
 
-    /// Takes what this host's TCP connections have sent since their last reading.
+    /// Records what this host's TCP connections have sent since their last reading.
     pub(crate) fn record_connections(&mut self, connections: &[Connection]) {
         for link in self.all.values_mut().filter(|link| !link.theirs.is_rdma) {
             if link.fault().is_some() {
-                // The fault explains them, and they must not outlast it.
+                // Reset the retransmissions, because the fault explains them and they must not be reported after it has
+                // cleared.
                 link.retransmissions = Retransmissions::default();
                 continue;
             }
@@ -342,12 +350,13 @@ impl Links {
         self.all.values_mut().filter(|link| link.own.name == port).for_each(|link| link.trains.excuse());
     }
 
-    /// Whether all links of a port are free of loss, so that it may try other flows.
+    /// Whether all links of a port are free of loss, so that the port can switch to probing other flows.
     pub(crate) fn is_lossless(&self, port: &str) -> bool {
         self.iter().all(|link| link.own.name != port || link.weight() == 1 && !link.trains.has_open_gaps())
     }
 
-    /// Judges the trains that have ended. Returns the peers that have to confirm others.
+    /// Judges the trains that have ended. Returns the peers whose confirmation is needed before further trains can be
+    /// judged.
     pub(crate) fn settle(&mut self, now: Mono) -> Vec<NodeName> {
         for link in self.all.values_mut() {
             link.trains.settle(now, link.frame_bytes());
@@ -387,7 +396,7 @@ impl Links {
     }
 }
 
-/// Whether at least two links are bad, and over two thirds of those that are measured.
+/// Whether at least two links are bad, and they make up more than two thirds of the measured links.
 fn are_mostly_bad(links: &mut dyn Iterator<Item = &Link>, is_bad: &dyn Fn(&Link) -> bool) -> bool {
     let mut bad = 0;
     let mut good = 0;

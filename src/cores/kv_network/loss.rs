@@ -1,11 +1,12 @@
-//! Judges one link by the packets that its trains have lost.
+//! Judges one link by the packets that its trains (bursts of probe packets) have lost.
 //!
-//! A missing acknowledgement is not always the network's fault, so three things excuse it:
+//! A missing acknowledgement is not always the network's fault, so three other causes are ruled out:
 //!
 //! - **The peer.** It may have stalled, or its socket may have overflowed. A train with gaps counts only after the peer
 //!   has confirmed over the mesh that it has read all packets, and dropped none.
 //! - **Delay.** An acknowledgement counts however late it is.
-//! - **Load.** A full queue drops packets, and delays the others. So random loss counts only in trains that met no queue.
+//! - **Load.** A full queue drops packets, and delays the others. So random loss counts only in trains that were not
+//!   delayed by a queue.
 
 use std::collections::VecDeque;
 
@@ -13,19 +14,23 @@ use super::fault::{Cause, Fault};
 use super::train::{Ack, FLOWS, PACKETS, large_packets};
 use crate::base::core::Mono;
 
-/// A train is judged after this many milliseconds, and a quarter of that after the peer's confirmation.
+/// A train with missing acknowledgements is judged no sooner than this many milliseconds after it was sent, and a
+/// quarter of that time after the peer's confirmation.
 const PATIENCE_MS: u64 = 1_000;
-/// The trains that are kept, both of those that are judged and of those that are not.
+/// The maximum number of judged trains that are kept, and separately of pending trains.
 const WINDOW: usize = 120;
-/// A fault must show in this many trains, so that no single burst causes one.
+/// A fault must appear in this many trains, so that a single burst of loss does not count as a fault.
 const MIN_BAD_TRAINS: usize = 6;
-/// Random loss is a fault from this many packets in the window on, which is 0.3 %.
+/// Random loss counts as a fault once this many packets in the window are lost, which is 0.3 % of a full window.
 const MIN_LOST: u32 = 12;
-/// A link recovers after this many whole trains in a row, if its fault would have lost `MIN_LOST` of their packets.
+/// The minimum number of consecutive lossless trains for a link to recover. There must also be enough of them that the
+/// fault, at its loss rate, would have lost `MIN_LOST` of their packets.
 const MIN_GOOD_TRAINS: usize = 12;
-/// A train has met a queue if its round trip exceeds the shortest by a quarter, and by this many microseconds.
+/// A train counts as queued if its round trip exceeds the shortest round trip both by a quarter and by this many
+/// microseconds.
 const MIN_QUEUE_US: u32 = 100;
-/// Some flows are blamed if random loss would spare the others with less than this probability.
+/// The loss is blamed on specific flows if the probability that random loss would spare all other flows is below this
+/// value.
 const MAX_CHANCE: f64 = 1e-12;
 
 #[derive(Clone, Copy, Debug)]
@@ -64,7 +69,8 @@ impl Pending {
 pub(super) struct LossTrack {
     pending: VecDeque<Pending>,
     judged: VecDeque<Outcome>,
-    /// Until a packet has passed, silence may be a firewall or a pair of ports that no cable joins.
+    /// Whether any packet has ever been acknowledged. Until then, silence is not a fault: a firewall may block the
+    /// probes, or the two ports may not be connected at all.
     pub(super) has_answered: bool,
     pub(super) fault: Option<Fault>,
     /// Some of the newest trains have lost packets.
@@ -79,7 +85,7 @@ impl LossTrack {
         self.fault = earlier.fault;
     }
 
-    /// The results expire if no further train can be sent or judged.
+    /// Counts a probing turn. The results expire after too many turns in which no train could be sent or judged.
     pub(super) fn count_turn(&mut self) {
         self.vain_turns = self.vain_turns.saturating_add(1);
         if self.has_expired() {
@@ -118,7 +124,7 @@ impl LossTrack {
             && self.pending.iter().any(|it| it.is_unconfirmed() && now.ms_since(it.sent_at) >= PATIENCE_MS / 4)
     }
 
-    /// The peer has dealt with all packets that reached it before `asked_at`.
+    /// Records the peer's confirmation that it has processed all packets that reached it before `asked_at`.
     pub(super) fn confirm(&mut self, now: Mono, asked_at: Mono) {
         for train in self.pending.iter_mut().filter(|it| it.sent_at.plus_ms(PATIENCE_MS / 4) <= asked_at) {
             train.confirmed_at.get_or_insert(now);
@@ -154,7 +160,8 @@ impl LossTrack {
         }
     }
 
-    /// A deep queue holds a train for seconds, and its link is slow rather than dead.
+    /// How long to wait for a train's acknowledgements. The timeout grows with the round trip, because a deep queue can
+    /// hold a train for seconds on a link that is slow but not dead.
     fn patience_ms(&self) -> u64 {
         let longest_us = self.judged.iter().filter_map(|train| train.round_trip_us).max().unwrap_or(0);
         PATIENCE_MS.max(3 * u64::from(longest_us) / 1_000)
@@ -174,7 +181,8 @@ impl LossTrack {
         self.judged.iter().filter_map(|train| train.round_trip_us).min()
     }
 
-    /// The packets in the window that were lost for any reason, and all of its packets.
+    /// The number of packets in the window that were lost for any reason, and the total number of packets in the
+    /// window.
     pub(super) fn counts(&self) -> (u32, u32) {
         (self.judged.iter().map(|it| it.missing.count_ones()).sum(), self.judged.len() as u32 * u32::from(PACKETS))
     }
@@ -183,13 +191,13 @@ impl LossTrack {
         self.base_round_trip_us().map_or(u32::MAX, |base| base.saturating_add(MIN_QUEUE_US.max(base / 4)))
     }
 
-    /// Whether more trains have met a queue than the hosts' own jitter explains.
+    /// Whether more trains were delayed by a queue than the hosts' own jitter explains.
     pub(super) fn is_busy(&self) -> bool {
         let limit_us = Some(self.queue_limit_us());
         self.judged.iter().filter(|train| train.round_trip_us > limit_us).count() >= MIN_BAD_TRAINS
     }
 
-    /// The number of newest trains that all pass a test.
+    /// The number of consecutive trains, counted from the newest, that satisfy `test`.
     fn streak(&self, test: &dyn Fn(&Outcome) -> bool) -> usize {
         self.judged.iter().rev().take_while(|train| test(train)).count()
     }
@@ -216,7 +224,7 @@ impl LossTrack {
                 return;
             }
         }
-        // Each new figure would be news for the mesh and for the gateways.
+        // Ignore small changes of the loss rate, because each new value would be sent to the mesh and to the gateways.
         let is_alike = |old: Fault, new: Fault| old.cause == new.cause && (old.loss - new.loss).abs() < old.loss / 4.0;
         if let Some(new) = self.partial_loss()
             && !self.fault.is_some_and(|old| is_alike(old, new))
@@ -225,14 +233,14 @@ impl LossTrack {
         }
     }
 
-    /// The whole trains since the last loss that no queue excuses.
+    /// The number of lossless trains since the last loss that queueing does not explain.
     fn good_trains(&self) -> usize {
         let limit_us = Some(self.queue_limit_us());
         let since_loss = self.judged.iter().rev().take_while(|it| it.missing == 0 || it.round_trip_us > limit_us);
         since_loss.filter(|train| train.missing == 0).count()
     }
 
-    /// A fault that no large packet has passed.
+    /// Detects a fault that blocks all large packets: a dead link or an MTU black hole.
     fn blockage(&self, frame_bytes: u16) -> Option<Cause> {
         let passes_small = |train: &Outcome| train.missing.count_ones() <= u32::from(PACKETS) / 2;
         if self.streak(&Outcome::is_all_lost) >= MIN_BAD_TRAINS {
@@ -247,7 +255,7 @@ impl LossTrack {
     fn partial_loss(&self) -> Option<Fault> {
         let limit_us = self.queue_limit_us();
         let is_busy = self.is_busy();
-        // No queue singles out flows, so all trains count for that.
+        // A queue does not single out flows, so queued trains also count when looking for bad flows.
         let all = Tally::of(&mut self.judged.iter().rev().filter(|train| !train.is_all_lost()));
         if let Some(flows) = all.bad_flows() {
             return all.fault(Cause::SomeFlows(flows));
@@ -257,13 +265,15 @@ impl LossTrack {
     }
 }
 
-/// The sums of the newest trains. They reach back no further than a good estimate needs, or than the first loss.
+/// Loss totals over the newest trains. They cover only as many trains as a good estimate needs, and none from before
+/// the first loss.
 #[derive(Default)]
 struct Tally {
     trains: u32,
     bad_trains: usize,
     lost: u32,
-    /// The lost first packets of each flow. A full queue drops the end of a train, which would single out flows too.
+    /// For each flow, the number of trains in which its first packet was lost. Second packets are not counted, because
+    /// a full queue drops the end of a train, which would look like a fault of specific flows.
     of_flows: [u32; FLOWS as usize],
 }
 

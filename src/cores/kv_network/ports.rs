@@ -37,7 +37,8 @@ impl Subnet {
 pub(crate) struct RailDistance {
     is_in_other_subnet: bool,
     has_other_name: bool,
-    /// The XOR metric. Address plans give the rail some bits, before or after those of the host.
+    /// The XOR distance between the two addresses. Address plans encode the rail in a few bits, either before or after
+    /// the host's bits.
     address_difference: u128,
 }
 
@@ -98,7 +99,7 @@ pub(crate) enum Basis {
     Unknown,
 }
 
-/// What is known about a host's ports. All lists have names.
+/// What is known about a host's ports. The lists of strings hold device names.
 #[derive(Default)]
 pub(crate) struct Clues<'a> {
     pub(crate) configured: &'a [String],
@@ -121,7 +122,8 @@ pub(crate) fn choose(clues: &Clues<'_>) -> (Basis, Vec<String>) {
     let observed = clues.carrier.map(|carrier| {
         let is_near = |nic: &&Nic| !nic.gpus.is_empty();
         let near = Vec::from_iter(rdma_ports(clues.nics).filter(is_near).map(|nic| nic.name.clone()));
-        // A port's counters cannot tell KV caches from storage traffic, and some ranks may have fetched nothing yet.
+        // If any port near the GPUs has carried traffic, choose exactly the ports near the GPUs. A port's counters
+        // cannot tell KV caches from storage traffic, and some ranks may not have fetched anything yet.
         let rdma = if near.iter().any(|name| carrier.rdma.contains(name)) { near } else { carrier.rdma.clone() };
         rdma.into_iter().chain(carrier.tcp.iter().map(|(interface, _)| interface.clone())).collect()
     });
@@ -147,7 +149,8 @@ pub(crate) fn pair<'a>(own: &[&'a Port], theirs: &[&'a Port]) -> Vec<(&'a Port, 
     pairs
 }
 
-/// Fabrics often join only the ports of one rail. Those share a subnet, or else a name or a position.
+/// Picks the port in `others` that is most likely on the same rail as `port`, because fabrics often connect only the
+/// ports of one rail. Ports are matched by subnet, then by name, and then by position.
 fn partner<'a>(port: &Port, position: usize, others: &[&'a Port]) -> Option<&'a Port> {
     let is_near = |other: &&Port| port.subnet.zip(other.address()).is_some_and(|(own, other)| own.contains(other));
     let near = Vec::from_iter(others.iter().copied().filter(is_near));

@@ -1,4 +1,4 @@
-//! Puts what a host knows about its KV network into words.
+//! Turns what a host knows about its KV network into summaries and diagnoses.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use crate::cores::console::names;
 use crate::cores::nics::Nic;
 use crate::cores::routing::{Diagnosis, Topic};
 
-/// The most links of one host that are named.
+/// The maximum number of link diagnoses for one host.
 const MAX_NAMED: usize = 16;
 
 /// What a host has found out about its own ports.
@@ -93,7 +93,7 @@ impl Link {
         format!("from {} to {}", self.own.name, self.theirs.name)
     }
 
-    /// Why the link is not measured, or only in part, and what would change that.
+    /// If the link is not measured or only partly measured, returns the reason and advice on how to fix it.
     fn gap(&self) -> Option<(&'static str, String)> {
         if self.writes.is_failing && self.writes.shortest_us.is_none() {
             Some((
@@ -145,15 +145,15 @@ impl Links {
         text
     }
 
-    /// The faults of the links of `node`, and then what is not measured.
+    /// Diagnoses the faulty links of `node`, followed by the links that are not measured.
     pub(crate) fn diagnoses(&self, node: &NodeName) -> Vec<Diagnosis> {
         let own_ports = self.faulty_ports(&|link| link.kv_fault().is_some());
         let mut all = Vec::<Diagnosis>::new();
-        // Unused links come last, so that they displace no others.
+        // Unused links come last, so that they do not push links in use out of the limited list.
         let (unused, used): (Vec<_>, Vec<_>) = self.iter().partition(|link| link.theirs.is_bypassed);
         for link in used.into_iter().chain(unused) {
             let is_local = own_ports.contains(&link.own.name.as_str());
-            // Each pair of hosts, or each port of this one, is named once.
+            // Report each pair of hosts, or each faulty local port, only once.
             let is_known = |new: &Diagnosis| {
                 all.iter().any(|it| {
                     it.parts == new.parts && it.topic == new.topic && (!is_local || it.evidence == new.evidence)
@@ -179,7 +179,8 @@ impl Links {
 fn diagnose(node: &NodeName, link: &Link, is_local: bool) -> Option<Diagnosis> {
     let peer = &link.peer;
     let Some(fault) = link.fault() else {
-        // TCP also resends what a full queue drops. So this is only shown, and only for a link that seems idle.
+        // A full queue also causes TCP retransmissions. So they are only reported as a hint, and only for a link that
+        // seems idle.
         let share = link.retransmissions.lasting_excess()?;
         if link.trains.is_busy() {
             return None;

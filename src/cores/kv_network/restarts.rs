@@ -12,14 +12,15 @@ struct Process {
     /// `None` until the engine has been up.
     incarnation: Option<Incarnation>,
     has_exited: bool,
-    /// The ports that have been down ever since its restart.
+    /// The ports that have been down ever since the engine restarted.
     down_ports: Vec<String>,
 }
 
 impl Restarts {
-    /// Takes the engines in a fixed order, and returns whether one has come up with a new process.
+    /// Returns whether any engine has come up with a new process. `engines` must be in the same order in every call.
     pub(crate) fn update(&mut self, engines: &[&EngineStatus], nics: &[Nic]) -> bool {
-        // Without its own port, a GPU's transfers cross the CPU's interconnect, so no other port replaces that one.
+        // A port that is near a GPU has no spare, because through any other port that GPU's transfers would cross the
+        // CPU's interconnect.
         let has_spare =
             |nic: &Nic| nic.gpus.is_empty() && nics.iter().any(|it| it.is_up && it.rdma_layer == nic.rdma_layer);
         let down = Vec::from_iter(nics.iter().filter(|nic| !nic.is_up && has_spare(nic)).map(|nic| nic.name.clone()));
@@ -35,7 +36,7 @@ impl Restarts {
         has_restarted
     }
 
-    /// The ports without which all engines have started.
+    /// The ports that no engine uses, because they have been down ever since each engine restarted.
     pub(crate) fn abandoned_ports(&self) -> Vec<String> {
         let of_first = self.0.first().into_iter().flat_map(|process| &process.down_ports);
         of_first.filter(|port| self.0.iter().all(|process| process.down_ports.contains(port))).cloned().collect()

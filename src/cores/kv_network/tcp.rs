@@ -6,10 +6,11 @@ use std::net::SocketAddr;
 /// Below this port are system services, such as SSH and Lustre.
 const FIRST_USER_PORT: u16 = 1_024;
 const NFS_PORT: u16 = 2_049;
-/// Retransmissions are reported from this share of at least this many recent segments on.
+/// Retransmissions are excessive if they reach this share (the first value) of the recent segments, and there are at
+/// least this many segments (the second value).
 const MAX_RESENT: (f64, f64) = (0.01, 2_000.0);
-/// A burst of load causes retransmissions before enough probes have met its queue. So they must recur in this many
-/// readings.
+/// Retransmissions must recur in this many readings before they are reported. A burst of load causes them before enough
+/// probes have detected the queue that explains them.
 const MIN_BAD_READINGS: u32 = 10;
 /// At each reading, the running totals of segments and bytes are multiplied by this, so that old traffic fades.
 pub(super) const DECAY: f64 = 0.875;
@@ -17,7 +18,7 @@ pub(super) const DECAY: f64 = 0.875;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counts {
     pub(crate) received_bytes: u64,
-    /// The segments with data, also those that were resent.
+    /// The number of data segments sent, including retransmissions.
     pub(crate) sent_segments: u64,
     pub(crate) resent_segments: u64,
 }
@@ -32,7 +33,8 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// A socket does not show its process without privileges, so only those of known services are ruled out.
+    /// Whether the connection could carry KV caches. Finding a socket's process needs privileges, so this rules out
+    /// only the ports of known services.
     pub(crate) fn may_carry_kv(&self, http_ports: &[u16]) -> bool {
         let is_service = |port: u16| port < FIRST_USER_PORT || port == NFS_PORT || http_ports.contains(&port);
         !is_service(self.local.port()) && !is_service(self.remote.port())

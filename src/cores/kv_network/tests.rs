@@ -58,7 +58,7 @@ struct Lab {
     now: Mono,
     random: ChaCha8Rng,
     in_flight: Vec<(Mono, Ack)>,
-    /// Changes a peer's port before it responds, and returns whether it does.
+    /// Lets a test change a peer's port before the peer responds. Returns whether the peer responds.
     respond: fn(&mut Port) -> bool,
     written: Written,
     trains: u64,
@@ -98,7 +98,7 @@ impl Lab {
         }
     }
 
-    /// Returns the causes that any link has had in that time.
+    /// Runs the simulation for `seconds`, and returns the fault causes that any link had during that time.
     fn run(&mut self, seconds: u64, network: Network<'_>) -> Vec<Cause> {
         let end = self.now.plus_ms(seconds * 1_000);
         let mut review_at = self.now;

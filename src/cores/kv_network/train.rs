@@ -1,8 +1,10 @@
-//! The layout of a train: two packets on each of 16 flows, of which a quarter fill a whole frame.
+//! The layout of a *train*, which is a burst of UDP probe packets. A train has two packets on each of 16 flows, and a
+//! quarter of its packets are full-size frames.
 
 use std::net::SocketAddr;
 
-/// Sixteen source ports meet one bad ECMP member in four with a probability of 99 %.
+/// The number of flows, each with its own source port. If one of four ECMP members is bad, 16 flows hit it with a
+/// probability of 99 %.
 pub(crate) const FLOWS: u8 = 16;
 /// Packet N takes flow N modulo [`FLOWS`].
 pub(crate) const PACKETS: u8 = 2 * FLOWS;
@@ -29,7 +31,8 @@ pub(crate) struct Ack {
     pub(crate) round_trip_us: Option<u32>,
 }
 
-/// A bit for each large packet of a train. The even and the odd flows take turns.
+/// A bit for each large packet of a train. Successive trains alternate between sending them on the even and on the odd
+/// flows.
 pub(super) fn large_packets(train: u32) -> u32 {
     0x5555_0000 << (train % 2)
 }

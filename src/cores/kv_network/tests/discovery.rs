@@ -6,7 +6,8 @@ use super::super::report::HostView;
 use super::*;
 use crate::cores::nics::Nic;
 
-/// Takes some readings of megabytes: those that the engine reports, and those over RDMA and over TCP.
+/// Feeds the same reading `times` times. It gives the megabytes that the engine reports, and those received over RDMA
+/// and over TCP.
 fn read(detector: &mut Detector, times: u32, (fetched, rdma, tcp): (Option<u64>, u64, u64)) -> Option<(usize, usize)> {
     let over_tcp = Channel::Tcp { interface: "eth0".to_owned(), address: [10, 0, 0, 1].into(), peer: name("p0") };
     let received = vec![(Channel::Rdma("mlx5_0".to_owned()), rdma << 20), (over_tcp, tcp << 20)];
