@@ -1,7 +1,7 @@
-//! The sessions that a poll of the engine has taken over from their leases.
+//! Tracks the sessions that the polled engine now counts itself, and whose leases have therefore been freed.
 //!
-//! Polls are up to seconds apart, and a gateway reports the end of a request at once. So a session that has ended is
-//! free before the next poll shows that.
+//! Polls can be seconds apart, but a gateway reports the end of a request at once. This lets the ledger free a session
+//! without waiting for the next poll.
 
 use std::collections::BTreeSet;
 
@@ -9,17 +9,18 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct PolledSessions {
-    /// The lease numbers of those that have not ended. Each poll cuts this down to the engine's previous count.
+    /// The lease numbers of the sessions that have not ended. Each poll trims the set to the engine's previous count.
     running: BTreeSet<u64>,
-    /// The number of those that have ended since the last poll.
+    /// The number of sessions that have ended since the last poll.
     ended: u32,
     /// The sessions without a lease in the poll before the last.
     unleased_before: u32,
 }
 
 impl PolledSessions {
-    /// Begins a new poll's count. An end is never reported if its gateway has died, so the oldest sessions beyond the
-    /// previous count are dropped. The new count may lack sessions whose reports are still on their way.
+    /// Starts counting for a new poll, and drops the oldest sessions in excess of the previous count, because a gateway
+    /// that has died never reports their end. The new count cannot serve as this limit, because it may already omit
+    /// sessions whose end reports are still in flight.
     pub(super) fn begin_poll(&mut self, previous_count: u32) {
         self.unleased_before = previous_count.saturating_sub(self.leased());
         self.ended = 0;
@@ -45,8 +46,9 @@ impl PolledSessions {
 
     /// The part of the engine's last count that is still in use.
     ///
-    /// A gateway's checks and tests have no lease, and end long before the next poll. So beside a gateway's requests, a
-    /// session without a lease counts only from its second poll. The gateway itself counts it from the first.
+    /// A gateway's checks and tests have no lease, and end long before the next poll. So while the engine also has
+    /// leased sessions, a session without a lease counts only once it has appeared in two polls. The gateway itself
+    /// counts such a session from the first poll.
     pub(super) fn in_use(&self, reported: u32) -> u32 {
         if self.leased() == 0 {
             return reported;
