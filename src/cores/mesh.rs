@@ -56,8 +56,8 @@ pub const MAX_MEMBERS: usize = 4096;
 pub const MAX_CHUNKS: usize = 64;
 /// How far in the future a generation may lie, in milliseconds (one day). Generations are timestamps, so this tolerates
 /// a clock that is off by hours, such as one set to the wrong time zone. Without the margin, such a node could not
-/// join, or as the only seed would lock out the others. The limit keeps a forged generation from blocking a name: as
-/// time passes, the real node can choose a higher one.
+/// join, and if it were the only seed, it would lock out the other nodes. The limit keeps a forged generation from
+/// blocking a name: as time passes, the real node can choose a higher one.
 pub const MAX_AHEAD_MS: u64 = 24 * 3_600_000;
 
 /// An update about another node, for the policy core and the prober.

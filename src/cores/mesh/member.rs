@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::model::{Generation, NodeName};
 
-/// A node's identity in the mesh. A later one replaces an earlier one of the same name, so a restarted node rejoins at
-/// once.
+/// A node's identity in the mesh. A later identity replaces an earlier identity with the same name, so a restarted node
+/// rejoins at once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
     /// The node's name.

@@ -55,7 +55,7 @@ struct Origin {
 #[derive(Debug)]
 struct Held {
     seq: u64,
-    /// `None` once expired; `seq` is kept, so that the record cannot be replayed.
+    /// The record, or `None` once it has expired. `seq` is kept even then, so that the record cannot be replayed.
     envelope: Option<Envelope>,
     /// The estimated time at which it was written.
     written: Mono,
@@ -245,8 +245,8 @@ impl Records {
     }
 
     /// Compares with a peer's `digest` of `buckets`. Returns the records that the peer lacks, up to `budget` bytes, and
-    /// the names of those that are newer there, up to [`WANT_BUDGET`] bytes. Node records are wanted first, because
-    /// their keys verify the others.
+    /// the names of the records of which the peer has a newer version, up to [`WANT_BUDGET`] bytes. Node records are
+    /// requested first, because their keys verify the others.
     pub(crate) fn compare(
         &self,
         now: Mono,

@@ -29,11 +29,11 @@ crate::base::model::coded!(
         ForeignPath = "foreign_path",
         /// A record that does not fit its limit.
         TooLarge = "too_large",
-        /// More origins than are kept.
+        /// The limit on the number of origins is reached.
         TooManyOrigins = "too_many_origins",
-        /// More chunks of one origin than are kept.
+        /// The limit on the number of chunks for one origin is reached.
         TooManyChunks = "too_many_chunks",
-        /// More members than are kept.
+        /// The limit on the number of members is reached.
         TooManyMembers = "too_many_members",
         /// A response that matches no request in flight.
         Unasked = "unasked",

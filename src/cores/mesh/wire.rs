@@ -180,7 +180,7 @@ pub struct OriginDigest {
     pub origin: NodeName,
     /// The origin's incarnation.
     pub generation: Generation,
-    /// The newest version known of each.
+    /// The newest known version of each record.
     pub seqs: Vec<(RecordKind, u64)>,
 }
 

@@ -16,7 +16,8 @@ use crate::base::model::NodeName;
 
 /// The SWIM incarnation number that marks a farewell. A member never reaches it by refuting suspicions.
 const LEFT: foca::Incarnation = foca::Incarnation::MAX;
-/// How long a member that died is listed, and the tombstone of one that left is kept, in milliseconds.
+/// How long a member that died stays listed, in milliseconds. The tombstone of a member that left cleanly is kept for
+/// the same time.
 const RETENTION_MS: u64 = 600_000;
 /// Beyond this many tombstones the oldest are forgotten.
 const MAX_TOMBSTONES: usize = 256;

@@ -27,15 +27,15 @@ use crate::base::model::NodeName;
 const ROUND_TIMEOUT_MS: u64 = 5_000;
 /// Maximum number of this node's exchanges in flight.
 const MAX_IN_FLIGHT: usize = 8;
-/// Bytes of a message available for records; members take the rest.
+/// Bytes of a message available for records; the rest is for the member list.
 const RECORD_BUDGET: usize = MAX_SYNC / 2;
-/// Bytes of a message available for record versions; members take less than half of it.
+/// Bytes of a message available for record versions; the member list takes less than half of the message.
 const DIGEST_BUDGET: usize = MAX_SYNC / 4;
 /// After this many bad signatures or certificates, the rest of a message is ignored.
 const MAX_FORGERIES: usize = 16;
 /// One in this many exchanges with a 0.1 agent tests whether it understands the named form.
 const RETRY_NAMED_EVERY: u32 = 16;
-/// If an exchange updates more members than this, the updates are not gossiped; others get them from their own
+/// If an exchange updates more members than this, the updates are not gossiped; other nodes get them from their own
 /// exchanges.
 const MAX_GOSSIPED_UPDATES: usize = 16;
 
@@ -77,7 +77,7 @@ impl Syncs {
         self.first.remove(name);
     }
 
-    /// After a join or a new record, exchanges more often for a while, until the records have spread.
+    /// Runs exchanges more often for a while after a join or a new record, so that the records spread quickly.
     pub(super) fn hurry_after_change(&mut self, now: Now, timing: &Timing) {
         self.hurry(now, timing, timing.sync * 2);
     }
@@ -339,7 +339,8 @@ impl MeshCore {
         for record in records.into_iter().take(MAX_ORIGINS * 4) {
             if let Err(reason) = self.record(now, record, None, out) {
                 refuse(out, reason, from);
-                // Verification is expensive, and an honest relay sends only records that it has verified.
+                // Stop after a few forgeries, because verification is expensive and an honest relay sends only records
+                // that it has verified.
                 forgeries += usize::from(matches!(reason, Refusal::BadSignature | Refusal::BadCertificate));
                 if forgeries >= MAX_FORGERIES {
                     return;
