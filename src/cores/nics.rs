@@ -18,18 +18,21 @@ const READINGS_TO_CLEAR: u32 = 10;
 const FLAP_WINDOW_MS: u64 = 600_000;
 /// A saturated or unreadable error counter cannot show a repair, so its fault ends after this many milliseconds.
 const SATURATED_HOLD_MS: u64 = 600_000;
-/// Far above the background of a sound link, which is a few errors an hour.
+/// The rate at which link errors count as a fault. It is far above the background rate of a healthy link, which is a
+/// few errors an hour.
 const MAX_ERRORS_PER_S: f64 = 5.0;
-/// Sequence errors are a fault from this many a second and this share of the data packets on. Each one resends a whole
-/// window, so a far smaller share than that of lost packets is enough.
+/// Sequence errors count as a fault if they reach both this rate per second and this share of the data packets. Each
+/// error causes a whole window to be resent, so the share is far lower than a threshold for lost packets would be.
 const MAX_SEQUENCE_ERRORS: (f64, f64) = (5.0, 0.000_1);
-/// The same for adaptive retransmissions, which a sound network causes too.
+/// The same two thresholds for adaptive retransmissions. They are higher, because a healthy network also causes some of
+/// these.
 const MAX_EARLY_RETRANSMISSIONS: (f64, f64) = (100.0, 0.01);
-/// Each timeout stalls a transfer, however busy the port is. Both limits are above what the agent's own probes of
+/// The rates at which timeouts and broken connections count as a fault. They do not scale with traffic, because each
+/// timeout stalls a transfer, however busy the port is. Both are above the rates that the agent's own probes of
 /// unreachable peers cause.
 const MAX_TIMEOUTS_PER_S: f64 = 20.0;
 const MAX_BROKEN_CONNECTIONS_PER_S: f64 = 5.0;
-/// The fewest ports of one model whose majority sets the rate that is expected of each.
+/// The minimum number of ports of the same model for their majority to define the expected rate.
 const MIN_SIBLINGS: usize = 3;
 
 /// The NICs of each host that has any.
@@ -73,7 +76,7 @@ pub struct Counter {
     pub kind: CounterKind,
     /// The count since some reset.
     pub value: u64,
-    /// It has stopped at its largest value, and shows nothing until it is reset.
+    /// The counter is stuck at its maximum value, and gives no information until it is reset.
     pub is_saturated: bool,
 }
 
@@ -86,16 +89,16 @@ pub struct PcieLink {
     pub lanes: u32,
 }
 
-/// One port at one moment. What a driver does not report is absent.
+/// One reading of a port. Values that the driver does not report are absent.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Reading {
-    /// The device, with `:PORT` from its second port on.
+    /// The device's name. For every port but the device's first, `:PORT` is appended.
     pub name: String,
     /// The link layer of an RDMA port, such as `InfiniBand`; `None` for a plain network device.
     pub rdma_layer: Option<String>,
-    /// Equal for ports of the same hardware.
+    /// An identifier of the hardware model, which is equal for ports of the same type.
     pub model: Option<String>,
-    /// Changes when the card is replaced.
+    /// An identifier of the individual card, which changes when the card is replaced.
     pub identity: Option<String>,
     /// The host should have this port, but has no such device.
     pub is_missing: bool,
@@ -151,20 +154,22 @@ pub struct Nic {
     pub saturated: Vec<String>,
     /// What is wrong, worded to follow the port's name: `runs at 100 of 400 Gb/s`.
     pub fault: Option<String>,
-    /// The fault's first reading, in milliseconds since the Unix epoch.
+    /// The time of the first reading that showed the fault, in milliseconds since the Unix epoch.
     pub since_ms: Option<u64>,
     /// The fraction of its bandwidth that is left, if the fault lowers its rate: 0 for a port that is down.
     pub bandwidth_ratio: Option<f64>,
-    /// One bad peer or switch can cause the fault, so it is no evidence against the port's other paths.
+    /// The fault may be caused by a single bad peer or switch, so it is not evidence against the port's other paths.
     #[serde(skip)]
     pub may_be_remote: bool,
-    /// The bytes that RDMA has received since some reset, without those of the kernel's own stack.
+    /// The bytes received over RDMA since the counter was last reset, excluding the traffic of the kernel's network
+    /// stack.
     #[serde(skip)]
     pub rdma_received_bytes: Option<u64>,
     /// Whether the engines' KV caches take this port, if the agent has found that out.
     #[serde(skip)]
     pub carries_kv: Option<bool>,
-    /// The GPUs that have no nearer port in the PCIe tree, counted from 0 in the order of their PCI addresses.
+    /// The GPUs for which this is the nearest port in the PCIe tree, or one of the nearest. GPUs are numbered from 0 in
+    /// the order of their PCI addresses.
     pub gpus: Vec<u16>,
     /// The numbers that CUDA or HIP gives to those GPUs. Empty if they are not known.
     #[serde(skip)]
@@ -172,7 +177,8 @@ pub struct Nic {
 }
 
 impl Nic {
-    /// Whether engines are likely to send KV caches over this port. On a host with RDMA ports, they use no other.
+    /// Whether engines are likely to send KV caches over this port. On a host with RDMA ports, engines are assumed to
+    /// use only those.
     pub(crate) fn may_carry_kv(&self, all: &[Self]) -> bool {
         self.carries_kv.unwrap_or_else(|| self.rdma_layer.is_some() || all.iter().all(|nic| nic.rdma_layer.is_none()))
     }
@@ -206,20 +212,21 @@ struct Port {
     peak_gbps: Option<f64>,
     /// The last two times that the link went down, the earlier first.
     downs: [Option<Mono>; 2],
-    /// The readings in a row that were bad, or good, and the wall time of the first bad one.
+    /// The numbers of consecutive bad and good readings, and the wall time of the first bad reading.
     bad: u32,
     good: u32,
     bad_since_ms: u64,
     fault: Option<(Problem, u64)>,
     /// The last bad reading had link errors.
     had_errors: bool,
-    /// The last reading that has counted too many of them.
+    /// The time of the last reading with too many link errors.
     errors_at: Mono,
 }
 
 impl Monitor {
-    /// Takes a reading of all ports, and forgets those that have none. The ports in `required` are meant to be up. Other
-    /// network devices that have never had a rate, such as virtual and wireless ones, are left out.
+    /// Processes one reading of each port, and forgets the ports that are missing from `readings`. The ports in
+    /// `required` are meant to be up. Other network devices that have never had a rate, such as virtual and wireless
+    /// ones, are left out.
     pub fn update(&mut self, now: Now, readings: &[Reading], required: &[String]) -> Vec<Nic> {
         let mut before = std::mem::take(&mut self.0);
         let judge = |reading: &Reading| {
@@ -237,13 +244,13 @@ impl Monitor {
 }
 
 impl Reading {
-    /// A link that is down reports some default.
+    /// The port's rate, or `None` if the link is down, because the driver then reports a meaningless default.
     fn rate(&self) -> Option<f64> {
         if self.is_up { self.gbps } else { None }
     }
 }
 
-/// The rate of more than half of the active ports that are like `port`.
+/// The rate that a majority of the active ports with the same model and link layer as `port` have, if there is one.
 fn usual_gbps(port: &Reading, all: &[Reading]) -> Option<f64> {
     let is_alike = |it: &&Reading| port.model.is_some() && it.model == port.model && it.rdma_layer == port.rdma_layer;
     let rates: Vec<f64> = all.iter().filter(is_alike).filter_map(Reading::rate).collect();
@@ -252,14 +259,16 @@ fn usual_gbps(port: &Reading, all: &[Reading]) -> Option<f64> {
 }
 
 impl PcieLink {
-    /// Before 8 GT/s, ten bits carry a byte.
+    /// The link's usable bandwidth. Links below 8 GT/s use 8b/10b encoding, and faster links are taken to use
+    /// 128b/130b.
     fn gbps(self) -> f64 {
         self.gt_per_s * f64::from(self.lanes) * if self.gt_per_s < 8.0 { 0.8 } else { 128.0 / 130.0 }
     }
 }
 
 impl Port {
-    /// A new card inherits neither the faults nor the rate of the old one, once its link is up.
+    /// Resets the port's history once a replacement card's link is up, so that the new card inherits neither the faults
+    /// nor the rate of the old card.
     fn forget_replaced_card(&mut self, reading: &Reading) {
         if reading.is_up && reading.identity.is_some() && reading.identity != self.identity {
             *self = Self { identity: reading.identity.clone(), ..Self::default() };
@@ -280,7 +289,7 @@ impl Port {
             is_read.then(|| increases(kind).fold(0.0, |sum, increase| sum + increase as f64) / seconds)
         };
         let sum_per_s = |kinds: &[CounterKind]| kinds.iter().filter_map(|kind| per_s(*kind)).reduce(|sum, it| sum + it);
-        // A RoCE port and its network device both count the same event.
+        // Take the maximum and not the sum, because a RoCE port and its network device both count the same event.
         for _ in 0..increases(CounterKind::LinkDowns).max().unwrap_or(0).min(2) {
             let [_, last] = self.downs;
             self.downs = [last, Some(now.mono)];
@@ -417,7 +426,8 @@ struct Traffic {
 }
 
 impl Traffic {
-    /// Congested switches drop packets too, and then cause at least as many notices.
+    /// Whether the losses are below the thresholds or are explained by congestion. A congested switch also drops
+    /// packets, but then causes at least as many congestion notices as losses.
     fn explains(&self, losses: f64, (least, share): (f64, f64)) -> bool {
         losses < least.max(self.packets * share) || losses <= self.notices
     }

@@ -1,7 +1,7 @@
 //! Turns the fault of a rail's NIC into reports on the paths over it, in both directions.
 //!
-//! They reach the source's policy like measured reports, from which they differ in having no samples. It takes the
-//! worse of the two.
+//! These reports reach the source's policy core in the same way as measured reports, but have no samples. The policy
+//! uses the worse of the reported and the measured health.
 
 use super::Nic;
 use crate::base::model::{NodeRecord, ObservedPath, PathHealth, PathSpec, PathState, RailName, Role, paths_between};
@@ -23,7 +23,7 @@ pub fn reports<'a>(
         }
     };
     let report = |path: PathSpec| {
-        // A path has the name of its source's rail, and the address of its destination's.
+        // A path identifies its source's rail by name, and its destination's rail by address.
         let rail = if path.id.source == own.node {
             &path.id.rail
         } else {

@@ -3,9 +3,9 @@
 use super::Nic;
 use crate::engines::NicFault;
 
-/// The most faults in one status.
+/// The maximum number of faults in one engine status.
 const MAX_FAULTS: usize = 32;
-/// A longer list of ports would not tell an operator where to look.
+/// The maximum number of ports that are named for one rank. A longer list would not tell an operator where to look.
 const MAX_NAMES: usize = 4;
 
 /// What is known about the ports that an engine uses.
@@ -15,7 +15,7 @@ pub struct EngineLayout<'a> {
     pub listed: &'a [String],
     /// The number of its data-parallel ranks; at least 1.
     pub ranks: usize,
-    /// The host has no other engine, so that its GPUs are this one's.
+    /// The host has no other engine, so all of its GPUs belong to this engine.
     pub is_only_engine: bool,
 }
 
@@ -47,7 +47,8 @@ pub fn of_port(nic: &Nic, all: &[Nic], engine: EngineLayout<'_>) -> Vec<u16> {
     (0..).take(engine.ranks).filter(|rank| uses(engine, *rank, nic, all, ordinals)).collect()
 }
 
-/// `ordinals` is the number of GPUs that ranks can select, or 0 if their order is not known.
+/// Whether `rank` uses `nic`, or may use it. `ordinals` is the number of GPUs that ranks can select, or 0 if their
+/// order is not known.
 fn uses(engine: EngineLayout<'_>, rank: u16, nic: &Nic, all: &[Nic], ordinals: usize) -> bool {
     let EngineLayout { listed, ranks, is_only_engine } = engine;
     if !listed.is_empty() {
@@ -61,7 +62,8 @@ fn uses(engine: EngineLayout<'_>, rank: u16, nic: &Nic, all: &[Nic], ordinals: u
     match nic.carries_kv {
         Some(false) => false,
         Some(true) if nic.gpus.is_empty() => true,
-        // With fewer ranks than GPUs, sysfs does not show which GPUs a rank has.
+        // Ranks can be mapped to GPUs only if their numbers are equal. With fewer ranks than GPUs, sysfs does not show
+        // which GPUs a rank has.
         _ if is_only_engine && ordinals == ranks => nic.gpu_ordinals.contains(&rank),
         _ => !nic.gpus.is_empty(),
     }
