@@ -14,14 +14,14 @@ pub const USABLE_CRITICALITY: f64 = 0.85;
 /// The highest effective criticality admitted on a RESTORED path.
 pub const RESTORED_CRITICALITY: f64 = 0.60;
 
-/// A class's limits on a path's tail and jitter, on the scale of either probes or transfers.
+/// A class's limits on a path's p99 latency and jitter. The limits are scaled either for probes or for transfers.
 pub(super) struct Bounds {
     pub(super) p99_ms: f64,
     pub(super) jitter_ms: Option<f64>,
 }
 
 impl Bounds {
-    /// The refusal of a path that exceeds them.
+    /// Returns a refusal if `health` exceeds these limits.
     #[inline]
     pub(super) fn breach(&self, health: &PathHealth) -> Option<Verdict> {
         if health.p99_latency_ms > self.p99_ms {

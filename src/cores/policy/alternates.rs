@@ -74,8 +74,8 @@ impl Availability {
     }
 }
 
-/// Whether the candidate counts as an alternate for others. A barred one does not, nor does an unproven or stale one
-/// outside a blackout.
+/// Whether the candidate counts as an alternate for other candidates. A barred candidate never counts. An unproven or
+/// stale candidate counts only during a blackout.
 fn is_available(rules: &Rules<'_>, candidate: &Candidate, is_blackout: bool) -> bool {
     candidate.health.state.carries()
         && !candidate.capacity.hard_saturated()

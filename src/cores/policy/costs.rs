@@ -26,7 +26,8 @@ const MAX_HOSTS: usize = 1_000;
 pub(crate) struct Costs {
     /// Sorted by host.
     hosts: Vec<(NodeName, u32)>,
-    /// Their source, from gateways since 0.7. Earlier releases read only the list, so it is stored and sent separately.
+    /// The forecast from which the costs were derived, which gateways send since Seam 0.7. It is stored and sent
+    /// separately, because earlier releases read only the list.
     pub(crate) forecast: Option<Arc<Forecast>>,
 }
 
@@ -82,7 +83,8 @@ impl Costs {
     }
 }
 
-/// Steps the policy of a simulated agent for a gateway. A public method would become part of the released API.
+/// Steps a simulated agent's policy with a gateway's forecast. This is a free function because a public method would
+/// become part of the released API.
 pub fn step_with_forecast(policy: &mut Policy, now: Now, input: Input, forecast: Forecast, out: &mut Vec<Output>) {
     policy.step_with_costs(now, input, forecast.into(), out);
 }
@@ -108,8 +110,8 @@ fn cheapest<'a, 'b>(among: impl Iterator<Item = &'a Contender<'b>>) -> Option<&'
     among.min_by(|left, right| left.key().cmp(&right.key()).then_with(|| left.rank.compare(right.rank)))
 }
 
-/// Changes the choice in `record` to the cheapest candidate that is as healthy, and returns the paths whose hosts are
-/// to be asked for a lease. Changes nothing and returns `None` if no such candidate has a cost.
+/// Changes the choice in `record` to the cheapest candidate that is as healthy as the chosen one, and returns the paths
+/// whose hosts are to be asked for a lease. Changes nothing and returns `None` if no such candidate has a cost.
 pub(super) fn choose(
     costs: &Costs,
     live: &LiveRules<'_>,
@@ -149,8 +151,9 @@ pub(super) fn choose(
             candidate_record.detail.get_or_insert_with(|| "the gateway sent no cost for it".into());
         }
     }
-    // Also ask a second host, if it costs no more than the best. If engines transfer the KV cache themselves, it may be
-    // in a different GFS band: a millisecond of jitter must not move a conversation away from its prefix cache.
+    // Also ask a second host, if it costs no more than the best. If engines transfer the KV cache themselves, the
+    // second host may be in a different GFS band: a millisecond of jitter must not move a conversation away from its
+    // prefix cache.
     let second = cheapest(contenders.iter().filter(|one| {
         (one.is_equal || mover == Mover::Engine)
             && one.key() <= best.key()

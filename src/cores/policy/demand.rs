@@ -7,7 +7,8 @@ use crate::cores::health::Thresholds;
 pub const JITTER_SCALE_MS: f64 = 5.0;
 /// Jitter is limited only for classes whose tolerance is below this.
 pub const JITTER_JUDGED_BELOW: f64 = 0.4;
-/// The published limit falls as the tolerance rises. So the mesh profile gives all those classes that of `interactive`.
+/// The mesh profile's jitter limit for all classes that have one, in milliseconds. It is the limit of `interactive`.
+/// The published formula is not used, because its limit falls as the tolerance rises.
 const MESH_JITTER_LIMIT_MS: f64 = 3.5;
 
 /// The parameters of one decision.

@@ -1,7 +1,9 @@
-//! Judges the candidates for an engine's KV transfer by a gateway's figures, and writes those into the record.
+//! Judges the candidates for an engine's KV transfer by a gateway's estimates, and writes those estimates into the
+//! decision record.
 //!
-//! A path that is not admissible costs more, but is never ruled out. So the cheapest host decides whether the request
-//! takes a healthy, a tolerated or a refused path. Among the hosts of that kind, an agent's probes and leases decide.
+//! An inadmissible path costs more, but is never ruled out. The cheapest host therefore determines which kind of path
+//! the request takes: healthy, tolerated or refused. The agent's probes and leases then choose among the hosts with
+//! that kind of path.
 
 use std::sync::Arc;
 
@@ -17,7 +19,7 @@ use super::select::{Rank, SelectionPolicy, Skipped};
 use super::{admit, score};
 use crate::base::model::{Capacity, DEFAULT_RAIL, Outcome, PathHealth, PathId, PathState, Profile, Reason, Workload};
 
-/// What a path's transfers are to one class.
+/// How one class regards a path: healthy, gray but within the class's limits, or gray and beyond them.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Healthy,
@@ -25,16 +27,17 @@ enum Kind {
     Refused,
 }
 
-/// A candidate with the figures of its transfers, and its verdict by those.
+/// A candidate, the gateway's estimate of its transfers, and the verdict that follows from that estimate.
 pub(crate) struct Judged {
     candidate: Candidate,
     estimate: PathEstimate,
     assessment: Assessment,
-    /// The schema wants a rank for each admissible candidate, although the costs decide.
+    /// The candidate's rank. The record's schema requires one for each admissible candidate, even though the costs make
+    /// the decision.
     rank: Rank,
-    /// The path is within the class's limits, whatever else refuses the host.
+    /// The path is within the class's limits, even if the host is refused for another reason.
     is_tolerated: bool,
-    /// An agent's decision was among hosts of another kind.
+    /// The candidate was left out of the agent's decision, because the cheapest host has a different `Kind`.
     is_set_aside: bool,
 }
 
@@ -55,12 +58,12 @@ impl Judged {
         let health = &candidate.health;
         let capacity = candidate.capacity;
         let load = Load::of(&candidate.capacity);
-        // The gateway has routed by its own score of a gray path, so the record shows that one.
+        // For a gray path, record the gateway's own risk score, because the gateway routed by that score.
         let prs = match estimate.risk {
             Some(risk) => risk * limits.criticality,
             None => score::prs(limits.criticality, health.state.severity(), &load, &alternates),
         };
-        // The request itself counts, or a gray path that all others avoid would seem harmless.
+        // Count this request as a session. Otherwise a gray path that all other requests avoid would seem harmless.
         let exposed = Load::of(&Capacity { active_sessions: capacity.active_sessions.saturating_add(1), ..capacity });
         let fae = score::fae(&rules, terms.thresholds, &demand, health.gfs, &exposed, &alternates);
         let barred = estimate.unavailable.map(Unavailable::verdict).or(candidate.barred);
@@ -83,7 +86,8 @@ impl Judged {
     }
 }
 
-/// The record of a gateway's own choice, which is the first candidate if `has_chosen`.
+/// Builds the record of a decision that a gateway made itself. If `has_chosen` is set, the first candidate is the
+/// chosen one.
 pub(crate) fn record_of_gateway(context: Context, limits: Limits, all: &[Judged], has_chosen: bool) -> DecisionRecord {
     let (candidates, assessments): (Vec<_>, _) = all.iter().map(|it| (it.candidate.clone(), it.assessment)).unzip();
     let choice = Choice { outcome: Outcome::NoAdmissiblePool, chosen: has_chosen.then_some(0) };
@@ -121,7 +125,8 @@ impl<'a> EngineTransfer<'a> {
             it
         };
         let mut all = Vec::from_iter(candidates.iter().zip(estimates).enumerate().map(judge));
-        // Hosts that this agent cannot lease on count too, because the gateway may use one without a lease.
+        // Include the healthy hosts on which this agent cannot get a lease, because the gateway may use them without a
+        // lease.
         let healthy =
             forecast.hosts.iter().filter(|(_, it)| it.gray().is_none()).map(|(_, it)| (it.cost(true), Kind::Healthy));
         let costs = all.iter().map(|it| (it.cost_ms(), it.kind())).chain(healthy);
@@ -142,7 +147,8 @@ impl<'a> EngineTransfer<'a> {
     pub(super) fn complete(&self, record: &mut DecisionRecord, asked: &[PathId]) {
         for (old, it) in record.candidates.iter_mut().zip(&self.all) {
             let mut assessment = it.assessment;
-            // The decision also knows which reports are stale, and which host is the least bad.
+            // Keep the decision's own verdict, because it also accounts for stale reports and for the least bad
+            // fallback.
             if !it.is_set_aside && (it.kind() == Kind::Healthy || it.is_tolerated && !old.admissible) {
                 assessment.verdict = Verdict { code: old.code, observed: old.observed, limit: old.limit };
             }
@@ -161,16 +167,17 @@ impl<'a> EngineTransfer<'a> {
     }
 }
 
-/// The default rail is the management network, so milliseconds of its probes say nothing about a KV transfer.
+/// Clears the probe latency of a path on the default rail, unless the path is degraded. That rail is the management
+/// network, so a few milliseconds of delay there say nothing about a KV transfer.
 fn ignore_noise(Candidate { target, health, .. }: &mut Candidate) {
     if target.path.as_ref().is_some_and(|path| path.rail.as_str() == DEFAULT_RAIL) && !health.state.is_degraded() {
         *health = PathHealth { state: PathState::Healthy, gfs: 0.0, p99_latency_ms: 0.0, jitter_ms: 0.0, ..*health };
     }
 }
 
-/// Sets the outcome, and the reason that each other candidate has lost.
+/// Sets the record's outcome, and the reason why each candidate that was not chosen lost.
 fn conclude(record: &mut DecisionRecord, limits: Limits, all: &[Judged], asked: &[PathId]) {
-    // The released schema has one field for the limit on the tail, which holds the one that was applied.
+    // The released schema has only one field for the p99 limit, so store the limit that was actually applied.
     Arc::make_mut(&mut record.workload).latency_sla_ms = limits.transfer_sla_ms;
     let best = record.candidates.iter().zip(all).find(|(it, _)| it.chosen).map(|(_, it)| it);
     let tolerated = best.filter(|it| it.kind() == Kind::Tolerated);
@@ -194,7 +201,7 @@ fn conclude(record: &mut DecisionRecord, limits: Limits, all: &[Judged], asked: 
         if candidate.detail.is_none() {
             candidate.detail = it.cost_ms().map(cost_text::describe);
         }
-        // A policy without costs ranks nothing.
+        // Give a reason only if there are costs, because a routing policy without costs does not rank the candidates.
         if !candidate.chosen && candidate.skipped_reason.is_none() && best_ms.is_some() {
             let is_healthier = tolerated.is_some() && !candidate.path_state.is_degraded();
             is_rerouted |= is_healthier;

@@ -240,7 +240,8 @@ fn tolerated_limit(record: &DecisionRecord, candidate: &CandidateRecord) -> Stri
         (Some(observed), Some(limit))
             if candidate.code == Reason::AdmittedLeastBad && record.mover == Some(Mover::Engine) =>
         {
-            // The released record has no field for the rule that was waived, so the figure shows which it was.
+            // The released record has no field for the rule that was waived, so infer the rule from the figure that
+            // matches `observed`.
             let figures = [
                 (candidate.health.p99_latency_ms, Reason::RejectedLatencySlaViolation),
                 (candidate.health.jitter_ms, Reason::RejectedJitterIntolerance),

@@ -18,19 +18,20 @@ pub enum Unavailable {
     Draining,
     /// An operator has taken the pair out.
     TakenOut,
-    /// It has failed this request, or an agent has ruled it out.
+    /// The request has already failed on this engine, or an agent has ruled the engine out.
     Tried,
     /// It cannot serve the request with this prefill engine.
     Incompatible,
     /// It has not reported yet, its output has not been checked, or its agent is gone.
     Unknown,
-    /// It is down, or its health ranks it behind others. Reasons of later versions count as this one.
+    /// It is down, or its health ranks it behind others. Unknown reasons from later versions are also read as this
+    /// variant.
     #[serde(other)]
     Failing,
 }
 
 impl Unavailable {
-    /// The nearest code of the released schema, and the exact reason.
+    /// Returns the closest reason code in the released schema, and a text with the exact reason.
     fn reason(self) -> (Reason, &'static str) {
         match self {
             Self::Full => (Reason::RejectedCapacity, "its engine is full, or has enough requests waiting"),
@@ -65,15 +66,15 @@ pub struct PathEstimate {
     /// The cost of the decode leg if the path is admissible.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cost_ms: Option<u32>,
-    /// The cost if it is not. Only a gray path has one.
+    /// The cost of the decode leg if the path is not admissible. It is set only for a gray path.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub refused_cost_ms: Option<u32>,
     /// The expected time of the transfer.
     pub predicted_ms: u32,
-    /// The figures of its transfers; `None` if no part of it is suspect or gray.
+    /// The health of the path's transfers; `None` if no part of the path is suspect or gray.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub health: Option<PathHealth>,
-    /// The path risk score by which the gateway has judged a gray path, for a class of criticality 1.
+    /// The propagation risk score (PRS) by which the gateway has judged a gray path, for a class of criticality 1.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub risk: Option<f64>,
     /// Set if the request cannot go there.
@@ -100,14 +101,14 @@ impl PathEstimate {
     }
 }
 
-/// The gateway's part of an agent's decision.
+/// The data that a gateway contributes to an agent's decision.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Forecast {
-    /// The request's class, which the agent need not know.
+    /// The request's class, which need not be defined in the agent's configuration.
     pub workload: Arc<Workload>,
     /// Its `transfer_sla`, in milliseconds.
     pub transfer_sla_ms: f64,
-    /// Sorted by host.
+    /// The estimate for each decode host, sorted by host.
     pub hosts: Vec<(NodeName, PathEstimate)>,
 }
 

@@ -22,8 +22,8 @@ pub(super) struct Round {
 /// Decides for a request that will ask for a lease. In the first round, a host whose report of being full is stale may
 /// be asked anyway. Later rounds are kept for hosts that report capacity.
 ///
-/// A gateway asks as soon as one of its requests has ended, which is before gossip can tell. So its request is refused
-/// only by the hosts themselves.
+/// A gateway sends a new request as soon as an earlier one has ended, before gossip can report the freed session. So a
+/// gateway's request is never refused just because hosts were reported as full. Those hosts are asked directly.
 pub(super) fn decide(terms: &Terms<'_>, round: Round, candidates: &mut [Candidate]) -> Decision {
     let Round { is_first, is_from_gateway } = round;
     let mut decide_trusting = |ms: Option<u64>| {
@@ -32,7 +32,7 @@ pub(super) fn decide(terms: &Terms<'_>, round: Round, candidates: &mut [Candidat
         for candidate in
             candidates.iter_mut().filter(|one| is_full_report_stale(one, ms) && one.health.failed_bytes == 0)
         {
-            // Without figures, the refusal is a gateway's own, and not a report.
+            // A capacity refusal without figures comes from the gateway and not from the host's report, so it stays.
             candidate.barred.take_if(|barred| barred.code == Reason::RejectedCapacity && barred.observed.is_some());
         }
         decide_for_lease(terms, ms, candidates)

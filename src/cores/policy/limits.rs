@@ -1,4 +1,4 @@
-//! A class's limits on an engine's KV transfers. Gateways and agents both judge a path by this one function.
+//! A class's limits on an engine's KV transfers. Gateways and agents both judge a path with `Limits::verdict`.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,14 +11,14 @@ pub(crate) const HALF_SCALE_MS: f64 = 500.0;
 /// The `transfer_sla` of the built-in class `batch`, in milliseconds.
 pub(crate) const BATCH_TRANSFER_SLA_MS: f64 = 5_000.0;
 
-/// What a class asks of a KV path.
+/// The limits that a class imposes on a KV path.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Limits {
     /// The effective criticality, in [0, 1].
     pub criticality: f64,
     /// The largest acceptable p99 of the delay that a path adds to a transfer, in milliseconds.
     pub transfer_sla_ms: f64,
-    /// In [0, 1].
+    /// The class's jitter tolerance, in [0, 1].
     pub jitter_tolerance: f64,
 }
 
@@ -84,7 +84,8 @@ impl Limits {
             let limit = PathState::DegradedRestricted.severity();
             return Verdict::compared(Reason::RejectedPoolState, health.state.severity(), limit);
         }
-        // The class's own limits come before the PRS, because they are what its owner can change.
+        // Check the class's own limits before the PRS, so that a refusal names a limit that the class's owner can
+        // change.
         if let Some(breach) = (Bounds { p99_ms: self.transfer_sla_ms, jitter_ms: self.jitter_ms() }).breach(health) {
             return breach;
         }

@@ -1,7 +1,8 @@
 //! Why a decision passed over the decode hosts that a gateway prefers.
 //!
-//! The policy takes only a host that has granted a lease, and an agent can fail to get one while the engine there is
-//! healthy. So the gateway is told which of the reasons are orders and limits, and which are estimates or ignorance.
+//! The policy chooses only a host that has granted a lease, but an agent can fail to get a lease even though the host's
+//! engine is healthy. The gateway is therefore told which reasons are binding (orders and limits), and which are only
+//! estimates or missing information.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,26 +16,27 @@ use crate::base::model::{DEFAULT_RAIL, LeaseRefusal, NodeName, PathState, Profil
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Objection {
-    /// Nothing shows a fault of the engine or of the KV network. Its agent may be slow, unknown or unreachable.
+    /// Nothing shows a fault of the engine or of the KV network. The host's agent may be slow, unknown or unreachable.
     Unconfirmed,
-    /// The path on a KV rail is worse than another.
+    /// The host's path on a KV rail is less healthy than the path to another host.
     Gray,
     /// The host's ledger has no free session.
     Full,
     /// The host is draining.
     Draining,
-    /// An operator has ruled the pair out, by an override or by the hosts' tags. Objections of later versions count as
-    /// this one.
+    /// An operator has ruled the pair out, by an override or by the hosts' tags. Unknown objections from later versions
+    /// are also read as this variant.
     #[serde(other)]
     Forbidden,
 }
 
-/// Whether a decision has chosen no host, or one that costs the gateway more than another.
+/// Whether a decision chose no host at all, or chose a host that is not the cheapest for the gateway.
 pub fn has_objections(record: &DecisionRecord, costs: &[(NodeName, u32)]) -> bool {
     record.chosen.is_none() || costs.iter().any(|(_, ms)| is_passed_over(record, costs, *ms))
 }
 
-/// The objection to each host that cannot take the request, and to each that would have cost less than the chosen one.
+/// Returns an objection for each host that cannot take the request, and for each host that is cheaper than the chosen
+/// one.
 pub fn objections(policy: &Policy, record: &DecisionRecord, costs: &[(NodeName, u32)]) -> Vec<(NodeName, Objection)> {
     let entry = record.request_id.as_ref().and_then(|id| policy.routes.requests.get(id));
     let refusal_of = |host: &NodeName| entry?.refusals.0.iter().find(|(other, _)| other == host).map(|(_, it)| *it);
@@ -57,7 +59,8 @@ pub fn objections(policy: &Policy, record: &DecisionRecord, costs: &[(NodeName, 
     }
     let mut all = Vec::new();
     for (host, mut objection) in of_paths {
-        // A candidate has one verdict, so a timeout may hide these.
+        // Check overrides, compatibility and drains directly. A candidate has only one verdict, so a lease timeout may
+        // hide them.
         if policy.overrides.restricts(host) || policy.view.is_incompatible(host) {
             objection = Objection::Forbidden;
         } else if policy.view.is_draining(host) {
@@ -81,7 +84,7 @@ fn chosen_host(record: &DecisionRecord) -> Option<&NodeName> {
     record.chosen.as_ref()?.node.as_ref()
 }
 
-/// Whether the gateway would rather have a host with this cost. The reference profile ignores costs.
+/// Whether the gateway would prefer a host with this cost to the chosen host. The reference profile ignores costs.
 fn is_passed_over(record: &DecisionRecord, costs: &[(NodeName, u32)], cost_ms: u32) -> bool {
     let Some(chosen) = chosen_host(record) else { return true };
     let chosen_ms = costs.binary_search_by(|(host, _)| host.cmp(chosen)).ok().and_then(|at| costs.get(at));
@@ -99,7 +102,7 @@ fn objection_to(candidate: &CandidateRecord, refusal: Option<LeaseRefusal>) -> O
         Reason::RejectedLeaseRefused if has_refused(LeaseRefusal::Model) => Objection::Forbidden,
         Reason::RejectedLeaseRefused if has_refused(LeaseRefusal::Draining) => Objection::Draining,
         Reason::RejectedLeaseRefused if has_refused(LeaseRefusal::Sessions) => Objection::Full,
-        // Without figures, the refusal is the gateway's own.
+        // A capacity refusal without figures came from the gateway itself, so it does not show that the ledger is full.
         Reason::RejectedCapacity if candidate.capacity.remaining == 0 && candidate.observed.is_some() => {
             Objection::Full
         }

@@ -27,7 +27,7 @@ const SILENT: &str = "its engine used to report its load, and has fallen silent"
 /// The record's schema version.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Schema {
-    /// The only one.
+    /// Version 1, which is the only version.
     #[default]
     #[serde(rename = "seam.decision/1")]
     V1,
@@ -183,7 +183,8 @@ pub struct CandidateRecord {
 }
 
 impl CandidateRecord {
-    /// Whether the capacity that it lacks is that of a path on trial, and not its host's.
+    /// Whether the candidate was refused because its path is on trial and already has a request, and not because its
+    /// host is full.
     pub(crate) fn is_on_trial(&self) -> bool {
         self.code == Reason::RejectedCapacity
             && (self.observed, self.limit) == (Some(1.0), Some(1.0))

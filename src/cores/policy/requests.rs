@@ -53,8 +53,8 @@ pub(super) struct Entry {
     pub(super) stage: Stage,
 }
 
-/// The hosts that have refused the request a lease, at most one for each lease request. Only its gateway is told, and no
-/// decision reads them, so they are no part of the state that a replay compares.
+/// The hosts that have refused a lease for this request, with at most one entry per lease request. The refusals are
+/// only reported to the gateway and affect no decision, so a replay ignores them when it compares states.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Refusals(pub(super) Vec<(NodeName, LeaseRefusal)>);
 
@@ -151,7 +151,7 @@ pub(super) enum Ended {
 }
 
 impl Ended {
-    /// Whether the request id may be reused, because no lease of it is in use.
+    /// Whether the request id may be reused, because none of the request's leases is in use.
     pub(super) fn allows_id_reuse(self) -> bool {
         match self {
             Self::Refused | Self::Failed | Self::Released | Self::Expired | Self::PeerGone => true,
@@ -223,7 +223,7 @@ impl Requests {
         self.entries.get(id).map(|(entry, _)| &**entry)
     }
 
-    /// Changes an entry in place, but neither its stage nor its deadline.
+    /// Changes an entry in place. `change` must not move the entry to another stage, and the deadline stays the same.
     pub(super) fn amend(&mut self, id: &RequestId, change: impl FnOnce(&mut Entry)) {
         if let Some((entry, _)) = self.entries.get_mut(id) {
             change(entry);

@@ -100,7 +100,8 @@ impl Policy {
         }
     }
 
-    /// The class that has travelled with the request, unless this host's own configuration defines it too.
+    /// Returns the request's class. The definition that the gateway sent is used, unless this host's configuration has
+    /// its own custom definition of the class.
     fn class_of(&self, request: &RouteRequest, forecast: Option<&Forecast>) -> Option<Arc<Workload>> {
         let own = self.settings.workloads.iter().find(|workload| workload.name == request.workload);
         let Some(sent) = forecast.map(|it| &it.workload) else { return own.cloned() };
@@ -191,8 +192,8 @@ impl Policy {
         // A decision is numbered after its input. If one input leads to several decisions, use the next free number.
         self.decided = self.turn.max(self.decided + 1);
         for candidate in &mut candidates {
-            // A gateway's costs already say how slow each engine is, and only the gateway knows whether a slow one
-            // still beats the queues of the others.
+            // Ignore the token time if the gateway sent costs. They already reflect each engine's speed, and only the
+            // gateway knows whether a slow engine is still better than queueing at the other engines.
             candidate.token_time_ratio.take_if(|_| !entry.costs.is_empty());
             if let Some(forced_state) = candidate.target.path.as_ref().and_then(|path| self.overrides.of(path)) {
                 candidate.health.state = forced_state;
@@ -443,7 +444,7 @@ impl Policy {
         entry.costs = Costs::default();
         entry.forecast = None;
         if how != Ended::Delivered {
-            // The record is never returned again, and accounts for most of an entry's memory.
+            // Drop the record, because it is never returned again and accounts for most of an entry's memory.
             entry.answer = None;
         }
         self.routes.requests.put(id, entry, now.mono.plus_ms(self.settings.request_ttl_ms));
@@ -451,7 +452,8 @@ impl Policy {
 }
 
 impl Entry {
-    /// A forecast replaces the list of excluded hosts, which has no reasons.
+    /// The request's requirements on a host. If there is a forecast, the request's list of excluded hosts is ignored,
+    /// because the forecast also gives the reason for each exclusion.
     pub(super) fn demand(&self) -> Demand<'_> {
         let mut demand = Demand::of(&self.request);
         if self.forecast.is_some() {

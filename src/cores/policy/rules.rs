@@ -22,7 +22,7 @@ pub const UTILIZATION_BAND: f64 = 0.125;
 pub(super) struct Rules<'a> {
     /// Above this PRS a candidate is refused.
     pub(super) prs_limit: f64,
-    /// From this effective criticality on work is ranked health first.
+    /// Work at or above this effective criticality is ranked health first.
     pub(super) health_first_from: f64,
     /// The mesh profile's additional rules; `None` in the reference profile.
     pub(super) live: Option<LiveRules<'a>>,

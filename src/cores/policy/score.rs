@@ -36,7 +36,7 @@ pub fn prs(effective_criticality: f64, severity: f64, load: &Load, alternates: &
 /// Failure Amplification Estimate in [0, `fae_max`].
 ///
 /// The reference profile gives the loss per unit of visible fault, which shrinks as the fault grows. The mesh profile
-/// gives the loss itself, which never shrinks with GFS, load or scarcity.
+/// gives the loss itself, which never shrinks as GFS, load or scarcity grows.
 #[must_use]
 #[inline]
 pub(super) fn fae(

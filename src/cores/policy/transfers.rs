@@ -138,7 +138,7 @@ impl Policy {
             out.push(Output::Plan { key, result: Err(TransferProblem::Unknown(lease.clone())) });
             return;
         };
-        // The bytes may have arrived after all, with only the response lost.
+        // Give up the lease instead of releasing it, because the bytes may have arrived and only the response was lost.
         out.push(Output::GiveUp(lease.clone()));
         entry.bars.push(Bar::failed(path, entry.attempt, self.settings.transfer_attempts, detail));
         let spent = entry.budget_until.is_none_or(|until| until <= now.mono);

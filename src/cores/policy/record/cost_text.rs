@@ -1,5 +1,6 @@
-//! The gateway's cost in a candidate's record. The released type has no field for it, and the journal stores the record,
-//! so it is kept in `detail`. This is the only code that knows how; the JSON has it as `gateway_cost_ms`.
+//! Stores the gateway's cost in a candidate's record. The record is a released type that the journal stores, and it has
+//! no field for the cost, so the cost is kept as text in `detail`. Only this module knows that text's format. In JSON,
+//! the cost appears as `gateway_cost_ms`.
 
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ pub(in crate::cores::policy) fn describe_loss(cost_ms: u32, best_ms: u32) -> Str
     format!("{LABEL}{cost_ms} ms > {best_ms} ms")
 }
 
-/// The cost of a candidate whose `detail` says nothing else, in milliseconds. No decision reads it.
+/// The candidate's cost in milliseconds, if its `detail` holds only the cost. No decision depends on this value.
 pub(in crate::cores::policy) fn recorded_cost_ms(candidate: &CandidateRecord) -> Option<u32> {
     candidate.detail.as_deref()?.strip_prefix(LABEL)?.strip_suffix(" ms")?.parse().ok()
 }

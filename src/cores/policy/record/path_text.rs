@@ -28,7 +28,8 @@ pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<
         .transpose()
 }
 
-/// `seamctl explain --json` names the engines' connector, which the released type has no backend for.
+/// Parses a path that ends with the engines' connector, as `seamctl explain --json` prints it. The released type has no
+/// backend for such a connector, so it is read as `nixl`.
 fn with_backend(text: &str) -> Option<PathId> {
     let (path, connector) = text.rsplit_once('/')?;
     let connector: Connector = serde_json::from_value(connector.into()).ok()?;

@@ -42,7 +42,7 @@ pub(super) struct Written<'a> {
     #[serde(default)]
     detail: Cow<'a, Option<Arc<str>>>,
     skipped_reason: Option<Skipped>,
-    /// Only in JSON, because the stored and the positional formats cannot gain a field.
+    /// The gateway's cost. It appears only in JSON, because the stored and the positional formats cannot gain a field.
     #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
     gateway_cost_ms: Option<u32>,
 }

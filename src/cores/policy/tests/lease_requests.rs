@@ -66,7 +66,7 @@ fn two_hosts_are_asked_at_once_and_the_better_quote_is_kept() {
     let of = |node: &NodeName| record.candidates.iter().find(|c| c.target.node.as_ref() == Some(node)).unwrap();
     assert_eq!((of(first).chosen, of(first).skipped_reason), (false, Some(Skipped::SlowerQuote)));
     assert_eq!((of(second).chosen, of(second).skipped_reason), (true, None));
-    // 4 GB at 100 Gb/s are 320 ms, beside a p99 of 3 ms.
+    // 4 GB take 320 ms at 100 Gb/s, and the p99 latency adds 3 ms.
     assert_eq!(of(first).predicted_ms, Some(323.0));
     assert!(of(second).predicted_ms < of(first).predicted_ms);
     assert_eq!(harness.policy.leases().count(), 1);

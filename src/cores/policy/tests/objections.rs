@@ -9,7 +9,8 @@ use crate::cores::policy::overrides::{Override, OverrideTarget};
 
 const COSTS: [(&str, u32); 2] = [("d0", 10), ("d1", 20)];
 
-/// The objection to d0, the cheaper host, if it answers its lease request in this way and d1 grants one.
+/// Returns the objection to d0, the cheaper host, when d0 responds to its lease request with `refusal` and d1 grants a
+/// lease.
 fn objection(mut harness: Harness, refusal: Option<LeaseRefusal>) -> Option<Objection> {
     let mut out = serve(&mut harness, "a", "interactive", &COSTS);
     if let Some(refusal) = refusal {

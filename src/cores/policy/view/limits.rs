@@ -1,25 +1,28 @@
-//! The paths of one source whose health is worse than its probes show. Either they cross a faulty NIC, as the NIC's host
-//! reports (see `nics/paths.rs`), or a gateway has found the engines' transfers gray, which the source reports to itself.
+//! Caps the health of those paths from one source that are worse than their probes show. There are two causes. A path
+//! may cross a faulty NIC, which the NIC's host reports (see `nics/paths.rs`). Or a gateway may have found the engines'
+//! transfers gray, which the source passes to its own policy as a path report.
 
 use std::collections::BTreeMap;
 
 use super::Observed;
 use crate::base::model::{Blame, NodeName, ObservedPath, PathHealth, PathId, PathState};
 
-/// In this chunk a source reports to itself the worst KV rail to each host, as a limit on all of that host's paths.
-/// Engines choose their own rails, so a good one is no way around a bad one.
+/// The chunk in which a source tells its own policy about its worst KV rail to each host. That rail's health caps all
+/// paths to the host. Engines choose their own rails, so picking a path on a good rail does not avoid the bad rail.
 pub(crate) const OTHER_RAILS_CHUNK: u16 = 2;
-/// In these chunks a source repeats the paths that a gateway has found gray, sorted by the part that the gateway blames.
-/// A gateway sees the transfers of all senders, so its blame replaces the majority of this host's witnesses.
+/// The chunks in which a source repeats the paths that a gateway has found gray, with one chunk for each part that the
+/// gateway can blame. A gateway sees the transfers of all senders, so its blame takes precedence over this host's blame
+/// by majority.
 pub(crate) const BLAME_CHUNKS: [(u16, Blame); 3] = [(3, Blame::Source), (4, Blame::Destination), (5, Blame::Between)];
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Limits {
-    /// For each such path: the end that has a faulty NIC, if one has, and the best health that the fault allows.
+    /// For each capped path, the end that has a faulty NIC (if any), and the best health that the fault allows.
     own: BTreeMap<PathId, (Option<Blame>, PathHealth)>,
-    /// These count in decisions only, so that operators still see which rail is bad.
+    /// The caps that come from a worse rail to the same host. They apply only in decisions, so that operators still see
+    /// which rail is bad.
     of_other_rails: BTreeMap<PathId, PathHealth>,
-    /// Each blame comes with the state that the gateway has found.
+    /// For each path that a gateway has found gray, the blamed part and the state that the gateway found.
     blamed_by_gateways: BTreeMap<PathId, (Blame, PathState)>,
 }
 
@@ -31,8 +34,9 @@ fn blame_of_chunk(own: &NodeName, observer: &NodeName, chunk: u16) -> Option<Bla
     BLAME_CHUNKS.iter().find(|(number, _)| *number == chunk).map(|(_, blame)| *blame)
 }
 
-/// The end of a path whose NIC a report is about; `None` if the report is a measurement. `own` is this node, because a
-/// source does not gossip the faults of its NICs.
+/// If a report is about a faulty NIC, returns the end of the path that has the NIC. Returns `None` for a measurement. A
+/// source does not gossip its NIC faults, so a fault at the source is recognised only if the observer is this node,
+/// `own`.
 fn faulty_end(own: &NodeName, observer: &NodeName, report: &ObservedPath) -> Option<Blame> {
     match observer {
         _ if report.health.sample_count > 0 => None,
@@ -41,7 +45,8 @@ fn faulty_end(own: &NodeName, observer: &NodeName, report: &ObservedPath) -> Opt
     }
 }
 
-/// All reports that are measurements. The fault of one NIC says nothing about its host's other paths.
+/// Returns the reports that are measurements. NIC faults are left out, because the fault of one NIC says nothing about
+/// its host's other paths.
 pub(super) fn measured<'a>(
     observed: &'a Observed,
     own: &'a NodeName,
@@ -77,7 +82,8 @@ impl Limits {
         faults
     }
 
-    /// A gateway's blame counts only if its finding accounts for `state`, because probes may have found a worse fault.
+    /// Returns the end with a faulty NIC, or else the part that a gateway blames. A gateway's blame counts only if its
+    /// finding accounts for `state`, because probes may have found a worse fault.
     pub(super) fn blame(&self, path: &PathId, state: PathState) -> Option<Blame> {
         self.faulty_end_of(path).or_else(|| {
             let (blame, found) = self.blamed_by_gateways.get(path)?;
@@ -89,7 +95,7 @@ impl Limits {
         self.own.get(path).and_then(|(end, _)| *end)
     }
 
-    /// A path's measured health, made no better than its limit.
+    /// A path's measured health, capped at its limit.
     #[inline]
     pub(super) fn limit(&self, path: &PathId, health: PathHealth) -> PathHealth {
         self.own.get(path).map_or(health, |(_, limit)| health.limited_by(limit))
