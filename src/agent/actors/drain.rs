@@ -40,7 +40,7 @@ impl DrainState {
         self.change(notify, |causes| !std::mem::replace(&mut causes.leaving, true));
     }
 
-    /// Whether this host was drained without a name.
+    /// Whether this host has a local drain, which `seamctl drain` starts when it is given no host name.
     pub(crate) fn is_local(&self) -> bool {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).operator
     }

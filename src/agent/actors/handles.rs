@@ -97,7 +97,7 @@ impl Cores {
         self.own_record.get()?.lock().unwrap_or_else(PoisonError::into_inner).pool.clone()
     }
 
-    /// Changes this node's record. If it differs afterwards, it is published and returned.
+    /// Changes this node's record. If the result differs from the old record, publishes and returns the new one.
     pub(crate) fn update_own_record(&self, change: impl FnOnce(&mut NodeRecord)) -> Option<NodeRecord> {
         // Published under the lock, so that the mesh gets concurrent changes in order.
         let mut record = self.own_record.get()?.lock().unwrap_or_else(PoisonError::into_inner);

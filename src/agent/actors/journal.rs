@@ -91,7 +91,7 @@ pub struct Journal {
     has_records: bool,
     /// External events dropped since the last recorded one.
     missed: Arc<AtomicU64>,
-    /// Set if there is a routing log: its writer's request for a snapshot.
+    /// The flag with which the writer asks for a snapshot of the router. `None` if there is no routing log.
     wants_routing_snapshot: Option<Arc<AtomicBool>>,
 }
 
@@ -154,7 +154,8 @@ impl Prepared {
         let wants_routing_snapshot = (has_routing_log && journal.is_some()).then(|| Arc::new(AtomicBool::new(true)));
         let routing_files = journal.as_mut().zip(wants_routing_snapshot.clone()).map(|(journal, wants_snapshot)| {
             journal.retain /= 2;
-            // Each half must still hold two files, or a restart would delete the log of the run before it.
+            // The journal and the routing log must each have room for two files in their half of the limit. Otherwise a
+            // restart would delete the log of the previous run.
             journal.segment_size = journal.segment_size.min(journal.retain / 2);
             RoutingFiles::new(journal.clone(), metrics.clone(), wants_snapshot)
         });

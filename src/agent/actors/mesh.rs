@@ -77,7 +77,7 @@ struct Inner {
     stats: Arc<MeshStats>,
     endpoint: Endpoint,
     ended: watch::Receiver<bool>,
-    /// Dropping it stops the thread.
+    /// Dropping this sender stops the mesh's thread.
     _running: oneshot::Sender<()>,
 }
 
@@ -255,7 +255,7 @@ impl MeshHandle {
     /// Announces this node's departure and stops the mesh.
     pub async fn leave(&self) {
         let (done, left) = oneshot::channel();
-        // A stopped actor has already left.
+        // If the actor has already stopped, there is nothing left to do.
         if self.inner.actor.cast(Message::Leave(done)).is_ok() {
             let _ = left.await;
         }
@@ -264,7 +264,7 @@ impl MeshHandle {
 
     /// Waits until the mesh has stopped. Unless `leave` was called, that is a failure.
     pub async fn ended(&self) {
-        // The sender is gone once the thread is.
+        // An error means that the sender was dropped, which also shows that the thread has ended.
         let _ = self.inner.ended.clone().wait_for(|ended| *ended).await;
     }
 

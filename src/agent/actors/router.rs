@@ -26,7 +26,7 @@ use last_errors::LastErrors;
 use lock::{Held, Lock};
 use samples::Samples;
 
-/// The most results of checks that wait for the next update of a peer gateway.
+/// The maximum number of output check results that can be queued for the next update to a peer gateway.
 const MAX_SHARED: usize = 1_024;
 
 /// The owner of the [`Router`].
@@ -37,17 +37,18 @@ const MAX_SHARED: usize = 1_024;
 pub(crate) struct RouterHandle {
     clock: Clock,
     state: Lock<State>,
-    /// Set while the router is recorded. All hashes within the router are then keyed with it.
+    /// The key that is applied to all hashes within the router. It is set only if the router's steps are recorded.
     key: OnceLock<HashKey>,
     changed: watch::Sender<()>,
     polls_wanted_at: watch::Sender<Mono>,
-    /// The output checks that this gateway has made, for its peers.
+    /// Broadcasts the results of this gateway's own output checks, so that they can be sent to its peers.
     pub(crate) checks: broadcast::Sender<SharedCheck>,
     samples: Samples,
     pub(crate) last_errors: LastErrors,
-    /// Set once another gateway has sent its first update, which has its verdicts.
+    /// Set once another gateway has sent its first update, which includes that gateway's output check verdicts.
     pub(crate) has_heard_peer: OnceLock<()>,
-    /// A copy of the router's count of exclusions, which each frame of each response reads.
+    /// A copy of the router's count of exclusions. It is kept outside the lock, because it is read for every frame of
+    /// every response.
     exclusions: AtomicU64,
 }
 
@@ -58,7 +59,7 @@ struct State {
     recorder: Option<RoutingRecorder>,
     /// The newest step of each request that was told to wait, with the name of its attempt.
     waiters: HashMap<u64, watch::Sender<(String, Step)>>,
-    /// A thread is waking requests, and goes on until none can be woken.
+    /// Whether a thread is already waking queued requests. That thread continues until no more can be woken.
     is_handing_off: bool,
 }
 
@@ -81,7 +82,8 @@ impl RouterHandle {
         }
     }
 
-    /// Records all later steps. Call it before the first request or peer update, whose hashes would not be keyed.
+    /// Records all later steps. Call this before the first request or peer update, because hashes that reach the router
+    /// earlier are not keyed.
     pub(crate) fn record_with(&self, recorder: RoutingRecorder) {
         self.key.get_or_init(HashKey::default);
         self.lock().recorder = Some(recorder);
@@ -100,13 +102,15 @@ impl RouterHandle {
         });
         let mut state = self.lock();
         let output = self.apply(&mut state, input, copy);
-        // A long queue may be released at once. If every thread helped with that, none would relay responses meanwhile.
+        // Only one thread at a time wakes queued requests. A long queue may be released at once, and if every thread
+        // helped with that, none would be left to relay responses.
         if !state.is_handing_off {
             let mut has_released = false;
             while state.router.next_waiter().is_some() {
                 state.is_handing_off = true;
-                // Most steps unblock all lanes. If one came in after every wake, a lane without capacity would be
-                // tried again and again, and those behind it never.
+                // Yield the lock only after a request has left the queue. Most steps unblock all of the queue's lanes.
+                // If another thread stepped the router after every wake, a lane without capacity would be retried
+                // endlessly, and the lanes behind it would starve.
                 state = if has_released { self.state.give_way(state) } else { self.state.relock(state) };
                 has_released = state.router.next_waiter().is_some_and(|request| self.wake(&mut state, request));
             }
@@ -115,14 +119,14 @@ impl RouterHandle {
         output
     }
 
-    /// Returns whether the request has stopped waiting.
+    /// Lets a queued request try to start. Returns whether it has stopped waiting.
     fn wake(&self, state: &mut State, request: u64) -> bool {
         let input = Input::Result(request, StepResult::Waited);
         let output = self.apply(state, input.clone(), self.key.get().map(|_| input));
         !matches!(output, Some(Output::Step { step: Step::Wait(_), .. }))
     }
 
-    /// `copy` is the input again, if it is to be recorded.
+    /// Steps the router with `input`. If the step is to be recorded, `copy` is a clone of that input.
     fn apply(&self, state: &mut State, input: Input, copy: Option<Input>) -> Option<Output> {
         let State { router, outputs, recorder, waiters, .. } = state;
         let now = self.clock.now();
@@ -156,7 +160,7 @@ impl RouterHandle {
         output
     }
 
-    /// Resolves when a request that was told to wait has another step, and returns it with the name of its attempt.
+    /// Waits until the router has a new step for a queued request. Returns the step and the name of its attempt.
     pub(crate) async fn next_step(&self, request: u64) -> Option<(String, Step)> {
         let mut slot = self.lock().waiters.get(&request)?.subscribe();
         loop {
@@ -188,7 +192,7 @@ impl RouterHandle {
         self.exclusions.load(Ordering::Relaxed)
     }
 
-    /// Records an output check that this gateway has made, if `is_own`, or another.
+    /// Records the result of an output check. `is_own` is true if this gateway ran the check, and false if a peer did.
     pub(crate) fn record_check(&self, (result, sample): SharedCheck, is_own: bool) {
         let is_known = || is_own || self.read(|fleet, _| fleet.checker().is_about_own_engines(&result));
         if let Some(sample) = &sample
@@ -203,7 +207,7 @@ impl RouterHandle {
         }
     }
 
-    /// The wrong output that still holds, with its texts.
+    /// The output check's current findings, each with a sample of the expected and the received text.
     pub(crate) fn findings(&self) -> Vec<Finding> {
         let mut findings = self.read(|fleet, _| fleet.checker().findings().to_vec());
         self.samples.attach(&mut findings);

@@ -15,7 +15,7 @@ pub(super) struct Control {
 
 #[derive(Default)]
 struct State {
-    /// Flushes requested and completed.
+    /// The number of flushes that were requested. `done` is the number that have completed.
     requested: u64,
     done: u64,
     closing: bool,

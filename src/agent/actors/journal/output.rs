@@ -17,7 +17,7 @@ pub(super) struct Output {
     buffer: Vec<u8>,
     /// Bytes in the file.
     written: u64,
-    /// Some of those bytes are not synced.
+    /// Whether some of the written bytes have not been synced yet.
     unsynced: bool,
     /// Time of the last sync.
     synced: Instant,
@@ -111,7 +111,7 @@ pub(super) fn discard(path: &Path) {
     let _ = std::fs::remove_file(path);
 }
 
-/// Creates a file, or reuses an empty one, which only a failed attempt can have left.
+/// Creates a file. If an empty file already exists, it was left by a failed attempt, and is reused.
 fn open_new(path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
     // Append mode: after an external truncation, a write at the old offset would leave a hole of zeros.

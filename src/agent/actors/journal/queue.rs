@@ -51,7 +51,8 @@ pub(super) enum Message {
 pub(super) trait RecordedStep: Send {
     fn part(&self) -> Part;
     fn now(&self) -> Now;
-    /// The entry, and the gateway's costs that are stored with it. `scratch` is overwritten.
+    /// Builds the journal entry, and returns it with the gateway's costs that are stored alongside it. Overwrites
+    /// `scratch`.
     fn entry(self: Box<Self>, scratch: &mut Vec<u8>) -> (Entry, Costs);
 }
 

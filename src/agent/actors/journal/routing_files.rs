@@ -1,6 +1,7 @@
 //! Writes and rotates the files of the routing log.
 //!
-//! Every snapshot begins a file. So the writer rotates, or recovers from a failed write, by asking the recorder for one.
+//! Every snapshot starts a new file. To rotate the log or recover from a failed write, the writer therefore asks the
+//! recorder for a snapshot.
 
 use std::io;
 use std::path::PathBuf;
@@ -27,7 +28,7 @@ pub(super) struct RoutingFiles {
     /// The number of the next file.
     next: u64,
     open: Option<Open>,
-    /// Dropped entries that no file reports yet.
+    /// The number of dropped entries that have not been reported in a file yet.
     lost: u64,
     outage: Outage,
 }
@@ -47,7 +48,7 @@ impl RoutingFiles {
         Self { config, metrics, wants_snapshot, has_asked: true, next: 0, open: None, lost: 0, outage }
     }
 
-    /// `header` makes the header of the file with a given number.
+    /// Writes one entry, starting a new file if it is a snapshot. `header` builds the file's header from its number.
     pub(super) fn write(&mut self, mut entry: RoutingEntry, header: impl FnOnce(u64) -> Header) {
         if let RoutingEntry::Snapshot { lost, .. } = &mut entry {
             self.sync();
@@ -129,7 +130,8 @@ impl RoutingFiles {
         match begun {
             Ok((bytes, writer)) => {
                 self.metrics.journal_written(bytes, u64::from(std::mem::take(&mut self.lost) > 0));
-                // A file that was mostly its snapshot would be rotated all the time.
+                // Let the file grow to at least twice the size of its snapshot. Otherwise a large snapshot would cause
+                // constant rotation.
                 let full_at = self.config.segment_size.max(bytes.saturating_mul(2));
                 retention::trim(self.files(header), &path, self.config.retain.saturating_sub(full_at));
                 self.next += 1;

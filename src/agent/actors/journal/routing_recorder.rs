@@ -20,7 +20,8 @@ pub(crate) struct RoutingRecorder {
     metrics: Arc<Metrics>,
     /// Set by the writer when it needs a new file.
     wants_snapshot: Arc<AtomicBool>,
-    /// Set after an entry was dropped: all are dropped until a snapshot, which is taken no earlier than this.
+    /// The earliest time at which recording may resume with a new snapshot. It is set when an entry is dropped, and all
+    /// further entries are dropped until that snapshot.
     paused_until: Option<Mono>,
     lost: u64,
 }

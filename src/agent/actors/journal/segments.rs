@@ -151,7 +151,7 @@ impl Segments {
         self.metrics.dropped_many(JOURNAL_QUEUE, count);
     }
 
-    /// Records dropped steps that no snapshot follows.
+    /// Records dropped steps for which the recorder will not send a new snapshot.
     pub(super) fn add_lost(&mut self, part: Part, lost: Lost) {
         self.lost.merge(part, Some(lost));
     }
@@ -263,8 +263,8 @@ impl Segments {
         appended.inspect_err(|error| tracing::error!(%error, "journal append failed; dropping the entry")).is_ok()
     }
 
-    /// Writes a full buffer, and rotates a full segment. Every segment starts with snapshots, so it may grow to twice
-    /// their size even beyond `segment_size`.
+    /// Writes a full buffer, and rotates a full segment. Every segment starts with snapshots, so a segment may grow to
+    /// twice the size of its snapshots, even if that exceeds `segment_size`.
     fn flush_or_rotate(&mut self) {
         let Some(open) = &mut self.open else { return };
         let written = open.writer.written();
@@ -319,7 +319,7 @@ impl Segments {
         }
     }
 
-    /// The header of a file with this number that is opened now.
+    /// Builds the header for a new file with the number `segment`.
     pub(super) fn header(&self, segment: u64) -> Header {
         Header {
             node: self.incarnation.node.clone(),

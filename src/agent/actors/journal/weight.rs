@@ -9,15 +9,15 @@ use crate::cores::policy::record::DecisionRecord;
 use crate::cores::policy::{self, CostedInput, CostedPolicy, Policy};
 use crate::io::journal::Taped;
 
-/// One path and its health, excluding names, which are shared.
+/// The estimated size of one path and its health, excluding names, which are shared.
 const PATH_BYTES: usize = 256;
-/// A path with its samples.
+/// The estimated size of a path with its samples.
 const HISTORY_BYTES: usize = 7 * 1024;
-/// One candidate of a decision record.
+/// The estimated size of one candidate in a decision record.
 const CANDIDATE_BYTES: usize = 512;
-/// A request and its lease, or a lease of a ledger.
+/// The estimated size of a request with its lease, or of one lease in a ledger.
 const LEASE_BYTES: usize = 512;
-/// A whole configuration of a core.
+/// The estimated size of a core's whole configuration.
 const SETTINGS_BYTES: usize = 16 * 1024;
 
 /// A core whose steps the agent records.

@@ -76,7 +76,7 @@ fn keep_freed_memory() {
     drop(std::hint::black_box(vec![1_u8; FREED_ONCE]));
 }
 
-/// The size of the block that `keep_freed_memory` frees, which exceeds that of any burst.
+/// The size of the block that `keep_freed_memory` frees. It is larger than any burst of entries.
 const FREED_ONCE: usize = 16 * 1024 * 1024;
 
 impl Writer {

@@ -17,7 +17,7 @@ const FILE: &str = "leases";
 /// The lease marker file.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LeaseMarker {
-    /// `None` for an agent that stores nothing.
+    /// The path of the marker, or `None` if the agent has no data directory.
     path: Option<PathBuf>,
 }
 

@@ -46,7 +46,7 @@ impl ConflictWatch {
             if !self.own.contains(addr) && self.is_older(addr).await {
                 let fault = format!("node.name: {} is already a mesh member, at {addr}, and started first", self.me);
                 tracing::error!("{fault}");
-                // Only this task sets it.
+                // This cannot fail, because no other task sets the fault.
                 let _ = self.shared.fault.set(fault);
                 return self.actor.stop(None);
             }

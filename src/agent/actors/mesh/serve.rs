@@ -177,7 +177,7 @@ impl Server {
         let hello: Hello = read_message(receive).await?;
         let permit = self.mailbox.acquire().await;
         let (reply, response) = oneshot::channel();
-        // A stopped actor drops the channel.
+        // If the actor has stopped, the reply channel is dropped, and the wait below fails.
         let _ = self.actor.cast(Message::View(View::Incarnation(hello.name, reply), permit));
         let known = response.await.map_err(StreamError::broken)?;
         self.write(send, &HelloReply { known, wall_ms: wall_ms(), age_ms: self.age_ms() }).await
@@ -194,7 +194,7 @@ impl Server {
         self.stats.received(TrafficKind::Sync, bytes.len());
         let permit = self.mailbox.acquire().await.ok_or_else(|| StreamError("closed".to_owned()))?;
         let (reply, response) = oneshot::channel();
-        // A stopped actor drops the channel.
+        // If the actor has stopped, the reply channel is dropped, and the wait below fails.
         let _ = self.actor.cast(Message::SyncAsked { from: peer.clone(), bytes, reply, permit });
         let response = response.await.map_err(StreamError::broken)?;
         write_message(send, &response).await?;

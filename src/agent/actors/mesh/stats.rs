@@ -114,7 +114,7 @@ impl MeshStats {
         load(self.members.get(state as usize))
     }
 
-    /// The error of the last attempt to reach a seed that failed, and what to do about it.
+    /// The error from the most recent failed attempt to reach a seed, and advice on how to fix it.
     pub(crate) fn join_failure(&self) -> Option<(String, &'static str)> {
         self.join_failure.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }

@@ -1,4 +1,5 @@
-//! Keys the hashes that enter a recorded router, so that a journal cannot confirm a guessed prompt.
+//! Applies a secret key to the hashes that enter the router while its steps are recorded, so that nobody can use the
+//! journal to confirm a guess about a prompt.
 //!
 //! The keying has to be reversible, because gateways exchange plain hashes. So it is a four-round Feistel network
 //! (Luby-Rackoff) over the standard library's keyed hash, SipHash. Its key is random, and cannot be read out.
@@ -20,7 +21,8 @@ impl HashKey {
         (0..ROUNDS).rev().fold(hash, |hash, round| self.mix(hash.rotate_right(32), round))
     }
 
-    /// Changes the upper half by a function of the lower one, so it is its own inverse.
+    /// One Feistel round: XORs the upper half of `hash` with a function of the lower half. Applying it twice restores
+    /// `hash`.
     fn mix(&self, hash: u64, round: u64) -> u64 {
         hash ^ self.0.hash_one(hash << 32 | round) << 32
     }

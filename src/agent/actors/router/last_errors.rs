@@ -7,7 +7,8 @@ use std::sync::{Mutex, PoisonError};
 use crate::cores::routing::EngineId;
 use crate::engines::error_responses;
 
-/// Beyond this many engines, the oldest is dropped. It is probably gone, and otherwise comes back with its next error.
+/// The maximum number of engines whose last error is kept. Beyond it, the oldest engine's entry is dropped. That engine
+/// is probably gone, and if it is not, its next error adds it again.
 const MAX_ENGINES: usize = 4_096;
 
 #[derive(Default)]

@@ -10,8 +10,8 @@ use rustix::time::{ClockId, clock_gettime};
 use crate::agent::supervisor::core_failed;
 use crate::io::metrics::LockTimes;
 
-/// Reading a thread's CPU time is a system call, so a reading this old still counts as the start of a hold. A pause is
-/// overstated by at most this much.
+/// How long a reading of the thread's CPU time is reused, because each reading costs a system call. The CPU time
+/// measured while the lock is held is therefore too high by at most this much.
 const MAX_READING_AGE: Duration = Duration::from_millis(1);
 
 thread_local! {
@@ -21,7 +21,8 @@ thread_local! {
 
 pub(super) struct Lock<T> {
     value: Mutex<T>,
-    /// Held by the thread that is next in line. A mutex alone lets the thread that has just released it go first.
+    /// Held by the thread that is next in line for `value`. Without it, a thread that has just released `value` could
+    /// take it again ahead of the waiting threads.
     turnstile: Mutex<()>,
     times: Arc<LockTimes>,
 }
@@ -51,7 +52,7 @@ impl<T> Lock<T> {
         self.lock()
     }
 
-    /// Releases the lock, and takes it again after a thread that was waiting for it.
+    /// Releases the lock, lets a waiting thread go first, and then takes the lock again.
     pub(super) fn give_way<'a>(&'a self, held: Held<'a, T>) -> Held<'a, T> {
         drop(held);
         self.acquire(false)
@@ -63,7 +64,7 @@ impl<T> Lock<T> {
         let (value, since) = match may_go_first.then(|| self.value.try_lock()) {
             Some(Ok(value)) => (value, asked),
             _ => {
-                // Neither is ever poisoned, because a holder that panics ends the process.
+                // Neither mutex is ever poisoned, because a holder that panics ends the process.
                 let _turn = self.turnstile.lock().unwrap_or_else(PoisonError::into_inner);
                 (self.value.lock().unwrap_or_else(PoisonError::into_inner), Instant::now())
             }
@@ -95,7 +96,7 @@ impl<T> Drop for Held<'_, T> {
         let held = self.since.elapsed();
         self.times.record_hold(self.waited, held);
         if held > self.times.longest_pause() {
-            // CPU time, because the time for which the kernel ran another thread says nothing about the router.
+            // Count only CPU time, because time in which this thread was descheduled says nothing about the router.
             self.times.record_pause(held.min(cpu_time().saturating_sub(self.cpu_time_before)));
         }
     }
@@ -110,7 +111,7 @@ fn now_and_recent_cpu_time() -> (Instant, Duration) {
     if let Some((_, cpu_time)) = LAST_READING.get().filter(|(at, _)| now - *at < MAX_READING_AGE) {
         return (now, cpu_time);
     }
-    // In this order, because the kernel may switch threads during the system call.
+    // Read the clock after the CPU time, because the kernel may switch threads during the system call.
     let cpu_time = cpu_time();
     let now = Instant::now();
     LAST_READING.set(Some((now, cpu_time)));

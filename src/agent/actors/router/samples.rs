@@ -6,10 +6,11 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::cores::routing::{Finding, NamedCheckTarget, Sample};
 
-/// Beyond this many subjects, the one that failed longest ago is dropped. A wrong one fails again within a minute.
+/// The maximum number of endpoints and pairs whose samples are kept. Beyond it, the sample of the oldest failure is
+/// dropped. If that endpoint or pair still gives wrong output, it fails another check within a minute.
 const MAX_SAMPLES: usize = 1_024;
 
-/// The last sample of each subject, oldest first.
+/// The latest sample of each endpoint or pair, oldest first.
 #[derive(Default)]
 pub(super) struct Samples(Mutex<VecDeque<(NamedCheckTarget, Sample)>>);
 

@@ -5,7 +5,7 @@ use super::*;
 use crate::cores::routing::{self, Router};
 use crate::io::journal::routing::RoutingEntry;
 
-/// A router that is only recorded, and its writer.
+/// A recorder of a router's steps, and the writer that stores them.
 struct Recording {
     dir: TempDir,
     metrics: Arc<Metrics>,
@@ -96,7 +96,7 @@ fn the_smallest_retention_keeps_the_previous_file() {
 #[test]
 fn steps_that_find_the_queue_full_are_counted_in_the_next_file() {
     let mut recording = Recording::new(|_| {});
-    // The snapshot takes one place.
+    // The snapshot takes one slot in the queue.
     recording.step(MAX_ENTRIES + 9);
     recording.write(Instant::now());
     recording.step(5);

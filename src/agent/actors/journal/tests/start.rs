@@ -13,7 +13,7 @@ fn prepared(dir: &Path) -> Result<Option<Prepared>, FolderError> {
 /// A directory with one segment of an incarnation that did not close it.
 fn left_behind() -> (TempDir, PathBuf, PathBuf) {
     let mut fixture = Fixture::new(|_| {});
-    // One pack per round, so that a torn end loses only the last.
+    // Write one pack (a batch of entries) per round, so that a torn end loses only the last pack.
     for _ in 0..5 {
         fixture.samples(1);
         fixture.writer.round(Instant::now());
