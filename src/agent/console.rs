@@ -50,6 +50,6 @@ pub struct Seen {
     pub begun: Instant,
     /// The time at which collection finished.
     pub at: Instant,
-    /// The interval until the next refresh. It grows with the mesh, as the cost does.
+    /// The interval until the next refresh. It is longer in a larger mesh, where an overview costs more to collect.
     pub pace: Duration,
 }

@@ -1,4 +1,5 @@
-//! Decides which faults belong to planned work, for both the metrics and the findings.
+//! Decides which faults are on drained hosts and engines, and therefore count as planned maintenance. Both the metrics
+//! and the findings use this.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,9 +11,10 @@ use crate::cores::routing::{Diagnosis, Finding, Part, Topic};
 /// The hosts and engines that operators have drained, at one moment.
 #[derive(Clone, Default)]
 pub(crate) struct Drained {
-    /// Each of them, with the name that the operator has used: its own, or that of its host.
+    /// Maps each drained host or engine to the name that the operator drained. For an engine, that is either its own
+    /// name or its host's.
     names: BTreeMap<NodeName, NodeName>,
-    /// Clients use another router, which ignores drains.
+    /// Whether this gateway only watches the engines. Clients then use another router, which ignores drains.
     is_watching: bool,
 }
 
@@ -37,7 +39,7 @@ impl Drained {
         self.names.keys().cloned().collect()
     }
 
-    /// Whether a drain keeps this wrong output from all clients.
+    /// Whether a drain prevents this wrong output from reaching any client.
     pub(crate) fn covers(&self, wrong: &Finding) -> bool {
         !self.is_watching && wrong.part != Part::Model && self.names.keys().any(|name| wrong.concerns(name))
     }

@@ -21,9 +21,10 @@ struct Events {
     paths: VecDeque<Happening>,
     /// This host's other events.
     own: VecDeque<Happening>,
-    /// Events that every member observes itself, which reports therefore omit.
+    /// Events that every member observes for itself. They are therefore left out of this host's reports.
     shared: VecDeque<Happening>,
-    /// Bounded by the number of paths in the health core.
+    /// When each path became degraded, or else entered its current state. The map is bounded by the number of paths in
+    /// the health core.
     since_ms: BTreeMap<PathId, u64>,
     engine_since_ms: Option<u64>,
     /// The traffic totals, sampled once a second over the last minute.

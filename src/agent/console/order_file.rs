@@ -27,12 +27,13 @@ struct StoredOrder {
 pub(crate) struct OrderFile {
     /// The file's directory, which is locked during a write.
     dir: Mutex<PathBuf>,
-    /// An earlier run had left the file, so this agent knows the orders from before its restart.
+    /// Whether the file existed at startup. If so, this agent knows the orders from before its restart.
     pub(super) was_found: bool,
 }
 
 impl OrderFile {
-    /// Adds the stored orders to `orders`. An unreadable file does not stop the agent, since its peers have them too.
+    /// Adds the stored orders to `orders`. An unreadable file does not stop the agent, since its peers have the orders
+    /// too.
     pub(crate) fn load(dir: &Path, orders: &Orders) -> Self {
         let path = dir.join(FILE);
         let now_ms = wall_ms();

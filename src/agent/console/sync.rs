@@ -19,14 +19,15 @@ const FIRST_PEERS: usize = 4;
 /// How often this agent then polls another member for its orders: how many polls it sends at first, one per second,
 /// and the seconds between later polls. Polling finds orders whose issuer is gone, or was this host before a restart.
 const ANTI_ENTROPY_PACE: (usize, u64) = (5, 30);
-/// A new agent waits this long for its peers, which may not exist. They reconnect to a seed within 1.5 s.
+/// How long a starting agent waits for its peers, which may not exist. Running peers reconnect to a seed within 1.5 s.
 const START_TIMEOUT: Duration = Duration::from_secs(2);
-/// A gateway that has seeds and no stored orders holds its requests for this much longer while no peer has responded.
+/// How much longer a gateway holds its requests if no peer has responded yet. This applies only to a gateway that has
+/// seeds and no stored orders.
 const SLOW_PEERS_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) struct OrderSync {
     applier: Arc<OrderApplier>,
-    /// `None` without a data directory.
+    /// The file in which the orders are stored, or `None` if there is no data directory.
     pub(crate) file: Option<OrderFile>,
     /// Whether a peer's orders have been applied since this agent started.
     is_caught_up: watch::Sender<bool>,
@@ -39,7 +40,8 @@ impl OrderSync {
         Self { applier, file, is_caught_up: watch::Sender::new(false), announcing: Mutex::default() }
     }
 
-    /// Runs until dropped.
+    /// Polls peers for their orders, stores changes, and repeats the announcement of the local drain. Runs until
+    /// dropped.
     pub(crate) async fn run(self: Arc<Self>) {
         tokio::join!(self.poll_peers(), self.store_changes(), self.repeat_local_drain());
     }
@@ -57,14 +59,15 @@ impl OrderSync {
         }
     }
 
-    /// Whether a gateway may know of no drain only because its peers are slow to respond.
+    /// Whether this gateway may be unaware of some drains, because it has no stored orders and no peer has responded
+    /// yet.
     pub(crate) fn may_lack_drains(&self, config: &AgentConfig) -> bool {
         let has_other_seeds = self.applier.cores.mesh.get().is_some_and(|mesh| !mesh.is_only_seed());
         let has_stored_orders = self.file.as_ref().is_some_and(|file| file.was_found);
         polls_engines(config) && has_other_seeds && !has_stored_orders && !*self.is_caught_up.borrow()
     }
 
-    /// Like [`await_drains`](Self::await_drains), for such a gateway.
+    /// Like [`await_drains`](Self::await_drains), but with a longer timeout. Use it if `may_lack_drains` is true.
     pub(crate) async fn await_slow_peers(&self) {
         tracing::warn!("no member has sent the current drains yet; holding requests for up to {SLOW_PEERS_TIMEOUT:?}");
         if timeout(SLOW_PEERS_TIMEOUT, self.is_caught_up.subscribe().wait_for(|is_so| *is_so)).await.is_err() {
@@ -74,7 +77,8 @@ impl OrderSync {
     }
 
     async fn await_drained_hosts(&self) {
-        // Only a host's report shows which of the gateway's own engines run there.
+        // Wait for the drained hosts' reports, because only they show which of the gateway's direct engines run on
+        // those hosts.
         let OrderApplier { cores, console, .. } = &*self.applier;
         let mut hosts = cores.hosts(|record| record.has_role(Role::Prefill) || record.has_role(Role::Decode));
         let drained = console.orders.drained_hosts();
@@ -85,7 +89,8 @@ impl OrderSync {
         let _ = timeout(START_TIMEOUT, async { while !have_reported() && changes.changed().await.is_ok() {} }).await;
     }
 
-    /// Tells every member whether this host has a local drain. Returns whether that ended one that a member remembered.
+    /// Tells every member whether this host has a local drain. Returns true if the announcement ended a drain that some
+    /// member still had on record.
     pub(crate) async fn announce_local_drain(&self) -> bool {
         let OrderApplier { cores, node, generation, .. } = &*self.applier;
         let _in_order = self.announcing.lock().await;
@@ -139,7 +144,8 @@ fn polls_engines(config: &AgentConfig) -> bool {
     !config.engines.is_empty() || config.engine.is_some() || config.gateway_options.discovery.is_some()
 }
 
-/// A member without seeds can be the seed of others, if they can know its port and its credentials.
+/// Whether this member may have peers. Even if it has no seeds, others can use it as their seed, provided that its port
+/// is fixed and they can share its credentials.
 fn may_have_peers(config: &AgentConfig) -> bool {
     !config.mesh.seeds.is_empty() || config.mesh.bind.port() != 0 && !config.fallbacks.private_ca
 }
