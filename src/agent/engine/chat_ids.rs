@@ -1,5 +1,5 @@
-//! Finds out whether an engine takes token ids as the prompt of a chat, before a stream depends on it. No status route
-//! shows that, so the engine is asked for one token.
+//! Finds out whether an engine accepts token ids as the prompt of a chat request, before the gateway relies on that to
+//! resume a stream. No status route shows this, so the engine is sent a test request for one token.
 
 use std::time::Duration;
 
@@ -15,21 +15,21 @@ use crate::engines::copy_prompt::REQUEST_ID_PREFIX;
 use crate::engines::{Credentials, EngineKind, EngineStatus, Version};
 
 const TIMEOUT: Duration = Duration::from_secs(15);
-/// Every vocabulary has these tokens, and no chat template renders them.
+/// The token ids of the test prompt. Every vocabulary has them, and no chat template produces them.
 const IDS: [u32; 3] = [100, 101, 102];
 
-/// What an engine of this kind and version may have been started without.
+/// The launch option that an engine of this kind and version needs in order to accept the ids, if it needs one.
 fn remedy(status: &EngineStatus) -> Option<&'static str> {
     let (since, _) = EngineKind::from_name(&status.kind)?.adapter().token_streams.chat_ids_flag?;
     (Version::parse(&status.version)? >= since).then(|| status.chat_ids_remedy())?
 }
 
-/// Whether its poller sends this engine the request of [`ask`].
+/// Whether the poller sends this engine the test request that [`ask`] builds.
 pub(crate) fn is_asked(status: &EngineStatus) -> bool {
     !status.state.is_down() && !status.models.is_empty() && remedy(status).is_some()
 }
 
-/// What an engine that ignores the ids cannot do, and the remedy.
+/// If the engine ignores the ids, returns a message that explains the consequence and the fix.
 pub(crate) fn problem(status: &EngineStatus) -> Option<String> {
     if !status.ignores_chat_ids {
         return None;
@@ -38,14 +38,14 @@ pub(crate) fn problem(status: &EngineStatus) -> Option<String> {
     Some(format!("it cannot continue a chat that has tools or is still reasoning; start it with {remedy}"))
 }
 
-/// A request that resolves to whether the engine ignores the ids, or to `None` if that is worth asking again. There is
-/// no request if its version always takes them.
+/// Builds the test request, or returns `None` if the engine's version always accepts the ids. The future resolves to
+/// whether the engine ignores the ids, or to `None` if the test should be retried.
 pub(crate) fn ask(
     url: &str,
     credentials: &Credentials,
     status: &EngineStatus,
 ) -> Option<impl Future<Output = Option<bool>> + use<>> {
-    // Only an engine for which there is a remedy is asked.
+    // Test only engines whose behaviour depends on a launch option.
     remedy(status)?;
     let model = &status.models.first()?.id;
     let body = json!({
@@ -61,7 +61,7 @@ pub(crate) fn ask(
         let pool = EngineClient::default();
         let (status, body) = http::fetch((&pool, &credentials), request, MAX_RESPONSE_BYTES, TIMEOUT).await.ok()?;
         let response: Value = serde_json::from_slice(&body).unwrap_or_default();
-        // An engine that rejects the request serves no chats.
+        // A rejection does not count as ignoring the ids, because it means that the engine serves no chats at all.
         let ignores = response.get("prompt_token_ids").is_some_and(|ids| ids.is_array() && *ids != json!(IDS));
         (!matches!(status.as_u16(), 408 | 429 | 500 | 502..=504)).then_some(ignores)
     })

@@ -100,7 +100,7 @@ impl StatusError {
         matches!(self, Self::Status(_, StatusCode::SERVICE_UNAVAILABLE))
     }
 
-    /// Whether the status is one by which a proxy says that it cannot reach its server.
+    /// Whether the status is 502 or 503, which a proxy returns when it cannot reach its upstream server.
     pub(super) fn is_from_proxy(&self) -> bool {
         matches!(self, Self::Status(_, StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE))
     }

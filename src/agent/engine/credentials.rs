@@ -47,7 +47,7 @@ pub(crate) fn with_common(own: Credentials, common: &Credentials) -> Credentials
 
 fn read_client_cert(cert: &Path, key: &Path) -> Result<Secret, ApiError> {
     let Secret(mut pem) = read_ca("engine_tls.cert", cert)?;
-    // The key's file may hold the chain too, which must not be sent twice.
+    // Strip any certificates from the key's file, so that the chain is not sent twice.
     pem.extend(read("engine_tls.key", key)?.split(END).filter_map(|section| section.split(BEGIN).next()));
     let unusable = |detail| ApiError::File { key: "engine_tls.key", path: key.to_owned(), detail };
     http::parse_client_cert(&pem).map_err(unusable)?;

@@ -8,7 +8,7 @@ use crate::agent::http::NoResponse;
 use crate::engines::adapter::{MODELS_ROUTE, Mode};
 use crate::engines::{EngineKind, Health, Model, parse_models};
 
-/// The health check of a server that has no model list, such as one that a trainer puts around its engine.
+/// The health check route for a server that has no model list, such as a trainer's wrapper around its engine.
 const HEALTH_ROUTE: &str = "/health";
 
 /// Finds out which kind of engine a server is, and its mode.
@@ -19,7 +19,8 @@ pub(crate) async fn detect(client: &StatusClient<'_>) -> Result<(EngineKind, Mod
     let mut needs_key = false;
     let mut lacks_list = false;
     for kind in EngineKind::ALL {
-        // The route that timed out may be the one that would have shown a busy engine's real kind.
+        // Do not settle for the fallback kind after a timeout. The engine may only be busy, and the route that timed
+        // out might have shown its real kind.
         if *kind == EngineKind::FALLBACK && is_late {
             break;
         }
@@ -29,13 +30,14 @@ pub(crate) async fn detect(client: &StatusClient<'_>) -> Result<(EngineKind, Mod
         let mut is_unresponsive = false;
         for (route, error) in routes.iter().zip(&results).filter_map(|(route, it)| Some((*route, it.as_ref().err()?))) {
             is_late |= error.is_late();
-            // The metrics of a wide engine may always be late.
+            // Ignore a timeout of `/metrics`, which may always be slow on an engine with many ranks.
             is_unresponsive |= route != "/metrics" && error.is_late();
             needs_key |= route == MODELS_ROUTE && matches!(error, StatusError::Unauthorized(_));
             lacks_list |= route == MODELS_ROUTE && is_missing(error);
             errors.push(error.clone());
         }
-        // A gateway passes on some of these routes, and would be taken for one of its engines.
+        // Stop if the server is a Seam gateway. It forwards some of these routes, and would be mistaken for one of its
+        // engines.
         if errors.iter().any(|error| matches!(error, StatusError::IsGateway)) {
             break;
         }
@@ -47,7 +49,7 @@ pub(crate) async fn detect(client: &StatusClient<'_>) -> Result<(EngineKind, Mod
                 Ok(_) => return Ok((*kind, Mode::Aggregated)),
                 Err(error) => errors.push(error),
             },
-            // The server may still be of this kind.
+            // After a timeout, the server may still be of this kind, so do not try the other kinds.
             None if is_unresponsive => break,
             None => {}
         }
@@ -99,7 +101,7 @@ pub(crate) async fn list_models(client: &StatusClient<'_>) -> Result<Vec<Model>,
     parse_models(&body, wall_ms() / 1_000).map_err(malformed)
 }
 
-/// The health of an engine whose kind gives it no other health check than its model list.
+/// Derives an engine's health from the request for its model list, for engines that have no other usable health check.
 pub(super) async fn health_by_models(client: &StatusClient<'_>, models: &Result<Vec<Model>, StatusError>) -> Health {
     match models {
         // A server that asks for a key or limits the rate of polls is running.

@@ -73,7 +73,8 @@ impl DirectEngine {
         }
     }
 
-    /// Whether the pod may be only a part of another pod's engine. It is then not listed until it has been up.
+    /// Whether the pod may be a headless worker of another pod's engine. Such a pod is not listed as an engine until it
+    /// has been up once.
     fn may_be_headless(&self) -> bool {
         self.pod().is_some_and(|pod| pod.is_worker)
     }
@@ -91,7 +92,8 @@ impl DirectEngine {
         self.registration.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether the engine was added at run time, and has left its address to a successor with these settings.
+    /// Whether a new entry with these settings may replace this one. That requires that this engine was added at run
+    /// time, and that its process has left the address.
     fn yields_to(&self, spec: &EngineSpec, credentials: &Credentials) -> bool {
         let differs = self.spec != *spec || self.credentials != *credentials;
         self.origin == Origin::Added && self.registration().is_replaceable(differs)
@@ -178,7 +180,7 @@ impl DirectEngines {
 
     /// Adds an engine at run time. It is untrusted: it is only ever sent the API key that it was added with.
     ///
-    /// It replaces an added engine at the same address whose process has exited.
+    /// If an engine was added at the same address earlier and its process has exited, the new engine replaces it.
     pub(crate) async fn add(&self, spec: EngineSpec, credentials: Credentials) -> Result<(), AddError> {
         let address = resolve(&spec.entry.url).await;
         let engine =
@@ -212,7 +214,7 @@ impl DirectEngines {
         result
     }
 
-    /// Polls an engine out of turn, because its process may have exited since the last poll.
+    /// Polls an engine immediately, because its process may have exited since the last poll.
     async fn check_registration(&self, engine: &DirectEngine) {
         let mut poller = Poller::new(&engine.spec);
         let status = Box::pin(poller.poll(&engine.spec, &engine.credentials, || self.cores.clock.now())).await.status;

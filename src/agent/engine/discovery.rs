@@ -35,8 +35,8 @@ const MAX_BACKOFF: Duration = Duration::from_secs(5);
 /// The pods are listed again after this many watches in a row without an event or a bookmark. After etcd has been
 /// restored from a backup, the resource version is in the future, and a watch from it stays silent without failing.
 const MAX_SILENT_WATCHES: u32 = 3;
-/// They are also listed again after this time, because such a watch resumes once etcd has caught up with its version,
-/// and never reports the changes before that.
+/// The pods are also listed again after this time. A watch from a future resource version resumes once etcd has caught
+/// up with that version, but never reports the changes that were made in between.
 const MAX_LIST_AGE: Duration = Duration::from_secs(300);
 
 /// Keeps the discovered engines current; never returns.
@@ -106,7 +106,7 @@ impl Watcher<'_> {
                     continue;
                 }
             }
-            // With jitter, because all gateways lose the API server at once.
+            // Add jitter, because all gateways lose their connections to the API server at the same time.
             let fraction = f64::from(getrandom::u32().unwrap_or_default()) / f64::from(u32::MAX);
             sleep(backoff.mul_f64(0.5 + fraction / 2.0)).await;
             backoff = MAX_BACKOFF.min(backoff * 2);

@@ -19,7 +19,7 @@ use crate::io::net::http_origin;
 
 /// The default port of every bootstrap server.
 const BOOTSTRAP_PORT: u16 = 8_998;
-/// The timeout of a health check between polls. It only brings the next poll forward.
+/// The timeout of a health check between polls. A failed check only makes the next poll happen sooner.
 const CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// What earlier fetches have found out about an engine.
@@ -35,7 +35,7 @@ pub(super) struct Fetcher {
     pub(super) listed_ranks: Vec<(u32, String)>,
     /// Why the last fetch could not list the models.
     pub(super) models_error: Option<String>,
-    /// The engine lists its models only for a key, and none is configured.
+    /// Whether the engine requires an API key to list its models, and no key is configured.
     pub(super) hides_models: bool,
     pub(super) lacks_model_list: bool,
     pub(super) served_names: ServedNames,
@@ -44,7 +44,7 @@ pub(super) struct Fetcher {
     /// The time that the last fetch took to read the load; zero if one of those routes timed out.
     pub(super) load_time: Duration,
     pub(super) has_late_load: bool,
-    /// The last fetch reached a server, and found nothing that rules it out as this engine.
+    /// Whether the last fetch reached a server and found no sign that it is not the configured engine.
     pub(super) is_reachable: bool,
     /// A status route returned 503 in the last fetch.
     pub(super) is_unavailable: bool,
@@ -133,7 +133,7 @@ impl Fetcher {
             .zip(&results)
             .any(|(route, it)| *route == adapter.health_route && !is_closed(it));
         self.load_error = results.iter().find_map(|result| Some(result.as_ref().err()?.to_string()));
-        // llm-d's sidecar answers the health check itself, and all else with 503 if its engine is gone.
+        // llm-d's sidecar answers the health check itself. If its engine is gone, it returns 503 on all other routes.
         let is_behind_proxy = |(route, it): (&&str, &Result<_, StatusError>)| {
             *route == adapter.health_route || it.as_ref().is_err_and(StatusError::is_from_proxy)
         };
@@ -147,7 +147,8 @@ impl Fetcher {
             Err(Health::Late(_)) if has_answered => Health::Well,
             checked => checked.err().unwrap_or(Health::Well),
         };
-        // The legs of a split request depend on the engine's kind and settings. An aggregated request does not.
+        // An aggregated engine is usable even if its kind and settings are unknown. A prefill or decode engine is not,
+        // because the legs of a split request depend on them.
         let is_pooled = spec.entry.role == EngineRole::Both;
         if let Err(error) = &models
             && (matches!(error, StatusError::Unauthorized(_)) || is_missing(error))
@@ -200,8 +201,8 @@ impl Fetcher {
         Ok(Poll { health, ranks, models: self.read_models(kind, credentials, models) })
     }
 
-    /// Whether a request that costs the engine next to nothing succeeds. With `lists_models` that is the model list,
-    /// which a proxy in front of the engine does not answer itself.
+    /// Sends the engine a cheap request, and returns whether it responds. With `lists_models`, requests the model list
+    /// instead of the health route, because a proxy in front of the engine does not answer that request itself.
     pub(super) async fn responds(&self, spec: &EngineSpec, credentials: &Credentials, lists_models: bool) -> bool {
         let base_url = spec.entry.url.to_string();
         let client = StatusClient { pool: &self.pool, credentials, base_url, timeout: CHECK_TIMEOUT };
@@ -218,7 +219,7 @@ impl Fetcher {
         listed: Result<Vec<Model>, StatusError>,
     ) -> Option<Vec<Model>> {
         self.models_error = listed.as_ref().err().map(ToString::to_string);
-        // An untrusted engine does not get clients' keys either.
+        // An untrusted engine never gets clients' keys, so its models cannot be listed with those keys either.
         self.hides_models = matches!(listed, Err(StatusError::Unauthorized(_))) && !credentials.is_untrusted;
         if !listed.as_ref().is_err_and(StatusError::is_late) {
             self.lacks_model_list = listed.as_ref().is_err_and(is_missing);

@@ -77,12 +77,12 @@ struct Shared {
     /// The KV bytes (0 if unknown) and the session limit of all decode engines, once they were polled.
     capacity: Option<(u64, u32)>,
     link_faults: Vec<LinkFault>,
-    /// The start of the last poll, which the report describes even if it changed nothing.
+    /// When the last poll began. The report is current as of this time, even if that poll changed nothing.
     poll_began: Option<Instant>,
 }
 
 impl HostedEngines {
-    /// `None` if the agent hosts no engine.
+    /// Loads the engines' credentials, and builds the initial report. Returns `None` if the agent hosts no engine.
     pub(crate) fn new(config: &AgentConfig) -> Result<Option<Arc<Self>>, ApiError> {
         let specs = config.hosted_engines();
         let shared = Mutex::new(Shared { credentials: credentials::load_all(&specs)?, ..Shared::default() });
@@ -100,7 +100,7 @@ impl HostedEngines {
         self.shared().credentials = credentials;
     }
 
-    /// Sets the faults of the KV network that the next report of each prefill engine has.
+    /// Sets the KV network faults to include in the next report of each prefill engine.
     pub(crate) fn set_link_faults(&self, faults: Vec<LinkFault>) {
         self.shared().link_faults = faults;
     }
@@ -113,13 +113,14 @@ impl HostedEngines {
         self.report.borrow().clone()
     }
 
-    /// The report for a gateway. It is repeated between polls, which can be seconds apart, so it has its age.
+    /// The report to send to a gateway. It includes its age, because the same report is resent between polls, which can
+    /// be seconds apart.
     pub(crate) fn report_with_age(&self) -> EngineReport {
         let shared = self.shared();
         EngineReport { age_ms: shared.poll_began.map(|at| millis(at.elapsed())), ..(*self.report()).clone() }
     }
 
-    /// Takes the result of a poll. Subscribers are woken only by a change.
+    /// Stores the result of a poll, and wakes the subscribers if the report has changed.
     fn publish(&self, report: EngineReport, poll_began: Instant) {
         let mut shared = self.shared();
         shared.poll_began = Some(poll_began);
@@ -183,7 +184,8 @@ impl HostedEngines {
             loads.map(|load| tokens(&load).saturating_mul(load.bytes_per_token)).fold(0, u64::saturating_add)
         };
         let limits = decodes.iter().map(|(spec, it)| {
-            // The ledger needs a number, also for an engine that has no limit because its ranks are unknown.
+            // An engine whose ranks are unknown has no session limit, but the ledger needs one. Assume a large number
+            // of ranks.
             let ranks = if it.state == State::Up && it.load.max_sessions == 0 { UNKNOWN_RANKS } else { it.ranks.len() };
             session_limit(spec, ranks).max(it.load.max_sessions)
         });
@@ -207,7 +209,7 @@ impl HostedEngines {
     }
 }
 
-/// The ranks that an engine is assumed to have at most, while they are unknown.
+/// The upper bound that is assumed for an engine's number of ranks while the real number is unknown.
 const UNKNOWN_RANKS: usize = 256;
 
 /// An engine's load, with stale values reset if the last poll could not read it.

@@ -1,11 +1,11 @@
 //! Spaces the polls of an engine so that they take a fixed share of its CPU time.
 //!
 //! Engines render their metrics in the process that streams tokens, which takes from milliseconds to a quarter of a
-//! second. That cost shows as the time by which the quickest recent poll exceeds the quickest health check: the quickest
-//! did not wait for other work, and the difference leaves out the network.
+//! second. This cost is estimated as the duration of the fastest recent poll minus that of the fastest health check.
+//! Using the fastest samples excludes time spent waiting for other work, and the subtraction excludes the network.
 //!
 //! When KV fetches begin to fail, the polls get a larger share for a while. Gateways need several polls to find the
-//! faulty sender, and they cannot ask an agent or another gateway for them.
+//! faulty sender, and they cannot ask an agent or another gateway to poll more often.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -14,16 +14,17 @@ use tokio::time::Instant;
 
 use super::POLL_INTERVAL;
 
-/// The share of a CPU that the polls of one rank may take, and what each further rank adds.
+/// The share of a CPU that polls may use on an engine with one rank. Each further rank adds `FURTHER_SHARE`.
 const FIRST_SHARE: f64 = 0.01;
 const FURTHER_SHARE: f64 = 0.009;
-/// The router forgets a report after five seconds.
+/// The longest interval between polls. It must stay below five seconds, after which the router forgets a report.
 const MAX_INTERVAL: Duration = Duration::from_millis(4_500);
 const MAX_SAMPLES: usize = 16;
-/// After a failed fetch, polls may take this many times their share, for this long.
+/// After a KV fetch fails, polls may use this multiple of their normal CPU share until `URGENT_FOR` has passed.
 const URGENCY: f64 = 8.0;
 const URGENT_FOR: Duration = Duration::from_secs(15);
-/// Only a failure after this long without any is news. The tests of a known fault keep failing.
+/// A failed KV fetch speeds up polling only if no fetch has failed for this long. Otherwise the test transfers on a
+/// path with a known fault, which keep failing, would do so all the time.
 const NEW_FAILURE_AFTER: Duration = Duration::from_secs(30);
 
 /// The newest durations of one kind of request.
@@ -81,12 +82,13 @@ impl Pace {
         }
     }
 
-    /// Records a poll for which the engine rendered the metrics of this many ranks. Nothing is known to be costly about
-    /// one with none.
+    /// Records a poll that returned the metrics of `ranks` ranks, and schedules the next one. A poll with no ranks has
+    /// no known cost, so the default interval applies.
     pub(super) fn record_poll(&mut self, began: Instant, ended: Instant, ranks: usize) {
         let Some(further) = ranks.checked_sub(1) else { return self.due_at = began + POLL_INTERVAL };
         self.polls.add(ended - began);
-        // The first polls also open connections, and have the engine import its modules.
+        // Ignore the cost until there are several samples. The first polls are slow, because they also open connections
+        // and make the engine import modules.
         let is_settled = self.polls.0.len() >= MAX_SAMPLES / 4;
         let cost = self.polls.shortest().saturating_sub(self.checks.shortest()) * u32::from(is_settled);
         let urgency = if self.urgent_until.is_some_and(|until| began < until) { URGENCY } else { 1.0 };

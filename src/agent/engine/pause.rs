@@ -6,13 +6,15 @@ use super::client::{StatusClient, StatusError};
 use crate::engines::Health;
 use crate::engines::adapter::{PauseSignal, RankMetrics};
 
-/// The route waits for the engine's current step, and an engine that is in a step is not paused.
+/// The timeout for asking an engine whether it is paused. It can be short: the route waits for the engine's current
+/// step, and an engine that is running a step is not paused.
 const TIMEOUT: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Copy, Default)]
 pub(super) struct PauseCheck {
     pub(super) is_paused: bool,
-    /// The engine has no route for this. Cleared when its settings are read after a restart.
+    /// Whether the engine lacks the route that reports a pause. This is cleared when its settings are read after a
+    /// restart.
     pub(super) lacks_route: bool,
     /// The engine's progress counter at the last poll.
     work: f64,
@@ -28,7 +30,7 @@ impl PauseCheck {
     ) {
         let work = ranks.iter().map(|(_, metrics)| metrics.work).sum();
         let has_progressed = std::mem::replace(&mut self.work, work) != work;
-        // A sleeping engine calls itself paused too.
+        // Skip a sleeping engine, because it also reports that it is paused.
         let is_awake = ranks.iter().any(|(_, metrics)| !metrics.asleep);
         let signal = if is_awake { signal } else { None };
         self.is_paused = match signal {
@@ -51,7 +53,8 @@ impl PauseCheck {
             }
             Err(error) => {
                 self.lacks_route = !matches!(error, StatusError::NoResponse(..));
-                // A paused engine may be busy loading its weights.
+                // Keep the previous result if there was no response, because a paused engine may be busy loading its
+                // weights.
                 self.is_paused && !self.lacks_route
             }
         }

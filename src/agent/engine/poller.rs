@@ -1,9 +1,10 @@
 //! Polls one engine, and derives its status.
 //!
 //! Each poll has a short timeout, so that a host that has vanished is noticed soon. In addition, at most one *patient*
-//! fetch, with a long timeout, runs in the background. It refreshes the settings, whose route may wait for the engine's
-//! scheduler, and its result is used for an engine that responds, but always after the short timeout. The next poll then
-//! waits twice as long as that engine took, because one with many ranks needs seconds to render its metrics.
+//! fetch, with a long timeout, runs in the background. The patient fetch refreshes the settings, whose route may wait
+//! for the engine's scheduler. It also supplies the status of an engine that always responds too late for the short
+//! timeout, as one with many ranks may need seconds to render its metrics. The next poll of such an engine then waits
+//! twice as long as the engine took.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +28,7 @@ use crate::engines::{
 };
 use crate::io::config::{DEFAULT_SESSIONS_PER_RANK, EngineSpec, Rack};
 
-/// The timeout of each status request of a poll, and its limit for an engine that is known to be slow.
+/// The timeout of each status request in a poll. For an engine that is known to be slow, it can grow to `MAX_TIMEOUT`.
 const TIMEOUT: Duration = Duration::from_millis(1_400);
 const MAX_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout of a patient fetch, in multiples of `engine.stuck_after`.
@@ -36,7 +37,8 @@ const PATIENT_TIMEOUT_FACTOR: u32 = 4;
 /// this many polls.
 const POLLS_BETWEEN_REFRESHES: u32 = 20;
 
-/// The polls, about half an hour of them, before an engine that crashed twice is asked about chat ids again.
+/// If an engine has crashed twice during the test of chat token ids, the next test is delayed by this many polls (about
+/// half an hour) for each crash.
 const POLLS_AFTER_CRASHES: u32 = 3_600;
 
 const NOT_DISAGGREGATED: &str = "it was not started for disaggregation, so it serves only aggregated requests";
@@ -58,18 +60,19 @@ pub(crate) struct Poller {
     /// The trial request in flight to a stuck rank.
     trial: Option<AbortOnDropHandle<bool>>,
     chat_ids: ChatIds,
-    /// The processes in a row that have ended without answering that question, and whether the current one has got it.
+    /// How many engine processes in a row have exited without answering the test of chat token ids, and whether the
+    /// current process has been sent that test.
     unanswered: (u32, bool),
     pub(super) pace: Pace,
     /// The last poll was answered in time.
     pub(super) is_well: bool,
-    /// The next health check between polls is the model list.
+    /// Alternates the health checks between polls, so that every second one requests the model list.
     checks_models: bool,
 }
 
 /// Whether the engine's process ignores the token ids of a chat.
 enum ChatIds {
-    /// It is asked after this many more polls.
+    /// The answer is not known yet. The engine is tested after this many more polls.
     Unknown(u32),
     Asked(AbortOnDropHandle<Option<bool>>),
     Known {
@@ -115,7 +118,7 @@ impl Poller {
         responds != was_dead
     }
 
-    /// Forgets what successive polls have shown, after a time in which there were none.
+    /// Resumes polling after a gap, and discards the state that was derived from consecutive polls.
     pub(super) fn resume(&mut self) {
         self.tracker.reset();
         self.processes.interrupt();
@@ -132,7 +135,7 @@ impl Poller {
         let began = Instant::now();
         let process = self.fetcher.incarnation;
         let mut poll = self.fetch(spec, credentials, clock().mono).await;
-        // An engine also renders metrics that arrive too late to be read.
+        // Metrics that arrive too late to be read still cost the engine CPU time, so they count for the pace of polls.
         let has_late_metrics = poll.health == Health::Well && began.elapsed() >= TIMEOUT;
         let counts = poll.ranks.iter().filter_map(|(_, metrics)| Some(metrics.transfer_failures?.failed));
         if let Some(failed_fetches) = counts.reduce(u64::saturating_add) {
@@ -141,7 +144,8 @@ impl Poller {
         self.pace.record_poll(began, Instant::now(), poll.ranks.len().max(has_late_metrics.into()));
         let is_balancer = self.processes.is_balancer();
         if is_balancer {
-            // One process's load says nothing about the others. New connections notice when only one is left.
+            // Behind a load balancer, one process's load says nothing about the others, so discard it. Also open new
+            // connections, so that later polls notice when only one process is left.
             poll.ranks.clear();
             self.fetcher.pool = Arc::default();
         }
@@ -151,13 +155,14 @@ impl Poller {
             && self.patient.as_ref().is_some_and(|(began, _)| began.elapsed() < 2 * self.usual_delay);
         if !is_as_slow_as_usual {
             let rank_count = if poll.ranks.is_empty() { self.tracker.status().ranks.len() } else { poll.ranks.len() };
-            // The default is a limit for each rank, and an engine whose load cannot be read may have any number.
+            // The default session limit is per rank. Do not apply it to an engine whose load cannot be read, because
+            // that engine may have any number of ranks.
             let may_be_wide =
                 rank_count == 0 && self.fetcher.kind.is_some_and(|it| !it.adapter().load_routes.is_empty());
             let configured =
                 if may_be_wide && spec.max_sessions.is_none() { 0 } else { session_limit(spec, rank_count) };
             let reported = self.fetcher.settings.max_sessions;
-            // Seam's default is for engines that report no limit.
+            // Seam's default limit applies only to engines that report no limit, so it must not cap a reported one.
             let cap = if spec.max_sessions.is_none() && configured > 0 { u32::MAX } else { configured };
             let limits = Limits {
                 stuck_after_ms: millis(spec.entry.stuck_after()),
@@ -178,7 +183,8 @@ impl Poller {
         Polled { status, health }
     }
 
-    /// Adds whether the engine ignores the token ids of a chat, and asks each new process. `process` is the last poll's.
+    /// Records in `status` whether the engine ignores the token ids of a chat, and tests each new engine process for
+    /// that. `process` is the process that the previous poll saw.
     async fn add_chat_ids(
         &mut self,
         spec: &EngineSpec,
@@ -196,7 +202,7 @@ impl Poller {
             }
         };
         self.chat_ids = match std::mem::replace(&mut self.chat_ids, ChatIds::Unknown(0)) {
-            // The question may be what crashes the engine.
+            // Back off, because the test request may be what crashes the engine.
             _ if is_new && self.unanswered.0 >= 2 => {
                 ChatIds::Unknown(POLLS_AFTER_CRASHES.saturating_mul(self.unanswered.0))
             }
@@ -274,7 +280,8 @@ impl Poller {
     }
 
     fn start_patient_fetch(&mut self, spec: EngineSpec, credentials: Credentials) {
-        // Polls stay on their connections. New ones may reach another process, behind a balancer or a name that moved.
+        // Use new connections, because normal polls reuse theirs. A new connection may reach another process, if there
+        // is a load balancer or the DNS record has changed.
         let mut fetcher = Fetcher { pool: Arc::default(), ..self.fetcher.clone() };
         let effort = Effort {
             timeout: spec.entry.stuck_after() * PATIENT_TIMEOUT_FACTOR,
@@ -295,7 +302,8 @@ impl Poller {
         let (fetcher, poll) = task.await.ok()?;
         match poll.health {
             Health::Well => {
-                // A token counter is not compared, because later polls have overtaken this one's.
+                // Do not compare token counters here, because later polls have already seen higher values than this
+                // fetch.
                 if self.fetcher.incarnation.is_replaced_by(fetcher.incarnation) {
                     self.processes.observe(now, fetcher.incarnation);
                 }
@@ -346,7 +354,7 @@ impl Poller {
         status.lacks_model_list = self.fetcher.lacks_model_list && status.models.is_empty();
         let is_up = status.state == State::Up;
         if is_up && kind.is_some_and(|kind| kind.adapter().load_routes.is_empty()) {
-            // Missing metrics are no problem for a kind that has none.
+            // Do not report missing metrics for a kind of engine that never has any.
             status.detail.clear();
         }
         match settings.mode {

@@ -33,7 +33,7 @@ fn of_models<'a>(engines: impl Iterator<Item = &'a EngineStatus>) -> Option<Pool
     if models.is_empty() {
         return None;
     }
-    // Pools have the same alphabet and length as nodes.
+    // Pool names have the same limits on characters and length as node names.
     PoolName::new(NodeName::sanitized(&Vec::from_iter(models).join("_")).as_str()).ok()
 }
 

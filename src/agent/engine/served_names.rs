@@ -1,6 +1,7 @@
 //! Keeps the model names that an engine's process has served.
 //!
-//! SGLang renames its model when it loads new weights, and goes on serving it under any name. Clients keep the old one.
+//! SGLang renames its model when it loads new weights, and goes on serving it under any name. Clients keep using the
+//! old name.
 
 use crate::engines::adapter::Adapter;
 use crate::engines::{Incarnation, Model};
@@ -21,14 +22,15 @@ impl ServedNames {
         if std::mem::replace(&mut self.process, process).is_replaced_by(process) {
             self.models.clear();
         }
-        // An engine that validates names no longer serves one that it has dropped.
+        // Forget the old names if the engine validates model names, because it then rejects those that it no longer
+        // lists.
         self.models.retain(|known| !(adapter.may_have_model)(&known.id, listed));
         let Some(current) = listed.iter().find(|model| model.parent.is_none()).cloned() else { return };
         if self.models.iter().all(|known| known.id != current.id) {
             self.models.push(current.clone());
         }
         if self.models.len() > MAX_NAMES {
-            // The first name is the one that clients were configured with.
+            // Keep the first name, because it is the one that clients were configured with.
             let dropped = self.models.remove(1);
             tracing::debug!(name = dropped.id, "forgetting an earlier name of an engine's model");
         }

@@ -1,8 +1,8 @@
 //! Shares polls among the gateways of a mesh, so that an engine is polled once however many gateways there are.
 //!
-//! Every gateway publishes its own polls, and subscribes to those of the gateways whose names sort before its own. While
-//! they arrive and show an engine as up, it does not poll that engine. Only good news is taken on trust: otherwise, or
-//! when they stop, the gateway looks for itself.
+//! Every gateway publishes its own polls, and subscribes to those of the gateways whose names sort before its own. As
+//! long as those results keep arriving and show that an engine is up, the gateway does not poll that engine. If they
+//! show a problem or stop arriving, the gateway polls the engine itself.
 
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
@@ -20,11 +20,12 @@ use crate::cores::routing::Address;
 use crate::engines::{Credentials, EngineStatus};
 use crate::io::config::{EngineSpec, MAX_ENGINES};
 
-/// A gateway polls again by itself after this long without a message about an engine: three health checks.
+/// A gateway resumes its own polls of an engine after this long without a message about it. This is three health check
+/// intervals.
 const MAX_SILENCE: Duration = Duration::from_millis(1_500);
-/// The messages about one engine that wait to be read.
+/// The maximum number of unread messages about one engine.
 const MAX_UNREAD: usize = 16;
-/// The pause before another subscription. Gateways of Seam 0.3 never respond.
+/// The backoff before subscribing again. Gateways of Seam 0.3 never respond.
 const BACKOFF: Duration = Duration::from_secs(5);
 
 /// Identifies this process's loopback interface.
@@ -44,14 +45,15 @@ pub(super) fn site_of(url: &str) -> u64 {
     if is_local { twox_hash::XxHash64::oneshot(0, LOOPBACK.as_bytes()) } else { 0 }
 }
 
-/// Equal for gateways that reach the same engine with the same settings, and so would derive the same status.
+/// Identifies an engine across gateways. Two gateways have the same key if they reach the same engine with the same
+/// settings, and would therefore derive the same status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct Key(u64);
 
 impl Key {
     pub(super) fn of(spec: &EngineSpec, address: &Address, credentials: &Credentials) -> Self {
         let is_local = address.ips.iter().any(|ip| ip.is_loopback() || ip.is_unspecified());
-        // The files may be at other paths.
+        // Leave out the paths of the credential files, which may differ between gateways.
         let mut entry = spec.entry.clone();
         entry.token_file = None;
         entry.ca = None;
@@ -61,7 +63,7 @@ impl Key {
     }
 }
 
-/// One gateway's news of one engine.
+/// An update from one gateway about one engine.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Message {
     key: Key,
@@ -72,16 +74,16 @@ struct Message {
 pub(super) enum News {
     /// The engine has answered a poll in time, and is up.
     Up(Box<EngineStatus>),
-    /// It has passed a health check since.
+    /// The engine has passed a health check since the last poll.
     Unchanged,
     /// Something is wrong, so each gateway polls for itself.
     Doubt,
 }
 
-/// News, and the time of its arrival.
+/// An update, and the time at which it arrived.
 type Received = (Instant, News);
 
-/// One gateway's end of the exchange.
+/// Publishes this gateway's poll results, and receives those of other gateways.
 pub(crate) struct SharedPolls {
     published: broadcast::Sender<Arc<Message>>,
     inboxes: Mutex<HashMap<Key, mpsc::Sender<Received>>>,
@@ -98,14 +100,14 @@ impl SharedPolls {
         self.inboxes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Joins the exchange about one engine.
+    /// Opens the channel for sharing poll results about one engine.
     pub(super) fn join(&self, key: Key) -> Channel<'_> {
         let (sender, inbox) = mpsc::channel(MAX_UNREAD);
         self.inboxes().insert(key, sender);
         Channel { shared: self, key, inbox }
     }
 
-    /// Sends this gateway's polls to another for as long as that listens.
+    /// Streams this gateway's poll results to another gateway until that gateway disconnects.
     pub(crate) async fn serve(&self, cores: &Cores, stream: mpsc::Sender<Vec<u8>>) {
         let mut published = self.published.subscribe();
         loop {
@@ -132,7 +134,8 @@ impl SharedPolls {
                     if let Ok(Some(Message { key, news })) = serde_json::from_slice(&message)
                         && let Some(inbox) = self.inboxes().get(&key)
                     {
-                        // The inbox is full only while the gateway has a reason to poll the engine itself.
+                        // Dropping the message is harmless, because the inbox fills up only while this gateway polls
+                        // the engine itself.
                         _ = inbox.try_send((Instant::now(), news));
                     }
                 }
@@ -142,7 +145,7 @@ impl SharedPolls {
     }
 }
 
-/// The exchange about one engine.
+/// Sends and receives the shared poll results of one engine.
 pub(super) struct Channel<'a> {
     shared: &'a SharedPolls,
     pub(super) key: Key,
@@ -156,7 +159,7 @@ impl Channel<'_> {
         }
     }
 
-    /// Drops the unread messages. Returns whether they show that another gateway finds the engine well now.
+    /// Drops the unread messages. Returns whether they show that another gateway currently finds the engine healthy.
     pub(super) fn has_publisher(&mut self) -> bool {
         let newest = std::iter::from_fn(|| self.inbox.try_recv().ok()).last();
         newest.is_some_and(|(at, news)| at.elapsed() < MAX_SILENCE && !matches!(news, News::Doubt))
@@ -172,7 +175,7 @@ impl Drop for Channel<'_> {
     fn drop(&mut self) {
         self.inbox.close();
         let mut inboxes = self.shared.inboxes();
-        // The engine's next watcher may have joined already.
+        // Remove the inbox only if it is closed, because the engine's next watcher may already have replaced it.
         if inboxes.get(&self.key).is_some_and(mpsc::Sender::is_closed) {
             inboxes.remove(&self.key);
         }

@@ -1,5 +1,6 @@
-//! The output check's prompt as an engine's watcher sends it, which needs no gateway. Its output is not graded: the
-//! request only refreshes the metrics of an engine that looks stuck or slow, and so gets no traffic that would.
+//! Sends the output check's prompt from an engine's watcher, without a gateway. The output is not graded. The request
+//! only refreshes the metrics of an engine that looks stuck or slow, because such an engine gets no traffic that would
+//! refresh them.
 
 pub(crate) mod slow_hosts;
 
@@ -54,7 +55,7 @@ impl Trial {
             .header(CONTENT_TYPE, "application/json")
             .header("x-request-id", format!("{REQUEST_ID_PREFIX}{seed:016x}"));
         let mut body = CopyPrompt::new(PromptKind::Short, seed, u64::MAX).body(&self.model, self.kind);
-        // A stream has the status 200 even if it fails.
+        // Do not ask for a stream, because a stream has status 200 even if it fails.
         body.as_object_mut().and_then(|body| body.remove("stream"));
         match (self.rank, body.as_object_mut()) {
             (Some((RankSelector::Header(name), rank)), _) => request = request.header(name, rank),

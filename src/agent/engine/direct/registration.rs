@@ -5,11 +5,13 @@ use crate::engines::{EngineStatus, Incarnation, State};
 
 #[derive(Clone, Copy, Default)]
 pub(super) struct Registration {
-    /// The first process that has been up.
+    /// The first process that was seen to be up at the address.
     process: Option<Incarnation>,
-    /// The engine is dead, or nothing shows that the same process has come back.
+    /// Whether the registered process counts as gone: the engine is dead, or it is back with no evidence that it is the
+    /// same process.
     has_ended: bool,
-    /// The engine was dead before it was first up. It was starting, or it died early and another has its address.
+    /// Whether the engine was found dead before it was ever up. Either it was still starting, or it died early and
+    /// another process now has its address.
     was_absent: bool,
 }
 
@@ -27,7 +29,8 @@ impl Registration {
         }
     }
 
-    /// Whether another entry may take the address. `differs` means that it has another role, port or key.
+    /// Whether another entry may take the address. `differs` means that the new entry has a different role, port or
+    /// key.
     pub(super) fn is_replaceable(self, differs: bool) -> bool {
         self.has_ended || self.was_absent && differs
     }
@@ -39,7 +42,8 @@ mod tests {
 
     #[test]
     fn a_registration_ends_with_its_process() {
-        // A digit is the start time of an engine that is up, with 0 for none. A dash is a failed poll.
+        // Each character is one poll. A digit is the start time that a live engine reports, or 0 if it reports none. A
+        // dash is a failed poll.
         for (polls, by_same, by_other) in [
             ("", false, false),
             ("11", false, false),

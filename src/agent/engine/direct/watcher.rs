@@ -22,7 +22,7 @@ use crate::engines::{EngineStatus, State};
 const MAX_ENGINES_AT_FULL_RATE: usize = 16;
 /// The poll interval for idle engines. It is shorter than the pool's idle timeout, so that connections are reused.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// An engine that is down is polled this often while requests find no other.
+/// The poll interval for an engine that is down, while requests are finding no engine that is up.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How often the gateway checks whether the agent that polls an engine is still there.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -89,7 +89,7 @@ impl Watcher<'_> {
         status.state == State::Up && self.poller.is_well
     }
 
-    /// Whether the router waits for news of the engine, so that a poll is worth its cost before it is due.
+    /// Whether the router is waiting for a fresh status of the engine, which justifies an early poll.
     fn is_poll_needed(&self) -> bool {
         self.direct.cores.router.read(|fleet, _| fleet.needs_poll(self.name()))
     }
@@ -108,8 +108,8 @@ impl Watcher<'_> {
         self.direct.report(self.engine, status, poll_began);
     }
 
-    /// Operators usually drain a host and then stop its agent, so an order that names the former agent still drains the
-    /// engine. The generation is 0 because an engine is not a mesh member.
+    /// Whether an order drains the engine. Operators usually drain a host and then stop its agent, so an order that
+    /// names the former agent still drains the engine. The generation is 0 because an engine is not a mesh member.
     fn is_drained(&self) -> bool {
         let former_agent = self.direct.cores.router.read(|fleet, _| fleet.engines.last_host_of(self.name()));
         let book = self.direct.console.orders.book();
@@ -117,7 +117,8 @@ impl Watcher<'_> {
         former_agent.iter().chain([self.name()]).any(|host| book.drains(now, host, 0))
     }
 
-    /// Waits until the next poll is due, and checks the engine's health meanwhile. The last poll began at these times.
+    /// Waits until the next poll is due, and checks the engine's health meanwhile. `began` and `poll_began` are the
+    /// start of the last poll, on the runtime's clock and on the cores' clock.
     async fn wait(&mut self, (began, poll_began): (Instant, Mono)) {
         let wanted = async {
             self.direct.cores.router.poll_wanted_after(poll_began).await;
@@ -157,13 +158,14 @@ impl Watcher<'_> {
             && !self.direct.cores.router.read(|fleet, _| fleet.has_work_since_status(self.name()))
     }
 
-    /// Takes the polls of another gateway for as long as they arrive and nothing is wrong with the engine.
+    /// Uses another gateway's poll results for as long as they arrive and nothing is wrong with the engine.
     async fn follow_gateway(&mut self) {
         let cores = &self.direct.cores;
         if !self.channel.has_publisher() || !self.may_follow() {
             return;
         }
-        // The last status, and when it arrived: a change of drain is reported with it.
+        // The time at which the last status arrived. If the drain state changes, that status is reported again with
+        // this time.
         let mut since = cores.clock.now().mono;
         while let Some(news) = self.channel.next().await
             && self.may_follow()
@@ -185,7 +187,7 @@ impl Watcher<'_> {
     }
 
     fn may_follow(&self) -> bool {
-        // The other gateway may reach an engine that this one cannot.
+        // Also check that this gateway can reach the engine, which the other gateway's polls do not show.
         self.is_well(&self.last)
             && self.direct.has(self.engine)
             && self.direct.cores.router.read(|fleet, _| fleet.is_direct_and_reachable(self.name()))

@@ -23,10 +23,10 @@ use crate::io::config::discovery::{DiscoveryConfig, is_dns_label};
 
 const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const PAGE_PODS: usize = 100;
-/// Enough pages for a million pods. Kubernetes supports 150,000 in a cluster.
+/// The maximum number of pages in a list, which is enough for a million pods. Kubernetes supports 150,000 in a cluster.
 const MAX_PAGES: usize = 10_000;
 const MAX_PAGE_BYTES: usize = 64 << 20;
-/// etcd stores objects of up to 1.5 MiB, and their JSON is larger.
+/// The size limit of one watch event. etcd stores objects of up to 1.5 MiB, and their JSON is larger.
 const MAX_EVENT_BYTES: usize = 8 << 20;
 const MAX_ERROR_BYTES: usize = 64 << 10;
 const MAX_TOKEN_BYTES: usize = 16 << 10;
@@ -223,14 +223,15 @@ impl ApiServer {
     /// namespace's pods.
     async fn open(&self, http: &EngineClient, suffix: &str) -> Result<ResponseBody, Error> {
         let server = self.clone();
-        // A disk that hangs must not stop the runtime, which may have one thread.
+        // Read the files on a blocking thread, so that a hung disk cannot stall the runtime, which may have only one
+        // thread.
         let read = tokio::task::spawn_blocking(move || server.read_credentials()).await;
         let (token, ca) = read.map_err(|error| Error::Unreachable(error.to_string()))?.map_err(Error::Credentials)?;
         let url = format!("{}/api/v1/namespaces/{}/pods{suffix}", self.url, self.namespace);
         let request = http::request(Method::GET, &url, token.as_ref())
             .header(ACCEPT, "application/json")
             .header(USER_AGENT, concat!("seam-agent/", env!("CARGO_PKG_VERSION")))
-            // A pooled connection may be as dead as the watch that has just timed out.
+            // Use a new connection. If a watch has just timed out, the pooled connections may be dead too.
             .extension(NewConnection)
             .body(Full::default())
             .map_err(|error| Error::Unreachable(error.to_string()))?;

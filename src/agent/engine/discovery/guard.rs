@@ -49,7 +49,8 @@ impl Guard {
         self.identity.doubt().is_none() && !self.last.is_late
     }
 
-    /// Takes the status that another gateway has polled. Returns false if it is not of the known process.
+    /// Adopts a status that another gateway has polled. Returns false if the status does not come from the known
+    /// process.
     pub(crate) fn adopt(&mut self, now: Mono, status: &EngineStatus) -> bool {
         self.identity.observe(now, Process::of(status));
         match self.identity.doubt() {
@@ -68,7 +69,8 @@ impl Guard {
         spec: &EngineSpec,
         credentials: &Credentials,
     ) -> EngineStatus {
-        // Polls also time out on an engine that is only busy. Its kernel still accepts connections, so try one.
+        // A poll can also time out because the engine is merely busy. Its kernel then still accepts connections, so try
+        // to connect.
         if (self.identity.doubt().is_some() || self.last.is_late) && self.accepts_connections().await {
             self.verify(cores, discovery, spec, credentials).await;
         }

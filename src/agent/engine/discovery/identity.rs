@@ -27,7 +27,8 @@ impl Process {
 
     /// Whether `later` is another process. `is_uninterrupted` means that no connection has failed in between.
     ///
-    /// A process may change its models, so they count only where something else is amiss too.
+    /// A process may change its models. Different models therefore indicate another process only if there are no start
+    /// times to compare, and either a connection has failed or the start time is no longer reported.
     fn contradicts(&self, later: &Self, is_uninterrupted: bool) -> bool {
         match (self.started, later.started) {
             (Some(known), Some(found)) => known != found,

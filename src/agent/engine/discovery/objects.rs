@@ -50,7 +50,7 @@ pub(super) struct Metadata {
     pub(super) name: String,
     pub(super) uid: String,
     pub(super) resource_version: String,
-    /// RFC 3339 in UTC, so it sorts as text.
+    /// The creation time. It is in RFC 3339 format and in UTC, so it can be sorted as text.
     pub(super) creation_timestamp: Option<String>,
     pub(super) deletion_timestamp: Option<String>,
     pub(super) labels: Option<BTreeMap<String, String>>,
@@ -74,7 +74,8 @@ struct Container {
 }
 
 impl Container {
-    /// Devices have names with a domain, as `nvidia.com/gpu` has, or are claimed.
+    /// Whether the container requests an accelerator, either by a resource name with a domain, such as
+    /// `nvidia.com/gpu`, or by a resource claim.
     fn has_accelerator(&self) -> bool {
         self.resources.as_ref().is_some_and(|Resources { limits, claims }| {
             limits.iter().flatten().any(|(name, _)| name.contains('/') && !name.starts_with("rdma/"))
@@ -140,9 +141,9 @@ pub(super) struct Status {
 pub(super) enum Event {
     Added(Pod),
     Modified(Pod),
-    /// Also sent when a pod's labels no longer match the selector.
+    /// The pod was deleted, or its labels no longer match the selector.
     Deleted(Pod),
-    /// Has nothing but a resource version.
+    /// A progress marker, whose object contains only a resource version.
     Bookmark(Pod),
     Error(Status),
 }

@@ -48,9 +48,10 @@ pub(crate) struct PodEngine {
     pub(super) socket: SocketAddr,
     pub(super) role: EngineRole,
     pub(super) bootstrap_port: Option<u16>,
-    /// The pod's labels in which a partner must not differ.
+    /// The pod's labels whose values must not differ between the two engines of a pair.
     pub(super) facts: Facts,
-    /// The pod is in a LeaderWorkerSet, and not the leader. It has a server with data parallelism, and otherwise none.
+    /// Whether the pod belongs to a LeaderWorkerSet and is not the leader. Such a pod runs its own server only if the
+    /// engine uses data parallelism.
     pub(in crate::agent::engine) is_worker: bool,
 }
 
@@ -60,7 +61,7 @@ pub(super) struct Pod {
     role: EngineRole,
     state: PodState,
     created: Option<String>,
-    /// A label may be added to a running pod, so this is no part of its engines' identity.
+    /// The pod's rack. It is not part of the engines' identity, because a label may be added to a running pod.
     rack: Option<Rack>,
     /// The pod's engines; empty until it has an IP address.
     engines: Vec<PodEngine>,
@@ -69,7 +70,7 @@ pub(super) struct Pod {
 }
 
 impl Pod {
-    /// `None` if no selector matches, or the pod has ended.
+    /// Converts a pod object from the API server. Returns `None` if no selector matches it, or if the pod has ended.
     pub(super) fn select(config: &DiscoveryConfig, object: &objects::Pod) -> Option<Self> {
         let metadata = &object.metadata;
         if object.has_ended() {
@@ -116,7 +117,7 @@ impl Pod {
         })
     }
 
-    /// Whether it is ready, and still the incarnation that `engine` belongs to.
+    /// Whether the pod is ready, and is still the incarnation that `engine` belongs to.
     pub(super) fn serves(&self, engine: &PodEngine) -> bool {
         self.state == PodState::Ready && self.engines.contains(engine)
     }
@@ -246,7 +247,7 @@ impl Pods {
         let idle = config.selectors().filter(|(_, role, _)| self.count(*role, PodState::Ready) == 0);
         let of_selectors = idle.map(|(key, role, selector)| {
             let selector = selector.to_string();
-            // The commands are for pasting into a shell.
+            // Quote the selector if necessary, so that the suggested commands can be pasted into a shell.
             let selector = if selector.contains([' ', '!', '<', '>']) { format!("'{selector}'") } else { selector };
             let flag = format!("--{} {selector}", key.replace('_', "-"));
             let list = format!("kubectl -n {namespace} get pods");

@@ -25,7 +25,7 @@ pub(in crate::agent::engine) struct Settings {
 }
 
 impl Settings {
-    /// `None` if discovery is off.
+    /// Loads the settings and their credentials. Returns `None` if discovery is off.
     pub(in crate::agent::engine) fn load(agent: &AgentConfig) -> Result<Option<Self>, ApiError> {
         let Some(config) = &agent.gateway_options.discovery else { return Ok(None) };
         // Config validation has already rejected an invalid template.
@@ -42,7 +42,7 @@ impl Settings {
 #[derive(Default)]
 pub(crate) struct Discovery {
     pub(super) settings: watch::Sender<Option<Arc<Settings>>>,
-    /// `None` until the first request to the API server has a result.
+    /// The current warnings, or `None` until the first request to the API server has a result.
     pub(super) notes: watch::Sender<Option<Vec<String>>>,
     pub(super) http: http::EngineClient,
 }

@@ -12,7 +12,7 @@ use crate::agent::http::EngineClient;
 use crate::engines::{EngineKind, State};
 use crate::io::config::AgentConfig;
 
-/// Never returns.
+/// Periodically sends the trial requests that are due. Never returns.
 pub(crate) async fn run(cores: Arc<Cores>, hosted: Arc<HostedEngines>, config: watch::Receiver<Arc<AgentConfig>>) {
     let pool = EngineClient::default();
     loop {
