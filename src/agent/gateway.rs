@@ -129,8 +129,8 @@ pub(crate) async fn start(
     let current = config.borrow().clone();
     let cores = dependencies.cores.clone();
     let connections = max_connections(getrlimit(Resource::Nofile).current);
-    // One client may use 14/16 of the connections. The queue's limit is lower, so that an urgent request can still be
-    // accepted: its class is known only after that.
+    // One client may use 14/16 of the connections. Set the queue's limit below that, so that the gateway can still
+    // accept an urgent request: it learns a request's class only after accepting it.
     cores.router.step(Input::RequestLimit(connections * 13 / 16));
     let protocols = dependencies.handle.protocols();
     let shared = start_shared(config, dependencies, (node, generation), connections, None);
@@ -147,7 +147,7 @@ pub(crate) async fn start(
     Ok(server)
 }
 
-/// Starts the output check alone, and keeps what its prompts show.
+/// Starts only the output check, without a listener, and records the results of its prompts.
 pub(crate) fn start_prober(config: watch::Receiver<Arc<AgentConfig>>, dependencies: Dependencies) -> Prober {
     let node = config.borrow().node.name.clone();
     Prober(start_shared(config, dependencies, (node, 0), MAX_CONNECTIONS, Some(Mutex::default())))

@@ -1,4 +1,4 @@
-//! Answers the two questions about a response that may be aborted: whether it is, and whether an operator ordered that.
+//! Determines whether an engine has aborted a response, and whether an operator ordered the abort.
 
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -14,7 +14,8 @@ use crate::engines::aborts::LastToken;
 const MAX_END_TOKENS: usize = 16_384;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Whether a response of `engine` that ends with this token was aborted. Without proof it counts as whole.
+/// Whether a response of `engine` that ends with this token was aborted. Without evidence of an abort, the response
+/// counts as complete.
 pub(super) async fn is_cut_short(tokenizer: Tokenizer<'_>, engine: EngineId, last: &LastToken) -> bool {
     let known = &tokenizer.gateway.end_tokens;
     if known.read().unwrap_or_else(PoisonError::into_inner).contains(&(engine, last.id)) {

@@ -70,7 +70,7 @@ impl Ending<'_> {
         .to_owned()
     }
 
-    /// The failure of a response that has ended so.
+    /// The failure cause to report for a response with this ending.
     pub(super) fn cause(self) -> Cause {
         match self {
             Self::EngineDisconnected => Cause::Disconnected,
@@ -100,14 +100,16 @@ pub(super) struct Accounting {
     arrived: Instant,
     /// The time at which the gateway had read and parsed the request.
     pub(super) received: Instant,
-    /// The id that the gateway has made for a client that sent none, until a request to the router has it as its name.
+    /// The request id that the gateway generated because the client sent none. It is taken when it becomes the name of
+    /// a request in the router.
     generated_id: Option<String>,
     /// Set for one part of a request that is served in parts. A part adds its attempts, and is not counted itself.
     choice: Option<usize>,
     /// Set for the continuation of a stream. Like a part, it only adds its attempts.
     is_continuation: bool,
     is_streamed: bool,
-    /// The response has several choices, whose tokens say nothing about the pace of one.
+    /// Whether the response has several choices. Their combined token count says nothing about the time per token of a
+    /// single choice.
     has_choices: bool,
     span: Option<Span>,
     /// The request's model, if the fleet knows it. Other names come from clients, and must not become metric labels.
@@ -166,12 +168,14 @@ impl Accounting {
         part
     }
 
-    /// The id in the response, if the gateway has made it. One request has it as its name, so that journals have it too.
+    /// Takes the request id that the gateway generated for the client, if any. One request in the router uses this id
+    /// as its name, so that the id appears in journals too.
     pub(super) fn take_generated_id(&mut self) -> Option<String> {
         self.generated_id.take()
     }
 
-    /// The client's id, unless it equals the form that the request's name has of it.
+    /// Returns the client's request id, unless it equals `logged`, the sanitized form that is already part of the
+    /// request's name.
     pub(super) fn client_id_unless(&self, logged: &str) -> Option<String> {
         let record = self.record();
         if record.request_id == logged { None } else { Some(record.request_id.clone()) }
@@ -215,7 +219,7 @@ impl Accounting {
         }
     }
 
-    /// Takes the time that a decode engine gives for the KV transfer of this attempt, in milliseconds.
+    /// Records the KV transfer time that the decode engine reports for this attempt, in milliseconds.
     pub(super) fn set_transfer_time(&self, attempt: &str, ms: f64) {
         let mut record = self.record();
         if record.timed_attempt == attempt {
@@ -238,14 +242,16 @@ impl Accounting {
         }
     }
 
-    /// Records the prompt's tokens, and how many were cached. A continuation's prompt is not the client's.
+    /// Records the prompt's tokens, and how many were cached. Does nothing for a continuation, whose prompt differs
+    /// from the client's.
     pub(super) fn set_cached(&self, prompt_tokens: u64, cached_tokens: u64) {
         if !self.is_continuation {
             self.record().prompt_and_cached_tokens = Some((prompt_tokens, cached_tokens.min(prompt_tokens)));
         }
     }
 
-    /// Replaces the estimate of the prompt's tokens with an engine's count. The cached share stays.
+    /// Replaces the estimate of the prompt's tokens with an engine's count. The cached tokens are scaled so that their
+    /// share stays the same.
     pub(super) fn set_prompt_tokens(&self, tokens: u64) {
         if !self.is_continuation {
             let counts = &mut self.record().prompt_and_cached_tokens;
@@ -328,7 +334,8 @@ impl Accounting {
             record.why = not_split;
         }
         if !self.is_subordinate() {
-            // A copy that has lost ends before its original.
+            // A hedged copy that lost the race is recorded before the original request, so put the original's attempts
+            // in front of it.
             let at = if record.responder().is_none() { 0 } else { record.tries.len() };
             record.tries.splice(at..at, attempts);
             return;

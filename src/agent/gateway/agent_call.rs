@@ -1,4 +1,5 @@
-//! A call to an agent on which a request depends. The request can do without the response, so it waits only briefly.
+//! An RPC that the gateway makes to an agent on behalf of a request. The request can proceed without the response, so
+//! it waits only briefly.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,8 @@ const SLOW_AFTER: Duration = Duration::from_millis(200);
 /// No request waits for a call that is older than this. It allows for one lease request that times out.
 const MAX_WAIT: Duration = Duration::from_millis(500);
 
-/// A call that is dropped early runs on, so that a lease in its late response is released.
+/// An RPC in flight. If this is dropped early, the RPC continues in the background, so that any lease in its late
+/// response is released.
 pub(super) struct AgentCall<T: Send + 'static> {
     cores: Arc<Cores>,
     host: NodeName,

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::base::sse;
 use crate::engines::error_responses::{error_object, status_of};
 
-/// An incomplete line of more bytes is passed on without waiting for its end.
+/// The maximum size of an incomplete line that is buffered. A longer line is forwarded without waiting for its end.
 const MAX_HELD_BYTES: usize = 64 << 10;
 
 const TYPES: [(u16, &str); 10] = [
@@ -44,7 +44,8 @@ pub(super) fn envelope(error: &Value, status: u16) -> Value {
     json!({"type": "error", "error": error})
 }
 
-/// Corrects an engine's error body or event data. Returns `None` if it is no error in JSON, or is right as it is.
+/// Corrects an engine's error body or event data. Returns `None` if the body is not a JSON error, or needs no
+/// correction.
 pub(super) fn corrected(body: &[u8], status: Option<u16>) -> Option<String> {
     let body: Value = serde_json::from_slice(body).ok()?;
     let error = body.get("error").filter(|error| !error.is_null())?;
@@ -60,7 +61,7 @@ pub(super) struct StreamFilter {
 }
 
 impl StreamFilter {
-    /// Returns the lines that `data` completes, and with `is_last` also the rest.
+    /// Returns the lines that `data` completes. If `is_last` is set, also returns any incomplete last line.
     pub(super) fn push(&mut self, mut data: Bytes, is_last: bool) -> Bytes {
         static ERROR: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new("\"error\""));
         if !self.held.is_empty() {

@@ -27,7 +27,7 @@ const LINGER: Duration = Duration::from_secs(30);
 const LINGER_PAUSE: Duration = Duration::from_secs(2);
 /// A body is decompressed in steps of this many bytes.
 const UNPACK_STEP: u64 = 256 << 10;
-/// The most bytes that are allocated for a body on the word of its `Content-Length`.
+/// The maximum number of bytes that are preallocated for a body based on its `Content-Length`.
 const MAX_PREALLOCATED: usize = 1 << 20;
 
 /// Why a body was not read.

@@ -17,10 +17,10 @@ use crate::cores::routing::{Additions, Leg, Request, Route};
 use crate::engines::open_routes;
 
 const TIMEOUT: Duration = Duration::from_secs(300);
-/// The most engines that have the request at once.
+/// The maximum number of engines to which the request is sent concurrently.
 const MAX_IN_FLIGHT: usize = 16;
 
-/// One engine's result. The client gets a response with the greatest.
+/// One engine's result, in ascending order of precedence. The client gets a response with the highest precedence.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Outcome {
     /// The engine lacks the route, or the thing that the path names.
@@ -36,7 +36,7 @@ pub(super) fn applies(gateway: &Gateway, route: Route, line: &RequestLine) -> bo
         && gateway.option(|options| open_routes::goes_to_all(&options.forward, &line.path))
 }
 
-/// Succeeds if an engine has served the request, and none has failed it.
+/// Sends the request to all engines of its model. Succeeds if at least one engine serves it and none fails.
 pub(super) async fn serve(
     gateway: &Gateway,
     caller: &Caller,

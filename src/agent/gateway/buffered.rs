@@ -1,7 +1,7 @@
 //! Counts the bytes that the gateway holds back from a response against `gateway.max_buffered`.
 //!
-//! Holding back only makes a retry or a move possible. So a response that finds the limit reached flows to its client
-//! as it arrives, and loses that protection.
+//! The gateway holds bytes back only so that it can retry the request or move it to another engine. Once the limit is
+//! reached, a response is therefore forwarded to its client as it arrives, and loses that protection.
 
 use bytes::Bytes;
 
@@ -9,8 +9,8 @@ use super::shares::{Claim, Exhausted};
 use super::state::Gateway;
 use crate::io::config::GatewayOptions;
 
-/// Each response may hold this much uncounted, so that usual ones take no lock, and large ones cannot crowd them out.
-/// It is also the step in which a claim grows.
+/// Each response may buffer this many bytes without counting against the limit. Typical responses therefore take no
+/// lock, and large responses cannot crowd them out. A claim also grows in steps of this size.
 const FREE_BYTES: usize = 16 << 10;
 
 /// One response's part of the limit.
@@ -37,7 +37,8 @@ impl Buffered {
         result.inspect_err(|_| gateway.cores.metrics.dropped("gateway_held_events"))
     }
 
-    /// Returns bytes that were held, for the client. They count until the connection has written them.
+    /// Hands buffered bytes over for sending to the client. They count against the limit until the connection has
+    /// written them.
     pub(super) fn release(&mut self, bytes: Bytes) -> Bytes {
         match &mut self.0 {
             Some(claim) if bytes.len() > FREE_BYTES => {

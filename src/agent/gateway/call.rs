@@ -38,7 +38,8 @@ pub(super) use owned::OwnedCall;
 const MAX_BUFFERED: usize = 64 << 20;
 /// The interval between checks for whether the engine has lost the request.
 const LOSS_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// The same for a leg that waits for a KV transfer, before and after the time at which that is due.
+/// For a leg that waits for a KV transfer, the delay before the first check, and the minimum interval between checks
+/// once the transfer is overdue.
 const HANDOVER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) struct Call<'a> {
@@ -55,10 +56,11 @@ pub(super) struct Call<'a> {
     /// The request's id in the router; `None` for a check, or a call that only cleans up.
     pub(super) number: Option<u64>,
     pub(super) stall: Option<&'a Stall>,
-    /// False for the second request to an engine that may have rejected such a field.
+    /// Whether the gateway adds its optional fields. False when the request is resent to an engine that may have
+    /// rejected one of them.
     adds_optional_fields: bool,
     has_handover: bool,
-    /// The call ends if the router gives it up.
+    /// Whether the call is cancelled when the router gives up on it.
     is_watched: bool,
 }
 
@@ -75,7 +77,8 @@ impl From<Failure> for CallError {
 }
 
 impl CallError {
-    /// The gateway could not send the request, for a reason of its own. Its cause counts against no engine.
+    /// The error for a request that could not be sent because of a problem in the gateway itself. It does not count
+    /// against any engine.
     fn in_gateway(route: Route, why: impl std::fmt::Display) -> Self {
         let message = format!("the gateway could not send the request: {why}");
         let error = json!({"error": {"message": message, "type": "server_error", "code": 503}});
@@ -107,7 +110,7 @@ pub(super) struct Started {
     pub(super) parts: axum::http::response::Parts,
     pub(super) first: Option<Frame<Bytes>>,
     pub(super) rest: ResponseBody,
-    /// What the engine was asked to add to it.
+    /// The extra data that the gateway asked the engine to add to the response.
     pub(super) extras: Extras,
     /// Set if the engine has accepted a WebSocket.
     pub(super) socket: Option<Box<EngineSocket>>,
@@ -144,12 +147,13 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// Marks a decode leg, whose request the router looks at as soon as its KV transfer is overdue.
+    /// Marks the call as a decode leg, so that the router reviews its request as soon as the KV transfer is overdue.
     pub(super) fn with_handover(self) -> Self {
         Self { has_handover: true, ..self }
     }
 
-    /// One request of [`prefill`](Self::prefill).
+    /// Sends a single HTTP request for [`prefill`](Self::prefill), which may send a second one without the optional
+    /// fields.
     async fn prefill_once(&self, leg: Leg<'_>) -> Result<Outcome<Bytes>, CallError> {
         let response = self.unless_lost(pin!(self.read_whole(leg))).await?;
         if response.status().is_success() {
@@ -159,7 +163,7 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// One request of [`start`](Self::start).
+    /// Sends a single HTTP request for [`start`](Self::start), which may send a second one without the optional fields.
     async fn start_once(&self, leg: Leg<'_>) -> Result<Outcome<Started>, CallError> {
         let started = async {
             let Additions { extras, returns_token_ids, .. } = self.optional_fields(leg);
@@ -240,7 +244,7 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// Reports a handover that is overdue. Returns the time until the next look.
+    /// Tells the router if the request's KV transfer is overdue. Returns the time until the next check.
     fn review_handover(&self, request: u64) -> Duration {
         let router = &self.gateway.cores.router;
         match router.read(|fleet, now| Some((fleet.handover_due(request)?, now))) {
@@ -360,7 +364,8 @@ async fn collect(response: Response<ResponseBody>, limit: usize) -> Result<Respo
     Ok(Response::from_parts(parts, collect_body(&mut body, limit).await?))
 }
 
-/// Copies each frame as it arrives, while it is in the CPU's cache, so that the connection can reuse its buffer.
+/// Reads a body of at most `limit` bytes. Copies each frame as it arrives, while it is in the CPU's cache, so that the
+/// connection can reuse its buffer.
 async fn collect_body(body: &mut ResponseBody, limit: usize) -> Result<Bytes, Failure> {
     let mut all = Vec::new();
     while let Some(frame) = body.frame().await {

@@ -15,7 +15,7 @@ use crate::base::model::{Workload, WorkloadName};
 use crate::cores::policy::limits::Limits;
 use crate::cores::routing::{Class, QueueTerms};
 
-/// The hash of the key that a client sent, where the gateway has put the engines' key in its place.
+/// The hash of the API key that a client sent. It is kept when the gateway replaces that key with the engines' key.
 #[derive(Clone, Copy)]
 pub(super) struct ReplacedKey(pub(super) u64);
 
@@ -23,22 +23,22 @@ pub(super) struct ReplacedKey(pub(super) u64);
 #[derive(Clone)]
 pub(super) struct Caller {
     pub(super) headers: HeaderMap,
-    /// Set on auxiliary routes. Other requests are posted to their route's path.
+    /// The method, path and query of a request on an auxiliary route. Other requests are posted to their route's path.
     pub(super) line: Option<Arc<RequestLine>>,
     /// The name of the client's API key, if the gateway has keys. The key itself has been removed from `headers`.
     pub(super) name: Option<String>,
-    /// Engines get the gateway's key, if it has one for them, and never the client's.
+    /// Whether engines get the gateway's key for them, if there is one, instead of the client's key.
     pub(super) uses_gateway_key: bool,
-    /// The client's name in logs and metrics: that of its key, then that of its tenant.
+    /// The client's name in logs and metrics: the name of its key, its tenant, or both as `key/tenant`.
     pub(super) label: Option<String>,
-    /// Tells clients apart, for fairness and sessions.
+    /// A hash that identifies the client, for fair queueing and session affinity.
     pub(super) client: u64,
     /// The client's own request id, shortened and sanitized for use in the ids that engines log.
     pub(super) id: Option<String>,
     pub(super) workload: WorkloadName,
     pub(super) class: Class,
     pub(super) terms: QueueTerms,
-    /// The definition of that class; `None` for the gateway's own checks.
+    /// The definition and limits of the request's class; `None` for the gateway's own checks.
     pub(super) definition: Option<(Arc<Workload>, Limits)>,
     pub(super) arrived: Now,
     pub(super) deadline: Option<Mono>,
@@ -46,7 +46,7 @@ pub(super) struct Caller {
     pub(super) calls: Option<EngineCalls>,
     /// Set for a request that is served in parts. Notified when a part has finished its prefill and starts generating.
     pub(super) prefilled: Option<Arc<Notify>>,
-    /// The request's place among those in flight.
+    /// Counts the request against the limit on requests in flight.
     pub(super) _place: Arc<Claim>,
 }
 

@@ -15,10 +15,10 @@ use crate::cores::routing::{Check, CheckResult, CheckTarget, Fleet, Grade, Route
 use crate::engines::copy_prompt::{CopyPrompt, PromptKind};
 use exchange::{Exchange, NoOutput, Output};
 
-/// How often the router is asked for checks, and the least pause after a result.
+/// How often the router is asked which checks are due, and the minimum pause after a result.
 const PLAN_INTERVAL: Duration = Duration::from_millis(250);
 const MIN_PAUSE: Duration = Duration::from_millis(40);
-/// More output than this is not kept. An engine may ignore the limit on tokens.
+/// The maximum number of output characters that are kept. It is needed because an engine may ignore the token limit.
 const MAX_RECEIVED_CHARS: usize = 120;
 
 /// Runs until the gateway stops.
@@ -73,7 +73,7 @@ async fn perform(gateway: Arc<Gateway>, check: Check) {
     gateway.cores.router.record_check((result, sample), true);
 }
 
-/// Sends a check's kind of prompt again, only to time it.
+/// Sends another prompt of the same kind as the check's, only to measure the response time.
 pub(super) async fn repeat(gateway: &Arc<Gateway>, check: &Check) -> Option<Timing> {
     let prompt = prompt_for(check, getrandom::u64().unwrap_or_default());
     let (_, output) = ask(gateway, check, &check.legs, &prompt).await;
@@ -84,7 +84,7 @@ fn prompt_for(check: &Check, seed: u64) -> CopyPrompt {
     CopyPrompt::padded(check.kind, seed, check.context_tokens, check.padding_tokens).in_form(check.is_chat)
 }
 
-/// The texts of a wrong answer.
+/// The expected and the received text, if the answer was graded as wrong.
 fn sample(prompt: &CopyPrompt, grade: Grade, output: &Output) -> Option<Sample> {
     if grade != Grade::Wrong {
         return None;
@@ -108,7 +108,8 @@ async fn ask(
         if check.kind == PromptKind::Cached {
             Exchange::new(gateway, route, &prompt.warm_up_body(model, engine))?.send(legs, false).await?;
         }
-        // A small transfer would pass on a path that has lost its bandwidth.
+        // Only a long prompt counts as a sample of the KV path. A small transfer would look fine even on a path that
+        // has lost its bandwidth.
         Exchange::new(gateway, route, &prompt.body(model, engine))?.send(legs, check.kind == PromptKind::Long).await
     };
     let lateness = async {

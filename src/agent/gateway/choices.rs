@@ -67,7 +67,7 @@ struct Choices {
     sender: mpsc::Sender<Received>,
     receiver: mpsc::Receiver<Received>,
     accounting: Accounting,
-    /// Covers the responses that wait to be merged, unless they are streams.
+    /// Accounts for the memory of non-streamed responses that are waiting to be merged.
     buffered: Buffered,
     permit: Claim,
 }
@@ -220,7 +220,7 @@ impl Choices {
         respond::serve(self.gateway, self.caller, self.parts.request, self.accounting, self.permit)
     }
 
-    /// The next events of a stream; none once all parts have ended.
+    /// Returns the next merged events of a stream, or `None` once all parts have ended.
     async fn events(&mut self, merger: &mut ResponseMerger) -> Result<Option<String>, Box<ChoiceError>> {
         while self.in_flight + self.pending.len() > 0 {
             match self.next_event().await? {
@@ -230,7 +230,7 @@ impl Choices {
                     if !events.is_empty() {
                         return Ok(Some(events));
                     }
-                    // The merger drops comments.
+                    // The merger drops SSE comments, so send a keep-alive in place of this one.
                     if keep_alive::is_comment(&bytes) {
                         return Ok(Some(keep_alive::text(Route::Chat, &self.caller.headers).to_owned()));
                     }

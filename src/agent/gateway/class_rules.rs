@@ -13,9 +13,9 @@ const MAX_FINDINGS: usize = 5;
 /// The names by which a rule can refer to a request's client.
 #[derive(Clone, Copy)]
 pub(super) struct ClientNames<'a> {
-    /// The name of its key in `gateway.token_file`, which covers all tenants of that key.
+    /// The name of the client's key in `gateway.token_file`. A rule with this name covers all tenants of that key.
     pub(super) of_key: Option<&'a str>,
-    /// Its name in records, which includes its tenant.
+    /// The client's name in request records, which includes its tenant.
     pub(super) in_records: Option<&'a str>,
 }
 
@@ -25,7 +25,8 @@ impl ClientNames<'_> {
     }
 }
 
-/// These are findings and no errors, because revoking a key must always work.
+/// Finds the class rules that can never have an effect. They are reported as findings and not as errors, because a
+/// reload that revokes a key must succeed even if a rule still names that key.
 pub(super) fn without_effect(config: &AgentConfig, keys: Option<&Keys>) -> Vec<Diagnosis> {
     let Some(gateway) = &config.gateway else { return Vec::new() };
     let clients = Clients { keys, has_tenants: config.gateway_options.tenant_header.is_some() };
@@ -58,7 +59,7 @@ struct Clients<'a> {
 }
 
 impl Clients<'_> {
-    /// The name of the key, if `client` names one of its tenants.
+    /// If `client` has the form `key/tenant` with a known key, returns the name of that key.
     fn key_of_tenant<'c>(&self, client: &'c str) -> Option<&'c str> {
         if !self.has_tenants {
             return None;
@@ -84,8 +85,8 @@ impl Clients<'_> {
         Some(format!("{shown} is not a name in gateway.token_file, {tenants}"))
     }
 
-    /// The first earlier rule that leaves nothing to this one. A rule that names a client also caps that client's
-    /// class, so only another such rule can cover it.
+    /// The index of the first earlier rule that shadows `rule` completely. A rule that names a client also caps that
+    /// client's class, so it can be shadowed only by another rule that names a client.
     fn covering_rule<'r>(&self, rule: &'r ClassRule, earlier: &BTreeMap<Conditions<'r>, usize>) -> Option<usize> {
         let client = rule.client.as_deref();
         let mut covering = Vec::new();

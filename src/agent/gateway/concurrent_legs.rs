@@ -57,8 +57,8 @@ pub(super) struct Pair {
 }
 
 impl Pair {
-    /// Sends both legs at once, and calls `on_prefilled` with the prefill response. The KV cache may move at any time,
-    /// so both legs stay open if the request gives them up.
+    /// Sends both legs at once, and calls `on_prefilled` with the prefill response. The KV transfer may start at any
+    /// time, so both legs stay open even if the request abandons them.
     pub(super) async fn exchange(self, on_prefilled: impl FnOnce(&Bytes)) -> Result<Started, Stopped> {
         let pair = Arc::new(self);
         let (prefilled, response) = oneshot::channel();
@@ -83,8 +83,8 @@ impl Pair {
         self.prefill.target.engine.pairing.connector.protocol()
     }
 
-    /// The decode response is used only after the prefill leg has succeeded: decode engines have been seen to return
-    /// another prompt's text when the prefill leg was rejected.
+    /// Drives both legs. The decode response is used only after the prefill leg has succeeded: decode engines have been
+    /// seen to return another prompt's text when the prefill leg was rejected.
     async fn run(self: Arc<Self>, prefilled: oneshot::Sender<Bytes>) -> Result<Started, Stopped> {
         let protocol = self.protocol();
         let cleanup = if protocol.prefill_must_finish { Cleanup::Finish } else { Cleanup::Close };
@@ -94,7 +94,8 @@ impl Pair {
             let response = running.await;
             leg.running = None;
             let is_abandoned = prefilled.send(response?).is_err();
-            // The KV cache has arrived, and an unstreamed response would be generated in full for nobody.
+            // Close an abandoned decode leg now that its KV cache has arrived. Otherwise the engine would generate a
+            // whole non-streamed response that nobody reads.
             if is_abandoned && protocol.prefill_awaits_transfer && !self.decode.request.demand.is_streamed {
                 return Err(Stopped::Decode(Cause::Aborted.because("the request has given up its legs").into()));
             }

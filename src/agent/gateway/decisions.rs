@@ -22,7 +22,8 @@ impl Decisions {
         Self { cores, store, node, generation }
     }
 
-    /// Also links each attempt to its record, unless it has an agent's.
+    /// Stores a decision record for each choice in `trace`. Links each attempt to its record, unless the attempt is
+    /// already linked to an agent's decision.
     pub(super) fn record(&self, config: &AgentConfig, caller: &Caller, request: u64, trace: &mut Trace) {
         let Some((workload, _)) = &caller.definition else { return };
         for (index, choice) in trace.choices.iter().enumerate() {

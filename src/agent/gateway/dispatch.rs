@@ -44,7 +44,7 @@ enum Resource<'a> {
     RemoveWorker,
     EngineMetrics,
     FinishSession,
-    /// A route on which engines describe themselves, by all its names.
+    /// A route on which engines describe themselves. Holds all aliases of that route.
     EngineInfo(&'static [&'static str]),
     FlushCache,
 }
@@ -70,7 +70,8 @@ impl<'a> Resource<'a> {
         })
     }
 
-    /// Like [`of`](Self::of), with the routes of `gateway.forward`. They also add methods to an auxiliary route.
+    /// Like [`of`](Self::of), but also recognises the routes in `gateway.forward`. An entry there can also allow more
+    /// methods on an auxiliary route.
     fn of_request(gateway: &Gateway, request: &Request, path: &'a str) -> Option<Self> {
         let known = Self::of(path);
         let method = request.method();

@@ -1,4 +1,5 @@
-//! Puts every marker that the gateway looks for into every field that engines repeat, and expects no effect.
+//! Tests that client data which an engine echoes cannot mislead the gateway. Every marker that the gateway looks for is
+//! put into every echoed field, and must have no effect.
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
@@ -13,7 +14,7 @@ use crate::engines::signals::{PromptCounts, Scanner, response_id};
 use crate::engines::{EngineKind, error_responses};
 
 const CRASH: &str = "EngineCore encountered an issue";
-/// The fields in which a response has JSON that its client wrote or dictated.
+/// The response fields that contain JSON which the client supplied or can control.
 const REPEATED: [&str; 10] =
     ["metadata", "tools", "tool_choice", "text", "instructions", "prompt", "user", "output", "content", "results"];
 

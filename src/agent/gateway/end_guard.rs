@@ -1,7 +1,8 @@
-//! Guards the end of a stream that cannot move, so that a response which was cut short never looks whole.
+//! Guards the end of a stream that cannot be resumed, so that a truncated response never looks complete.
 //!
 //! An engine closes the open text or tool call in the same way whether it has finished, aborted or failed. So each
-//! closing event is held back until the next one shows which it was. The guard also removes the [`Extras`].
+//! closing event is held back until the next event shows which of these happened. The guard also removes the
+//! [`Extras`].
 
 use memchr::memmem;
 use serde::Deserialize;
@@ -12,35 +13,38 @@ use crate::base::sse;
 use crate::cores::routing::{Extras, Route};
 use crate::engines::aborts::{self, AbortSigns, End};
 
-/// The limit on the bytes that are held back. The last event of a response may have all tokens of its prompt.
+/// The limit on the bytes that are held back. The last event of a response may contain all tokens of its prompt.
 const MAX_HELD_BYTES: usize = 64 << 20;
 
-/// What becomes of one event.
+/// What the guard does with one event.
 enum Action {
-    /// It goes to the client, after those that are held.
+    /// Send the held events to the client, followed by this event.
     Pass,
-    /// It says nothing about those that are held, and overtakes them.
+    /// Send this event ahead of the held events, because it says nothing about them.
     Overtake,
     Hold,
-    /// It reports a failure, so those that are held are dropped.
+    /// Send this event and drop the held events, because it reports a failure.
     Fail,
-    /// It is the usage that only the gateway has asked for.
+    /// Drop this event, which contains usage that only the gateway asked for.
     Remove,
-    /// It ends the response, and the others wait with it unless that is whole.
+    /// This event ends the response. Unless the response is known to be complete, it is held back with the earlier
+    /// events.
     End(End),
 }
 
 pub(super) struct EndGuard {
     route: Route,
-    /// `None` if aborts are passed on as they are.
+    /// The signs by which this engine's aborts are recognised, or `None` if aborts are forwarded unchanged.
     signs: Option<AbortSigns>,
     extras: Extras,
-    /// The bytes that have not been examined: an incomplete event, and with a `doubt` also the events from the last on.
+    /// The bytes that have not been processed yet, normally an incomplete event. While `doubt` is set, they start with
+    /// the event that ended the response.
     unread: Vec<u8>,
     held: Vec<u8>,
     doubt: Option<End>,
     has_call: bool,
-    /// The engine sends the usage with every event, and so would have sent the last one unasked too.
+    /// Whether the engine sends usage with every event on its own. It would then have sent the final usage event even
+    /// if the gateway had not asked for it.
     has_running_usage: bool,
     is_overflowed: bool,
 }
@@ -62,7 +66,8 @@ impl EndGuard {
         }
     }
 
-    /// Takes the engine's next bytes, and returns those for the client. Must not be called while there is a doubt.
+    /// Takes the engine's next bytes, and returns the bytes to send to the client. Must not be called while `doubt` is
+    /// set.
     pub(super) fn push(&mut self, data: &[u8]) -> Vec<u8> {
         let known = self.unread.len();
         self.unread.extend_from_slice(data);
@@ -100,7 +105,8 @@ impl EndGuard {
         out
     }
 
-    /// The reason to think that the response was aborted. Nothing more goes to the client until it is released.
+    /// The reason to suspect that the response was aborted, if any. The client gets nothing more until `release` is
+    /// called.
     pub(super) fn doubt(&self) -> Option<&End> {
         self.doubt.as_ref()
     }
@@ -109,7 +115,7 @@ impl EndGuard {
         self.doubt = Some(End::Aborted);
     }
 
-    /// Ends the doubt, and returns the response's end as the engine has sent it.
+    /// Clears the suspicion of an abort, and returns the end of the response as the engine sent it.
     pub(super) fn release(&mut self) -> Vec<u8> {
         self.doubt = None;
         self.signs = None;
@@ -126,12 +132,12 @@ impl EndGuard {
         self.unread.len() + self.held.len()
     }
 
-    /// Whether a complete event is among those bytes.
+    /// Whether the guard is holding back at least one complete event.
     pub(super) fn holds_event(&self) -> bool {
         !self.held.is_empty() || self.doubt.is_some()
     }
 
-    /// Gives up, and returns all that is held. Must not be called while there is a doubt.
+    /// Stops guarding the stream, and returns all held bytes. Must not be called while `doubt` is set.
     pub(super) fn overflow(&mut self) -> Vec<u8> {
         self.is_overflowed = true;
         self.finish()
@@ -142,7 +148,7 @@ impl EndGuard {
         self.is_overflowed
     }
 
-    /// Also returns the event without its extras, if it has any.
+    /// Decides what to do with an event. If the event contains extras, also returns a copy without them.
     fn examine(&mut self, event: &[u8]) -> (Action, Option<Vec<u8>>) {
         let Some(data) = sse::lines(event).find_map(sse::data) else { return (Action::Overtake, None) };
         let has = |text: &str| memmem::find(data, text.as_bytes()).is_some();
@@ -199,7 +205,8 @@ fn has_no_choices(event: &[u8]) -> bool {
     serde_json::from_slice(event).is_ok_and(|Event { choices }| choices.is_empty())
 }
 
-/// vLLM puts its fingerprint into the last event, which without the `usage` event would have been `last`.
+/// Copies `system_fingerprint` from the removed `usage` event into `last`. vLLM puts the fingerprint in the final
+/// event, which would have been `last` if the gateway had not asked for usage.
 fn with_fingerprint_of(usage: &[u8], mut last: Vec<u8>) -> Vec<u8> {
     #[derive(Deserialize)]
     struct Event<'a> {
@@ -233,7 +240,7 @@ mod tests {
         EndGuard::new(route, kind.adapter().abort_signs, extras)
     }
 
-    /// Checks what the client gets before a doubt, and in all, wherever the frames are split.
+    /// Checks what the client gets before an abort is suspected and what it gets in total, for every frame size.
     #[track_caller]
     fn assert_guarded(new: impl Fn() -> EndGuard, stream: &str, before_doubt: Option<&str>, whole: &str) {
         for size in 1..=stream.len() {

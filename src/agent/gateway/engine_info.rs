@@ -12,7 +12,7 @@ use super::state::Gateway;
 use crate::cores::routing::Contact;
 use crate::engines::info_routes;
 
-/// SGLang responds only after its running forward pass.
+/// The timeout is long because SGLang responds only after its current forward pass has finished.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Asks one engine of each kind, until one has the route. `names` are all names of that route.

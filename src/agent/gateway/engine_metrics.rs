@@ -34,7 +34,8 @@ pub(super) async fn get(gateway: &Gateway, is_operator: bool, headers: &HeaderMa
     Ok(page.into_text())
 }
 
-/// Prometheus's text format allows each family only once, with all its samples together.
+/// The merged metrics, grouped by family. Prometheus's text format allows each family only once, with all its samples
+/// together.
 #[derive(Default)]
 struct Page {
     families: BTreeMap<String, String>,

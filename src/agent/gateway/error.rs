@@ -48,7 +48,7 @@ impl GatewayError {
         let mut response = json(self.status, body);
         response.headers_mut().extend(self.retry_after_s.map(|seconds| (RETRY_AFTER, HeaderValue::from(seconds))));
         if matches!(self.status, StatusCode::GATEWAY_TIMEOUT | StatusCode::LOOP_DETECTED) {
-            // OpenAI's and Anthropic's SDKs retry every other server error.
+            // Without this header, OpenAI's and Anthropic's SDKs retry every server error.
             response.headers_mut().insert("x-should-retry", HeaderValue::from_static("false"));
         }
         response

@@ -22,7 +22,8 @@ enum Flush {
     Failed(String),
 }
 
-/// Succeeds if an engine has flushed its cache, and none that could has failed to.
+/// Flushes the caches of all engines. Succeeds if at least one engine has flushed its cache, and no engine that
+/// supports flushing has failed.
 pub(super) async fn flush_all(
     gateway: &Gateway,
     is_operator: bool,

@@ -1,4 +1,4 @@
-//! Reads the model from the places other than JSON where a request may name it: a form, or the query.
+//! Reads the model name from a request's form body or query string.
 
 use std::borrow::Cow;
 
@@ -31,7 +31,7 @@ pub(super) fn model_of_form(content_type: &str, body: &[u8]) -> Result<Option<St
     }
 }
 
-/// The model that a query names. Engines take the last of repeated fields.
+/// The model that a query names. If the field is repeated, the last value is used, as in the engines.
 pub(super) fn model_of_query(query: &str) -> Option<String> {
     query.rsplit('&').map(decode_pair).find(|(name, _)| name == MODEL).map(|(_, model)| decode(model))
 }

@@ -16,11 +16,11 @@ use crate::io::config::AgentConfig;
 
 /// The credentials that admit clients to the gateway.
 pub(crate) struct ClientAccess {
-    /// Without keys, clients are not authenticated.
+    /// The clients' API keys, or `None` if clients are not authenticated.
     pub(super) keys: Option<Keys>,
     /// The class rules that can have no effect with these keys.
     rule_findings: Vec<Diagnosis>,
-    /// The API's token also lets an operator change workers.
+    /// The admin API's credentials. Its token also lets an operator change the gateway's workers.
     pub(super) api: Access,
     tls: Option<TlsAcceptor>,
 }
@@ -46,7 +46,7 @@ pub(crate) struct GatewayHandle {
     /// Cancelled once the gateway knows which engines are drained, or has given up waiting for its peers.
     knows_drains: CancellationToken,
     pub(super) ignored_headers: IgnoredHeaders,
-    /// The decode legs whose KV caches may be in flight, and the tasks that may still send one.
+    /// Tracks the decode legs whose KV caches may be in flight, and the tasks that may still send such a leg.
     pub(super) kv_legs: TaskTracker,
     /// The requests in each [`Phase`].
     phases: [AtomicUsize; Phase::ALL.len()],

@@ -17,17 +17,18 @@ pub(super) struct Handshake {
 /// A WebSocket that an engine has accepted.
 pub(super) struct EngineSocket {
     pub(super) connection: TokioIo<Upgraded>,
-    /// The bytes that have been read from it.
+    /// The bytes that have already been read from the connection.
     pub(super) start: Vec<u8>,
 }
 
-/// An extension of an error response: the frames with which an engine has refused a socket after accepting it.
+/// The frames with which an engine refused a WebSocket after accepting its handshake. They are attached to the error
+/// response as an extension.
 #[derive(Clone)]
 pub(super) struct Refusal(pub(super) Vec<u8>);
 
 impl Handshake {
-    /// `None` unless the request opens a WebSocket. No other upgrade is forwarded, because a protocol such as h2c would
-    /// let the client call any route.
+    /// Takes the handshake from a request that opens a WebSocket, and returns `None` for any other request. No other
+    /// upgrade is forwarded, because a protocol such as h2c would let the client call any route.
     pub(super) fn of(request: &mut request::Parts) -> Option<Self> {
         if request.method != Method::GET {
             return None;

@@ -88,7 +88,7 @@ pub(super) fn has_passed(headers: &HeaderMap, node: &NodeName) -> bool {
 }
 
 pub(super) fn set_request_id(headers: &mut HeaderMap, id: &str) {
-    // It came from a header, or is generated, so it is valid.
+    // The id either came from a header or was generated, so it is always a valid header value.
     if let Ok(id) = HeaderValue::from_str(id) {
         headers.insert(REQUEST_ID, id);
     }
@@ -100,7 +100,7 @@ pub(super) fn to_engine(client: &HeaderMap, name: &str, node: &NodeName, is_read
         let is_reserved = REPLACED.contains(name) || is_reserved_header(name.as_str());
         !(is_reserved || is_hop(client, name) || is_read_here && name == ACCEPT_ENCODING)
     };
-    // No larger than needed, because the connection to the engine keeps this allocation.
+    // Allocate no more than needed, because the connection to the engine keeps this allocation.
     let mut headers = HeaderMap::with_capacity(client.len() + 2);
     for (name, value) in client.iter().filter(|(name, _)| passes(name)) {
         headers.append(name, value.clone());
@@ -112,7 +112,8 @@ pub(super) fn to_engine(client: &HeaderMap, name: &str, node: &NodeName, is_read
     headers
 }
 
-/// Decides which key an engine gets. `is_authenticated`: the gateway has checked and removed the client's key.
+/// Decides which key an engine gets. `is_authenticated` means that the gateway has checked and removed the client's
+/// key.
 pub(super) fn authorize(headers: &mut HeaderMap, engine: &Credentials, is_authenticated: bool) {
     let key = engine.key.as_ref().map(|Secret(key)| key);
     if is_authenticated {
@@ -142,7 +143,8 @@ pub(super) fn to_client(headers: &mut HeaderMap) {
     }
 }
 
-/// A copy that shares no memory with the request. Header values keep the whole buffer that they were read into.
+/// Copies the headers so that they share no memory with the request. The original values keep the whole read buffer
+/// alive.
 pub(super) fn detached(headers: &HeaderMap) -> HeaderMap {
     let mut copy = HeaderMap::with_capacity(headers.len());
     for (name, value) in headers {

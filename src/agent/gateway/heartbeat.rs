@@ -1,7 +1,8 @@
-//! Keeps a stream from being quieter than its engine.
+//! Sends heartbeats, so that the client's stream does not look idle while the engine is sending data.
 //!
-//! Proxies time the gaps between bytes, and some clients those between events. So whenever the gateway drops or holds
-//! what an engine has sent, the client gets something in its place, unless real output follows within [`DELAY`].
+//! Proxies have an idle timeout between bytes, and some clients have one between events. So whenever the gateway drops
+//! or holds back data from an engine, it sends the client a heartbeat instead, unless real output follows within
+//! [`DELAY`].
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -11,10 +12,10 @@ use tokio::time::{Sleep, sleep};
 
 use crate::base::sse;
 
-/// The most that the gateway adds to a gap in a stream.
+/// The maximum time by which the gateway lengthens a gap in a stream.
 pub(super) const DELAY: Duration = Duration::from_millis(500);
 
-/// What the client would have got without the gateway.
+/// The kind of data that the gateway has withheld from the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Withheld {
     Bytes,
@@ -24,7 +25,8 @@ pub(super) enum Withheld {
 #[derive(Default)]
 pub(super) struct Heartbeat {
     withheld: Option<Withheld>,
-    /// It starts only once the stream has to wait, which it seldom does with something withheld.
+    /// The timer for the next heartbeat. It starts only when the stream has to wait for the engine, which is rare while
+    /// data is withheld.
     timer: Option<Pin<Box<Sleep>>>,
 }
 
@@ -33,7 +35,8 @@ impl Heartbeat {
         self.withheld = self.withheld.max(Some(withheld));
     }
 
-    /// Records bytes that go to the client. A comment does not make up for an event.
+    /// Records bytes that go to the client, which cancels the pending heartbeat. If an event was withheld, an SSE
+    /// comment is not enough to cancel it.
     pub(super) fn record_sent(&mut self, bytes: &[u8]) {
         if self.withheld != Some(Withheld::Event) || sse::lines(bytes).any(|line| sse::data(line).is_some()) {
             *self = Self::default();

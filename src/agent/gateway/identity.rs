@@ -10,7 +10,8 @@ use crate::agent::http::EngineClient;
 use crate::cores::routing::{Cause, Contact, Failure, Input};
 use crate::engines::{Credentials, Health, Incarnation};
 
-/// Longer than the connect timeout, because a failure of this check fails the client's attempt.
+/// The timeout of the check. It is longer than the connect timeout, because a failure of this check fails the client's
+/// attempt.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Verifies that the engine's process has not been replaced. Returns at once unless the engine's last report is stale.

@@ -25,7 +25,7 @@ use crate::io::config::GatewayOptions;
 
 const WORKLOAD: &str = "x-seam-workload";
 const DEADLINE: &str = "x-seam-deadline-ms";
-/// A day. A larger value is probably a timestamp.
+/// The longest deadline that a client may set, which is one day. A larger value is probably a timestamp.
 const MAX_DEADLINE_MS: f64 = 86_400_000.0;
 
 /// Parses a request and serves it. `client` is the owner of the client's API key, if the gateway has keys.
@@ -51,7 +51,8 @@ pub(super) async fn serve(
     let is_known_model = gateway.cores.router.read_router(|router| router.fleet().prepare(&mut request.demand));
     let mut accounting = Accounting::open(&gateway, id, &caller, (&request.demand, is_known_model), span, received);
     if let Some(line) = caller.line.take_if(|line| broadcast::applies(&gateway, route, line)) {
-        // A client that disconnects must not leave only some of the engines changed.
+        // Run the broadcast in its own task, so that a client's disconnect cannot leave only some of the engines
+        // changed.
         let task = tokio::spawn(async move {
             let _permit = permit;
             broadcast::serve(&gateway, &caller, &line, &request, accounting).await
@@ -85,7 +86,8 @@ pub(super) async fn serve(
     }
 }
 
-/// Holds a request that could otherwise go to a drained engine, for no longer than it may wait in the queue.
+/// Holds a request until the gateway knows which engines are drained, but no longer than the request may wait in the
+/// queue.
 async fn await_drains(gateway: &Gateway, caller: &Caller) -> Result<(), GatewayError> {
     let wait_ms = caller.terms.wait_ms.into_iter().chain(caller.terms.ttl_ms).min();
     let end_of_wait = wait_ms.map(|ms| caller.arrived.mono.plus_ms(ms));
@@ -95,7 +97,7 @@ async fn await_drains(gateway: &Gateway, caller: &Caller) -> Result<(), GatewayE
         return Ok(());
     };
     let is_known = tokio::time::timeout_at(gateway.cores.clock.instant(limit), known).await.is_ok();
-    // The router rejects a request whose deadline has passed.
+    // If the deadline has passed, let the request continue, because the router will reject it.
     if is_known || caller.deadline == Some(limit) {
         return Ok(());
     }
@@ -181,7 +183,8 @@ fn take_place(gateway: &Gateway, client: u64) -> Result<Claim, GatewayError> {
     })
 }
 
-/// Parses a request on an auxiliary route. Its body may also be a form, and on a route of `gateway.forward` any data.
+/// Parses a request on an auxiliary route. Its body may be JSON or a form. On a route in `gateway.forward`, it may be
+/// any data.
 fn auxiliary(route: Route, line: &RequestLine, headers: &HeaderMap, body: Bytes) -> Result<Request, GatewayError> {
     let invalid = |message| GatewayError::new(StatusCode::BAD_REQUEST, "invalid_body", message);
     let content_type = headers.get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
@@ -203,8 +206,8 @@ fn auxiliary(route: Route, line: &RequestLine, headers: &HeaderMap, body: Bytes)
     Ok(request)
 }
 
-/// Selects the request's class: the one that the client names, else its objective, else that of the first matching
-/// rule, else the default. A rule for the client caps the criticality.
+/// Selects the request's class. In order of precedence, it comes from the client's explicit choice, the llm-d objective
+/// header, the first matching rule, or the default. A rule that names the client caps the criticality.
 fn class(
     gateway: &Gateway,
     headers: &HeaderMap,

@@ -1,8 +1,8 @@
 //! Sends SSE comments while a stream waits for its first token, so that proxies do not close it as idle.
 //!
-//! The first comment commits the response to status 200. So it is sent only when an engine has had the request for a
-//! while, or it has been queued for long: until then it can still get a 503 or 504. Retries continue while comments are
-//! being sent. A keep-alive of the engine's own brings the next comment forward.
+//! The first comment commits the response to status 200. It is therefore sent only after the request has spent some
+//! time on an engine, or a long time in the queue. Until then, the request can still fail with 503 or 504. Retries
+//! continue while comments are being sent. If the engine sends a keep-alive itself, the next comment is sent sooner.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -37,14 +37,16 @@ pub(super) struct EngineCalls(Arc<Calls>);
 #[derive(Default)]
 struct Calls {
     count: AtomicUsize,
-    /// An engine has sent a keep-alive, which is held back with the start of its response.
+    /// Notified when an engine sends a keep-alive. That keep-alive is buffered with the start of the response, so the
+    /// client does not see it yet.
     kept_alive: Notify,
-    /// An engine's keep-alives are events, so the client's are too.
+    /// Whether the engine sends its keep-alives as ping events. If so, the client gets ping events too.
     has_pings: AtomicBool,
 }
 
 impl EngineCalls {
-    /// Schedules a keep-alive for the client, if this frame from before the first token is one.
+    /// Schedules a keep-alive for the client if `frame`, which arrived before the first token, is a keep-alive from the
+    /// engine.
     pub(super) fn relay_keep_alive(&self, frame: &[u8]) {
         let is_ping = sse::name(frame).is_some_and(|name| name.starts_with(b"ping"));
         if is_ping || is_comment(frame) {
@@ -53,7 +55,7 @@ impl EngineCalls {
         }
     }
 
-    /// Completes when the client is owed an engine's keep-alive.
+    /// Completes shortly after an engine has sent a keep-alive, when the client should get one too.
     async fn kept_alive(&self) {
         self.0.kept_alive.notified().await;
         sleep(heartbeat::DELAY).await;
@@ -81,10 +83,12 @@ pub(super) fn is_comment(frame: &[u8]) -> bool {
 /// What a client is sent to keep its stream open.
 pub(super) fn text(route: Route, client: &HeaderMap) -> &'static str {
     // aiohttp has no SSE parser, and programs that use it, such as SGLang's benchmark, parse every non-empty line as
-    // JSON. For all others no blank line may follow: OpenAI's Go SDK before 3.43 takes it for an event without JSON.
+    // JSON. They therefore get a blank line. Other clients get a comment with no blank line after it, because OpenAI's
+    // Go SDK before 3.43 would mistake that for an event without JSON.
     let agent = client.get(USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default();
     match route {
-        // Codex's idle timer ignores comments. OpenAI's libraries reject any event before `response.created`.
+        // Codex gets a ping event, because its idle timer ignores comments. Other clients of this route must not get
+        // one, because OpenAI's libraries reject any event before `response.created`.
         Route::Responses if agent.to_ascii_lowercase().contains("codex") => PING,
         Route::Messages if agent.starts_with("claude-cli") => PING,
         _ if agent.contains("aiohttp") => "\n",

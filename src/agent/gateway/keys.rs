@@ -94,7 +94,7 @@ impl Keys {
         Ok(keys)
     }
 
-    /// The lines that can be read in two ways, by number and without their text.
+    /// Warnings about ambiguous lines. They give the line's number, but never its text.
     pub(crate) fn warnings(&self) -> &[String] {
         &self.warnings
     }
@@ -185,7 +185,8 @@ fn is_separator(letter: char) -> bool {
     letter.is_whitespace() || matches!(letter, ',' | ';' | ':' | '=')
 }
 
-/// A name is short and a file may have many keys, so this looks up each part of the name.
+/// Whether `name` contains any of the keys. This looks up each substring of the name, because names are short and a
+/// file may have many keys.
 fn contains_any(name: &str, secrets: &BTreeSet<&str>) -> bool {
     let ranges = (0..name.len()).flat_map(|start| (start + MIN_KEY..=name.len()).map(move |end| start..end));
     ranges.filter_map(|range| name.get(range)).any(|part| secrets.contains(part))
@@ -193,8 +194,9 @@ fn contains_any(name: &str, secrets: &BTreeSet<&str>) -> bool {
 
 /// Whether a name has a word that looks like a key.
 ///
-/// A lost line break puts a key after the name's first word, so there anything counts that would be valid as a key. The
-/// first word is often a long name, such as `customer-support-bot`, and counts only if it looks generated.
+/// If a line break is missing, a key ends up in a name, after its first word. Any later word that would be a valid key
+/// therefore counts. The first word is often a long name, such as `customer-support-bot`, so it counts only if it looks
+/// random.
 fn may_contain_key(name: &str) -> bool {
     let (first, rest) = name.split_once(is_separator).unwrap_or((name, ""));
     looks_random(first) || rest.split(|it: char| !it.is_ascii_graphic()).any(|word| word.len() >= MIN_KEY)

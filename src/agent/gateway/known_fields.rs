@@ -8,12 +8,13 @@ use tokio::time::Instant;
 
 use crate::cores::routing::EngineId;
 
-/// How long an engine's reaction to a field is remembered. It may be upgraded or reconfigured at the same address.
+/// How long to remember whether an engine accepts a field. The entry expires because the engine may be upgraded or
+/// reconfigured at the same address.
 const REMEMBERED_FOR: Duration = Duration::from_secs(600);
 /// The limit on remembered reactions: five fields for each of 4,096 engines.
 const MAX_REMEMBERED: usize = 20_480;
 
-/// What engines have shown about optional fields.
+/// Which optional fields each engine has accepted or rejected, and when.
 #[derive(Default)]
 pub(super) struct KnownFields(RwLock<BTreeMap<EngineField, (Reaction, Instant)>>);
 
@@ -31,7 +32,8 @@ impl KnownFields {
         known.get(&(engine, field)).filter(|(_, at)| at.elapsed() < REMEMBERED_FOR).map(|(reaction, _)| *reaction)
     }
 
-    /// Returns whether another entry had to be dropped. That is one of the oldest engine, which is probably gone.
+    /// Records whether an engine accepts a field, and returns true if another entry had to be evicted. The evicted
+    /// entry belongs to the oldest engine, which is probably gone.
     pub(super) fn record(&self, engine: EngineId, field: &'static str, reaction: Reaction) -> bool {
         let mut known = self.0.write().unwrap_or_else(PoisonError::into_inner);
         known.insert((engine, field), (reaction, Instant::now()));

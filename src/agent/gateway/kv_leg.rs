@@ -1,4 +1,4 @@
-//! Keeps a decode leg open while its KV cache is in flight, also if nobody waits for it any more.
+//! Keeps a decode leg open while its KV cache is in flight, even if nobody waits for it any more.
 //!
 //! No engine cancels a transfer when its request is aborted. vLLM with LMCache crashes when that transfer ends, and
 //! SGLang may give its pages to another request while they are still being written.
@@ -18,7 +18,7 @@ use super::call::{CallError, Outcome, OwnedCall, Started};
 use super::state::Gateway;
 use crate::cores::routing::{Input, Leg, LegEnd};
 
-/// The limits on abandoned legs. A transfer that takes longer has most likely stopped for good.
+/// How long an abandoned leg is kept open. A transfer that takes longer has most likely stopped for good.
 const MAX_OPEN: Duration = Duration::from_secs(120);
 pub(super) const MAX_ABANDONED: usize = 4_096;
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -48,12 +48,13 @@ pub(super) async fn load_from_cache(decode: Arc<OwnedCall>) -> Result<Outcome<St
     decode.call().unless_lost(leg).await
 }
 
-/// A decode leg until its first token or its error. If it is dropped before that, it goes on in a task of its own.
+/// A decode leg that has not yet returned its first token or an error. If it is dropped before then, it continues in a
+/// background task.
 pub(super) struct KvLeg<T: Arrival> {
     call: Arc<OwnedCall>,
     /// `None` once the leg has ended.
     running: Option<BoxFuture<'static, T>>,
-    /// Makes a gateway that stops wait for the leg.
+    /// Makes the gateway's shutdown wait for this leg.
     in_flight: TaskTrackerToken,
 }
 
@@ -94,9 +95,10 @@ impl<T: Arrival> Drop for KvLeg<T> {
 /// The record of an abandoned leg. Dropping it reports the leg's end.
 struct Abandoned {
     call: Arc<OwnedCall>,
-    /// Its id in the router, which knows only the legs of clients' requests.
+    /// The leg's id in the router. `None` unless the leg belongs to a client's request, because the router tracks no
+    /// others.
     id: Option<u64>,
-    /// `None` until it has ended within its time.
+    /// How the leg ended. `None` while it is running, or if it timed out.
     end: Option<LegEnd>,
     _in_flight: TaskTrackerToken,
 }
@@ -140,7 +142,7 @@ impl Drop for Abandoned {
     }
 }
 
-/// Returns `None` at the time limit.
+/// Drives an abandoned leg until it ends or `early_end` returns a result. Returns `None` on a timeout.
 async fn keep_open(running: impl Future<Output: Arrival>, early_end: impl Fn() -> Option<LegEnd>) -> Option<LegEnd> {
     let mut running = pin!(timeout(MAX_OPEN, running));
     loop {

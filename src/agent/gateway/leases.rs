@@ -21,7 +21,8 @@ use crate::base::model::{
 use crate::cores::policy::objections::Objection;
 use crate::cores::routing::{LeaseTerms, NoPlacement, Placement};
 
-/// A grant that arrives within this time is at least released. The request itself waits much less.
+/// The timeout of a lease RPC. The client's request stops waiting much sooner, but a lease that is granted within this
+/// time can still be released.
 const LEASE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The TTL of a lease whose request has not reached the engine yet, in milliseconds.
 const TTL_MS: u64 = 10_000;
@@ -123,7 +124,8 @@ impl Leases {
         AgentCall::new(self.cores.clone(), prefill, Box::pin(call))
     }
 
-    /// An agent before 0.7 knows only its own classes. If it lacks the request's, a built-in one stands in for it.
+    /// Sends a route RPC. Agents older than 0.7 know only their own classes, so if the agent rejects the request's
+    /// class, this retries with a built-in class.
     async fn route(&self, host: &NodeName, rpc: RouteRpc) -> Option<RouteResponse> {
         let is_strict = rpc.forecast.as_ref().is_none_or(|it| it.workload.is_strict());
         let rpc = Rpc::Route(rpc);
@@ -199,8 +201,8 @@ impl Leases {
         match reply {
             Some(LeaseCallReply::Lease(LeaseReply::Granted { lease, .. })) => Ok(Some(self.activate(lease.id))),
             Some(LeaseCallReply::Lease(LeaseReply::Refused { refusal, .. })) => match refusal {
-                // These refusals do not mean that the engine cannot serve the request, so send it without a lease. Its
-                // KV cache may share blocks with running requests.
+                // These refusals do not mean that the engine cannot serve the request, so send it without a lease. For
+                // example, a request that seems too large may share KV blocks with running requests.
                 LeaseRefusal::KvBytes
                 | LeaseRefusal::NotDecode
                 | LeaseRefusal::Unreachable

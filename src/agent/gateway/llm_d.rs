@@ -10,13 +10,13 @@ use tokio::time::Instant;
 
 use crate::cores::routing::{Diagnosis, Topic};
 
-/// The current name, and the deprecated one. The first that is present counts.
+/// The current and the deprecated name of the objective header. The first one present is used.
 const OBJECTIVE: [&str; 2] = ["x-llm-d-inference-objective", "x-gateway-inference-objective"];
 const TTL: &str = "x-llm-d-inference-ttl";
 /// The units of Go's durations, in milliseconds.
 const UNITS: [(&str, f64); 7] =
     [("ns", 1e-6), ("us", 1e-3), ("µs", 1e-3), ("ms", 1.0), ("s", 1e3), ("m", 60e3), ("h", 3_600e3)];
-/// An ignored value is shown for this long after the last request that had one.
+/// How long an ignored value is shown as a finding, counted from the last request with an unusable value.
 const SHOWN_FOR: Duration = Duration::from_secs(3_600);
 const MAX_SHOWN_CHARS: usize = 64;
 
@@ -76,7 +76,7 @@ impl IgnoredHeaders {
     }
 }
 
-/// Keeps only the last value, because clients can send any number of them.
+/// The last ignored value of a header. Earlier values are not kept, because clients can send any number of them.
 #[derive(Default)]
 pub(super) struct LastIgnored(Mutex<Option<Ignored>>);
 

@@ -18,14 +18,14 @@ use crate::io::metrics::Metrics;
 
 /// The maximum number of records kept. Each takes a few KB.
 const MAX_REQUESTS: usize = 10_000;
-/// Failures count for this long.
+/// The length of the sliding window in which failures are counted.
 const WINDOW: Duration = Duration::from_secs(60);
 const BUCKET: Duration = Duration::from_secs(1);
 /// A transfer counts toward its pair's percentiles for this long.
 const TRANSFERS_WINDOW: Duration = Duration::from_secs(300);
 const MAX_ERROR_CHARS: usize = 300;
 
-/// One request, whose record grows until it is over.
+/// The record of one request, which is updated until the request ends.
 pub(crate) type Entry = Arc<Mutex<TimedRequest>>;
 
 #[derive(Default)]
@@ -80,11 +80,13 @@ impl Log {
         times.into_iter().filter_map(|(pair, times_ms)| Some((pair, TransferTimes::of(times_ms)?))).collect()
     }
 
-    /// The ids of the requests that the endpoints of a finding have served since their last pass, newest first.
+    /// The ids of the requests that the endpoints of a finding have served since they last passed the output check,
+    /// newest first.
     pub(crate) fn served_by(&self, finding: &Finding) -> Vec<String> {
         let is_affected = |request: &TimedRequest| {
             let ended_ms = request.total_ms.map_or(u64::MAX, |ms| request.ts.saturating_add(ms as u64));
-            // A stream that has moved keeps the text of its first engine.
+            // A failed attempt counts too if it streamed output, because a resumed stream keeps the text from its first
+            // engine.
             let has_output = |it: &&Attempt| it.failed.is_none() || request.attempt_has_streamed(&it.name);
             let mut attempts = request.tries.iter().filter(has_output);
             (200..300).contains(&request.status)
@@ -113,7 +115,7 @@ impl Log {
         traffic
     }
 
-    /// Changes the current counts of a model; `None` if the fleet does not know the request's.
+    /// Updates the current traffic counts of `model`, which is `None` if the fleet does not know the request's model.
     pub(crate) fn count_traffic(&self, metrics: &Metrics, model: Option<&str>, change: impl FnOnce(&mut Counts)) {
         let mut series = self.series.lock().unwrap_or_else(PoisonError::into_inner);
         if !series.count(wall_ms(), model.unwrap_or(""), change) {
@@ -173,7 +175,7 @@ fn failure(error: &str, request_id: Option<&str>) -> LastFailure {
 /// A sliding window over the requests that have ended.
 #[derive(Default)]
 struct Window {
-    /// At most one for each second of [`WINDOW`], the newest last.
+    /// The counts, with at most one bucket for each second of [`WINDOW`], the newest last.
     buckets: VecDeque<Bucket>,
     last_failure: Option<(Instant, LastFailure)>,
 }

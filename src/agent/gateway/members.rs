@@ -25,8 +25,8 @@ use crate::engines::Credentials;
 
 /// How often the members are compared with the subscriptions.
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(250);
-/// Every this many rounds, refresh which hosts are blamed for degraded paths, and which models belong to engines that
-/// are not up.
+/// The number of rounds between refreshes of which hosts are blamed for degraded paths, and which models belong to
+/// engines that are not up.
 const ROUNDS_PER_BLAME: u32 = 4;
 const FIRST_BACKOFF: Duration = Duration::from_secs(1);
 /// The backoff limit for a member that has never reported an engine. Agents of Seam 0.1 never do.
@@ -209,7 +209,7 @@ async fn subscribe(mut forwarder: Forwarder, console: Arc<Console>, own: NodeNam
     let mut backoff = FIRST_BACKOFF;
     let mut failures = 0_u32;
     let mut has_engine = false;
-    // This gateway may have just started, so it learns what the host knows before it routes there.
+    // Fetch the host's orders before routing to it, because this gateway may have just started and not know them yet.
     console.orders.fetch(&own, vec![host.clone()]).await;
     console.orders.restrict_router();
     loop {
@@ -218,7 +218,8 @@ async fn subscribe(mut forwarder: Forwarder, console: Arc<Console>, own: NodeNam
             loop {
                 let message = tokio::select! {
                     message = messages.next() => message,
-                    // An idle engine is not reported again, so a new subscription gives it the renewed certificate.
+                    // Subscribe again to get a fresh report. Otherwise an idle engine would not be reported again, and
+                    // the renewed certificate would not be applied to it.
                     Ok(()) = forwarder.common.changed() => None,
                 };
                 let Some(message) = message else { break };

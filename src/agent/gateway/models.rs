@@ -16,7 +16,7 @@ use crate::engines::adapter::MODELS_ROUTE;
 use crate::engines::{Model, parse_models};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The most engines that one request asks for the models that they hide from the gateway.
+/// The maximum number of engines that one request queries for models that the gateway cannot list by itself.
 const MAX_ASKED: usize = 16;
 
 #[derive(Serialize)]
@@ -51,7 +51,8 @@ pub(super) async fn get(gateway: &Gateway, id: Option<&str>, headers: &HeaderMap
     })
 }
 
-/// Returns an engine's refusal, if the gateway knows the models only by a key that the client does not have.
+/// If the gateway needed an API key to list the models, checks the client's key against an engine. Returns that
+/// engine's error response if it refuses.
 async fn check_key(request: &PassThrough<'_>) -> Result<Option<Response>, GatewayError> {
     let router = &request.gateway.cores.router;
     if router.read(|fleet, _| fleet.engines.are_models_public()) {
@@ -61,7 +62,8 @@ async fn check_key(request: &PassThrough<'_>) -> Result<Option<Response>, Gatewa
     Ok(Some(request.relay(&engine, MODELS_ROUTE).await?).filter(|response| !response.status().is_success()))
 }
 
-/// Adds the models that engines list only for the client's key. Returns the refusal of one that did not.
+/// Adds the models that engines list only when they get the client's key. If any engine refuses, returns one of the
+/// error responses.
 async fn add_hidden(request: &PassThrough<'_>, models: &mut Vec<Model>) -> Option<Response> {
     let router = &request.gateway.cores.router;
     let engines: Vec<_> =

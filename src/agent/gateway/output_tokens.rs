@@ -2,8 +2,8 @@
 
 use crate::base::sse;
 
-/// The count after one more frame. It is the engine's own if the frame has `reported` one. Otherwise each event counts
-/// as one token, which is too few if the engine batches them.
+/// Returns the output token count after one more frame. If the frame contains the engine's own count, `reported`, that
+/// is used. Otherwise each event counts as one token, which undercounts if the engine sends several tokens per event.
 pub(super) fn count_after(count: u64, frame: &[u8], reported: Option<u32>) -> u64 {
     reported.map_or_else(|| count + sse::count_objects(frame) as u64, u64::from)
 }

@@ -17,12 +17,12 @@ use crate::cores::routing::{Contact, Pieces};
 /// The limit on the body of a response.
 const MAX_RESPONSE_BYTES: usize = 16 << 20;
 
-/// A client's request, to be repeated to engines.
+/// A client's request that is to be forwarded to one or more engines.
 pub(super) struct PassThrough<'a> {
     pub(super) gateway: &'a Gateway,
     pub(super) method: Method,
     pub(super) headers: &'a HeaderMap,
-    /// The gateway has checked and removed the client's key, so the engine gets its own.
+    /// Whether the gateway has checked and removed the client's key. If so, each engine is sent its own configured key.
     pub(super) is_authenticated: bool,
     pub(super) timeout: Duration,
 }
@@ -47,12 +47,13 @@ impl PassThrough<'_> {
         })
     }
 
-    /// As [`send`](Self::send), as a response for the client.
+    /// Like [`send`](Self::send), but converts the result into a response for the client.
     pub(super) async fn relay(&self, engine: &Contact, path: &str) -> Result<Response<Body>, GatewayError> {
         self.send(engine, path).await.map(call::to_client)
     }
 
-    /// Fails if the engine has rejected a key that is the gateway's, so that the client does not take it for its own.
+    /// Turns an engine's 401 into an error if the rejected key was the gateway's, so that the client does not conclude
+    /// that its own key is wrong.
     pub(super) fn check_key(&self, response: Response<Bytes>) -> Result<Response<Bytes>, GatewayError> {
         let has_key_flag = || self.gateway.config.borrow().source.engine_key().is_some();
         if response.status() == StatusCode::UNAUTHORIZED && (self.is_authenticated || has_key_flag()) {
@@ -70,7 +71,8 @@ impl PassThrough<'_> {
         *request.headers_mut() = headers::to_engine(self.headers, "any", &gateway.node, true);
         headers::authorize(request.headers_mut(), &engine.credentials, self.is_authenticated);
         if !method.is_safe() {
-            // The request could not be repeated if a pooled connection turned out to be closed.
+            // Use a new connection, because this request could not be retried if a pooled connection turned out to be
+            // closed.
             request.extensions_mut().insert(NewConnection);
         }
         let response = gateway.pool.send(request, &engine.credentials).await.map_err(|error| error.how)?;

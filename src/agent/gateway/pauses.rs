@@ -1,4 +1,4 @@
-//! Measures the times in which the gateway itself cannot run, so that the router blames no KV path for them.
+//! Measures stalls of the gateway process itself, so that the router does not blame a KV path for the delay.
 
 use std::sync::Weak;
 use std::time::Duration;
@@ -8,7 +8,8 @@ use tokio::time::{Instant, sleep};
 use super::state::Gateway;
 use crate::cores::routing::Input;
 
-/// The period of the timer. A timer that is late by less than this is within each transfer's limit.
+/// The period of the timer. A stall that is shorter than this is ignored, because every transfer's time limit allows
+/// for it.
 const PERIOD: Duration = Duration::from_millis(60);
 /// The period while the gateway times no transfers.
 const IDLE_PERIOD: Duration = Duration::from_secs(1);

@@ -20,11 +20,11 @@ const UPDATE_INTERVAL: Duration = Duration::from_millis(100);
 const FIRST_BACKOFF: Duration = Duration::from_millis(250);
 /// The limit on the resubscription backoff. It is long because agents of Seam 0.1 never respond.
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
-/// A new gateway waits this long for the verdicts of another, which may not exist.
+/// How long a starting gateway waits for another gateway's output check verdicts. There may be no other gateway.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Whether the gateway may still learn from another that an engine is wrong. One that polls engines itself knows them
-/// before it has joined its mesh.
+/// Whether the gateway has just started, and may still learn from a peer that an engine gives wrong output. This
+/// matters for a gateway that polls engines itself, because it knows them before it has joined the mesh.
 pub(super) fn is_joining(gateway: &Gateway) -> bool {
     let polls_in_mesh = |config: &AgentConfig| {
         !config.base.mesh.seeds.is_empty() && (!config.engines.is_empty() || config.gateway_options.discovery.is_some())

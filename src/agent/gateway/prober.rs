@@ -13,8 +13,8 @@ use super::probes::ProbeLog;
 use super::state::Gateway;
 use crate::cores::routing::{Check, EndpointId};
 
-/// Each endpoint and pair is timed this often, at least that far apart. One stall then spoils only one sample, and the
-/// prompts last long enough for the router to judge the engines' own metrics.
+/// How many times each endpoint and pair is timed. The rounds are `ROUND_INTERVAL` apart, so that one stall spoils only
+/// one sample, and the prompts span enough time for the router to judge the engines' own metrics.
 const ROUNDS: u32 = 5;
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 /// The limit on endpoints and pairs that are being timed at once.
@@ -36,10 +36,11 @@ impl Prober {
         stream::iter(&all).for_each_concurrent(MAX_TIMED, |check| self.time(check, &locks)).await;
     }
 
-    /// An endpoint gets one prompt at a time, so that they do not slow each other down.
+    /// Times one endpoint or pair. `locks` limits each endpoint to one prompt at a time, so that the prompts do not
+    /// slow each other down.
     async fn time(&self, check: &Check, locks: &BTreeMap<EndpointId, Mutex<()>>) {
         let began = Instant::now();
-        // Locking in the order of the ids cannot deadlock.
+        // Take the locks in the order of the ids, to avoid deadlock.
         let ids = BTreeSet::from_iter(check.legs.endpoints().map(|target| target.endpoint));
         for round in 0..ROUNDS {
             sleep_until(began + ROUND_INTERVAL * round).await;

@@ -11,28 +11,28 @@ const MAX_SUBJECTS: usize = 65_536;
 /// The times of one response, in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Timing {
-    /// From the start of the leg that generates until its first token.
+    /// The time from sending the leg that generates the output until its first token.
     pub(crate) first_token_ms: f64,
-    /// `None` if the tokens arrived together.
+    /// The time per output token, or `None` if the tokens arrived together.
     pub(crate) token_ms: Option<f64>,
 }
 
-/// The prompts of one endpoint or pair.
+/// The results of the prompts that were sent to one endpoint or pair.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Probes {
     /// The number of prompts with each grade. `None` stands for a 429 or 503.
     pub(crate) grades: BTreeMap<Option<Grade>, usize>,
     /// The texts of the last wrong answer.
     pub(crate) sample: Option<Sample>,
-    /// The longest check that it has answered, which is therefore safe to repeat.
+    /// The longest check that the endpoint or pair has answered, which is therefore safe to repeat.
     pub(crate) repeatable: Option<Check>,
-    /// The times of those repetitions.
+    /// The response times from repeating that check.
     pub(crate) timings: Vec<Timing>,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ProbeLog {
-    /// The prompts that were sent. A split one counts once.
+    /// The number of prompts that were sent. A split request counts once.
     pub(crate) prompts: usize,
     pub(crate) subjects: BTreeMap<NamedCheckTarget, Probes>,
 }
@@ -54,7 +54,8 @@ impl ProbeLog {
         probes.sample = sample.or(probes.sample.take());
         let is_answered = matches!(grade, Some(Grade::Right | Grade::Wrong));
         if is_answered && check.kind != PromptKind::Cached && !probes.repeats_long_prompt() {
-            // The padding depends on the engine's settings, and times compare only if the prompts are alike.
+            // Drop the padding, because it depends on the engine's settings, and times are comparable only for similar
+            // prompts.
             probes.repeatable = Some(Check { padding_tokens: 0, ..check });
         }
     }

@@ -38,7 +38,7 @@ use crate::engines::signals::{PromptCounts, response_id};
 use crate::io::config::GatewayOptions;
 use stage_clock::StageClock;
 
-/// A longer id in a response is not kept.
+/// The maximum length of a response id that is recorded.
 const MAX_RESPONSE_ID_BYTES: usize = 512;
 
 /// A request in flight. Dropping it at any point releases all that it holds.
@@ -53,11 +53,12 @@ pub(super) struct Proxy {
     phase: Option<Phase>,
     /// The current stage, and its start.
     stage: Option<(StageKind, Instant)>,
-    /// `None` once the stages have been reported.
+    /// Times the request's stages. `None` once they have been reported.
     clock: Option<StageClock>,
     /// The KV connector of the current attempt, if that is split.
     connector: Option<Connector>,
-    /// The ids by which the client knows the request, and which do not follow from its name. They go into the journal.
+    /// The ids that the client knows for this request, other than those that can be derived from its name. They are
+    /// written to the journal.
     other_ids: Vec<String>,
     placement: Option<HeldPlacement>,
     kv: Option<HeldKv>,
@@ -72,23 +73,23 @@ pub(super) struct Proxy {
     pub(super) route: Route,
     /// No engine has reported the prompt's token usage yet.
     pub(super) awaits_usage: bool,
-    /// The response is a decode leg's, and has not given the time of its KV transfer yet.
+    /// Whether the response comes from a decode leg that has not reported its KV transfer time yet.
     pub(super) awaits_transfer_time: bool,
-    /// The prompt is long enough for a prefix index, which learns from its usage.
+    /// Whether the prompt is long enough for the prefix index, which is updated from the usage that the engine reports.
     is_indexed: bool,
-    /// The prompt's tokens are an engine's count, and no longer an estimate.
+    /// Whether an engine has counted the prompt's tokens, replacing the gateway's estimate.
     has_prompt_count: bool,
-    /// The usage that the current leg reports has the prompt's cache hits.
+    /// Whether the usage that the current leg reports gives the prompt's real cache hits.
     has_cache_usage: bool,
     /// The usage of the current prefill leg, if the decode engine will misreport its cache hits.
     pub(super) prefill_counts: Option<PromptCounts>,
     /// A pooled connection to an engine was found closed, so later attempts open a new one.
     needs_new_connection: bool,
-    /// The tokens that the client has got, from all engines that served its stream.
+    /// The number of tokens that the client has received, from all engines that served its stream.
     pub(super) output_tokens: u64,
-    /// The router's count of exclusions when the request's endpoints were last known to be clear.
+    /// The router's count of exclusions at the last check of whether this request's endpoints are excluded.
     exclusions: u64,
-    /// The request has been in the queue, which has charged its client for an estimate of the output.
+    /// Whether the request has been queued. If so, fair queueing has charged its client for the estimated output.
     has_waited: bool,
     is_broken: bool,
     is_over: bool,
@@ -99,7 +100,7 @@ pub(super) struct Proxy {
 struct Attempt<'a> {
     request: &'a Arc<Request>,
     name: &'a str,
-    /// Set unless the request is a copy or a continuation.
+    /// The signal that asks for a hedged copy. `None` if the request is itself a copy or a continuation.
     stall: Option<&'a Stall>,
 }
 
@@ -157,7 +158,8 @@ impl Proxy {
         }
     }
 
-    /// Returns the request's name too. Boxed, because it moves into the response body.
+    /// Creates the proxy, and returns it with the request's name. The proxy is boxed because it later moves into the
+    /// response body.
     fn new(
         gateway: Arc<Gateway>,
         caller: Arc<Caller>,
@@ -345,7 +347,7 @@ impl Proxy {
         Ok(self.placement.insert(placed.result?).placement.clone())
     }
 
-    /// Uses the held lease for the decode leg if that goes to its host, and releases it otherwise.
+    /// Activates the held lease if the decode leg goes to the host that granted it. Otherwise releases the lease.
     fn activate_lease(&mut self, is_placed: bool) {
         let placement = self.placement.take();
         self.lease = if is_placed { placement.and_then(HeldPlacement::activate).map(Arc::new) } else { None };
@@ -353,7 +355,7 @@ impl Proxy {
 
     async fn aggregated(&mut self, attempt: Attempt<'_>, target: &Target) -> Next {
         self.set_phase(Some(Phase::Answering));
-        // The check for an agent spares other requests the router's lock.
+        // Check for an agent first, so that requests to engines without one do not take the router's lock.
         if target.engine.agent.is_some()
             && let Some(terms) =
                 self.gateway.cores.router.read(|fleet, _| fleet.lease_terms(&attempt.request.demand, target))
@@ -383,9 +385,11 @@ impl Proxy {
     }
 
     fn keep_error(&mut self, CallError { failure, response }: CallError) -> Failure {
-        // If the engine with the longer context is down, the request is not at fault.
+        // Do not keep a context length error. The request fits another engine, so the client is not at fault even if
+        // that engine turns out to be down.
         let response = if failure.cause == Cause::TooLong { None } else { response };
-        // An aborted response would look like the outcome of this attempt, which has failed in another way.
+        // Drop an earlier attempt's aborted response, which has a success status. It would be mistaken for the outcome
+        // of this attempt, which failed for another reason.
         self.last_error = response.or(self.last_error.take().filter(|earlier| !earlier.status().is_success()));
         failure
     }
@@ -414,7 +418,7 @@ impl Proxy {
         let id = response_id(start).and_then(|id| str::from_utf8(id).ok());
         if let Some(id) = id.filter(|id| id.len() <= MAX_RESPONSE_ID_BYTES && !is_id_of(id, &self.attempt)) {
             self.accounting.set_response_id(id);
-            // The id of a stored response gives access to it, so it is not written to disk.
+            // Keep the id of a stored response out of the journal, because the id gives access to that response.
             if !is_stored {
                 self.other_ids.push(id.to_owned());
             }
@@ -447,7 +451,8 @@ impl Proxy {
 
     fn reject(&mut self, rejection: Rejection) -> Response {
         match (rejection.reason, self.last_error.take()) {
-            // A response with the status 200 was aborted, and has the tokens so far.
+            // A kept response with status 200 is one that the engine aborted. It contains the tokens that were
+            // generated until then.
             (_, Some(response)) if response.status().is_success() && self.is_abort_wanted() => {
                 return self.respond(call::to_client(*response), Ending::EngineAborted);
             }
@@ -463,7 +468,8 @@ impl Proxy {
         self.respond(GatewayError::from(rejection).into_response(), Ending::Rejected(&message))
     }
 
-    /// Whether an abort was ordered on all engines, or the operator's clients take any.
+    /// Whether an aborted response should go to the client: either the abort was ordered on all engines, or the gateway
+    /// is configured to pass on every abort.
     fn is_abort_wanted(&self) -> bool {
         self.gateway.option(GatewayOptions::passes_aborts)
             || self.gateway.cores.router.read_router(|router| router.is_abort_isolated(self.id)) == Some(false)

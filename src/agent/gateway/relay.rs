@@ -1,4 +1,4 @@
-//! Relays a response that cannot be resumed to the client, as it arrives.
+//! Relays a response to the client as it arrives. This is used for responses that cannot be resumed.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -25,29 +25,30 @@ use crate::io::config::GatewayOptions;
 /// The response body for the client.
 pub(super) struct Relay {
     upstream: Upstream,
-    /// Set for a stream while resuming is on: the reason why it does not apply.
+    /// The reason why this stream cannot be resumed. It is set only for streams, and only if resuming is enabled.
     obstacle: Option<&'static str>,
-    /// Set for a stream on `/v1/messages`.
+    /// Corrects the error types in a stream on `/v1/messages`. `None` for other responses.
     filter: Option<StreamFilter>,
-    /// Set for a stream of an engine whose endings are known.
+    /// Guards the end of the stream. It is set only if the gateway knows how this kind of engine ends its streams.
     guard: Option<Box<EndGuard>>,
-    /// Covers the bytes that the guard holds.
+    /// Accounts for the memory that the guard holds.
     buffered: Buffered,
     heartbeat: Heartbeat,
     /// The keep-alive that this client understands.
     keep_alive: &'static str,
-    /// Resolves to whether a suspected abort is real, or to whether a real one concerns only this engine.
+    /// The pending check of an abort. For a suspected abort, it resolves to whether the abort is real. For a confirmed
+    /// abort, it resolves to whether only this engine is affected.
     inquiry: Option<BoxFuture<'static, bool>>,
     /// The engine's body has ended, and must not be polled again.
     has_ended: bool,
-    /// The last frame has ended with a whole event, so another may follow.
+    /// Whether the last frame ended at an event boundary, so that the gateway can append an event of its own.
     is_between_events: bool,
     /// The error that cuts the response off, and whether the error event before it has been flushed.
     cut_off: Option<(String, bool)>,
 }
 
 impl Relay {
-    /// Without a filter and a guard, the response is relayed unchanged.
+    /// Builds the response body. If there is neither a filter nor a guard, the response is relayed unchanged.
     pub(super) fn body(
         mut upstream: Upstream,
         obstacle: Option<&'static str>,
@@ -80,7 +81,8 @@ impl Relay {
         self.filter.is_some() || self.guard.is_some()
     }
 
-    /// The part of the engine's next bytes that the client gets now.
+    /// Passes the engine's next bytes through the filter and the guard, and returns the bytes to send to the client
+    /// now.
     fn edit(&mut self, mut data: Bytes, is_last: bool) -> Bytes {
         let proxy = &self.upstream.proxy;
         if let Some(filter) = &mut self.filter {
@@ -107,20 +109,22 @@ impl Relay {
         events
     }
 
-    /// Waits for the bytes that take the place of what the guard holds back.
+    /// Waits until a heartbeat is due for data that the guard holds back, and returns the heartbeat's text.
     fn poll_heartbeat(&mut self, context: &mut Context<'_>) -> Poll<&'static str> {
         let proxy = &self.upstream.proxy;
         match (ready!(self.heartbeat.poll_due(context)), proxy.route) {
-            // The client may be in the middle of an event.
+            // Send no heartbeat after an overflow, because the client may be in the middle of an event.
             _ if self.guard.as_ref().is_some_and(|guard| guard.is_overflowed()) => Poll::Pending,
             _ if proxy.gateway.option(GatewayOptions::keep_alive).is_zero() => Poll::Pending,
-            // On `/v1/responses`, OpenAI's libraries reject an event of an unknown type.
+            // Use a ping event only on this route. On `/v1/responses`, OpenAI's libraries reject an event of an unknown
+            // type.
             (Withheld::Event, Route::Messages) => Poll::Ready(PING),
             _ => Poll::Ready(self.keep_alive),
         }
     }
 
-    /// Takes note of the bytes that go to the client.
+    /// Checks the bytes that go to the client for an abort, an error or the end of the response, and updates the
+    /// heartbeat.
     fn inspect(&mut self, data: &[u8]) {
         self.heartbeat.record_sent(data);
         if self.upstream.proxy.route.has_finish_reasons() && has_abort_reason(data) {
@@ -128,13 +132,15 @@ impl Relay {
         } else if is_error_event(data) {
             self.end(&Breakage::new(Ending::EngineFailed, "the engine sent an error event"));
         } else if !self.is_edited() && self.upstream.is_end_stream() || data.ends_with(sse::DONE.as_bytes()) {
-            // Clients disconnect as soon as they have read the last event, and a body that has ended is not polled.
+            // End the request now, because there may be no later poll: clients disconnect as soon as they have read the
+            // last event, and a body that has ended is not polled again.
             self.upstream.proxy.end(Ending::Complete);
         }
         self.is_between_events = sse::ends_event(data);
     }
 
-    /// Resolves the guard's doubt, if it has one. Returns the end of the response if the client is to get that.
+    /// Checks the abort that the guard suspects, if any. Returns the held end of the response if the client should get
+    /// it.
     fn poll_doubt(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Breakage>> {
         while let Some((doubt, guard)) = self.guard.as_mut().and_then(|guard| Some((guard.doubt()?.clone(), guard))) {
             let proxy = &mut self.upstream.proxy;
@@ -187,7 +193,8 @@ impl Relay {
         self.upstream.proxy.end(breakage.ending);
     }
 
-    /// The client's connection breaks too, so that it does not take the response for complete.
+    /// Ends a response that has failed. The client's connection is aborted too, so that the client does not mistake the
+    /// response for a complete one.
     fn break_off(&mut self, breakage: Breakage) -> Result<Frame<Bytes>, BoxError> {
         if breakage.ending == Ending::WrongOutput {
             self.obstacle = Some(Verdict::WRONG_OUTPUT);
@@ -211,7 +218,7 @@ impl hyper::body::Body for Relay {
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         match self.cut_off.take() {
             Some((error, true)) => return Poll::Ready(Some(Err(error.into()))),
-            // The server writes what it has buffered only when the body is pending.
+            // Yield once to flush the error event. The server writes its buffer only when the body is pending.
             Some((error, false)) => {
                 self.cut_off = Some((error, true));
                 context.waker().wake_by_ref();

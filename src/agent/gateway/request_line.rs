@@ -15,7 +15,7 @@ const MAX_TARGET_BYTES: usize = 63 << 10;
 pub(super) struct RequestLine {
     pub(super) method: Method,
     pub(super) path: String,
-    /// Empty, or with its question mark.
+    /// The query string including its leading question mark, or empty if there is none.
     pub(super) query: String,
     /// Set if the request opens a WebSocket.
     pub(super) handshake: Option<Handshake>,
@@ -49,14 +49,15 @@ impl RequestLine {
         forms::model_of_query(self.query.strip_prefix('?')?)
     }
 
-    /// What tells the request from others with the same body. All WebSockets look alike, so without their keys two
-    /// crashes would have every later one refused.
+    /// The values that distinguish this request from others with the same body. They include a WebSocket's random key,
+    /// because handshakes otherwise all look alike, and after two engine crashes the gateway would refuse every later
+    /// one.
     pub(super) fn identity(&self) -> impl std::hash::Hash {
         (self.method.as_str(), &self.path, &self.query, self.handshake.as_ref().and(self.nonce.as_ref()))
     }
 }
 
-/// Engines redirect a trailing slash; the gateway ignores it.
+/// Removes a trailing slash. Engines respond to one with a redirect, but the gateway ignores it.
 pub(super) fn without_trailing_slash(path: &str) -> &str {
     path.strip_suffix('/').filter(|path| !path.is_empty()).unwrap_or(path)
 }

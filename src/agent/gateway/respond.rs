@@ -20,7 +20,7 @@ use super::upstream::Upstream;
 use super::{headers, keep_alive};
 use crate::cores::routing::{Request, Route};
 
-/// Returns when the response begins.
+/// Routes the request, and returns as soon as its response begins.
 pub(super) async fn serve(
     gateway: Arc<Gateway>,
     caller: Arc<Caller>,
@@ -57,7 +57,7 @@ pub(super) async fn serve(
     let plan = plan.map(|plan| plan.and_then(|plan| Ok((plan.transcript(kind)?.with(extras, holds_calls), plan))));
     let keep_alive = if is_stream { keep_alive::text(route, &proxy.caller.headers) } else { "" };
     if let Some(caller) = Arc::get_mut(&mut proxy.caller) {
-        // A stream may last for minutes, so it keeps no more of its request than further calls to engines need.
+        // A stream may last for minutes, so keep the request's headers only if later calls to engines may need them.
         let may_call = matches!(plan, Some(Ok(_))) || is_stream && extras.raw_output.is_some();
         caller.headers = if may_call { headers::detached(&caller.headers) } else { HeaderMap::new() };
     }

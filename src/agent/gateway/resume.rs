@@ -1,6 +1,7 @@
 //! Relays a stream that another engine can continue, and starts a move when its engine fails, turns slow or is drained.
 //!
-//! `routing/lifecycle/state/moves.rs` decides whether it moves, and `routing/response/resume.rs` how its events are joined.
+//! `routing/lifecycle/state/moves.rs` decides whether the stream moves, and `routing/response/resume.rs` joins the
+//! events from the two engines.
 
 mod continuation;
 mod find_cut;
@@ -34,41 +35,43 @@ use migrate::WarmUp;
 
 /// The limit on the token ids and kept fields of all streams, in KiB: 10,000 streams of 23,000 tokens.
 pub(super) const MAX_TRANSCRIPTS_KIB: usize = 1 << 20;
-/// Parsing a prompt's ids saves a third of their memory, but costs much CPU time. It starts when only this is free.
+/// Prompts' token ids are parsed into a compact form only when the free memory falls to this many KiB. Parsing saves a
+/// third of their memory, but costs a lot of CPU time.
 const COMPACT_BELOW_FREE_KIB: usize = MAX_TRANSCRIPTS_KIB / 4 * 3;
 /// The limit on what one stream holds back: the events of some 50,000 tokens.
 const MAX_HELD_EVENT_BYTES: usize = 16 << 20;
-/// How often a flowing stream asks whether it should move, and how often while it waits for the move budget.
+/// How often a running stream asks the router whether it should move. While it waits for the move budget, it uses
+/// `WAITING_REVIEW_INTERVAL` instead.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
 const WAITING_REVIEW_INTERVAL: Duration = Duration::from_millis(50);
 
-/// One response of the client's, whichever engines generate it.
+/// One streamed response to a client, which several engines may generate in turn.
 pub(super) struct ResumableStream {
     upstream: Upstream,
     transcript: Transcript,
     plan: ResumePlan,
-    /// Covers the memory of `transcript` and `plan`.
+    /// Accounts for the memory of `transcript` and `plan`.
     memory: Option<Claim>,
     /// What was read from the engine during a move that was then abandoned.
     held: VecDeque<Read>,
     /// The next items for the client.
     ready: VecDeque<Result<Bytes, String>>,
     next_review: Instant,
-    /// Covers the events that `transcript` holds back.
+    /// Accounts for the memory of the events that `transcript` holds back.
     buffered: Buffered,
     heartbeat: Heartbeat,
     warm_up: Option<Box<WarmUp>>,
     /// A continuation has shown that the engines cannot continue this stream, so it is moved only if it breaks.
     is_pinned: bool,
-    /// An engine could not start in the middle of this chat, so it is continued as a completion.
+    /// Whether to continue this chat as a text completion, because an engine could not resume it as a chat.
     prefers_text: bool,
     is_closed: bool,
 }
 
-/// The futures of a move are boxed, because every stream would otherwise have their size.
+/// Whether the stream is flowing or moving. The futures of a move are boxed, so that they do not enlarge every stream.
 enum State {
     Flowing(Box<ResumableStream>),
-    /// Also holds the interval between keep-alives, which is zero if there are none, and their text.
+    /// A move in progress, with the interval between keep-alives (zero if they are disabled) and their text.
     Moving(BoxFuture<'static, Box<ResumableStream>>, Duration, Bytes),
 }
 
@@ -97,7 +100,8 @@ impl State {
 
     fn moving(mut stream: Box<ResumableStream>, pause: Pause) -> Self {
         let (interval, withheld) = match &pause {
-            // The old engine goes on generating, and its events are held back.
+            // The old engine is still generating, so the client needs heartbeats in place of the events that are held
+            // back.
             Pause::Move(granted) if granted.cause != MoveCause::Failure => (heartbeat::DELAY, Withheld::Event),
             _ => (stream.upstream.proxy.gateway.option(GatewayOptions::keep_alive), Withheld::Bytes),
         };
@@ -141,7 +145,8 @@ impl ResumableStream {
             match self.ready.pop_front() {
                 Some(Ok(bytes)) => return Ok(Some(Ok(bytes))),
                 Some(Err(error)) => {
-                    // The server writes what it has buffered only when the body is pending.
+                    // Yield once to flush the earlier events. The server writes its buffer only when the body is
+                    // pending.
                     tokio::task::yield_now().await;
                     return Ok(Some(Err(error.into())));
                 }
@@ -149,7 +154,8 @@ impl ResumableStream {
                 None => {}
             }
             if self.held.is_empty() && self.upstream.last_frame_at >= self.next_review {
-                // The time since the last frame is the client's, who may have been slow to take it.
+                // Do not count the time since the last frame as engine silence, because the client may have been slow
+                // to read that frame.
                 self.review(Duration::ZERO).await?;
                 continue;
             }
@@ -174,7 +180,8 @@ impl ResumableStream {
         if self.transcript.is_overflowing() || proxy.gateway.option(GatewayOptions::keep_alive).is_zero() {
             return Bytes::new();
         }
-        // A comment joins the event after it, which some clients then skip. So that event should be an empty one.
+        // An SSE comment becomes part of the next event, which some clients then skip. So follow the comment with an
+        // empty event where possible.
         let comment = keep_alive::text(Route::Chat, &proxy.caller.headers);
         match (self.transcript.empty_event(), withheld) {
             (Some(event), Withheld::Bytes) => event.into(),
@@ -188,7 +195,8 @@ impl ResumableStream {
         let result = match read {
             Read::Frame(frame) => {
                 let data = frame.into_data().unwrap_or_default();
-                // Most of a large frame is the prompt's ids, which the client does not get.
+                // Cap the allocation, because most of a large frame is the prompt's token ids, which the client does
+                // not get.
                 let mut events = Vec::with_capacity(data.len().min(4_096));
                 let result = self.transcript.relay(&data, &mut events);
                 self.upstream.proxy.output_tokens = self.transcript.output_tokens() as u64;
@@ -233,7 +241,7 @@ impl ResumableStream {
         self.is_closed = true;
     }
 
-    /// Lets the events that are held back flow, if they exceed a limit.
+    /// Releases the held events to the client if they exceed a memory limit.
     fn limit_held_events(&mut self) {
         let proxy = &self.upstream.proxy;
         let bytes = self.transcript.buffered_bytes();
@@ -310,7 +318,7 @@ impl ResumableStream {
         }
     }
 
-    /// Takes note of a continuation that was of no use. Returns whether a completion may do better.
+    /// Decides whether to retry a mismatched continuation as a text completion, and remembers that choice.
     fn falls_back_to_text(&mut self, why: Mismatch) -> bool {
         matches!(why, Mismatch::Parser | Mismatch::Prompt)
             && self.transcript.is_plain_chat()

@@ -1,4 +1,4 @@
-//! Limits that all clients share, of which none can take everything.
+//! Resource limits that all clients share, and that no single client can exhaust.
 //!
 //! The last eighth of a pool goes only to clients that hold less than an eighth. One client alone can therefore use
 //! seven eighths, and others are still served while it does.
@@ -16,7 +16,7 @@ pub(super) struct Pool {
 #[derive(Default)]
 struct State {
     used: usize,
-    /// Only the clients that hold something.
+    /// The amount that each client holds. Clients that hold nothing have no entry.
     by_client: HashMap<u64, usize>,
 }
 
@@ -63,12 +63,13 @@ impl Claim {
         self.amount
     }
 
-    /// Makes the claim hold at least `amount`, or leaves it unchanged.
+    /// Grows the claim to at least `amount`. On failure, the claim is unchanged.
     pub(super) fn grow_to(&mut self, amount: usize) -> Result<(), Exhausted> {
         self.grow_within(amount, self.pool.capacity)
     }
 
-    /// As [`grow_to`](Self::grow_to), under a lower limit that a reload may change.
+    /// Like [`grow_to`](Self::grow_to), but applies `limit` instead of the pool's capacity. This allows a lower limit
+    /// that a reload can change.
     pub(super) fn grow_within(&mut self, amount: usize, limit: usize) -> Result<(), Exhausted> {
         let Some(more @ 1..) = amount.checked_sub(self.amount) else { return Ok(()) };
         let mut state = self.pool.state();
@@ -90,7 +91,7 @@ impl Claim {
         Self { pool: self.pool.clone(), client: self.client, amount }
     }
 
-    /// Returns all that the claim holds.
+    /// Gives everything that the claim holds back to the pool.
     pub(super) fn release(&mut self) {
         let amount @ 1.. = std::mem::take(&mut self.amount) else { return };
         let mut state = self.pool.state();

@@ -1,4 +1,4 @@
-//! Reads as much of a WebSocket's framing (RFC 6455, section 5.2) as shows how the socket begins and ends.
+//! Parses just enough of a WebSocket's framing (RFC 6455, section 5.2) to tell how the session begins and ends.
 
 use flate2::{Decompress, FlushDecompress};
 use serde_json::Value;
@@ -70,9 +70,9 @@ pub(super) fn close_frame(code: u16) -> [u8; 4] {
 pub(super) enum Greeting {
     Incomplete,
     Accepted,
-    /// It has sent an error event, and may close the socket next.
+    /// The engine has sent an error event, and may close the socket next.
     Error,
-    /// It has closed the socket, and has sent nothing but errors.
+    /// The engine has closed the socket, and has sent nothing but errors.
     Refused,
 }
 
@@ -98,7 +98,8 @@ impl Greeting {
 fn is_error(payload: &[u8], is_compressed: bool) -> bool {
     let mut inflated = Vec::new();
     if is_compressed {
-        // The sender leaves out the last four bytes (RFC 7692). A text that fails to inflate is no JSON.
+        // Append the four bytes that the sender leaves out (RFC 7692). Errors can be ignored, because text that fails
+        // to inflate will not parse as JSON.
         inflated.reserve(MAX_REFUSAL_BYTES);
         let deflated = [payload, &[0, 0, 0xff, 0xff]].concat();
         _ = Decompress::new(false).decompress_vec(&deflated, &mut inflated, FlushDecompress::Sync);

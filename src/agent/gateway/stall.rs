@@ -1,4 +1,4 @@
-//! The signal from a request's leg that the router wants a copy of the request.
+//! The signal with which a leg tells its request that the router wants a hedged copy.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -17,7 +17,8 @@ struct Signal {
 }
 
 impl Stall {
-    /// Has no effect while nobody waits, which is while a copy is running.
+    /// Raises the signal. This has no effect while a copy is already running, because nothing waits for the signal
+    /// then.
     pub(super) fn raise(&self, remedy: Remedy) {
         *self.0.remedy.lock().unwrap_or_else(PoisonError::into_inner) = Some(remedy);
         self.0.raised.notify_waiters();

@@ -41,24 +41,26 @@ pub(super) struct Gateway {
     pub(super) overdue: Arc<Notify>,
     /// Limits the abandoned decode legs that are open.
     pub(super) abandoned_permits: Arc<Semaphore>,
-    /// Numbers those legs.
+    /// The counter from which abandoned legs get their ids.
     pub(super) abandoned_legs: AtomicU64,
     pub(super) handle: Arc<GatewayHandle>,
-    /// The requests in flight. Each takes a connection, so this keeps one client from taking all of those.
+    /// Limits the requests in flight. Each one uses a connection, so this also keeps one client from taking all
+    /// connections.
     pub(super) in_flight: Arc<Pool>,
-    /// The KiB of request bodies.
+    /// Limits the memory of request bodies, in KiB.
     pub(super) body_memory: Arc<Pool>,
     /// The bytes of responses that are held back. `gateway.max_buffered` limits them.
     pub(super) response_memory: Arc<Pool>,
     pub(super) uploads: Uploads,
     pub(super) known_fields: KnownFields,
-    /// The tokens with which each engine has ended whole responses, so that only its first response needs a tokenizer.
+    /// The tokens that are known to end a complete response on each engine. They are cached so that only an engine's
+    /// first response needs a tokenizer call.
     pub(super) end_tokens: RwLock<BTreeSet<(EngineId, u32)>>,
-    /// The KiB that are kept in order to resume streams.
+    /// Limits the memory that is kept in order to resume streams, in KiB.
     pub(super) transcript_memory: Arc<Pool>,
     pub(super) requests: AtomicU64,
     pub(super) spans: mpsc::Sender<(Span, TimedRequest)>,
-    /// `None` in a gateway that serves clients.
+    /// The results of the output check's prompts during a survey. `None` in a gateway that serves clients.
     pub(super) probes: Option<Mutex<ProbeLog>>,
 }
 

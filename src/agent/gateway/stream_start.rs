@@ -1,4 +1,5 @@
-//! Reads the start of an engine's response: whether another engine could still take over, and whether it is an error.
+//! Inspects the start of an engine's response, to see whether it is an error and whether another engine could still
+//! take over.
 
 use std::sync::LazyLock;
 

@@ -18,7 +18,7 @@ use crate::cores::routing::{Contact, Verdict};
 const TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_RESPONSE: usize = 16 << 20;
 
-/// Asks engines on behalf of one request.
+/// Calls the engines' tokenizer routes on behalf of one request.
 pub(super) struct Tokenizer<'a> {
     pub(super) gateway: &'a Gateway,
     pub(super) caller: &'a Caller,
@@ -28,7 +28,7 @@ pub(super) struct Tokenizer<'a> {
 }
 
 impl Tokenizer<'_> {
-    /// Calls `ask` with a few engines in turn, until it succeeds.
+    /// Calls `ask` with a few engines in turn, until one call succeeds.
     pub(super) async fn with_any_engine<T, F: Future<Output = Result<T, String>>>(
         &self,
         mut ask: impl FnMut(Contact) -> F,
@@ -46,7 +46,7 @@ impl Tokenizer<'_> {
     pub(super) async fn text_of(&self, engine: &Contact, tokens: &[u32]) -> Result<String, String> {
         #[derive(Deserialize)]
         struct Detokenized {
-            /// vLLM calls it `prompt`.
+            /// The detokenized text. vLLM calls this field `prompt`.
             #[serde(alias = "prompt")]
             text: String,
         }
@@ -84,7 +84,7 @@ impl Tokenizer<'_> {
             http::fetch((&gateway.pool, &engine.credentials), request, MAX_RESPONSE, TIMEOUT).await
         };
         let response = match call(false).await {
-            // A pooled connection may have been closed.
+            // Retry on a new connection, because the pooled one may have been closed.
             Err(http::NoResponse::Broken(_)) => call(true).await,
             response => response,
         };

@@ -18,11 +18,11 @@ use crate::agent::rpc::{Ack, Rpc};
 use crate::base::model::NodeName;
 use crate::cores::routing::{CheckTarget, Input, Route, Target, TestEvent, TransferTest};
 
-/// How often the router is asked for tests: while all pairs are clear, and while some are not.
+/// How often the router is asked which tests are due while all pairs are healthy. Otherwise `TROUBLE_INTERVAL` applies.
 const CLEAR_INTERVAL: Duration = Duration::from_millis(250);
 const TROUBLE_INTERVAL: Duration = Duration::from_millis(50);
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
-/// With a space before it, each is one token for nearly every tokenizer.
+/// The words of the test prompt. With a leading space, each word is a single token in nearly every tokenizer.
 const WORDS: &str = "act add age air all and any arm art ask bad bag bar bed big bit box boy bus but buy can cap car \
     cat cut day did dog dry ear eat end eye far few fit fix fly for fun gas get got had has hat her him his hit hot \
     how ice its job key law lay led leg let lot low man map may men met mix net new nor not now off oil old one our \
@@ -76,7 +76,8 @@ async fn perform(gateway: Arc<Gateway>, TransferTest { legs, model, tokens, .. }
     gateway.cores.metrics.gateway_tested(result);
 }
 
-/// A test in the form in which its engines give the most about it: the cache hits, and the time of the transfer.
+/// Builds the request for a test transfer. It uses the route and options with which the engines report the most detail,
+/// namely the cache hits and the transfer time.
 fn request_of(decode: &Target, model: &str, tokens: u64) -> (Route, Value) {
     let prompt = prompt(tokens);
     if decode.engine.kind.is_some_and(|kind| kind.adapter().native_routes.contains(&Route::Generate.path())) {
@@ -92,15 +93,17 @@ fn report_test(gateway: &Gateway, event: TestEvent) {
     gateway.cores.router.step(Input::Test(0, event));
 }
 
-/// The start of one fixed text, which prefill engines therefore cache. Its words vary, because a repeated token would
-/// go to the same few experts, and slow the step of all ranks.
+/// Builds a prompt of `tokens` tokens. All prompts are prefixes of one fixed text, so that prefill engines can cache
+/// them. The words vary because, in a mixture-of-experts model, a repeated token would go to the same few experts and
+/// slow down the step on all ranks.
 fn prompt(tokens: u64) -> String {
     let words = Vec::from_iter(WORDS.split(' '));
     let word = |at: u64| words.get(XxHash64::oneshot(0, &at.to_le_bytes()) as usize % words.len());
     (0..tokens).filter_map(word).flat_map(|word| [" ", word]).collect()
 }
 
-/// Runs until the gateway is dropped. An agent forgets a report that is not repeated.
+/// Reports the gray pairs to the prefill hosts' agents until the gateway is dropped. The reports are repeated
+/// periodically, because agents let them expire.
 pub(super) async fn report(gateway: Weak<Gateway>) {
     let mut reported = BTreeMap::<NodeName, Vec<GrayPair>>::new();
     let mut repeated_at = Instant::now();

@@ -1,7 +1,8 @@
 //! Keeps slow and stalled uploads from taking all the memory for request bodies, or all connections.
 //!
-//! When either runs short, the uploads that have been arriving for longest are shed. A prompt upload is always
-//! among the newest, so this needs no notion of a client, which a gateway without keys behind a balancer does not have.
+//! When memory or connections run short, the oldest uploads are shed. A fast upload is always among the newest, so this
+//! works without identifying clients. That matters because a gateway behind a load balancer cannot tell clients apart
+//! unless they have keys.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -10,9 +11,11 @@ use tokio_util::sync::CancellationToken;
 
 /// The request bodies that are arriving.
 pub(super) struct Uploads {
-    /// Uploads are shed while less memory than this is free, in KiB: more than a pool reserves.
+    /// Uploads are shed while less than this many KiB are free. This is more than the share that the memory pool
+    /// reserves for small clients.
     min_free_kib: usize,
-    /// None is shed while together they hold no more than this, in KiB: they are then not why memory is short.
+    /// No upload is shed while all uploads together hold at most this many KiB, because they are then not the cause of
+    /// the shortage.
     share_kib: usize,
     max_count: usize,
     state: Mutex<State>,
@@ -52,8 +55,8 @@ impl Uploads {
         Upload { uploads: self, id, shed }
     }
 
-    /// Sheds the oldest uploads if `free_kib` is too little. Their memory is freed when their tasks next run, which is
-    /// why this begins before all of it is used.
+    /// Sheds the oldest uploads if `free_kib` is too low. Shedding starts before memory runs out, because an upload
+    /// frees its memory only when its task next runs.
     pub(super) fn shed_if_short(&self, mut free_kib: usize) {
         while free_kib < self.min_free_kib {
             let mut state = self.state();

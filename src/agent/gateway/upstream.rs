@@ -1,4 +1,4 @@
-//! The body of one engine's response after it has begun: its frames, and whether a silence is the engine's death.
+//! Reads the body of an engine's response after it has begun. If the body stalls, checks whether the engine has died.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -30,7 +30,7 @@ pub(super) enum Read {
 /// The failure of a response after it began.
 pub(super) struct Breakage {
     pub(super) ending: Ending<'static>,
-    /// For logs, `explain` and the client.
+    /// A description of the failure, for logs, `seamctl explain` and the client.
     pub(super) detail: String,
     /// The JSON of the engine's own error event, or the events with which it has aborted the request.
     pub(super) event: Option<Bytes>,
@@ -42,7 +42,8 @@ impl Breakage {
     }
 }
 
-/// The request counts as load on its endpoint until this has ended or is dropped.
+/// An engine's response that is being read. The request counts as load on its endpoint until the response ends or is
+/// dropped.
 pub(super) struct Upstream {
     /// The first frame, which was already read to detect that the response had begun.
     first: Option<Frame<Bytes>>,
@@ -54,7 +55,7 @@ pub(super) struct Upstream {
     signs: Signs,
     scanner: Scanner,
     editor: Option<Box<CacheHitEditor>>,
-    /// Set if no transcript counts the output tokens.
+    /// Whether the output tokens are counted here, because the stream has no transcript that counts them.
     pub(super) counts_output: bool,
 }
 
@@ -130,7 +131,8 @@ impl Upstream {
         std::future::poll_fn(|context| self.poll_read(context)).await
     }
 
-    /// The timer is reset only when it fires, so that a frame costs no timer operation.
+    /// Waits for the response to stall. The timer is reset only when it fires, so that a frame costs no timer
+    /// operation.
     fn poll_stall(&mut self, context: &mut Context<'_>) -> Poll<Read> {
         let check = self.stall_check.get_or_insert_with(|| Box::pin(sleep(STALL)));
         loop {

@@ -21,7 +21,7 @@ use super::handshake::{EngineSocket, Handshake, Refusal, add_upgrade};
 use super::proxy::Proxy;
 use super::socket_frames::{Frames, close_frame};
 
-/// How often an open socket looks for a verdict of the output check.
+/// How often an open WebSocket checks whether the output check has excluded its engine.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 /// The time that a client has to answer a close frame. Closing with its bytes unread would reset the connection.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -65,7 +65,7 @@ async fn relay(client: OnUpgrade, engine: EngineSocket, mut proxy: Box<Proxy>) {
     client.close().await;
 }
 
-/// A WebSocket is never half closed, so the end of one direction ends both.
+/// Relays both directions until either one ends, because a WebSocket cannot be half closed.
 async fn exchange(client: &mut Client, engine: EngineSocket, proxy: &mut Proxy) -> Ending<'static> {
     let (from_engine, socket) = split(engine.connection);
     let mut to_engine = Writer { socket, frames: Frames::default() };
@@ -101,7 +101,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Records each write at once, so that `frames` stays right if this is cancelled.
+    /// Writes all of `bytes`. Each partial write is recorded at once, so that `frames` stays correct if the future is
+    /// cancelled.
     async fn write(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
             let (written, rest) = bytes.split_at(self.socket.write(bytes).await?);
@@ -144,7 +145,8 @@ impl Client {
 }
 
 impl Drop for Client {
-    /// A gateway that stops drops its open sockets, and waits for no client.
+    /// Tries to send a close frame without blocking. At shutdown, the gateway drops its open sockets and does not wait
+    /// for their clients.
     fn drop(&mut self) {
         _ = self.send_close(GOING_AWAY).now_or_never();
     }

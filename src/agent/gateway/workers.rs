@@ -21,11 +21,11 @@ use crate::engines::State;
 
 const MAX_BODY: usize = 64 << 10;
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long `/add_worker` waits for an engine's first status, and how often it looks.
+/// How long `/add_worker` waits for an engine's first status, and how often it checks for that status.
 const FIRST_STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 const FIRST_STATUS_POLL: Duration = Duration::from_millis(20);
 
-/// The body of `POST /workers`, or the query of `/add_worker`. Other routers' further fields are skipped.
+/// The body of `POST /workers`, or the query of `/add_worker`. Additional fields that other routers accept are ignored.
 #[derive(Deserialize)]
 struct NewWorker {
     url: String,

@@ -15,7 +15,8 @@ use crate::cores::routing::{Cause, Failure, Fleet, Input, Route};
 use crate::engines::{Features, error_responses};
 
 impl Call<'_> {
-    /// Reads an error response. One that is too large, as when it quotes a long request, keeps only its status.
+    /// Reads an error response. If the body is too large, for example because it quotes a long request, only the status
+    /// is kept.
     pub(super) async fn read_error(&self, response: Response<ResponseBody>) -> Result<Response<Bytes>, Failure> {
         let status = response.status();
         match collect(response, MAX_ERROR).await {
@@ -41,19 +42,20 @@ impl Call<'_> {
     }
 
     fn cause(&self, status: StatusCode) -> Option<Cause> {
-        // Python's servers refuse a WebSocket on a route that they lack with 403.
+        // Python servers respond with 403 to a WebSocket handshake on an unknown route.
         let lacks_route = status == StatusCode::FORBIDDEN && self.caller.handshake().is_some();
         if lacks_route { Some(Cause::Unsupported) } else { Cause::of_status(status.as_u16(), &self.request.demand) }
     }
 
-    /// Whether the engine has rejected a key that the gateway is responsible for. A check without a key proves nothing,
-    /// because the clients may have their own.
+    /// Whether the engine has rejected a key that the gateway is responsible for. The rejection of an output check that
+    /// was sent without a key does not count, because clients may have keys of their own.
     fn is_own_key_rejected(&self, status: StatusCode) -> bool {
         let is_keyless_check = self.caller.is_check() && self.target.engine.credentials.key.is_none();
         status == StatusCode::UNAUTHORIZED && self.caller.uses_gateway_key && !is_keyless_check
     }
 
-    /// The client's own key is fine, so it must not get the engine's 401.
+    /// The error for an engine that has rejected the gateway's key. The client gets 502 instead of the engine's 401,
+    /// because its own key is not at fault.
     fn key_error(&self) -> CallError {
         let detail = "the engine rejected the gateway's API key with 401; check engine.token_file";
         let message = format!("the request's own key is not at fault: {detail}");

@@ -64,7 +64,8 @@ impl Call<'_> {
         Ok(second)
     }
 
-    /// The optional fields of this leg: those that the engine's kind has, unless this engine has rejected them.
+    /// The optional fields to add to this leg. These are the fields that the engine's kind supports, minus any that
+    /// this engine has rejected.
     pub(super) fn optional_fields(&self, leg: Leg<'_>) -> Additions<'_> {
         let engine = &self.target.engine;
         let route = self.request.demand.route;
@@ -85,7 +86,8 @@ impl Call<'_> {
                 && may_add(TOKEN_IDS);
             let extras = generates.then(|| self.request.extras(engine));
             fields.extras = extras.filter(|extras| extras.field().is_some_and(may_add)).unwrap_or_default();
-            // The field also becomes the id of the response, so it is left to the engine unless the client has an id.
+            // This field also becomes the id of the response. Set it only if the client sent an id, and otherwise let
+            // the engine choose one.
             let id_field = adapter
                 .request_id_field
                 .filter(|(name, paths)| self.caller.id.is_some() && paths.contains(&route.path()) && may_add(name));
@@ -107,7 +109,8 @@ impl Call<'_> {
             untested.for_each(|field| self.record(field, Reaction::Accepted));
             return None;
         }
-        // A decode engine that has read its transfer parameters has also freed the KV cache, so a second fetch hangs.
+        // Resend a decode leg only if it failed validation. A decode engine that has read the transfer parameters has
+        // also freed the KV cache, so a second fetch would hang.
         let can_resend = matches!(leg, Leg::Aggregated | Leg::Prefill | Leg::PrefillToCache)
             || status == StatusCode::UNPROCESSABLE_ENTITY
             || error_responses::is_schema_error(body);
@@ -115,11 +118,12 @@ impl Call<'_> {
             return None;
         }
         let named: Vec<_> = added.filter(|field| error_responses::names_field(body, field)).collect();
-        // Not every server says which field it dislikes.
+        // Some servers do not name the rejected field. In that case, suspect all fields that are still untested.
         Some(if named.is_empty() { untested.collect() } else { named }).filter(|suspects| !suspects.is_empty())
     }
 
-    /// Only a success convicts the suspects, because an error about the client's own fields may quote the whole body.
+    /// Records the suspected fields as rejected if the request succeeded without them. The first error alone is not
+    /// proof, because an error about the client's own fields may quote the whole body.
     fn record_resend(&self, suspects: &[&'static str], response: &impl MayReject) {
         if response.head().0.is_success() {
             suspects.iter().for_each(|field| self.record(field, Reaction::Rejected));

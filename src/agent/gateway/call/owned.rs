@@ -9,7 +9,7 @@ use super::super::state::Gateway;
 use super::Call;
 use crate::cores::routing::{Request, Target};
 
-/// The fields are those of [`Call`].
+/// An owned version of [`Call`], with the same fields.
 #[derive(Clone)]
 pub(in crate::agent::gateway) struct OwnedCall {
     pub(in crate::agent::gateway) gateway: Arc<Gateway>,
@@ -20,7 +20,7 @@ pub(in crate::agent::gateway) struct OwnedCall {
     pub(in crate::agent::gateway) needs_new_connection: bool,
     pub(in crate::agent::gateway) number: Option<u64>,
     pub(in crate::agent::gateway) stall: Option<Stall>,
-    /// A leg that outlives its request keeps its session.
+    /// Keeps the session on the decode host reserved, even if the leg outlives its request.
     pub(in crate::agent::gateway) _lease: Option<Arc<ActiveLease>>,
 }
 
@@ -40,7 +40,7 @@ impl OwnedCall {
         Call { is_watched: false, ..self.call() }
     }
 
-    /// A call that only frees this one's KV cache, and that the router does not know of.
+    /// Builds a call whose only purpose is to free this call's KV cache. The router is not told about it.
     pub(in crate::agent::gateway) fn for_cleanup(&self, target: Target) -> Self {
         let suffix = if target.engine.pairing.connector.protocol().pushes_by_id { "" } else { ".0" };
         Self {

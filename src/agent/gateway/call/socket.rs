@@ -1,7 +1,8 @@
 //! Reads the start of a WebSocket, for as long as another engine could still take over.
 //!
 //! SGLang accepts every handshake on `/v1/realtime`. If it has no speech model or no free session, it then sends an
-//! error and closes the socket. In that API the server speaks first, so waiting for it delays no client.
+//! error and closes the socket. In that API the server sends the first message, so waiting for that message does not
+//! delay the client.
 
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use super::{Call, CallError, Started};
 use crate::agent::http::ResponseBody;
 use crate::cores::routing::{Cause, Extras, Failure, Route};
 
-/// An engine that has not refused a socket within this time serves it.
+/// If an engine has not refused a WebSocket within this time, the gateway assumes that the engine will serve it.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Call<'_> {
@@ -26,7 +27,7 @@ impl Call<'_> {
         let upgraded = hyper::upgrade::on(&mut accepted).await.map_err(|_| broken())?;
         let mut socket = Box::new(EngineSocket { connection: TokioIo::new(upgraded), start: Vec::new() });
         let (mut parts, rest) = accepted.into_parts();
-        // The statuses are those of the request's record. The client gets 101 in both cases.
+        // The statuses set below are only for the request's record. The client gets 101 in both cases.
         if self.request.demand.route == Route::REALTIME
             && timeout(GREETING_TIMEOUT, is_refused(&mut socket)).await.unwrap_or(Ok(false))?
         {

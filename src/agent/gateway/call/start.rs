@@ -19,7 +19,8 @@ use crate::engines::aborts::{ABORTED, End, has_abort_reason, read_response};
 
 /// The maximum number of bytes that are buffered at the start of a stream while waiting for its first content.
 const MAX_HELD_BACK: usize = 256 << 10;
-/// The same for a response that is not streamed, of which only the end says whether it is whole.
+/// The maximum number of bytes that are buffered of a non-streamed response. Only the end of such a response shows
+/// whether it is complete.
 const MAX_WHOLE: usize = 16 << 20;
 
 impl Call<'_> {
@@ -55,7 +56,8 @@ impl Call<'_> {
                 StreamStart::Preamble | StreamStart::Content => break,
                 StreamStart::Error(event) => return self.blame(error_response(route, &event), false),
             }
-            // A body whose declared length does not fit flows from its first byte.
+            // If the declared length of a body exceeds the limit, forward the body at once instead of buffering part of
+            // it.
             let to_come = if is_stream { 0 } else { rest.size_hint().lower() as usize };
             let bytes = start.len().saturating_add(to_come);
             if bytes > limit || buffered.resize(self.gateway, self.caller.client, bytes).is_err() {
@@ -112,7 +114,7 @@ impl Call<'_> {
     }
 }
 
-/// Copies `start` only if it is shared, as the first frame is.
+/// Appends `data` to `start`. This copies `start` only if its memory is shared, which is the case for the first frame.
 fn append(start: Bytes, data: &[u8]) -> Bytes {
     let mut all = BytesMut::from(start);
     all.extend_from_slice(data);

@@ -1,5 +1,5 @@
-//! One request of a check or of a test transfer, sent as a client's would be: through the same legs and connections, but past the router, so
-//! that it is neither queued nor retried nor counted.
+//! Sends one request of an output check or a test transfer. It uses the same legs and connections as a client's
+//! request, but bypasses the router, so it is not queued, retried or counted.
 
 use std::sync::Arc;
 
@@ -31,16 +31,17 @@ pub(in crate::agent::gateway) enum NoOutput {
     Rejected,
     Late,
     Overloaded,
-    /// It failed in a way that no crash under it would cause.
+    /// The request failed, but not in a way that suggests that the engine crashed while serving it.
     Unserved,
     Broken,
 }
 
-/// Reports a KV transfer to the router, which times it. If it is dropped before the KV has arrived, it has failed.
+/// Reports a KV transfer to the router, which times it. If this guard is dropped before the KV cache has arrived, the
+/// transfer counts as failed.
 pub(in crate::agent::gateway) struct Timed<'a> {
     gateway: &'a Gateway,
     id: u64,
-    /// The event of its start, until that is reported.
+    /// The transfer's start event, or `None` once it has been reported.
     start: Option<TestEvent>,
     has_ended: bool,
 }
@@ -60,7 +61,8 @@ impl<'a> Timed<'a> {
 
     fn end(&mut self, event: TestEvent) {
         if !std::mem::replace(&mut self.has_ended, true) {
-            // The router also has to learn of a test whose prefill leg has failed.
+            // Report the start if that has not happened yet, so that the router also learns of a test whose prefill leg
+            // failed.
             self.begin();
             self.gateway.cores.router.step(Input::Test(self.id, event));
         }
@@ -91,7 +93,7 @@ impl<'a> Exchange<'a> {
         let caller = Caller {
             headers: HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]),
             line: None,
-            // A caller with a name is sent with the engine's own key.
+            // Name the caller like an authenticated client, whose requests are sent with the engine's own key.
             name: Some(name.clone()),
             uses_gateway_key: true,
             label: None,
@@ -110,7 +112,8 @@ impl<'a> Exchange<'a> {
         Ok(Self { gateway, caller: Arc::new(caller), request: Arc::new(request), name })
     }
 
-    /// Returns the output. `is_timed` says whether a KV transfer counts as a sample of its pair's path.
+    /// Sends the request, and returns its output. `is_timed` says whether a KV transfer counts as a sample of its
+    /// pair's path.
     pub(super) async fn send(self, legs: &CheckTarget<Target>, is_timed: bool) -> Output {
         let target = &legs.target;
         if let Some(mut log) = self.gateway.probe_log() {
@@ -130,7 +133,7 @@ impl<'a> Exchange<'a> {
         let first_token = (Instant::now(), first.map_or(0, |data| sse::count_objects(data)));
         let response = self.call(target).finish(started).await.map_err(failed)?;
         let token_ms = token_ms(first_token, sse::count_objects(&response));
-        // Other kinds of engines have this time in their metrics.
+        // Report the time per token only for the fallback kind. Other kinds of engines export it in their metrics.
         if target.engine.kind == Some(EngineKind::FALLBACK)
             && let Some(ms) = token_ms
         {
@@ -140,7 +143,8 @@ impl<'a> Exchange<'a> {
         Ok((text, Timing { first_token_ms, token_ms }))
     }
 
-    /// Makes the decode engine fetch the whole prompt, even if it has that cached.
+    /// Runs a test transfer, in which the decode engine fetches the KV cache of the whole prompt even if it has the
+    /// prompt cached.
     pub(in crate::agent::gateway) async fn transfer(
         self,
         legs: &CheckTarget<Target>,
@@ -156,7 +160,8 @@ impl<'a> Exchange<'a> {
         Ok(())
     }
 
-    /// Also returns the time at which the last leg was sent. `salt` is the decode leg's `cache_salt` in JSON.
+    /// Sends the legs, and returns the start of the response with the time at which the last leg was sent. `salt` is
+    /// the decode leg's `cache_salt` in JSON.
     async fn start(
         &self,
         CheckTarget { prefill, target }: &CheckTarget<Target>,
@@ -266,8 +271,8 @@ impl<'a> Exchange<'a> {
     }
 }
 
-/// The time per token of a response that has just ended, if its tokens came one by one. `since` is the time of its first
-/// bytes, which had `first` events.
+/// The time per token of a response that has just ended, if its tokens came one by one. `since` is when its first bytes
+/// arrived, and `first` is the number of events in those bytes.
 fn token_ms((since, first): (Instant, usize), events: usize) -> Option<f64> {
     (first == 1 && events >= OUTPUT_TOKENS).then(|| since.elapsed().as_secs_f64() * 1e3 / (OUTPUT_TOKENS - 1) as f64)
 }

@@ -1,4 +1,4 @@
-//! Has a decode engine fetch a KV cache, and frees the cache if none does.
+//! Makes a decode engine fetch a KV cache, and frees the cache if no engine fetches it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,16 +12,17 @@ use super::{KV_EXPIRY, KvOffer};
 use crate::cores::routing::{EndpointId, Leg, Request};
 use crate::engines::Features;
 
-/// By this time a poll has shown whether a fetch has failed.
+/// The time within which a failed KV fetch shows up in a poll of the engine.
 const FAILURE_SHOWS_AFTER: Duration = Duration::from_millis(1_500);
 /// A model name in JSON that makes an engine reject a leg, and free its KV cache without a transfer.
 const UNKNOWN_MODEL: &str = r#""seam-frees-this-kv-cache""#;
 
-/// Owns an offer. If it is dropped while the prefill engine still holds the KV cache, a decode engine frees that.
+/// A guard for a KV offer. If the guard is dropped while the prefill engine still holds the KV cache, it asks a decode
+/// engine to free the cache.
 pub(in crate::agent::gateway) struct HeldKv {
     pub(in crate::agent::gateway) offer: Arc<KvOffer>,
     prefill: Arc<OwnedCall>,
-    /// The decode rank that may have fetched the KV cache. A second fetch could return another prompt's.
+    /// The decode rank that may have fetched the KV cache. A second fetch could return another prompt's cache.
     sent_to: Option<EndpointId>,
     has_response: bool,
 }
@@ -29,7 +30,7 @@ pub(in crate::agent::gateway) struct HeldKv {
 /// The outcome of a decode leg.
 pub(in crate::agent::gateway) struct Fetched {
     pub(in crate::agent::gateway) outcome: Result<Outcome<Started>, CallError>,
-    /// The KV cache, if the engine has not seen its offer, so that another one can still use it.
+    /// The KV cache, if the offer never reached the decode engine. Another decode engine can then still use it.
     pub(in crate::agent::gateway) kv: Option<HeldKv>,
 }
 
@@ -125,7 +126,8 @@ impl Leftover {
         _ = timeout(KV_EXPIRY, leg).await;
     }
 
-    /// Frees a KV cache whose fetch over a bad path was cut or has failed, which the prefill engine is not told.
+    /// Frees a KV cache after its fetch over a bad path was interrupted or failed. The prefill engine is not notified
+    /// of such a failure.
     async fn free_after_failure(self, decode: EndpointId, has_response: bool) {
         sleep(FAILURE_SHOWS_AFTER).await;
         let source = self.prefill.target.endpoint;

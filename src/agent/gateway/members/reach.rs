@@ -1,5 +1,6 @@
 //! Tests that this gateway can connect to the engines that agents report. An agent polls over loopback, so its report
-//! says nothing about the way that requests take. A bare TCP connection costs the engine no work and no line of its log.
+//! says nothing about the network route that requests take. The test is a bare TCP connection, which causes no work and
+//! no log line in the engine.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,16 +15,18 @@ use crate::base::model::NodeName;
 use crate::cores::routing::Input;
 use crate::io::config::EngineUrl;
 
-/// Each round tests the engines that are new or have failed, and every tenth round tests all.
+/// The interval between rounds. Each round tests the engines that are new or have failed, and every tenth round tests
+/// all.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 const ROUNDS_PER_SWEEP: u32 = 10;
-/// Long enough for one lost SYN.
+/// The connect timeout, which is long enough to retransmit one lost SYN.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// By the third failure in a row, an agent has reported an engine that has simply died.
+/// The number of consecutive failures after which an engine is reported as unreachable. If the engine has simply died,
+/// its agent will have reported that by then.
 const FAILURES_TO_REPORT: u32 = 3;
 const MAX_CONNECTING: usize = 64;
 
-/// Never returns.
+/// Tests the connections in rounds, and reports the unreachable engines. Never returns.
 pub(super) async fn watch(cores: Arc<Cores>) {
     let mut failures = BTreeMap::<(NodeName, String), u32>::new();
     let mut reported = BTreeMap::new();

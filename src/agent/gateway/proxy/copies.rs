@@ -1,4 +1,5 @@
-//! Races a request that shows no progress against a copy on another endpoint. The first response is served.
+//! Hedges a request that shows no progress, by racing it against a copy on another endpoint. The client gets whichever
+//! responds first.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -14,7 +15,8 @@ use super::super::state::Gateway;
 use super::{Proxy, Unserved};
 use crate::cores::routing::{Cause, Input, Remedy, Request};
 
-/// What a copy needs of its original, which is borrowed while it is routed.
+/// The data that a copy needs from the original request. It is kept separately, because the original is borrowed while
+/// it is being routed.
 struct Origin {
     id: u64,
     gateway: Arc<Gateway>,
@@ -46,7 +48,8 @@ impl Origin {
 }
 
 impl Proxy {
-    /// As [`route`](Self::route), with copies. If one wins, it takes the place of `self`.
+    /// Like [`route`](Self::route), but starts a copy when the router asks for one. If the copy responds first, it
+    /// replaces `self`.
     pub(super) async fn route_with_copies(
         self: &mut Box<Self>,
         input: Input,

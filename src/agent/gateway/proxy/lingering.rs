@@ -1,7 +1,7 @@
 //! Keeps a prefill leg open for a moment after its client has left, so that its KV cache can be freed.
 //!
-//! The engine keeps the cache if it has finished the prompt when the connection closes. Only the response says where
-//! the cache is, so it would block memory until it expires.
+//! If the engine has already finished the prompt when the connection closes, it keeps the KV cache. Only the response
+//! says where that cache is, so without the response the cache would occupy memory until it expires.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -11,18 +11,19 @@ use futures_util::future::{BoxFuture, FutureExt, pending};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout_at};
 
-/// A leg is not closed for this long after it was sent, which is also the most work that an engine wastes on it.
+/// The minimum time for which a leg stays open after it was sent. This also bounds the work that an engine wastes on an
+/// abandoned leg.
 const MIN_OPEN: Duration = Duration::from_secs(1);
 
 pub(super) struct Lingering<T: Send + 'static> {
     leg: BoxFuture<'static, T>,
-    /// `None` once nothing is left to protect.
+    /// The time until which the leg must stay open, or `None` if it may be closed at once.
     until: Option<Instant>,
     runtime: Handle,
 }
 
 impl<T: Send> Lingering<T> {
-    /// If the leg `holds_kv`, dropping the result does not close it before [`MIN_OPEN`] has passed.
+    /// Wraps a leg. If `holds_kv` is set, dropping the wrapper does not close the leg until [`MIN_OPEN`] has passed.
     pub(super) fn new(leg: impl Future<Output = T> + Send + 'static, holds_kv: bool, runtime: Handle) -> Self {
         Self { leg: leg.boxed(), until: if holds_kv { Some(Instant::now() + MIN_OPEN) } else { None }, runtime }
     }

@@ -1,4 +1,4 @@
-//! What a stream needs from its request in order to move: the continuation's request, and the record of the attempts.
+//! The proxy's part in moving a stream to another engine: it routes the continuation, and records the attempts.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use crate::engines::EngineKind;
 use crate::engines::aborts::LastToken;
 
 impl Proxy {
-    /// Routes `request` as the continuation of this one's stream, and resolves when its response begins.
+    /// Routes `request` as the continuation of this request's stream, and resolves when its response begins.
     ///
     /// # Errors
     /// The reason why no engine took it.
@@ -51,7 +51,7 @@ impl Proxy {
         })
     }
 
-    /// Ends this request without ending the client's, which `next` serves from now on.
+    /// Hands the client's request over to `next`, and ends this proxy's own request in the router.
     pub(in crate::agent::gateway) fn hand_over(&mut self, next: &mut Self) {
         std::mem::swap(&mut self.accounting, &mut next.accounting);
         next.has_prompt_count = true;
@@ -86,7 +86,7 @@ impl Proxy {
         }
     }
 
-    /// Reports that the engine has aborted the response, and resolves to whether the other engines go on.
+    /// Reports that the engine has aborted the response, and resolves to whether the abort was limited to that engine.
     pub(in crate::agent::gateway) fn is_abort_isolated(&mut self) -> impl Future<Output = bool> + Send + use<> {
         self.mark_broken(Cause::Aborted);
         aborts::is_isolated(self.gateway.clone(), self.id)
@@ -107,7 +107,7 @@ impl Proxy {
         self.responder.as_ref().map(ToString::to_string).unwrap_or_default()
     }
 
-    /// Records why that attempt does not deliver the end of the response.
+    /// Records why the current attempt will not complete the response.
     pub(in crate::agent::gateway) fn end_attempt(&self, why: String) {
         self.accounting.end_attempt(&self.attempt, why);
     }
@@ -129,7 +129,7 @@ impl Proxy {
         }
     }
 
-    /// The event that tells the client the same. No `[DONE]` follows it.
+    /// The error event that tells the client that its stream failed and was not resumed. No `[DONE]` follows it.
     pub(in crate::agent::gateway) fn error_event(&self, failure: &str, why: &str) -> Bytes {
         let message = format!("the response is incomplete: {failure}; the stream was not resumed: {why}");
         let error = serde_json::json!({"message": message, "type": "server_error", "code": "stream_broken"});

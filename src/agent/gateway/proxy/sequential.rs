@@ -100,7 +100,7 @@ impl Proxy {
     }
 }
 
-/// Returns the usage of a prefill leg with its KV cache, which is freed if nobody takes it.
+/// Runs a prefill leg, and returns its usage and a guard for its KV cache. Dropping the guard unused frees the cache.
 async fn compute(
     owned: Arc<OwnedCall>,
     returns_offer: bool,

@@ -8,17 +8,17 @@ pub(super) struct StageClock {
     times: StageTimes,
     /// The time up to which the stages are counted.
     counted_until: Instant,
-    /// The time that the prefill engine gives for the KV transfer at the end of its leg, in milliseconds.
+    /// The KV transfer time that the prefill engine reports at the end of its leg, in milliseconds.
     pub(super) prefill_transfer_ms: Option<f64>,
 }
 
 impl StageClock {
-    /// The clock of a request that the gateway had read at this time.
+    /// Starts the clock at `received`, the time at which the gateway finished reading the request.
     pub(super) fn new(received: Instant) -> Self {
         Self { times: StageTimes::default(), counted_until: received, prefill_transfer_ms: None }
     }
 
-    /// Makes this the clock of a copy, for which all time until now is lost.
+    /// Marks the start of a hedged copy. All time until `now` counts as retry time.
     pub(super) fn begin_copy(&mut self, now: Instant) {
         self.times.retry = Some(self.advance(now));
     }
@@ -27,7 +27,8 @@ impl StageClock {
         self.times.inherit_queue(&original.times);
     }
 
-    /// Counts the time until `now`. Outside any stage, the request has waited for the gateway.
+    /// Adds the time until `now` to `stage`. Time outside any stage counts as queueing, because the request was waiting
+    /// for the gateway.
     pub(super) fn count(&mut self, stage: Option<StageKind>, now: Instant) {
         let ms = self.advance(now);
         let sum = match stage {
@@ -41,7 +42,7 @@ impl StageClock {
         *sum.get_or_insert(0.0) += ms;
     }
 
-    /// Counts the earlier legs that this step repeats as failed attempts.
+    /// If `step` repeats earlier legs, counts their time as time spent on failed attempts.
     pub(super) fn begin_step(&mut self, step: &Step) {
         match step {
             Step::Prefill { .. } | Step::Concurrent { .. } | Step::Aggregated { .. } => {

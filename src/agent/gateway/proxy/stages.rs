@@ -6,14 +6,16 @@ use super::{Attempt, Proxy};
 use crate::cores::routing::{Input, StageKind, Step, Usage};
 use crate::engines::EngineKind;
 
-/// A shorter stream says too little about its engine's speed.
+/// The minimum number of output tokens for measuring the time per token. A shorter stream says too little about its
+/// engine's speed.
 const MIN_TIMED_TOKENS: u64 = 8;
 
 impl Proxy {
-    /// Records that the request begins this step of the router's.
+    /// Records that the request begins the step that the router has chosen.
     pub(super) fn begin_step(&mut self, step: &Step, attempt: Attempt<'_>) {
         let (stage, computes_prompt) = match step {
-            // A request may wait and ask an agent several times in turn.
+            // A request may alternate several times between waiting and asking an agent. All of that is one queue
+            // stage.
             Step::Wait(_) | Step::Place { .. } if matches!(self.stage, Some((StageKind::Queue, _))) => return,
             Step::Wait(_) | Step::Place { .. } => (Some(StageKind::Queue), None),
             Step::Prefill { prefill, .. } | Step::Concurrent { prefill, .. } => {
@@ -36,7 +38,7 @@ impl Proxy {
             Step::Decode { .. } | Step::Wait(_) | Step::Place { .. } | Step::Reject(_) => {}
         }
         attempt.name.clone_into(&mut self.attempt);
-        // A decode engine counts what it has fetched as cached.
+        // Ignore the cache hits that a decode engine reports, because it counts fetched tokens as cached.
         self.has_cache_usage = matches!(step, Step::Prefill { .. } | Step::Aggregated { .. });
         self.awaits_transfer_time = matches!(step, Step::Decode { .. });
         if let Some(target) = computes_prompt {
@@ -47,14 +49,14 @@ impl Proxy {
         }
     }
 
-    /// Replaces the estimate with the count of the engine that computed the prompt, if it gives one.
+    /// Replaces the estimated cache hits with the count from the engine that computed the prompt, if it reports one.
     pub(super) fn record_cache_hits(&self, usage: Usage) {
         if let Some(cached_tokens) = usage.cached_tokens {
             self.accounting.set_cached(usage.prompt_tokens, cached_tokens);
         }
     }
 
-    /// Takes an engine's count of the prompt's tokens, unless it is 0 or one is known.
+    /// Records an engine's count of the prompt's tokens, unless it is 0 or a count was already recorded.
     pub(in crate::agent::gateway) fn count_prompt(&mut self, tokens: u64) {
         if tokens > 0 && !std::mem::replace(&mut self.has_prompt_count, true) {
             self.accounting.set_prompt_tokens(tokens);
@@ -85,13 +87,13 @@ impl Proxy {
         }
     }
 
-    /// Takes the time that the decode engine gives for the KV transfer, in milliseconds.
+    /// Records the KV transfer time that the decode engine reports, in milliseconds.
     pub(in crate::agent::gateway) fn record_transfer_time(&self, ms: u32) {
         self.gateway.cores.router.step(Input::TransferTime(self.id, ms.into()));
         self.accounting.set_transfer_time(&self.attempt, ms.into());
     }
 
-    /// The token time of a complete stream, if its engine is of a kind that reports none.
+    /// The measured time per token of a completed stream, if its kind of engine does not report that time itself.
     pub(super) fn token_time(&self) -> Option<Input> {
         let target = self.responder.as_ref().filter(|target| target.engine.kind == Some(EngineKind::FALLBACK))?;
         let (StageKind::Decode, since) = self.stage? else { return None };

@@ -10,9 +10,9 @@ use crate::cores::routing::{Cut, Interruption, Mismatch, ResumePlan, Route, Tran
 pub(super) struct Continuation {
     pub(super) upstream: Upstream,
     pub(super) transcript: Transcript,
-    /// Its events so far, as the client would get them.
+    /// The continuation's events so far, in the form in which the client would get them.
     pub(super) events: Vec<u8>,
-    /// The output tokens in its prompt.
+    /// The number of the stream's output tokens that are included in the continuation's prompt.
     pub(super) cut_tokens: usize,
 }
 
@@ -33,7 +33,8 @@ impl Unusable {
 
 impl Continuation {
     /// Routes the continuation of `origin`'s stream from `cut`, and resolves when its response begins. The router must
-    /// have granted the move. A plain chat continues as a completion with `prefers_text`, or if an engine needs that.
+    /// have granted the move. A plain chat continues as a completion if `prefers_text` is set, or if an engine requires
+    /// it.
     ///
     /// # Errors
     /// The reason why no engine took it.
@@ -66,7 +67,8 @@ impl Continuation {
         async move { Ok(Self { upstream: started?.await?, transcript, events, cut_tokens }) }
     }
 
-    /// Reads until it is verified and has more than `output_tokens`, or is finished. Cancel safe.
+    /// Reads the continuation until it is verified, and has either finished or produced more than `output_tokens`
+    /// tokens. This method is cancel safe.
     pub(super) async fn reach(&mut self, output_tokens: usize) -> Result<(), Unusable> {
         let broken = |ending, detail| Unusable::Broken(Breakage::new(ending, detail));
         loop {

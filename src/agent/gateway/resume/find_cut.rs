@@ -10,7 +10,8 @@ use crate::cores::routing::{Contact, Cut, Search};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// Completes the search for the stream of `proxy`. Engines that fail are asked again until `patience` has passed.
+/// Runs `search` to find the point from which the stream of `proxy` can continue. Failed tokenizer calls are retried
+/// until `patience` has passed.
 ///
 /// # Errors
 /// The reason why there is no such point.
@@ -27,7 +28,8 @@ pub(super) async fn find_cut(proxy: &Proxy, search: Option<Search>, patience: Du
     }
 }
 
-/// The outer error is the engine's, and the inner one the stream's.
+/// Runs the search with one engine's tokenizer. The outer error means that the engine failed. The inner error means
+/// that the stream has no point from which it can continue.
 async fn complete(
     search: Search,
     tokenizer: &Tokenizer<'_>,

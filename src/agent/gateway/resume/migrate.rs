@@ -1,8 +1,9 @@
 //! Moves a stream that still flows. Its engine goes on generating until the continuation has caught up, so a move that
 //! fails or is too slow loses no token.
 //!
-//! Sampling makes the two engines' tokens differ, so the client can have only one's. The old engine's are therefore
-//! held back from the cut on, and passed on if the move is abandoned.
+//! Because of sampling, the two engines generate different tokens, and the client can get the output of only one of
+//! them. The old engine's tokens are therefore held back from the point where the continuation starts (the cut). They
+//! are sent to the client if the move is abandoned.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -20,12 +21,14 @@ use crate::cores::routing::{Attempt, Cause, Input, Mismatch, Move, MoveCause, gl
 /// A continuation gets this long to catch up, plus `TIMEOUT_FACTOR` times its expected delay.
 const MIN_TIMEOUT: Duration = Duration::from_secs(3);
 const TIMEOUT_FACTOR: u64 = 4;
-/// The client waits while the cut is found, so a slow tokenizer ends the move.
+/// The timeout for finding the cut. The client gets no tokens meanwhile, so the move is abandoned if the tokenizer is
+/// slow.
 const CUT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The limit on the old engine's frames that are held back, in bytes. Beyond it, they wait in the connection.
 const MAX_HELD_BYTES: usize = 1 << 20;
 
-/// A first continuation that only computes the prompt, so that the second finds it cached. The stream goes on meanwhile.
+/// A preliminary continuation that only computes the prompt, so that the real continuation gets a cache hit. The stream
+/// keeps flowing meanwhile.
 pub(super) struct WarmUp {
     granted: Move,
     task: AbortOnDropHandle<Result<(), String>>,
@@ -109,7 +112,8 @@ impl ResumableStream {
                     unusable.detail()
                 })?;
                 target = old_tokens.load(Ordering::Relaxed);
-                // Only a faster engine can catch up. The others are needed because the old one is about to go.
+                // A move away from a slow engine must catch up, which only a faster engine can do. Other moves need
+                // not, because the old engine is about to go away.
                 let transcript = &continuation.transcript;
                 if granted.cause != MoveCause::Slow || transcript.output_tokens() >= target || transcript.is_finished()
                 {
@@ -119,7 +123,8 @@ impl ResumableStream {
         };
         let tokens_at_cut = old_tokens.load(Ordering::Relaxed);
         let lateness = async {
-            // While a failed engine stays silent, giving up would only lose the continuation's place in the queue.
+            // Do not start the timeout while the failed engine stays silent. Giving up then would only lose the
+            // continuation's place in the queue.
             while granted.cause == MoveCause::Failure
                 && !has_begun.load(Ordering::Relaxed)
                 && old_tokens.load(Ordering::Relaxed) == tokens_at_cut

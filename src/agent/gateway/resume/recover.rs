@@ -14,9 +14,9 @@ use crate::io::config::GatewayOptions;
 
 /// How often a broken stream asks for its turn in the move budget.
 const BUDGET_POLL: Duration = Duration::from_millis(25);
-/// How long it keeps asking for a tokenizer. The other engines are busiest just after a failure.
+/// How long a broken stream retries its tokenizer calls. The other engines are busiest just after a failure.
 const TOKENIZER_PATIENCE: Duration = Duration::from_secs(10);
-/// The continuations that are sampled until one begins with the text that the client already has.
+/// The maximum number of continuations to try, in search of one that begins with the text that the client already has.
 const MAX_SAMPLES: usize = 4;
 
 /// The reason why a broken stream ends, and the `result` label that counts it.
@@ -55,7 +55,8 @@ impl ResumableStream {
             }
             Some(event) => self.send([b"data: ", &event[..], b"\n\ndata: [DONE]\n\n"].concat()),
             None => {
-                // The client's connection breaks too, so that it does not take the response for complete.
+                // Abort the client's connection too, so that the client does not mistake the response for a complete
+                // one.
                 if !self.transcript.is_overflowing() {
                     self.send(proxy.error_event(&breakage.detail, &why));
                 }
@@ -70,7 +71,7 @@ impl ResumableStream {
         find_cut(&self.upstream.proxy, search, TOKENIZER_PATIENCE).await.map_err(|why| (why, "failed"))
     }
 
-    /// If a continuation fails too, `breakage` becomes that failure.
+    /// Continues the stream on another engine. If a continuation fails too, `breakage` is replaced with that failure.
     async fn resume(&mut self, breakage: &mut Breakage) -> Result<(), NotResumed> {
         let is_wrong = (breakage.ending == Ending::WrongOutput).then_some(Verdict::WRONG_OUTPUT);
         is_wrong.or(self.transcript.obstacle()).map_or(Ok(()), |why| Err((why.to_owned(), "refused")))?;
@@ -107,7 +108,8 @@ impl ResumableStream {
                 Unusable::Mismatch(Mismatch::Prompt) => Cause::Unsupported,
                 Unusable::Broken(ref second) => second.ending.cause(),
             };
-            // The next continuation starts from this one, so that the router avoids its engine and counts its failure.
+            // Make the failed continuation the origin of the next one, so that the router counts the failure and avoids
+            // that engine.
             self.upstream.proxy.end_attempt(format!("{from}: {}", breakage.detail));
             self.replace_upstream(continuation.upstream);
             self.upstream.proxy.mark_broken(cause);
@@ -116,7 +118,8 @@ impl ResumableStream {
         }
     }
 
-    /// Needs no timeout: the moves ahead end or lose their claims, and the router limits the wait for an engine.
+    /// Waits until the move budget lets this stream move. No timeout is needed, because earlier moves either end or
+    /// lose their claims, and the router limits the wait for an engine.
     async fn await_budget(&self) -> Result<(), NotResumed> {
         let began = Instant::now();
         loop {
