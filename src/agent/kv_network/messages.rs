@@ -13,18 +13,18 @@ pub(crate) struct PortsRequest {
     pub(super) from: NodeName,
     /// The caller's addresses, by which the decode host recognises the connections between their engines.
     pub(super) addresses: Vec<IpAddr>,
-    /// The faults that count against single ports of the decode host.
+    /// The faults that the caller attributes to individual ports of the decode host.
     pub(super) faults: Vec<PortFault>,
     /// Some link to the decode host is faulty, so requests avoid it.
     pub(super) has_faulty_link: bool,
     /// The caller probes the decode host's rails, and so may ask about that host's stalls.
     pub(super) probes_rails: bool,
-    /// Grows when one of the caller's engines has restarted.
+    /// A counter that increases whenever one of the caller's engines restarts.
     #[serde(default)]
     pub(super) restarts: u64,
 }
 
-/// The decode host has acknowledged all packets that reached these ports before it responded.
+/// A decode host's KV ports. Before it responds, the host acknowledges all probe packets that have reached these ports.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct PortsResponse {
@@ -34,12 +34,13 @@ pub(crate) struct PortsResponse {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct PortFault {
     pub(super) port: String,
-    /// The text follows the port's name.
+    /// A description of the fault, worded so that it can follow the port's name.
     pub(super) text: String,
     pub(super) is_severe: bool,
 }
 
-/// Asks a decode host for a queue pair that receives probes. It replaces an earlier one between the same ports.
+/// Asks a decode host for a queue pair that receives probes. The new queue pair replaces any earlier one between the
+/// same ports.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ConnectRequest {
     pub(super) from: NodeName,
@@ -52,6 +53,6 @@ pub(crate) struct ConnectRequest {
 #[serde(default)]
 pub(crate) struct ConnectResponse {
     pub(super) welcome: Option<Vec<u8>>,
-    /// There is no welcome because the decode host's port cannot reach the caller's.
+    /// Whether `welcome` is missing because the decode host's port cannot reach the caller's port.
     pub(super) is_unreachable: bool,
 }

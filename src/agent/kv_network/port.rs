@@ -16,17 +16,21 @@ use crate::cores::kv_network::train::Train;
 use crate::io::net::trains::{Egress, Responder, Sender};
 use crate::io::transport::fabric::Fabric;
 
-/// A responder waits this long after a train's first packet, so that one wakeup serves all.
+/// How long a responder waits after the first packet of a probe train, so that it can acknowledge the whole train in
+/// one wakeup.
 const BATCH_DELAY: Duration = Duration::from_millis(1);
-/// A port without loss takes new source ports this often, so that it meets each path of the network in time.
+/// How often a port without packet loss switches to new UDP source ports, so that its probes eventually cover every
+/// route through the network.
 const FLOW_LIFETIME: Duration = Duration::from_secs(30);
-/// The sockets' default buffers hold the acknowledgements of this many trains with ease.
+/// The maximum number of probe trains to send before reading their acknowledgements. The sockets' default buffers
+/// easily hold that many.
 const MAX_UNREAD_TRAINS: u32 = 16;
 
 #[derive(Default)]
 pub(super) struct OpenPort {
     pub(super) port: Port,
-    /// It outlasts its address, so that the port's links fail instead of vanishing.
+    /// The interface and settings with which the sockets were opened. They are kept when the port loses its address, so
+    /// that its links show up as failed instead of disappearing.
     egress: Option<Egress>,
     responder: Option<(Arc<Responder>, AbortOnDropHandle<()>)>,
     sender: Option<(Sender, Instant)>,
@@ -57,7 +61,8 @@ impl OpenPort {
         }
         if has_changed && let Some(udp_port) = duties.listens_at {
             if self.port.address() == Some(egress.interface.subnet.address) && self.responder.take().is_some() {
-                // Its task still holds the UDP port, so the next call opens the new one.
+                // The old responder's task still holds the UDP port, so leave it to the next call to open the new
+                // responder.
                 self.egress = None;
                 return Ok(());
             }
@@ -70,7 +75,7 @@ impl OpenPort {
         Ok(())
     }
 
-    /// Acknowledges all packets that have arrived, and describes the port as it is after that.
+    /// Acknowledges all packets that have arrived, and then returns the port's current description.
     pub(super) fn describe(&self) -> Port {
         let listener = self.responder.as_ref().map(|(responder, _)| {
             responder.acknowledge();
@@ -79,7 +84,7 @@ impl OpenPort {
         Port { listener, ..self.port.clone() }
     }
 
-    /// Returns whether the train has left.
+    /// Sends a train of probe packets, and returns whether it was sent.
     pub(super) fn send(&mut self, train: &Train, links: &mut Links) -> bool {
         if self.unread_trains >= MAX_UNREAD_TRAINS {
             self.read_acks(links);
@@ -96,7 +101,8 @@ impl OpenPort {
     }
 }
 
-/// Peers learn the UDP port from this host, so any will do if no firewall is in the way.
+/// Opens a responder, on any free UDP port if `udp_port` is in use. Peers learn the port from this host, so any port
+/// works unless a firewall blocks it.
 fn listen(egress: &Egress, udp_port: u16) -> io::Result<Responder> {
     match Responder::open(egress, udp_port) {
         Err(error) if error.kind() == ErrorKind::AddrInUse => {
@@ -107,7 +113,8 @@ fn listen(egress: &Egress, udp_port: u16) -> io::Result<Responder> {
     }
 }
 
-/// `socket` is a second handle on the responder's, which only tells when packets have arrived.
+/// Acknowledges probes as they arrive. `socket` is a second handle to the responder's socket, used only to wait for
+/// packets.
 async fn respond(socket: UdpSocket, responder: Arc<Responder>) {
     while socket.readable().await.is_ok() {
         tokio::time::sleep(BATCH_DELAY).await;

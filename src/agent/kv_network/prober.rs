@@ -24,16 +24,18 @@ use crate::cores::kv_network::ports::{Basis, MAX_PORTS, Port, pair};
 use crate::io::config::AgentConfig;
 use crate::io::transport::fabric::{self, FabricError};
 
-/// The milliseconds between two requests to a peer: at least, and for each peer. A peer without links is asked twice as
-/// often, and one that has to confirm a loss at once.
+/// The interval between requests to one peer, in milliseconds, as (minimum, time per peer). The second value is
+/// multiplied by the number of peers. A peer without links is asked twice as often, and a peer that has to confirm a
+/// packet loss is asked at once.
 const REQUEST_INTERVAL_MS: (u64, u64) = (2_000, 100);
 /// A peer is reported as not measured after this many requests in a row that gave no link.
 const MAX_VAIN_REQUESTS: u32 = 5;
-/// If the mesh shares a dead link, the peer cannot confirm the loss. Its silence does, after this many milliseconds in
-/// which other members have kept it in the mesh.
+/// How long a peer must fail to respond before that confirms a packet loss, in milliseconds. If mesh traffic uses the
+/// same dead link, the peer cannot confirm the loss itself. Its silence counts as confirmation because other members
+/// have kept it in the mesh for this long.
 const SILENCE_MS: u64 = 6_000;
 
-/// The IP addresses of a link's own port and of the peer's.
+/// The IP addresses of a link's local port and remote port.
 type Addresses = [Option<IpAddr>; 2];
 
 enum Event {
@@ -47,7 +49,7 @@ struct Peer {
     is_awaited: bool,
     has_links: bool,
     vain_requests: u32,
-    /// The first of its requests in a row that had no response.
+    /// When the first of the consecutive unanswered requests to this peer was sent.
     silent_since: Option<Mono>,
 }
 
@@ -55,14 +57,14 @@ struct Prober {
     parts: Arc<Parts>,
     config: Arc<AgentConfig>,
     peers: BTreeMap<NodeName, Peer>,
-    /// The RDMA connection of each link whose last write has passed, and the addresses that it was made for.
+    /// The RDMA connection of each link whose last write succeeded, and the addresses that it was made for.
     connections: BTreeMap<u64, (Addresses, Arc<dyn fabric::Link>)>,
-    /// At most one for each peer, and one for each port.
+    /// The running tasks. There is at most one for each peer and one for each port.
     tasks: JoinSet<Event>,
     verdicts: Verdicts,
 }
 
-/// Runs until it is dropped.
+/// Probes the links to the decode hosts, until this future is dropped.
 pub(crate) async fn run(parts: Arc<Parts>, current: watch::Receiver<Arc<AgentConfig>>, seed: u64) {
     parts.kv_network.lock().links = Links::new(seed);
     let config = current.borrow().clone();
@@ -113,7 +115,8 @@ impl Prober {
             let request =
                 ConnectRequest { from: self.config.node.name.clone(), from_port, to_port, greeting: Vec::new() };
             let addresses = [link.own.address(), link.theirs.address()];
-            // A queue pair keeps its GIDs, so it would go on probing the network of a port's former address.
+            // Reuse the connection only if the addresses are unchanged. A queue pair keeps its GIDs, so it would keep
+            // probing the network of a port's former address.
             let connection = match self.connections.remove(&id) {
                 Some((made_for, connection)) if made_for == addresses => Some(connection),
                 _ => None,
@@ -209,13 +212,13 @@ impl Prober {
                 peer.silent_since = None;
                 ports.truncate(MAX_PORTS);
                 if state.basis == Basis::Configured {
-                    // Ports that an operator has named always count.
+                    // If an operator has configured the ports, never treat them as bypassed.
                     ports.iter_mut().for_each(|port| port.is_bypassed = false);
                 }
                 let own = Vec::from_iter(state.ports.values().map(|open| open.port.clone()));
                 let pairs = pair_ports(state, &own, &ports);
                 peer.has_links = !pairs.is_empty();
-                // A host without ports says so itself.
+                // Do not report a peer without ports as unmeasured, because that peer reports the problem itself.
                 if peer.has_links || ports.is_empty() {
                     peer.vain_requests = 0;
                 }
@@ -233,7 +236,8 @@ impl Prober {
     }
 }
 
-/// RDMA ports and configured ones pair rail by rail. For TCP, the route decides.
+/// Chooses which local port probes which of the peer's ports. RDMA ports and configured ports are paired rail by rail.
+/// For TCP, the route to the peer decides.
 fn pair_ports<'a>(state: &State, own: &'a [Port], theirs: &'a [Port]) -> Vec<(&'a Port, &'a Port)> {
     let named = |name: &String| own.iter().find(|port| port.name == *name);
     let mut pairs = Vec::new();

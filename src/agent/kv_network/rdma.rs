@@ -1,4 +1,4 @@
-//! Probes over RDMA itself: one small write on a reliable connection, by the verbs backend.
+//! Probes a link over RDMA, with one small write on a reliable connection of the verbs backend.
 //!
 //! The queue pairs are set up over the mesh, so a port needs no IP address. Peers can write only to probe memory.
 
@@ -14,9 +14,9 @@ use crate::base::model::NodeName;
 use crate::io::transport::fabric::{Fabric, FabricError, Link};
 use crate::io::transport::verbs::VerbsConfig;
 
-/// Four packets of the largest RDMA MTU.
+/// The size of a probe write: four packets of the largest RDMA MTU.
 const WRITE_BYTES: u32 = 16 << 10;
-/// The device gives up sooner.
+/// The timeout of a probe write. The device's own timeout is shorter.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What an RDMA device is opened with.
@@ -27,7 +27,7 @@ pub(super) struct Settings {
     pub(super) address: Option<IpAddr>,
 }
 
-/// Blocks while the device is opened.
+/// Opens an RDMA device. This call blocks.
 #[cfg(feature = "verbs")]
 pub(super) fn open(settings: &Settings, receives: bool) -> Result<Arc<dyn Fabric>, String> {
     let arena =
@@ -48,14 +48,14 @@ pub(super) struct Write {
     pub(super) cores: Arc<Cores>,
     pub(super) fabric: Arc<dyn Fabric>,
     pub(super) peer: NodeName,
-    /// Its greeting is empty.
+    /// The request for a new connection. Its `greeting` is empty until `connect` fills it in.
     pub(super) request: ConnectRequest,
     pub(super) connection: Option<Arc<dyn Link>>,
 }
 
 impl Write {
-    /// Returns the connection and the write's time. After a failure the next write needs a new connection, so a peer
-    /// whose agent has died causes one failure at most.
+    /// Performs the write, and returns the connection and the write's duration. After a failure the next write needs a
+    /// new connection, so a peer whose agent has died causes one failure at most.
     pub(super) async fn run(mut self) -> Result<(Arc<dyn Link>, Duration), FabricError> {
         let connection = match self.connection.take() {
             Some(connection) => connection,

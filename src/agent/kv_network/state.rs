@@ -20,9 +20,9 @@ use crate::cores::nics::Nic;
 use crate::cores::routing::Diagnosis;
 use crate::io::transport::fabric::{Entry, FabricError};
 
-/// The most addresses of one caller that are kept.
+/// The maximum number of addresses that are kept for one caller.
 pub(super) const MAX_ADDRESSES: usize = 256;
-/// A caller's faults end if it has not repeated them for this long: at least, and for each member of the mesh.
+/// The time after which a caller's faults expire unless it repeats them, as (minimum, time per member of the mesh).
 const FAULT_EXPIRY: (Duration, Duration) = (Duration::from_secs(30), Duration::from_millis(300));
 
 #[derive(Default)]
@@ -34,7 +34,7 @@ pub(crate) struct KvNetwork {
     pub(super) needs_survey: Notify,
 }
 
-/// The maps have entries only for current members and their ports.
+/// The state of this host's KV network. Its maps have entries only for current members and their ports.
 #[derive(Default)]
 pub(super) struct State {
     pub(super) is_enabled: bool,
@@ -42,13 +42,13 @@ pub(super) struct State {
     /// The names of the ports that carry this host's KV caches, and how they were chosen.
     pub(super) chosen: Vec<String>,
     pub(super) basis: Basis,
-    /// Those, and the ones in `routes`.
+    /// The open ports, which are those in `chosen` and those that `routes` uses.
     pub(super) ports: BTreeMap<String, OpenPort>,
-    /// The configured names that this host does not have, and those that it has.
+    /// If some configured port names do not exist on this host: those names, and the names that do exist.
     pub(super) unknown_names: Option<(String, String)>,
-    /// The ports that are down, and without which the engines have restarted.
+    /// The ports that are down and that the engines no longer use, because the engines have restarted without them.
     pub(super) abandoned: Vec<String>,
-    /// The restarts of this host's engines.
+    /// The number of times that this host's engines have restarted.
     pub(super) restarts: u64,
 
     /// An engine at the other end of a faulty link has restarted since the last survey.
@@ -61,7 +61,7 @@ pub(super) struct State {
 
     /// The ports of each decode host.
     pub(super) peers: BTreeMap<NodeName, Vec<Port>>,
-    /// The decode hosts that do not respond, or none of whose ports has a partner here.
+    /// The decode hosts that do not respond, or that have no port which can be paired with a port of this host.
     pub(super) unlinked: Vec<NodeName>,
     /// How TCP reaches each address in `peers`.
     pub(super) routes: BTreeMap<IpAddr, Route>,
@@ -73,7 +73,7 @@ pub(super) struct State {
 pub(super) struct Route {
     pub(super) interface: String,
     pub(super) source: IpAddr,
-    /// A connection between the engines has taken it.
+    /// Whether a connection between the engines has been seen to use this route.
     pub(super) is_observed: bool,
 }
 
@@ -97,7 +97,8 @@ impl KvNetwork {
     ) -> PortsResponse {
         let is_member = is_member(&request.from);
         let mut state = self.lock();
-        // If only some prefill hosts have fallen back to TCP, each probes what its own transfers take.
+        // If only some prefill hosts have fallen back to TCP, give each caller the kind of port that its own transfers
+        // use.
         let mixed = state.carrier.as_ref().filter(|it| state.basis == Basis::Observed && !it.rdma.is_empty());
         let wants_rdma = mixed.map(|carrier| !carrier.tcp_peers.contains(&request.from));
         let ports = state.chosen.iter().filter_map(|name| state.ports.get(name)).map(OpenPort::describe);
@@ -137,19 +138,22 @@ impl KvNetwork {
         ConnectResponse { welcome: Some(welcome.words), is_unreachable: false }
     }
 
-    /// Adds to this host's NICs whether they carry KV caches, and the faults that probes have found at single ports.
+    /// Marks which of this host's NICs carry KV caches, and adds the faults that probes have attributed to individual
+    /// ports.
     pub(crate) fn annotate(&self, nics: &mut [Nic]) {
         let state = self.lock();
         let is_used = |nic: &Nic| match state.basis {
             Basis::Configured | Basis::Observed => state.chosen.contains(&nic.name),
             _ => state.links.iter().any(|link| link.own.name == nic.name),
         };
-        // An interface may be a VLAN or a bridge, which does not show the NIC below it.
+        // There may be no matching NIC, because the interface in use may be a VLAN or a bridge, which hides the NIC
+        // below it.
         let is_known = nics.iter().any(is_used);
         let faults = state.own_faults.iter().chain(state.callers.values().flat_map(|caller| &caller.request.faults));
         let is_bypassed = state.do_all_transfers_bypass_nics();
         for nic in nics {
-            // A port that has been broken all along carries nothing either, so only the operator rules out an RDMA port.
+            // Mark an RDMA port as unused only if the operator has configured the ports. A lack of traffic is not
+            // enough, because a port that has always been broken carries none either.
             if is_known && (is_used(nic) || nic.rdma_layer.is_none() || state.basis == Basis::Configured) {
                 nic.carries_kv = Some(is_used(nic));
             }
@@ -208,7 +212,8 @@ impl State {
         incoming.chain(outgoing).reduce(|all, it| all && it).unwrap_or(false)
     }
 
-    /// A member that has stopped probing would never withdraw its faults.
+    /// Clears the faults that a caller has not repeated in time. A member that has stopped probing would never withdraw
+    /// them itself.
     pub(super) fn expire_faults(&mut self, now: Instant, members: usize) {
         let expiry = FAULT_EXPIRY.0.max(FAULT_EXPIRY.1 * members as u32);
         for caller in self.callers.values_mut().filter(|it| now.duration_since(it.received_at) >= expiry) {

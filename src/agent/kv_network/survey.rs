@@ -26,14 +26,14 @@ use crate::io::nics::devices::{RdmaDevice, rdma_device};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 const VERBS_RETRY: Duration = Duration::from_secs(30);
-/// The IP packet of RoCE's largest MTU, with its headers over IPv6. No larger one has to pass.
+/// The size of an IPv6 packet with RoCE's largest MTU, including headers. An RDMA link never has to carry a larger one.
 const MAX_RDMA_FRAME_BYTES: u32 = 4_180;
-/// Loopback has a far larger MTU than any wire.
+/// The upper limit on the size of a probe. It is needed because loopback has a far larger MTU than any physical link.
 const MAX_FRAME_BYTES: u32 = 9_216;
 
-/// Runs until it is dropped.
+/// Surveys this host's ports periodically and on request, until this future is dropped.
 pub(crate) async fn run(parts: Arc<Parts>, config: watch::Receiver<Arc<AgentConfig>>) {
-    // Without the first reading of the NICs, a host would seem to have no RDMA port.
+    // Wait for the first reading of the NICs. Before it, the host would seem to have no RDMA port.
     _ = parts.nics.subscribe().changed().await;
     let mut survey = Survey::default();
     let mut due = Instant::now();
@@ -60,7 +60,7 @@ pub(crate) async fn run(parts: Arc<Parts>, config: watch::Receiver<Arc<AgentConf
 #[derive(Default)]
 struct Survey {
     interfaces: Vec<Interface>,
-    /// The same, in the order in which an RDMA port with several addresses prefers them.
+    /// `interfaces`, sorted by preference. An RDMA port with several addresses chooses one in this order.
     preferred: Vec<Interface>,
     nics: Vec<Nic>,
     /// Each RDMA port, and whether it was up when it was looked up.
@@ -111,12 +111,13 @@ impl Survey {
         self.interfaces.iter().find(|it| it.subnet.address == address)
     }
 
-    /// The network device of an RDMA port stands for that port, unless the engines run TCP over it.
+    /// Resolves `name` to the name of a port. The network device of an RDMA port resolves to that RDMA port, unless the
+    /// engines run TCP over the device.
     fn port_named(&self, name: &str, state: &State) -> String {
         let has_tcp = state.carrier.iter().flat_map(|it| &it.tcp).any(|(interface, _)| interface == name);
         let is_meant = |port: &&String| {
             let interface = self.device(port).and_then(|it| it.interface.as_ref());
-            // UCX_NET_DEVICES writes the number of the first port too.
+            // Accept the suffix `:1`, because UCX_NET_DEVICES includes the port number even for a device's first port.
             name.strip_suffix(":1") == Some(port) || !has_tcp && interface.is_some_and(|it| it.name == name)
         };
         self.rdma.keys().find(is_meant).map_or(name, String::as_str).to_owned()
@@ -170,8 +171,8 @@ impl Survey {
         state.unknown_names = unknown_names;
     }
 
-    /// A route that probes or engines have used is kept. When an interface fails, the kernel falls back to the default
-    /// route, and the engines' connections do not.
+    /// Finds the route to each TCP port of the peers. A route that probes or engines have already used is kept, because
+    /// when an interface fails, the kernel falls back to the default route but the engines' connections do not.
     fn find_routes(&self, state: &mut State) {
         let over_tcp = state.peers.values().flatten().filter(|port| !port.is_rdma);
         let wanted = BTreeMap::from_iter(over_tcp.filter_map(|port| Some((port.address()?, port))));
@@ -200,7 +201,8 @@ impl Survey {
         let count = ports.len();
         ports.retain(|name, _| wanted.contains(&name));
         if ports.len() < count {
-            // A new port may have the address of a closed one, whose task still holds the UDP port.
+            // Open new ports in a later round. A new port may have the address of a closed one, whose task still holds
+            // the UDP port.
             return;
         }
         let used_addresses = Vec::from_iter(
@@ -228,7 +230,7 @@ impl Survey {
         }
     }
 
-    /// `None` if the port has no IP address.
+    /// The interface and settings for sending probes from a port, or `None` if the port has no IP address.
     fn egress(&self, name: &str, used_addresses: &[IpAddr], config: &AgentConfig) -> Option<Egress> {
         if let Some(device) = self.device(name) {
             let traffic_class = config.nics.traffic_class.or(device.verbs.traffic_class).unwrap_or(0);
@@ -264,7 +266,7 @@ impl Survey {
         (1..all).contains(&users)
     }
 
-    /// Opens the RDMA devices, without the lock because that takes a while.
+    /// Opens the RDMA devices. This is slow, so the lock is not held meanwhile.
     fn open_devices(&self, parts: &Parts, config: &AgentConfig) {
         for (name, (is_up, device)) in &self.rdma {
             let Some(mut verbs) = device.as_ref().map(|it| it.verbs.clone()) else { continue };
@@ -299,10 +301,12 @@ impl Survey {
     }
 }
 
-/// Puts the interfaces that are named as carrying KV caches first, and then the addresses of rails.
+/// Sorts the interfaces: first those that are configured to carry KV caches, and then those that have the address of a
+/// rail.
 fn by_preference(interfaces: &[Interface], config: &AgentConfig) -> Vec<Interface> {
     let mut preferred = interfaces.to_vec();
-    // Without RDMA probes, a named VLAN must not come to stand for its port, or nothing would probe it.
+    // Sort only if RDMA probes are enabled. Otherwise a configured VLAN would resolve to its RDMA port, and nothing
+    // would probe it.
     if config.nics.probe_rdma {
         let named = config.kv_interfaces();
         let has_rail = |it: &Interface| config.kv_rails().any(|rail| rail.bind.ip() == it.subnet.address);

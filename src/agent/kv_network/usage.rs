@@ -1,4 +1,5 @@
-//! Reads what this host's TCP connections and RDMA ports have carried, and what its engines say that they have fetched.
+//! Reads the traffic counters of this host's TCP connections and RDMA ports, and the KV bytes that its engines report
+//! as fetched.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -16,7 +17,8 @@ use crate::io::config::AgentConfig;
 use crate::io::net::device::Interface;
 use crate::io::net::tcp_sockets;
 
-/// A connection that has sent this many segments between two readings shows the route of the KV caches.
+/// A connection that sends this many segments between two readings is assumed to carry KV caches, and so shows their
+/// route.
 const BULK_SEGMENTS: u64 = 100;
 
 #[derive(Default)]
@@ -24,14 +26,14 @@ pub(super) struct Usage {
     meter: Meter,
     detector: Detector,
     restarts: Restarts,
-    /// The totals at the last reading.
+    /// The number of peers at the last reading. The byte totals below are from the same reading.
     peers: usize,
     fetched_bytes: u64,
     rdma_bytes: Vec<(Channel, u64)>,
 }
 
 impl Usage {
-    /// Blocks while the kernel lists its connections.
+    /// Takes one reading. This blocks while the kernel lists its connections.
     pub(super) fn read(&mut self, parts: &Parts, config: &AgentConfig, interfaces: &[Interface], nics: &[Nic]) {
         if let Some(hosted) = parts.hosted.get() {
             self.follow_restarts(&hosted.report(), config, nics, &mut parts.kv_network.lock());
@@ -56,7 +58,8 @@ impl Usage {
             |it: &Connection| Some(interfaces.iter().find(|own| own.subnet.address == it.local.ip())?.name.clone());
         let faulty = Vec::from_iter(state.links.iter().filter(|it| it.fault().is_some()).map(|it| it.theirs.address()));
         for (to, route) in &mut state.routes {
-            // A connection over a dead link stays open long after the engine has given it up.
+            // Ignore a connection over a faulty link that sends nothing but retransmissions. It stays open long after
+            // the engine has given up on it.
             let is_left =
                 |it: &Connection| faulty.contains(&Some(*to)) && it.counts.sent_segments == it.counts.resent_segments;
             let mut own = connections.iter().filter(|it| it.remote.ip() == *to);
@@ -80,7 +83,8 @@ impl Usage {
             let received = over_tcp.chain(self.read_rdma(nics)).collect();
             self.detector.lacks_rdma_counters =
                 rdma_ports(nics).any(|nic| nic.is_up && nic.rdma_received_bytes.is_none());
-            // The connections of a new peer bring their whole past, which only the engine's count can match.
+            // The first reading of a new peer's connections includes all their past traffic. It is usable only if the
+            // engine has its own byte count to compare it with.
             let has_new_peers = std::mem::replace(&mut self.peers, state.callers.len()) < self.peers;
             self.compare(&hosted.report(), received, has_new_peers);
             if let Some(carrier) = &mut self.detector.verdict {
@@ -117,7 +121,8 @@ impl Usage {
     fn compare(&mut self, report: &EngineReport, received: Vec<(Channel, u64)>, has_new_peers: bool) {
         let total = report.engines().map(|it| it.status.fetched_bytes).fold(0, u64::saturating_add);
         let increase = total.saturating_sub(std::mem::replace(&mut self.fetched_bytes, total));
-        // An engine that counts its failed transfers counts their bytes too.
+        // An engine that exports a count of failed transfers also exports its fetched bytes, so a total of zero is then
+        // a real value.
         if total > 0 || report.engines().any(|it| it.status.transfer_failures.is_some()) {
             self.detector.update(Some(increase), received);
         } else if !has_new_peers && report.engines().any(|it| it.status.load.requests() > 0) {
@@ -126,8 +131,8 @@ impl Usage {
     }
 }
 
-/// Bridges such as `docker0` have the same address on every host, so an address of this host identifies a peer only if
-/// that runs here too.
+/// Maps IP addresses to the peers that own them. Bridges such as `docker0` have the same address on every host, so one
+/// of this host's own addresses identifies a peer only if that peer runs on this host too.
 fn peers_by_address(state: &State) -> BTreeMap<IpAddr, NodeName> {
     let mut owners = BTreeMap::new();
     for (name, caller) in &state.callers {

@@ -31,7 +31,7 @@ const READ_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(super) struct Verdicts {
-    /// This host's paths, each with the health that its own probes show if that is degraded.
+    /// This host's paths. A path that its own probes show as degraded comes with that health.
     paths: Vec<(PathSpec, Option<PathHealth>)>,
     read_at: Option<Instant>,
     senders: Vec<NodeName>,
@@ -86,7 +86,7 @@ impl Verdicts {
         let has_bad_rail = |link: &Link| under_bad_rails.contains(&link.key());
         let mut own_faults = Vec::new();
         let mut remote_faults = Vec::new();
-        // Returns whether the fault counts against single ranks.
+        // Returns whether the fault is attributed to individual ranks.
         let mut blame_ranks = |link: &Link, text: String, is_severe: bool| {
             let scope = state.links.scope(link, &|link| link.kv_fault().is_some() || has_bad_rail(link));
             if matches!(scope, Scope::TheirRanks | Scope::BothRanks) && !state.links.drained.contains(node) {
@@ -154,7 +154,8 @@ impl Verdicts {
         self.paths.iter().filter_map(with_link).collect()
     }
 
-    /// If the KV caches take another network than the default rail, that path takes its samples from their links.
+    /// If the KV caches use a different network than the default rail, replaces that rail's probes with the round-trip
+    /// times of the KV links.
     fn replace_mesh_probes(&mut self, parts: &Parts, config: &AgentConfig, state: &State) {
         let mut round_trips = BTreeMap::new();
         self.probed_hosts.clear();
