@@ -1,7 +1,8 @@
 //! The limit on a server's connections.
 //!
-//! An idle connection costs its client nothing. So when few places are left, each connection is asked to close as soon
-//! as it has no request, and one client cannot keep others out by holding connections open.
+//! An idle connection costs its client nothing. So when few connection slots are left, each connection is asked to
+//! close as soon as it has no request in flight. This keeps one client from locking others out by holding connections
+//! open.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -12,23 +13,24 @@ use tokio_util::sync::CancellationToken;
 
 use super::state::ServerState;
 
-/// The time that a new connection has for its first request, however few places are left.
+/// The time that a new connection has to send its first request, even if few slots are left.
 const MIN_LIFETIME: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
 pub(super) struct Admission {
     permits: Arc<Semaphore>,
     server: Arc<ServerState>,
-    /// Cancelled, and replaced, when few places are left. Shutdown cancels it too.
+    /// The token that asks connections to close. It is cancelled and replaced when few slots are left. Shutdown cancels
+    /// it too.
     recall: Arc<Mutex<CancellationToken>>,
     /// The `queue` label under which rejected and recalled connections are counted.
     pub(super) queue: &'static str,
 }
 
-/// The place of one connection, or of one HTTP/2 request.
+/// The slot that one connection, or one HTTP/2 request, occupies in the connection limit.
 pub(super) struct Place {
     _permit: OwnedSemaphorePermit,
-    /// A token of its own, because each poll of a connection locks it.
+    /// Asks this connection to close. Each connection has its own child token, because every poll locks the token.
     recall: CancellationToken,
     since: Instant,
 }
@@ -39,7 +41,7 @@ impl Admission {
         Self { permits: Arc::new(Semaphore::new(server.limits.connections)), server, recall, queue }
     }
 
-    /// Takes a place, or counts a rejection.
+    /// Takes a slot, or counts a rejection if none is free.
     pub(super) fn admit(&self) -> Option<Place> {
         let permit = Arc::clone(&self.permits).try_acquire_owned().ok();
         let mut recall = self.recall.lock().unwrap_or_else(PoisonError::into_inner);
@@ -53,7 +55,8 @@ impl Admission {
         place
     }
 
-    /// Resolves when a connection is to close after its requests, for lack of places or because the server shuts down.
+    /// Resolves when a connection should close after its current requests, because slots are running out or the server
+    /// is shutting down.
     pub(super) async fn recalled(&self, place: &Place) {
         place.recall.cancelled().await;
         let is_old_enough = sleep_until(place.since + MIN_LIFETIME);

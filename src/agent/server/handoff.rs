@@ -1,4 +1,5 @@
-//! Lets a handler go on using a connection after an upgrade, within the server's limit on connections and its drain.
+//! Lets a handler keep using a connection after an upgrade. The connection still counts against the server's limit, and
+//! is still drained at shutdown.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -20,7 +21,8 @@ impl Handoff {
     }
 }
 
-/// The connection's end of a handoff. The work may hold a copy of the other end, so it is dropped from here.
+/// The connection's end of a handoff. Dropping it drops the work explicitly, because the work may hold a clone of the
+/// `Handoff`, which would form a reference cycle.
 #[derive(Default)]
 pub(super) struct Receiver(pub(super) Handoff);
 

@@ -59,7 +59,8 @@ impl<S> HttpService for S where
 /// The protocols that a TCP listener supports besides plain HTTP/1.1.
 #[derive(Clone)]
 pub(crate) struct Protocols {
-    /// Called for each connection, so that new ones get a renewed certificate.
+    /// Returns the TLS acceptor, if there is one. It is called for each connection, so that new connections get a
+    /// renewed certificate.
     pub(crate) tls: Arc<dyn Fn() -> Option<TlsAcceptor> + Send + Sync>,
     /// Enables HTTP/2. Once this token is cancelled, HTTP/2 clients get GOAWAY.
     pub(crate) http2_until: Option<CancellationToken>,
@@ -161,7 +162,8 @@ impl<S: HttpService> Connections<S> {
                 upgraded.await;
             }
         };
-        // A graceful shutdown would wait for the rest of a first request's head.
+        // When slots run out, drop a connection that has had no request yet. A graceful shutdown would wait for the
+        // rest of its first request's headers.
         if is_used.load(Ordering::Relaxed) || self.server.closing.is_cancelled() {
             tokio::select! {
                 biased;
@@ -187,7 +189,7 @@ pub(super) async fn accept_tcp(listener: TcpListener, connections: Connections<i
     while let Some(stream) = next(&connections, &mut tasks, || listener.accept()).await {
         let stream: TcpStream = stream;
         let Some(place) = connections.admission.admit() else { continue };
-        // Responses are single writes, so disable Nagle. The TCP timeout frees the place of a dead client.
+        // Responses are single writes, so disable Nagle. The TCP timeout frees the slot of a dead client.
         let _ = stream.set_nodelay(true);
         let _ = socket2::SockRef::from(&stream).set_tcp_user_timeout(Some(DEAD_PEER));
         tasks.spawn(Repoll::new(connections.clone().serve_tcp(stream, place)));
