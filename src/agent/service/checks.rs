@@ -1,4 +1,4 @@
-//! The output check for operators: its report, and a check on request.
+//! Lets operators read the output check's report, and start a check on demand.
 
 use serde::{Deserialize, Serialize};
 
@@ -36,7 +36,8 @@ impl Service {
         let mut report =
             inner.cores.router.check_report(found.as_ref().and_then(|(_, it)| Some(&it.as_ref().ok()?.name)));
         if let Some((text, found)) = found {
-            // A wrong engine may have been removed since.
+            // An engine that gave wrong output may have been removed since then, so also accept a name from the
+            // findings.
             let is_past = |name: &_| report.findings.iter().any(|finding| finding.concerns(name));
             let (name, models) = match found {
                 Ok(engine) => (engine.name, engine.models),

@@ -1,4 +1,4 @@
-//! The local drain: `seamctl drain` and `seamctl undrain` without a name.
+//! The local drain: `seamctl drain` and `seamctl undrain` without a host name.
 
 use tokio::time::Instant;
 
@@ -8,8 +8,9 @@ use crate::base::model::Action;
 use crate::cores::console::{Kind, OrderLine, OrderRequest};
 
 impl Service {
-    /// Starts or ends a drain of a decode host, a host with an engine, or a gateway. If this method has drained the
-    /// host, even before a restart, then only that drain ends. Otherwise an order that drains the host ends.
+    /// Starts or ends the local drain of a decode host, a host with an engine, or a gateway. If the host has a local
+    /// drain, even one from before a restart, ending the drain leaves any drain order in effect. If it has no local
+    /// drain, the order that drains it is ended instead.
     ///
     /// # Errors
     /// This node is none of these.

@@ -100,7 +100,7 @@ impl ServiceInner {
         self.cores.router.findings().iter().map(WrongOutput::from).collect()
     }
 
-    /// The problems that this member knows of, and that its host's condition does not show.
+    /// The problems that this member knows of, other than those that its host's condition already shows.
     pub(super) fn diagnoses(&self) -> Vec<Diagnosis> {
         let router = &self.cores.router;
         let mut all = Vec::new();

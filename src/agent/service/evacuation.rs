@@ -43,7 +43,8 @@ impl Service {
                 RpcResult::Unreachable => unconfirmed.push(node),
             }
         }
-        // An agent of 0.2 does not know that RPC, but responds to this one with null if it has no gateway.
+        // An agent of 0.2 does not know `Evacuate`. Send it `News`, to which it responds with null if it has no
+        // gateway.
         for (node, result) in call_all::<Option<IgnoredAny>>(cores, own, older, &Rpc::News { hash_version: 0 }).await {
             if !matches!(result, RpcResult::Response(None)) {
                 unconfirmed.push(node);
@@ -75,7 +76,8 @@ impl ServiceInner {
                 "{host} has no engine of its own, so it has no streams to move; name an engine or its host"
             )));
         }
-        // A new drain is in the local state or the orders before any status shows it. An engine's generation is 0.
+        // Check the local state and the orders too, because a new drain appears there before any status shows it. An
+        // engine's generation is 0.
         let now = self.cores.clock.now().mono;
         let generation = member.map_or(0, |member| member.generation);
         let is_drained = (is_own && self.cores.drain.is_operator_drained())

@@ -14,7 +14,7 @@ pub(crate) struct Holders {
     pub(super) requests: HolderMap<RequestId>,
 }
 
-/// When it is full, the entry that was inserted least recently is evicted.
+/// A bounded map to the holding host. When it is full, the entry that was inserted least recently is evicted.
 pub(super) struct HolderMap<K>(Mutex<Lru<K, NodeName>>);
 
 impl<K: Ord> Default for HolderMap<K> {

@@ -29,12 +29,12 @@ impl ServiceInner {
     }
 
     fn class_diagnosis(&self, class: &Workload, paths: &[PathDetail]) -> Option<Diagnosis> {
-        // Check the limit first, because finding a class's newest decision may read all that are stored.
+        // Check the limit first, because finding a class's newest decision may read all stored decisions.
         unmet_latency_limit(&self.node, class, paths, false)?;
         let since = Some(self.cores.clock.now().wall_ms.saturating_sub(IN_USE_MS));
         let filter = DecisionFilter { class: Some(class.name.clone()), since, limit: 1, ..DecisionFilter::default() };
         let newest = self.parts.store.find(&filter).pop();
-        // Nobody has asked for a built-in class that is neither used nor changed.
+        // Do not warn about a built-in class that is neither in use nor customised.
         if newest.is_none() && builtin_workloads().contains(class) {
             return None;
         }

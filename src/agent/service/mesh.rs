@@ -37,7 +37,7 @@ struct MeshBody {
     nics: NicsByHost,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     kv_network: BTreeMap<NodeName, String>,
-    /// The questions whose answers report nothing.
+    /// The overview's questions whose answers report no problem.
     all_clear: Vec<String>,
     /// The parts of each finding's text, in the order of the findings.
     diagnoses: Vec<Diagnosis>,

@@ -140,8 +140,8 @@ impl ServiceInner {
         }
     }
 
-    /// Rejects unknown names, since such an order would appear to be in effect but do nothing. Makes a drain
-    /// outlive its host's restarts.
+    /// Rejects unknown names, since such an order would appear to be in effect but do nothing. Also marks a drain order
+    /// so that it stays in effect when its host restarts.
     fn check_names(&self, order: &mut Order, members: &[MemberLine]) -> Result<(), ServiceError> {
         let alive = || members.iter().filter(|member| member.state != "down");
         let find = |field, node: &NodeName, what: &str, is: &dyn Fn(&MemberLine) -> bool| {
@@ -168,7 +168,8 @@ impl ServiceInner {
             }
             (Some(host), None) if order.action == Action::Drain => {
                 let takes_work = |it: &MemberLine| it.roles != [Role::Prefill] || it.engine_url.is_some();
-                // A host that was shut down cleanly is no member, but it may be back after its repair.
+                // Also accept a host that was shut down cleanly. It is no longer a member, but it may come back after
+                // its repair.
                 let has_left = members.iter().all(|member| member.node != *host)
                     && self.parts.console.history.shared().iter().any(|it| it.kind == Kind::Gone && it.node == *host);
                 if !has_left && !self.parts.console.orders.drained_hosts().contains(host) {

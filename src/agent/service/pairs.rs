@@ -23,7 +23,7 @@ impl Service {
 }
 
 impl ServiceInner {
-    /// Queries every member, because any may have a gateway.
+    /// Collects the pairs of all gateways. This queries every member, because any may have a gateway.
     async fn all_pairs(&self, ranks_of: Option<(NodeName, NodeName)>) -> Pairs {
         let mut responses = vec![self.own_pairs(ranks_of.as_ref())];
         let mut not_asked = Vec::new();
@@ -37,11 +37,12 @@ impl ServiceInner {
         Pairs::merge(responses, not_asked)
     }
 
-    /// The paths between engines that are listed beside those between agents.
+    /// The paths between engines, which are listed alongside the paths between agents.
     pub(super) async fn engine_paths(&self, from: Option<&NodeName>, to: Option<&NodeName>) -> Vec<PathDetail> {
         let Pairs { mut pairs, .. } = self.all_pairs(None).await;
         pairs.retain(|it| from.is_none_or(|from| *from == it.prefill) && to.is_none_or(|to| *to == it.decode));
-        // A query for one destination asks for the rules behind its state, which the agents' path has.
+        // A query for one destination also asks for the rules behind each path's state. The path between the agents has
+        // those rules, so leave out the pairs that it covers.
         if to.is_some() {
             pairs.retain(|it| !it.is_covered_by_agents());
         }
@@ -73,7 +74,8 @@ impl ServiceInner {
                     |name: &NodeName| BTreeMap::from_iter(fleet.engines.engines_named_by(&[name.clone()].into()));
                 (engines(&ends.0), engines(&ends.1), fleet.engines.restrictions.with_open_rails.contains(&ends))
             });
-            // Only agents can choose another rail.
+            // If the order leaves another rail open, a pair with agents stays in service. Only agents can choose
+            // another rail.
             let is_named = |it: &&mut EnginePair| {
                 from.contains_key(&it.prefill) && to.contains_key(&it.decode) && !(has_open_rail && it.hosts.is_some())
             };

@@ -93,7 +93,8 @@ impl Service {
         let mut pairs = inner.own_pairs(None).pairs;
         pairs.retain(|it| !it.is_covered_by_agents());
         if !pairs.is_empty() {
-            // The row of a rail must not repeat the fault of a pair that has its own.
+            // Show only the probed health in a rail's row, because the fault of an engine pair appears in that pair's
+            // own row.
             let probed = inner.probed_health().await;
             for line in &mut paths {
                 line.health = probed.get(&line.path).copied().unwrap_or(line.health);

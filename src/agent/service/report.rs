@@ -38,7 +38,7 @@ pub(crate) struct HostReport {
     /// One line on what carries this host's KV caches and what is probed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) kv_network: Option<String>,
-    /// They are also among the report's notes, which older consoles show.
+    /// The problems that this host has diagnosed. They are repeated in the report's notes, which older consoles show.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) diagnoses: Vec<Diagnosis>,
     /// `None` if this host has no gateway.

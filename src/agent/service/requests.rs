@@ -17,7 +17,8 @@ impl Service {
         self.timed_request(name).await.map(TimedFound::into_released)
     }
 
-    /// As [`request`](Self::request), with the stages. The id of a decision finds its request too.
+    /// Like [`request`](Self::request), but includes the request's stages. `name` may also be the id of one of its
+    /// decisions.
     pub(crate) async fn timed_request(&self, name: &str) -> Result<TimedFound, ServiceError> {
         let (inner, cores) = self.inner().map(|inner| (inner, &inner.cores))?;
         let mut found = TimedFound::default();
@@ -36,7 +37,8 @@ impl Service {
             known.append(&mut pending);
             let attempts = found.requests.iter().flat_map(|request| &request.tries).map(|attempt| &*attempt.name);
             let decided = found.decisions.iter().filter_map(|record| record.request_id.as_ref()).map(|id| id.as_str());
-            // Other callers of an agent may use one id for many decisions, which are no part of this one.
+            // Follow only ids that name a gateway's attempt. Other callers of an agent may reuse one id for many
+            // decisions that have nothing to do with this request.
             let decided = decided.filter(|id| has_attempt_number(id));
             let names = BTreeSet::from_iter(attempts.chain(decided));
             pending = names.into_iter().filter(|name| known.iter().all(|it| it != name)).map(str::to_owned).collect();

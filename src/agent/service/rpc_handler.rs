@@ -44,7 +44,8 @@ async fn serve(inner: Arc<ServiceInner>, rpc: &[u8], responses: mpsc::Sender<Vec
     let service = Service::new(inner.clone());
     match rpc {
         Rpc::Engine => {
-            // The first report brings requests, to which the orders must already apply.
+            // Wait for the orders first. Gateways start sending requests after the first report, and the orders must
+            // apply by then.
             Box::pin(inner.order_sync.await_orders()).await;
             stream_engine_reports(parts, responses).await;
         }
@@ -173,7 +174,8 @@ async fn stream_engine_reports(parts: &Parts, responses: mpsc::Sender<Vec<u8>>) 
     }
 }
 
-/// Moves the gateway's forecast into the costs. An order on the mode of a class also holds for one that has travelled.
+/// Moves the gateway's forecast into the costs. An order that sets the mode of a class also overrides the class
+/// definition that the gateway sent with the forecast.
 fn with_forecast(inner: &ServiceInner, mut rpc: RouteRpc) -> RouteRpc {
     if let Some(mut forecast) = rpc.forecast.take().filter(Forecast::is_valid) {
         let now = inner.cores.clock.now().mono;

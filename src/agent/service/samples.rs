@@ -131,7 +131,8 @@ impl ServiceInner {
             bytes: if outcome == SampleOutcome::Ok { report.bytes } else { 0 },
             attempted_bytes: report.bytes,
             inflight_bytes: report.inflight_bytes.unwrap_or(0),
-            // Unknown; the health core judges this host's lateness only from its own samples.
+            // The scheduling delay during this sample is unknown. The health core judges this host's lateness only from
+            // its own samples.
             late_ms: 0.0,
             // A sample without an age is timestamped when the health core processes it, so it is never discarded as
             // older than a probe.

@@ -6,7 +6,7 @@ use crate::agent::rpc::client::{RpcResult, call_all};
 use crate::cores::console::traffic::{GatewayTraffic, MAX_MINUTES, MeshTraffic, TrafficQuery};
 
 impl Service {
-    /// Queries every member, because any may have a gateway.
+    /// Collects the traffic of all gateways. This queries every member, because any may have a gateway.
     pub(crate) async fn traffic(&self, query: TrafficQuery) -> Result<MeshTraffic, ServiceError> {
         if !(1..=MAX_MINUTES).contains(&query.minutes) {
             let detail = format!("found {}, allowed 1 to {MAX_MINUTES}", query.minutes);
@@ -33,7 +33,7 @@ impl ServiceInner {
     pub(super) fn traffic(&self, query: &TrafficQuery) -> GatewayTraffic {
         let mut traffic = self.parts.gateway_log.traffic(query);
         traffic.engines = self.engine_views();
-        // An engine may list thousands of adapters after its base model.
+        // Keep only the base model, because an engine may list thousands of adapters after it.
         traffic.engines.iter_mut().for_each(|engine| engine.models.truncate(1));
         traffic
     }
