@@ -1,5 +1,6 @@
 //! Resolves this host's advertised addresses. Agents exchange IP addresses, so names are resolved here: at startup, and
-//! then periodically, because DNS records change. An address that the agent has found on its host follows that host.
+//! then periodically, because DNS records change. If the agent detected its address automatically, it updates that
+//! address when the host's address changes.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -21,7 +22,7 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Interval between lookups in a running agent.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
-/// Interval between checks of an address that was found on the host.
+/// Interval between checks that this host still has its automatically detected address.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The advertised addresses, where they differ from the listen addresses. Port 0 means the bound port.
@@ -44,7 +45,7 @@ pub struct NoAddress {
 pub(crate) trait Resolver {
     async fn look_up(&self, host: &str) -> Result<Vec<IpAddr>, String>;
 
-    /// This host's address on the route to the seeds, if it no longer has `old`.
+    /// If this host no longer has the address `old`, returns the address from which it now reaches the seeds.
     async fn replacement(&self, old: IpAddr, seeds: Vec<Advertised>) -> Option<IpAddr>;
 }
 
@@ -134,7 +135,8 @@ pub(crate) fn choose(found: &[IpAddr], bind: IpAddr, before: Option<IpAddr>) -> 
     kept.or_else(|| found.iter().copied().min_by_key(|ip| (is_wrong_scope(ip), !reaches(bind, *ip))))
 }
 
-/// Puts the host's new address into the running configuration, from which the engines' URLs derive too.
+/// If the host's address has changed, stores the new one in the running configuration. The engines' URLs are derived
+/// from that address too.
 async fn follow_host(running: &watch::Sender<Arc<AgentConfig>>, resolver: &impl Resolver) {
     let config = running.borrow().clone();
     let Some(old) = config.mesh_host().ip() else { return };

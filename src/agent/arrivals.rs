@@ -14,7 +14,8 @@ const MAX_BEHIND: usize = 4_096;
 /// The subscribers, and the arrivals that occurred while there were none.
 pub(crate) struct Arrivals {
     readers: broadcast::Sender<Arc<Arrival>>,
-    /// Bounded: an entry is removed when its lease ends.
+    /// The leases whose arrival no subscriber has received. The set is bounded, because an entry is removed when its
+    /// lease ends.
     undelivered: Mutex<BTreeSet<LeaseId>>,
 }
 

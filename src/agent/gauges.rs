@@ -118,7 +118,7 @@ async fn paths_and_pools(
         cores.metrics.set("seam_paths", &[state.as_str()], paths as f64);
     }
     excluded(cores, &lines, share, over_limit);
-    // Work on a drained host does not count against its partners, and the host itself has no score.
+    // Maintenance on a drained host must not worsen the scores of its partners. The drained host itself gets no score.
     lines.retain(|line| !drained.contains(&line.path.destination));
     let scores = [("source", weighted_mean(&lines, &held)), ("destination", median(observers))];
     let scores = scores.into_iter().filter_map(|(perspective, gfs)| Some((vec![perspective.to_owned()], gfs?)));

@@ -33,7 +33,7 @@ const KEEPALIVE_IDLE: Duration = Duration::from_secs(15);
 const MAX_CA_POOLS: usize = 256;
 
 /// The HTTP client for engines. An engine is verified only against the CAs that its own agent names, so each set of CAs
-/// has its own pool. So has each client certificate.
+/// has its own pool. Each client certificate also has its own pool.
 pub(crate) struct EngineClient {
     connect_timeout: Duration,
     open: Pool,
@@ -43,7 +43,7 @@ pub(crate) struct EngineClient {
 /// The PEM texts with which a connection to an `https` server is made.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Tls {
-    /// `None` means the system's CAs.
+    /// The CAs to trust, or `None` for the system's CAs.
     ca: Option<Secret>,
     client_cert: Option<Secret>,
 }
@@ -157,7 +157,8 @@ pub(crate) fn parse_client_cert(pem: &str) -> Result<CertifiedKey, String> {
     )?;
     let certified = CertifiedKey::new(chain, key);
     match certified.keys_match() {
-        // rustls cannot read a certificate of X.509 version 1, but only the engine has to.
+        // Accept a certificate that rustls cannot parse, such as one of X.509 version 1. Only the engine has to read
+        // it.
         Ok(()) | Err(rustls::Error::InvalidCertificate(_)) => Ok(certified),
         Err(rustls::Error::InconsistentKeys(_)) => Err("the key does not match the first certificate".to_owned()),
         Err(error) => Err(error.to_string()),

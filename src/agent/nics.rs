@@ -19,7 +19,7 @@ use crate::io::nics::{HostNics, Selection, own_functions};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs until it is dropped.
+/// Reads the NICs and reports their faults, until this future is dropped.
 pub(super) async fn watch(parts: Arc<Parts>, executor: Arc<Executor>, current: watch::Receiver<Arc<AgentConfig>>) {
     let mut host = HostNics::default();
     let mut reported = Vec::new();
@@ -85,7 +85,8 @@ fn announce(parts: &Parts, node: &NodeName, before: &[Nic], now: &[Nic]) {
     }
 }
 
-/// Returns the ports that engines list and this agent has never seen, after a warning for each that is not in `warned`.
+/// Returns the ports that engines list but this agent has never seen. Logs a warning for each one that is not in
+/// `warned`.
 fn warn_of_unknown_ports(
     parts: &Parts,
     node: &NodeName,

@@ -1,5 +1,6 @@
-//! Takes the verdicts on the KV transfers from this prefill host: those of the gateways, and those of its own probes of
-//! the KV network. They limit the health of its paths, because a rail's good probes do not refute them.
+//! Applies the verdicts on the KV transfers from this prefill host. They come from the gateways and from this host's
+//! own probes of the KV network. A verdict caps the health of the affected paths, because good probes on a rail do not
+//! disprove it.
 
 mod report;
 
@@ -16,7 +17,7 @@ use crate::base::model::{Blame, NodeName, ObservedPath, PathHealth, Profile};
 use crate::io::config::AgentConfig;
 pub(crate) use report::{GrayPair, Reports};
 
-/// A gateway repeats its report this often. One that has not for `EXPIRY` is gone.
+/// How often a gateway repeats its report. A gateway that has sent no report for `EXPIRY` is assumed to be gone.
 pub(super) const REPEAT_INTERVAL: Duration = Duration::from_secs(2);
 const EXPIRY: Duration = Duration::from_secs(10);
 const MAX_GATEWAYS: usize = 256;
@@ -34,7 +35,7 @@ pub(super) fn receive(parts: &Parts, gateway: NodeName, mut pairs: Vec<GrayPair>
     });
 }
 
-/// The worst that gateways report about the transfers to each decode host.
+/// The worst health that any gateway reports for the transfers to each decode host.
 pub(super) fn by_destination(parts: &Parts, config: &AgentConfig) -> BTreeMap<NodeName, PathHealth> {
     let mut all = BTreeMap::new();
     if config.policy.profile == Profile::Mesh {
@@ -46,7 +47,7 @@ pub(super) fn by_destination(parts: &Parts, config: &AgentConfig) -> BTreeMap<No
     all
 }
 
-/// Runs until it is dropped.
+/// Applies the verdicts to this host's paths as they change, until this future is dropped.
 pub(super) async fn apply(parts: Arc<Parts>, executor: Arc<Executor>, config: watch::Receiver<Arc<AgentConfig>>) {
     let mut changes = parts.pair_reports.subscribe();
     let mut applied = Vec::new();
@@ -74,7 +75,8 @@ pub(super) async fn apply(parts: Arc<Parts>, executor: Arc<Executor>, config: wa
     }
 }
 
-/// Engines choose their own rail, so a verdict counts for every path to its decode host. The worst one wins.
+/// The paths whose health the verdicts cap. Engines choose their own rail, so a verdict applies to every path to its
+/// decode host. If several verdicts apply, the worst one wins.
 fn limited_paths(parts: &Parts, verdicts: &[GrayPair]) -> Vec<(ObservedPath, Option<Blame>)> {
     if verdicts.is_empty() {
         return Vec::new();
@@ -84,7 +86,7 @@ fn limited_paths(parts: &Parts, verdicts: &[GrayPair]) -> Vec<(ObservedPath, Opt
             let of_path = verdicts.iter().filter(|it| it.to == path.id.destination);
             let worst = of_path.clone().map(|it| it.health).reduce(|worst, limit| worst.shown_with(&limit))?;
             let blame = of_path.max_by(|one, other| one.health.gfs.total_cmp(&other.health.gfs))?.blame;
-            // A report without samples would be about a NIC.
+            // Set a sample count, because a report without samples would be read as a NIC fault.
             Some((ObservedPath { path: path.id.clone(), health: PathHealth { sample_count: 1, ..worst } }, blame))
         });
         limited.collect()

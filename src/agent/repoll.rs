@@ -1,7 +1,7 @@
 //! Polls a future again at once if it has woken itself.
 //!
-//! hyper passes a body through a channel within one task, so that task wakes itself for every frame. tokio takes that
-//! for a yield, and wakes other worker threads, which find nothing to do.
+//! hyper passes a body through a channel within one task, so that task wakes itself for every frame. tokio treats that
+//! as a yield, and wakes other worker threads, which find nothing to do.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -54,7 +54,8 @@ impl<F: Future> Future for Repoll<F> {
         let Self { future, signal, waker } = self.get_mut();
         signal.task.register(context.waker());
         for _ in 0..MAX_POLLS {
-            // A swap, unlike a store, makes the writes before an earlier wake visible.
+            // Use a swap instead of a store, so that writes made before an earlier wakeup become visible to this
+            // thread.
             signal.flags.swap(POLLING, Ordering::AcqRel);
             let poll = future.as_mut().poll(&mut Context::from_waker(waker));
             if poll.is_ready() || signal.flags.swap(0, Ordering::AcqRel) & WOKEN == 0 {

@@ -41,11 +41,12 @@ pub(crate) enum Rpc {
     Release { leases: Vec<LeaseId> },
     /// Cancels a request that this prefill host decided: [`Ack`].
     Cancel { request_id: RequestId },
-    /// The requests of these leases have reached this decode host's engine: [`Ack`].
+    /// Reports that the requests of these leases have reached this decode host's engine: [`Ack`].
     Begun { leases: Vec<LeaseId> },
     /// Timings of KV transfers from this prefill host to decode hosts, which gateways up to 0.5 send: [`Ack`].
     Handovers { to: Vec<(NodeName, Handover)> },
-    /// All pairs of this prefill host that a gateway finds gray: [`Ack`]. Agents of 0.5 do not know this RPC.
+    /// Reports all pairs of this prefill host that a gateway considers gray: [`Ack`]. Agents of 0.5 do not know this
+    /// RPC.
     GrayPairs { gateway: NodeName, pairs: Vec<GrayPair> },
     /// This decode host's KV ports: [`PortsResponse`](super::kv_network::messages::PortsResponse). Agents of 0.5 know
     /// neither this RPC nor the next.
@@ -56,14 +57,16 @@ pub(crate) enum Rpc {
     /// [`SampleVerdict`](crate::base::api::SampleVerdict) for each.
     Pulls { reports: Vec<SampleReport>, step_ms: f64 },
     /// This gateway's placements: a stream of [`PeerUpdate`](crate::cores::routing::PeerUpdate), or null if the agent
-    /// has no gateway. Here and below, prompts are left out unless the caller has the same `hash_version`.
+    /// has no gateway. In this RPC and in `CachedOnRank`, prompts are left out unless the caller has the same
+    /// `hash_version`.
     News {
         #[serde(default)]
         hash_version: u32,
     },
     /// This gateway's polls of its direct engines, as a stream. Agents of 0.3 do not know this RPC.
     Polls,
-    /// How earlier gateways ask for the prefix index of an engine with one rank. Their hashes differ, so it is empty.
+    /// The RPC with which older gateways ask for the prefix index of an engine with one rank. They hash prefixes
+    /// differently, so the response is always empty.
     Cached,
     /// This gateway's prefix index of one rank of the engine named `node`: each block with its tokens.
     CachedOnRank {
@@ -84,8 +87,8 @@ pub(crate) enum Rpc {
     Order { order: Order, left_ms: u64 },
     /// The orders to share with peers, each with its remaining milliseconds.
     Orders,
-    /// Whether the calling host is drained without a name: [`Ack`], with 1 if this ends such a drain. Agents of 0.6 do
-    /// not know this RPC.
+    /// Announces whether the calling host has a local drain: [`Ack`], with 1 if the announcement ends such a drain.
+    /// Agents of 0.6 do not know this RPC.
     LocalDrain { host: NodeName, generation: Generation, is_on: bool },
     /// Moves the streams of a drained host or engine to other engines: [`Ack`], with 1 if the agent has a gateway and 0
     /// if not. Agents of 0.2 do not know this RPC.
@@ -156,7 +159,8 @@ pub(crate) struct RouteRpc {
     /// The gateway's cost of the request on each decode host. Agents of 0.2 ignore it.
     #[serde(default, skip_serializing_if = "Costs::is_empty")]
     pub(crate) costs: Costs,
-    /// Since 0.7. It replaces `exclude` and `costs`, which earlier agents read.
+    /// The gateway's forecast for the request. Agents of 0.7 and later use it instead of `exclude` and `costs`, which
+    /// older agents still read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) forecast: Option<Forecast>,
 }
@@ -170,7 +174,8 @@ pub(crate) struct RouteResponse {
     pub(crate) node: Option<NodeName>,
     pub(crate) lease: Option<LeaseId>,
     pub(crate) ttl_ms: u64,
-    /// Set if no host was chosen, or one that costs the gateway more than another. Agents before 0.6 never set it.
+    /// The agent's objections to decode hosts. They are set if it chose no host, or a host that is not the cheapest for
+    /// the gateway. Agents before 0.6 never set them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) objections: Option<Vec<(NodeName, Objection)>>,
     #[serde(skip_serializing_if = "Option::is_none")]

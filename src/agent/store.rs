@@ -137,7 +137,8 @@ impl Store {
         self.publish(&Event::Decision { record: &record });
         let mut records = self.records();
         records.total += 1;
-        // A gateway that finds no admissible path serves the request unsplit.
+        // Do not count a gateway's decision as a refusal. If a gateway finds no admissible path, it serves the request
+        // aggregated.
         if record.outcome == Outcome::NoAdmissiblePool && !record.id.is_of_gateway() {
             records.refusal = Some((record.clone(), records.total));
         }

@@ -21,37 +21,39 @@ use crate::engines::copy_prompt::PromptKind;
 use crate::io::config::{AgentConfig, OPEN_GATEWAY};
 use crate::io::metrics::Metrics;
 
-/// The first polls end within the first share of the time, and the output check within the second.
+/// The fraction of the time limit by which the first polls must end. `CHECKS_SHARE` is the same for the output check.
 const POLLS_SHARE: f64 = 0.2;
 const CHECKS_SHARE: f64 = 0.7;
 const REFRESH_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The `engine.kv_bytes_per_token` that stands for an unknown size. Its default is the true size of some models.
+/// The value of `engine.kv_bytes_per_token` that marks the size as unknown. The key's default cannot serve for this,
+/// because it is the real size for some models.
 pub const UNKNOWN_TOKEN_BYTES: u64 = 1;
 
 /// Everything that was measured.
 pub(crate) struct Survey {
     pub(crate) engines: Vec<(EngineView, Arc<EngineStatus>)>,
-    /// The engines that served other clients meanwhile.
+    /// The engines that served other clients during the survey.
     pub(crate) busy: BTreeSet<NodeName>,
     pub(crate) checks: CheckReport,
     pub(crate) log: ProbeLog,
     /// The kinds of prompts that all engines of a model fail, although they pass short ones.
     pub(crate) failing_kinds: BTreeSet<(String, PromptKind)>,
-    /// The KV fetches that each engine has counted as failed meanwhile, if any.
+    /// The number of KV fetches that failed during the survey, for each engine that had failures.
     pub(crate) failed_fetches: BTreeMap<NodeName, u64>,
     /// The bytes of KV cache per token, for the engines whose metrics or settings give that.
     pub(crate) token_bytes: BTreeMap<NodeName, u64>,
     /// The pairs that the router finds gray.
     pub(crate) slow_pairs: BTreeSet<(NodeName, NodeName)>,
-    /// A sentence for each prefill or decode engine that fits no partner.
+    /// An explanation for each prefill or decode engine that has no compatible partner.
     pub(crate) mismatches: Vec<String>,
     /// Why pods or listed engines are missing.
     pub(crate) notes: Vec<String>,
     pub(crate) is_timing_complete: bool,
 }
 
-/// Returns within `limit`. `progress` is called several times a second, with the current step and the prompts so far.
+/// Runs the survey, and returns within `limit`. `progress` is called several times a second, with the current step and
+/// the number of prompts sent so far.
 pub(crate) async fn run(
     config: AgentConfig,
     limit: Duration,
@@ -82,7 +84,7 @@ pub(crate) async fn run(
     let failed_before =
         Vec::from_iter(first_views.iter().filter_map(|it| Some((&it.name, failed_fetches_of(&it.name)?))));
 
-    // The survey opens no port for clients.
+    // Leave out the warning about an open gateway, because the survey opens no port for clients.
     let mut notes = Vec::from_iter(config.warnings.iter().filter(|warning| *warning != OPEN_GATEWAY).cloned());
     let listed = config.direct_engines();
     let (_sender, config) = watch::channel(Arc::new(config));
@@ -115,7 +117,7 @@ pub(crate) async fn run(
     };
 
     let views = router.read(|fleet, now| fleet.views(now));
-    // One request of a rank may be the survey's own.
+    // A rank counts as busy only with more than one request, because one may be the survey's own.
     let busy = first_views.iter().chain(&views).filter(|view| view.ranks.iter().any(|rank| rank.requests > 1));
     let busy = busy.map(|view| view.name.clone()).collect();
     let engines =

@@ -41,8 +41,8 @@ const SCRIPT: &str = concat!(
 );
 const RUNBOOKS: &str = include_str!("../../../docs/alerts.md");
 
-/// The page contains no mesh data, so it needs no token. Its content security policy allows only its own script,
-/// connections only to this agent, and no framing.
+/// Serves the console's page. It contains no mesh data, so it needs no token. Its content security policy allows only
+/// its own script, connections only to this agent, and no framing.
 pub(super) async fn page() -> Result<Response, Refusal> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes)

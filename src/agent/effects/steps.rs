@@ -50,7 +50,7 @@ pub(crate) struct Executor {
     unhealthy_paths: Mutex<UnhealthyPaths>,
 }
 
-/// The parts of the one list of paths that a host publishes.
+/// This host's unhealthy paths, grouped by the source of the evidence. They are published as a single list.
 #[derive(Default)]
 struct UnhealthyPaths {
     measured: Vec<PathsRecord>,
@@ -109,7 +109,8 @@ impl Executor {
         }
     }
 
-    /// Reports all paths that cross a faulty NIC of this host, `node`, each to the policy of its source.
+    /// Reports all paths that cross a faulty NIC of this host, `node`. Each report goes to the policy on the path's
+    /// source host.
     pub(crate) fn report_nic_paths(&self, node: NodeName, paths: Vec<ObservedPath>) {
         let (outgoing, incoming) = paths.into_iter().partition(|report| report.path.source == node);
         let record = PathsRecord { chunk: 0, paths: outgoing };
@@ -117,11 +118,13 @@ impl Executor {
         self.publish_paths(|all| all.over_faulty_nics = incoming);
     }
 
-    /// Reports the paths of this host, `node`, whose engines' transfers are gray: to its policy, its metrics and the mesh.
+    /// Reports the paths from this host, `node`, on which the engines' KV transfers are gray. The report goes to the
+    /// local policy, the metrics and the mesh.
     pub(crate) fn report_gray_pairs(&self, node: NodeName, gray: Vec<(ObservedPath, Option<Blame>)>) {
         let (mut paths, blames): (Vec<_>, Vec<_>) = gray.into_iter().unzip();
         self.cores.metrics.limit_paths(paths.iter().map(|it| (it.path.clone(), it.health)).collect());
-        // Policies, also those of other members, would compare these delays with limits that are meant for probes.
+        // Clear the transfers' latency and jitter. Otherwise the policies of this and other members would compare them
+        // with limits that are meant for probes.
         for ObservedPath { health, .. } in &mut paths {
             health.p99_latency_ms = 0.0;
             health.jitter_ms = 0.0;
@@ -131,7 +134,7 @@ impl Executor {
             let record = PathsRecord { chunk, paths: blamed.map(|(path, _)| path.clone()).collect() };
             self.cores.send_to_policy(policy::Input::Paths { observer: node.clone(), record });
         }
-        // Chunk 0 has the faulty NICs.
+        // Use chunk 1, because chunk 0 holds the paths over faulty NICs.
         let record = PathsRecord { chunk: 1, paths: paths.clone() };
         self.cores.send_to_policy(policy::Input::Paths { observer: node, record });
         self.publish_paths(|all| all.of_gray_pairs = paths);

@@ -1,4 +1,5 @@
-//! The gauge of wrong output, and a log line and an event when the output check finds some, or cannot check a model.
+//! Exports the gauge of wrong output. Also emits a log line and an event when the output check finds wrong output, or
+//! cannot check a model.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +16,8 @@ pub(super) struct Logged {
     warnings: BTreeSet<(String, String)>,
 }
 
-/// Logs and events leave out the received text, because they are stored.
+/// Updates the gauge, and reports changes. Logs and events are stored, so they leave out the text that the engine
+/// returned.
 pub(super) fn update(parts: &Parts, drained: &Drained, logged: &mut Logged) {
     let cores = &parts.cores;
     let history = &parts.console.history;

@@ -1,4 +1,5 @@
-//! The gauges of engines and ranks, and a log line and an event when routing starts or stops avoiding a rank that is up.
+//! Exports the gauges of engines and ranks. Also emits a log line and an event when routing starts or stops avoiding a
+//! rank that is up.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -134,7 +135,8 @@ fn set_engine_up(cores: &Cores, hosted: Option<&HostedEngines>, engines: &[Engin
     }
 }
 
-/// An engine that passes its health check and answers no prompt is stuck, even if it counts no request.
+/// The state to export for a direct engine. An engine that passes its health check but answers no prompts is stuck,
+/// even if it reports no running requests.
 fn state_of_direct(engine: &EngineView) -> State {
     if engine.ranks.iter().all(|rank| rank.failing) { State::Stuck } else { engine.state }
 }

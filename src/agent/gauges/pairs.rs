@@ -1,4 +1,5 @@
-//! The gauges and counters of the gateway's KV paths, and a log line and an event when one turns gray or recovers.
+//! Exports the gauges and counters of the gateway's KV paths. Also emits a log line and an event when a path turns gray
+//! or recovers.
 
 use crate::agent::parts::Parts;
 use crate::base::model::PathState;
@@ -20,7 +21,7 @@ pub(super) fn update(parts: &Parts, previous: &mut Previous) {
     let (views, findings, hedges) =
         cores.router.read(|fleet, _| (fleet.pair_views(), fleet.path_findings(), fleet.paths.remedies.hedges.count));
     cores.metrics.gateway_hedged(hedges - std::mem::replace(&mut previous.hedges, hedges));
-    // The prefill host's agent exports the others.
+    // Export only the pairs without agents. The other pairs are exported by the prefill host's agent.
     let without_agents = Vec::from_iter(views.into_iter().filter(|view| view.hosts.is_none()));
     previous.states = without_agents.iter().map(|view| view.health.state).collect();
     cores.metrics.pairs(without_agents);
@@ -50,7 +51,8 @@ pub(super) fn update(parts: &Parts, previous: &mut Previous) {
         }
         record(new, new.headline());
     }
-    // A finding about a pair may have become one about its host, or the reverse.
+    // Match findings by overlap, because a finding about a pair may have turned into one about its host, or the
+    // reverse.
     let overlaps = |old: &PathFinding, new: &PathFinding| {
         let covers = |one: &Option<_>, other: &Option<_>| one.is_none() || other.is_none() || one == other;
         covers(&old.prefill, &new.prefill) && covers(&old.decode, &new.decode)

@@ -12,7 +12,7 @@ use crate::base::model::{Blame, NodeName, PathHealth};
 pub(crate) struct GrayPair {
     pub(crate) to: NodeName,
     pub(crate) health: PathHealth,
-    /// The part that the gateway blames. Gateways up to 0.7 do not say.
+    /// The part that the gateway blames. Gateways up to 0.7 do not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) blame: Option<Blame>,
 }

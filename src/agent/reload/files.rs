@@ -99,8 +99,8 @@ impl Versions {
 #[derive(Debug)]
 pub struct FileWatcher {
     groups: [(Group, Versions); 2],
-    /// Each group's read, while it is in flight. A file system that hangs must not delay renewal, or block one more
-    /// thread at every poll.
+    /// The read in flight for each group. It is kept across polls, so that a hung file system neither delays renewal
+    /// nor blocks another thread at every poll.
     reads: [Option<JoinHandle<blake3::Hash>>; 2],
     renewal_failed: bool,
 }

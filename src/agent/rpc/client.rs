@@ -47,7 +47,7 @@ pub(crate) async fn call_one<T: DeserializeOwned>(
         if is_brief {
             return mesh.request_once(node, &rpc).await;
         }
-        // Boxed, because this rare branch would make the future of every call as large.
+        // Boxed, so that this rare branch does not enlarge the future of every call.
         Box::pin(async { mesh.request_stream(node, &rpc).await?.next().await }).await
     };
     let response = tokio::time::timeout(CALL_TIMEOUT, response).await.ok()??;

@@ -15,11 +15,12 @@ use crate::base::core::Mono;
 use crate::base::model::{NodeName, PathId};
 use crate::cores::host::probes::Hints;
 
-/// The round trip on a KV network, which replaces the probes of a default rail on another network.
+/// The round-trip time on the KV network. It replaces the probes of the default rail if that rail is on a different
+/// network.
 #[derive(Clone, Copy)]
 pub(crate) struct KvRoundTrip {
     pub(crate) time: Duration,
-    /// A bulk probe of the rail has failed, and only another can clear that.
+    /// Whether a bulk probe of the rail has failed. Only another bulk probe can clear that failure.
     pub(crate) awaits_canary: bool,
 }
 

@@ -89,7 +89,7 @@ async fn only_a_request_that_got_no_connection_counts_as_unseen() {
     let (broken, _) = tokio::join!(engine.send(), hang_up);
     assert_eq!(broken.err().unwrap().reach, Reach::Sent);
 
-    // Bound, so that nobody else gets the port, and not listening.
+    // Bind the port so that nobody else gets it, but do not listen on it.
     let closed = tokio::net::TcpSocket::new_v4().unwrap();
     closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let request = Request::get(format!("http://{}", closed.local_addr().unwrap())).body(Full::default()).unwrap();

@@ -1,5 +1,6 @@
-//! Probe ports that never respond although the mesh reaches their host, most likely because of a firewall. When engines
-//! move the data, such a port only serves probes, so the mesh connection's round-trip time can replace them.
+//! Tracks the probe ports that never respond although the mesh reaches their host, most likely because of a firewall.
+//! When engines move the data, such a port only serves probes, so the mesh connection's round-trip time can replace
+//! them.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -95,8 +95,8 @@ pub(crate) fn start(
     }
 }
 
-/// Opens a rail's endpoint. If the engines move the bytes, a port without its address is a fault to report, and no
-/// reason to withhold the engine from the gateways.
+/// Opens a rail's endpoint. If the engines transfer the KV caches themselves, the agent starts even if this host lacks
+/// the rail's address. That is reported as a fault, but is no reason to keep the engine from the gateways.
 fn bind(config: &Config, rail: &RailConfig, identity: &NodeIdentity, traffic: Traffic) -> Result<Endpoint, NetError> {
     let options = EndpointOptions { segmentation_offload: rail.segmentation_offload };
     match Endpoint::bind_with(rail.bind, identity, traffic, options) {
@@ -118,7 +118,8 @@ fn verbs_config(rail: &RailConfig) -> VerbsConfig {
 fn device(config: &AgentConfig, rail: &RailConfig, advertised: &Addresses) -> Option<(String, Option<f64>)> {
     let needs_rate = !config.rails_with_bandwidth.contains(&rail.name);
     match rail.backend {
-        // The mesh's address is often on a management network, which does not carry the engines' KV caches.
+        // The default rail has no known device. It uses the mesh's address, which is often on a management network that
+        // does not carry the engines' KV caches.
         _ if !config.has_listed_rails => None,
         BackendKind::Quic => {
             let address = if rail.bind.ip().is_unspecified() { advertised.rails.get(&rail.name) } else { None };
@@ -127,8 +128,8 @@ fn device(config: &AgentConfig, rail: &RailConfig, advertised: &Addresses) -> Op
         }
         BackendKind::Verbs => {
             let verbs = verbs_config(rail);
-            // Choosing a port reads every GID table, so avoid it where the configuration says enough. Only old
-            // cards have a second port on one device.
+            // Choosing a port reads every GID table, so skip that if both the device and the bandwidth are configured.
+            // Port 1 is a safe default, because only old cards have a second port on one device.
             if !needs_rate && let Some(device) = verbs.device.as_ref() {
                 return Some((nics::port_name(device, verbs.port.unwrap_or(1).into()), None));
             }
