@@ -11,8 +11,8 @@ use crate::base::model::{
 
 pub use status::{EngineLine, LeaseLine, MemberLine, PathLine, Status};
 
-/// `POST /v1/route`. This type is also journaled, so it skips unknown fields from later versions. API callers go
-/// through [`RouteBody`], which rejects them.
+/// The body of `POST /v1/route`. This type is also journaled, so it skips unknown fields from later versions. API
+/// callers go through [`RouteBody`], which rejects them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RouteRequest {
     /// The request's workload class.
@@ -25,8 +25,8 @@ pub struct RouteRequest {
     /// Restricts the choice to hosts that serve this model.
     #[serde(default)]
     pub model: Option<ModelName>,
-    /// The prefill host that will send the KV cache. A node with the `router` role forwards the request to it; on other
-    /// nodes this is allowed only in a dry run.
+    /// The prefill host that will send the KV cache. A node with the `router` role forwards the request to that host.
+    /// Other nodes allow this field only in a dry run.
     #[serde(default)]
     pub source: Option<NodeName>,
     /// Decode hosts to exclude.
@@ -114,7 +114,7 @@ pub struct Chunk {
 pub struct ChunkTaken {
     /// The lease that the transfer was started with.
     pub lease: LeaseId,
-    /// The chunk's index.
+    /// The index of the accepted chunk.
     pub index: u32,
     /// Bytes of all chunks so far.
     pub bytes: u64,
@@ -151,7 +151,7 @@ pub struct TransferAttempt {
     pub decision: String,
     /// The path.
     pub path: PathId,
-    /// The lease that it used.
+    /// The lease that the attempt used.
     pub lease: LeaseId,
     /// The attempt's result.
     pub result: TransferResult,
@@ -167,7 +167,7 @@ pub struct TransferAttempt {
 pub struct TransferReport {
     /// The transfer's id: the lease that it was started with.
     pub id: LeaseId,
-    /// The request that it belongs to.
+    /// The request that the transfer belongs to.
     pub request_id: RequestId,
     /// The overall result.
     pub result: TransferResult,
@@ -196,7 +196,7 @@ pub struct Arrival {
     pub source: NodeName,
     /// The size, in bytes.
     pub bytes: u64,
-    /// The location in this host's arena, in order.
+    /// The ranges of this host's arena that hold the bytes, in order.
     pub extents: Vec<Extent>,
     /// BLAKE3 of the bytes, hexadecimal.
     pub hash: String,
@@ -211,7 +211,7 @@ pub struct SampleReport {
     pub source: Option<NodeName>,
     /// The receiving host.
     pub destination: NodeName,
-    /// The rail; if absent, the first that connects the two hosts.
+    /// The rail that carried the transfer. Defaults to the first rail that connects the two hosts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rail: Option<RailName>,
     /// The transfer's duration.
@@ -226,7 +226,7 @@ pub struct SampleReport {
     /// The time since the transfer ended; 0 if absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub age_ms: Option<u64>,
-    /// The request that it belongs to.
+    /// The request that the transfer belongs to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_id: Option<RequestId>,
 }

@@ -1,10 +1,10 @@
-//! Binary encodings: bounded bincode with a version byte for the messages whose format version 0.1 fixed, and
-//! MessagePack with field names ([`append_named`]) for everything that may evolve.
+//! Binary encodings. Messages whose format was frozen in version 0.1 use size-limited bincode with a version byte.
+//! Everything that may evolve uses MessagePack with field names ([`append_named`]).
 //!
 //! bincode is unmaintained, so new messages do not use it. A bincode message is one version byte followed by the value.
 //! Its type sets its maximum size ([`Wire::LIMIT`]); a longer message is refused before decoding, and trailing bytes
-//! are an error. Whatever a length inside a message claims, it never causes an allocation of more than eight times the
-//! message's size (one MiB for lists of small messages).
+//! are an error. Even a forged length field never causes an allocation of more than eight times the message's size (one
+//! MiB for lists of small messages).
 
 mod blob;
 mod named;
@@ -116,7 +116,8 @@ pub fn decode<T: Wire>(bytes: &[u8]) -> Result<T, CodecError> {
     decode_exact(T::NAME, value)
 }
 
-/// Appends `value` without a version byte, for use inside a frame that has one. Nothing is appended on an error.
+/// Appends `value` without a version byte, for use inside a frame that has its own version. Nothing is appended on an
+/// error.
 ///
 /// # Errors
 /// The value exceeds `limit` bytes or cannot be encoded.
@@ -181,9 +182,9 @@ fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), String
 const MIN_ALLOCATION_LIMIT: usize = 1024;
 const MAX_ALLOCATION_LIMIT: usize = 1 << 30;
 
-/// Gives bincode an allocation limit that is chosen at run time. Its own limit is a const parameter, and every distinct
-/// value would compile all decoders again. So that limit is fixed and large, and this wrapper uses up all but the
-/// wanted amount before it decodes.
+/// Gives bincode an allocation limit that is chosen at run time. bincode's own limit is a const parameter, so each
+/// distinct value would compile all decoders again. The const limit is therefore fixed at a large value. Before
+/// decoding, this wrapper uses up enough of it that only the desired amount remains.
 struct Bounded<T>(T);
 
 impl<'de, T: DeserializeOwned> BorrowDecode<'de, usize> for Bounded<T> {

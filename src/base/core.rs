@@ -64,7 +64,7 @@ pub trait Core: Sized {
     /// The time at which [`step`](Core::step) must be called even if there is no input.
     fn deadline(&self) -> Option<Mono>;
 
-    /// The current state, for the start of an input log.
+    /// Returns a snapshot of the current state. Every input log starts with a snapshot.
     fn snapshot(&self) -> Self::Snapshot;
 
     /// Restores a core that responds to any further inputs as the original would.

@@ -40,7 +40,7 @@ coded!(
 pub struct Drawn {
     /// Its latency in milliseconds, at least [`MIN_LATENCY_MS`].
     pub latency_ms: f64,
-    /// The operation is lost, which is detected after its latency.
+    /// Whether the operation is lost. The loss is detected once `latency_ms` has passed.
     pub dropped: bool,
 }
 
@@ -70,7 +70,7 @@ impl FaultPattern {
 /// A normal variate, by the method of Box and Muller ("A Note on the Generation of Random Normal
 /// Deviates", 1958).
 pub fn gauss(mean: f64, deviation: f64, rng: &mut impl Rng) -> f64 {
-    // In (0, 1], for the logarithm.
+    // Map the draw to (0, 1], because the logarithm of 0 is not finite.
     let radius = 1.0 - rng.random::<f64>();
     let angle = rng.random::<f64>();
     mean + deviation * libm::sqrt(-2.0 * libm::log(radius)) * libm::cos(TAU * angle)

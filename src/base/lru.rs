@@ -1,4 +1,5 @@
-//! A bounded map that evicts the least recently used entry. It iterates in key order, so cores may use it.
+//! A bounded map that evicts the least recently used entry. It iterates in key order, which is deterministic and
+//! therefore safe to use in cores.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;

@@ -1,6 +1,8 @@
-//! Splits server-sent events into events, lines and fields, and changes no byte. Lines end with LF or CRLF.
+//! Splits a stream of server-sent events into events, lines and fields, without modifying any bytes. Lines end with LF
+//! or CRLF.
 //!
-//! A caller owns the buffer for what a chunk leaves incomplete, and limits it: some fail at the limit, others relay.
+//! A chunk may end in the middle of an event. The caller buffers the incomplete part and limits the buffer's size,
+//! because callers handle an overflow differently: some fail, and others relay the bytes.
 
 use memchr::{memchr, memchr_iter, memrchr, memrchr_iter};
 
@@ -11,7 +13,7 @@ pub const DONE: &str = "data: [DONE]\n\n";
 #[inline]
 pub fn lines(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
-        // Every other line is blank, and needs no search.
+        // Every second line of a stream is blank, so skip the search for those lines.
         let last = if *bytes.first()? == b'\n' { 0 } else { memchr(b'\n', bytes).unwrap_or(bytes.len() - 1) };
         let (line, rest) = bytes.split_at_checked(last + 1)?;
         bytes = rest;
@@ -19,13 +21,15 @@ pub fn lines(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// All that follows `data:` and its optional space, if `bytes` start with that field. It includes the line break.
+/// If `bytes` start with `data:`, returns everything after that prefix and its optional space, including the line
+/// break.
 #[inline]
 pub fn data(bytes: &[u8]) -> Option<&[u8]> {
     bytes.strip_prefix(b"data: ").or_else(|| bytes.strip_prefix(b"data:"))
 }
 
-/// The same for `event:`, the field that names an event.
+/// If `bytes` start with `event:`, the field that names an event, returns everything after that prefix and its optional
+/// space.
 #[inline]
 pub fn name(bytes: &[u8]) -> Option<&[u8]> {
     bytes.strip_prefix(b"event:").map(|value| value.strip_prefix(b" ").unwrap_or(value))
@@ -36,7 +40,7 @@ pub fn is_done(data: &[u8]) -> bool {
     data.trim_ascii() == b"[DONE]"
 }
 
-/// The number of lines whose data begins a JSON object.
+/// Counts the `data:` lines whose value starts a JSON object.
 pub fn count_objects(bytes: &[u8]) -> usize {
     lines(bytes).filter(|line| matches!(data(line), Some([b'{', ..]))).count()
 }
@@ -52,7 +56,8 @@ pub fn end_of_first_event(bytes: &[u8]) -> Option<usize> {
     memchr_iter(b'\n', bytes).map(|at| at + 1).find(|end| bytes.get(..*end).is_some_and(ends_event))
 }
 
-/// Takes the complete events out of `buffer`. None ends in its first `known` bytes, which are not searched again.
+/// Removes the complete events from `buffer` and returns them. The first `known` bytes are not searched, because the
+/// caller already knows that no event ends there.
 pub fn take_events(buffer: &mut Vec<u8>, known: usize) -> Option<Vec<u8>> {
     let mut ends = memrchr_iter(b'\n', buffer.get(known..)?).map(|at| known + at + 1);
     let end = ends.find(|end| buffer.get(..*end).is_some_and(ends_event))?;
@@ -60,7 +65,8 @@ pub fn take_events(buffer: &mut Vec<u8>, known: usize) -> Option<Vec<u8>> {
     Some(std::mem::replace(buffer, rest))
 }
 
-/// The same for complete lines.
+/// Removes the complete lines from `buffer` and returns them. The first `known` bytes are not searched for a line
+/// break.
 pub fn take_lines(buffer: &mut Vec<u8>, known: usize) -> Option<Vec<u8>> {
     let last = known + memrchr(b'\n', buffer.get(known..)?)?;
     Some(buffer.drain(..=last).collect())

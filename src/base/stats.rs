@@ -1,7 +1,7 @@
 //! Summaries of measured values.
 
-/// The quantile `share` (above 0, up to 1) by the nearest-rank method, so always one of the values. Sorts them. `None`
-/// if there are none.
+/// Sorts `values` and returns the quantile `share`, which must be in (0, 1]. It uses the nearest-rank method, so the
+/// result is always one of the values. Returns `None` if `values` is empty.
 pub fn quantile(values: &mut [f64], share: f64) -> Option<f64> {
     values.sort_by(f64::total_cmp);
     values.get((libm::ceil(share * values.len() as f64) as usize).checked_sub(1)?).copied()

@@ -1,4 +1,5 @@
-//! The size of a test's sweep over seeds, rounds or simulated time. The integration tests include this file too.
+//! Chooses how many seeds or rounds, or how much simulated time, a test covers. The integration tests include this file
+//! too.
 
 /// Returns `full` if `SEAM_SWEEPS=full`, as in the CI stage `sweeps`, and otherwise `quick`.
 pub(crate) fn sweep<T>(quick: T, full: T) -> T {

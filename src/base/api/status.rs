@@ -11,7 +11,7 @@ use crate::base::model::{
 pub struct Status {
     /// This node.
     pub node: NodeName,
-    /// Its cluster.
+    /// The name of this node's cluster.
     pub cluster: String,
     /// This incarnation of the agent.
     pub generation: Generation,
@@ -32,13 +32,13 @@ pub struct Status {
     pub config_reloads: u64,
     /// The uptime, in milliseconds.
     pub uptime_ms: u64,
-    /// Whether it is drained and accepts no new work.
+    /// Whether this node is drained and accepts no new work.
     pub draining: bool,
-    /// Whether it is recovering from a crash, and grants no leases until those of its previous incarnation are
-    /// accounted for.
+    /// Whether this node is recovering from a crash. It grants no new leases until the leases of its previous
+    /// incarnation are accounted for.
     #[serde(default)]
     pub recovering: bool,
-    /// Whether it has reached a peer, or has no seeds to reach.
+    /// Whether this node is ready: it has reached a peer, or has no seeds to contact.
     pub ready: bool,
     /// The mesh's listen address.
     pub mesh_addr: String,
@@ -46,13 +46,13 @@ pub struct Status {
     pub arena: Option<(String, u64)>,
     /// Members alive, this node included.
     pub members_alive: u32,
-    /// Paths by state.
+    /// The number of paths in each state.
     pub paths: Vec<(String, u32)>,
     /// The number of decisions in this incarnation.
     pub decisions: u64,
     /// Active leases that this host has granted.
     pub leases_granted: u32,
-    /// Leases that this host holds on others.
+    /// The number of leases that other hosts have granted to this host.
     pub leases_held: u32,
     /// The work that a drain still waits for, as text. Empty once a drained host can be stopped.
     #[serde(default)]
@@ -83,7 +83,7 @@ pub struct MemberLine {
     pub state: String,
     /// The address of its mesh endpoint.
     pub mesh_addr: String,
-    /// Its roles, once its record is known.
+    /// The member's roles. Empty until its node record has arrived.
     pub roles: Vec<Role>,
     /// Its pool.
     pub pool: Option<PoolName>,
@@ -91,19 +91,20 @@ pub struct MemberLine {
     pub sessions: Option<(u32, u32)>,
     /// Free KV bytes, if known.
     pub kv_bytes_free: Option<u64>,
-    /// Whether it accepts no new work.
+    /// Whether the member is draining and accepts no new work.
     pub draining: bool,
-    /// Its version and commit; `None` if it runs version 0.1, or until that is known.
+    /// The member's version and commit. `None` if they are not known yet, or if the member runs version 0.1.
     #[serde(default)]
     pub version: Option<String>,
-    /// Whether it is recovering from a crash, and grants no leases until those of its previous incarnation are
-    /// accounted for.
+    /// Whether the member is recovering from a crash. It grants no new leases until the leases of its previous
+    /// incarnation are accounted for.
     #[serde(default)]
     pub recovering: bool,
     /// The URL of its inference engine, if known.
     #[serde(default)]
     pub engine_url: Option<String>,
-    /// The status of that engine, if this agent tracks it. An agent tracks its own engine; a gateway tracks all.
+    /// The status of the member's engine, if this agent tracks it. An agent tracks only its own engine, and a gateway
+    /// tracks all engines.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub engine: Option<EngineLine>,
 }
@@ -119,7 +120,7 @@ pub struct EngineLine {
     pub detail: String,
     /// The models that it serves.
     pub models: Vec<String>,
-    /// Its running and queued requests.
+    /// The number of the engine's running and queued requests.
     pub requests: u32,
 }
 

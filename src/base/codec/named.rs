@@ -6,10 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use super::CodecError;
 
-/// Maximum nesting depth, skipped values included. It exceeds any real value, and is safe on a small stack.
+/// The maximum nesting depth, which also applies to skipped values. It is deeper than any real message, but still safe
+/// on a small stack.
 const MAX_DEPTH: usize = 64;
 
-/// Appends `value` with names. Nothing is appended on an error.
+/// Appends `value` with field names. Nothing is appended on an error.
 ///
 /// # Errors
 /// The value cannot be encoded.
@@ -25,7 +26,7 @@ pub fn append_named<T: Serialize + ?Sized>(
     })
 }
 
-/// Appends `value` without names, for bytes that are only compared with other output of the same build.
+/// Appends `value` without field names. Use this only for bytes that are compared with other output of the same build.
 ///
 /// # Errors
 /// The value cannot be encoded.
@@ -40,7 +41,7 @@ pub fn append_plain<T: Serialize + ?Sized>(
         .map_err(|error| CodecError::Malformed { what, detail: error.to_string() })
 }
 
-/// Appends `value` with names, in serde's human-readable form: an address as a string, for example.
+/// Appends `value` with field names, in serde's human-readable form. For example, an address is written as a string.
 ///
 /// # Errors
 /// The value cannot be encoded.
@@ -55,7 +56,7 @@ pub fn append_readable<T: Serialize + ?Sized>(
         .map_err(|error| CodecError::Malformed { what, detail: error.to_string() })
 }
 
-/// Writes `value` with names to `out`. A failure may leave a partial write.
+/// Writes `value` to `out`, with field names. A failure may leave a partial write.
 ///
 /// # Errors
 /// `out` fails, or the value cannot be encoded.
@@ -78,7 +79,7 @@ pub fn decode_named<'a, T: Deserialize<'a>>(what: &'static str, bytes: &'a [u8])
     T::deserialize(&mut reader(bytes)).map_err(|error| malformed(what, &error))
 }
 
-/// As [`decode_named`], and reports each skipped field's path to `skipped`. It cannot report the fields inside
+/// Like [`decode_named`], but also reports each skipped field's path to `skipped`. It cannot report the fields inside
 /// flattened, untagged and internally tagged types, or those that follow a map key which is a tuple or a struct.
 ///
 /// # Errors
@@ -91,7 +92,7 @@ pub fn decode_named_telling<'a, T: Deserialize<'a>>(
 ) -> Result<T, CodecError> {
     // A trait object keeps the decoder of each type from being compiled once more for each caller.
     let on_skipped: &mut dyn FnMut(serde_ignored::Path<'_>) = &mut |path| skipped(path.to_string());
-    // `serde_ignored` fails at a key that it cannot put into a path.
+    // `serde_ignored` fails on a map key that it cannot represent in a path, so fall back to decoding without it.
     serde_ignored::deserialize(&mut reader(bytes), on_skipped).or_else(|_| decode_named(what, bytes))
 }
 

@@ -37,7 +37,8 @@ impl<T: Serialize + DeserializeOwned> foca::Codec<T> for PacketCodec {
     }
 }
 
-/// A fully parsed packet, so that a malformed one is refused before membership acts on any part.
+/// A fully parsed packet. Parsing it up front lets a malformed packet be rejected before the membership protocol acts
+/// on any part of it.
 #[derive(Debug)]
 pub(crate) struct PacketReader<'a, T> {
     /// The sender, the receiver and the message.

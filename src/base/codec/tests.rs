@@ -46,7 +46,7 @@ fn another_version_trailing_bytes_and_too_many_bytes_are_refused_by_name() {
 
 #[test]
 fn length_beyond_the_message_is_refused() {
-    // number 0, then a text of 2^62 bytes; then the same for the list and the blob.
+    // Each message claims a length of 2^62 for one field: first the text, then the list, then the blob.
     let huge = [253, 0, 0, 0, 0, 0, 0, 0, 64];
     for head in [&[1, 0][..], &[1, 0, 0], &[1, 0, 0, 0]] {
         let bytes = [head, &huge, &[0; 24]].concat();

@@ -1,5 +1,5 @@
-//! Integers written as floats, as languages with one number type do: 8 as `8.0`, a billion as `1e9`. JSON Schema's
-//! `integer` allows all of these.
+//! Parses integers that are written as floats, such as `8.0` or `1e9`. Languages with a single number type produce
+//! these forms, and JSON Schema's `integer` allows them.
 
 use std::borrow::Cow;
 use std::io::Write;
@@ -7,7 +7,7 @@ use std::io::Write;
 /// 2^53: every integer below it is exact as an `f64`.
 const EXACT_BELOW: f64 = 9_007_199_254_740_992.0;
 
-/// Parses a non-negative integer, in any of these forms.
+/// Parses a non-negative integer, which may be written as a float.
 pub(crate) fn parse_integer(text: &str) -> Option<u64> {
     text.parse().ok().or_else(|| {
         let number: f64 = serde_json::from_str(text).ok()?;

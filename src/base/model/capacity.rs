@@ -9,12 +9,12 @@ pub struct Capacity {
     pub active_sessions: u32,
     /// Maximum number of sessions, at least 1.
     pub max_capacity: u32,
-    /// The share of `max_capacity` from which the host counts as soft saturated, in (0, 1].
+    /// The share of `max_capacity` at which the host counts as soft saturated (nearly full), in (0, 1].
     pub soft_fraction: f64,
 }
 
 impl Capacity {
-    /// The session count from which the host is soft saturated:
+    /// The session count at which the host counts as soft saturated (nearly full):
     /// `max(1, max_capacity · soft_fraction rounded half to even)`.
     #[must_use]
     #[inline]
@@ -38,7 +38,7 @@ impl Capacity {
         self.max_capacity.saturating_sub(self.active_sessions)
     }
 
-    /// At or above the soft limit.
+    /// Whether the number of sessions in use has reached the soft limit.
     #[must_use]
     pub fn soft_saturated(&self) -> bool {
         self.active_sessions >= self.soft_limit()

@@ -9,12 +9,12 @@ use std::sync::Arc;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Maximum length of a node name, which is the limit of 0.1 agents.
+/// The maximum length of a node name. Agents of version 0.1 accept no longer names.
 const MAX_NODE_NAME: usize = 64;
 /// Maximum length of a host name, as in DNS.
 const MAX_HOST_NAME: usize = 253;
 
-/// The rail of a path between two engines, which choose their NICs themselves.
+/// The placeholder rail name for a path between two engines. Engines choose their NICs themselves.
 pub(crate) const ENGINE_RAIL: &str = "engine";
 
 /// A name that failed validation.
@@ -108,7 +108,7 @@ name!(
     NodeName, "node name", MAX_NODE_NAME, "1 to 64 letters, digits, '-', '_' or '.'", is_name_byte
 );
 name!(
-    /// The name of a decode resource group.
+    /// The name of a pool of decode hosts.
     PoolName, "pool", 64, "1 to 64 letters, digits, '-', '_' or '.'", is_name_byte
 );
 name!(
@@ -120,7 +120,7 @@ name!(
     WorkloadName, "workload", 64, "1 to 64 letters, digits, '-', '_' or '.'", is_name_byte
 );
 name!(
-    /// Hosts that fail together (a rack, a switch, a power feed).
+    /// The name of a group of hosts that can fail together, because they share a rack, a switch or a power feed.
     RiskGroup, "risk_group", 64, "1 to 64 letters, digits, '-', '_' or '.'", is_name_byte
 );
 name!(
@@ -146,14 +146,15 @@ impl FromStr for NodeName {
 }
 
 impl NodeName {
-    /// A name made from any text: characters that names cannot have become `-`, and a long one is shortened.
+    /// Makes a valid name from any text. Invalid characters become `-`, and a text that is too long is shortened.
     pub(crate) fn sanitized(text: &str) -> Self {
         let name: String = text.bytes().map(|byte| if is_name_byte(byte) { byte.into() } else { '-' }).collect();
         Self(shorten_with_hash(if name.is_empty() { "-" } else { &name }, MAX_NODE_NAME).into())
     }
 }
 
-/// Binary formats carry names that are already shortened, so they reject longer ones.
+/// Text formats shorten an overlong name. Binary formats reject it, because the names that they carry have already been
+/// shortened.
 impl<'de> Deserialize<'de> for NodeName {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let is_text = deserializer.is_human_readable();
@@ -162,7 +163,8 @@ impl<'de> Deserialize<'de> for NodeName {
     }
 }
 
-/// Returns `text`, shortened if it exceeds `max_bytes` bytes: a prefix, `-`, and 16 hexadecimal digits of its SHA-256.
+/// Returns `text` if it fits in `max_bytes` bytes. Otherwise returns a prefix of it, followed by `-` and 16 hexadecimal
+/// digits of its SHA-256.
 pub(crate) fn shorten_with_hash(text: &str, max_bytes: usize) -> Cow<'_, str> {
     if text.len() <= max_bytes {
         return text.into();
@@ -240,7 +242,8 @@ pub struct PathId {
 }
 
 impl PathId {
-    /// Whether the engines move the bytes. The backend is then `nixl` for every connector.
+    /// Whether the engines move this path's bytes themselves. Such a path always has the backend `nixl`, whichever
+    /// connector the engines use.
     pub(crate) fn is_between_engines(&self) -> bool {
         self.backend == BackendKind::Nixl && self.rail.is_of_engines()
     }
@@ -341,22 +344,24 @@ macro_rules! numbered_id {
 }
 
 numbered_id!(
-    /// One decode host's grant. Written `node.generation.number`.
+    /// The id of a lease that a decode host has granted. Written `node.generation.number`.
     LeaseId, "lease", number,
     /// The grant's sequence number within that incarnation.
 );
 numbered_id!(
     /// One routing decision. Written `node.generation.input`.
     DecisionId, "decision id", input,
-    /// The number of the policy input that was decided.
+    /// The sequence number of the policy input that led to the decision.
 );
 
 impl DecisionId {
-    /// A gateway numbers its decisions from here, far above those of the policy on the same host.
+    /// The first number of a gateway's decisions. It is large, so that they do not collide with the decisions of the
+    /// policy core on the same host.
     pub(crate) const FIRST_OF_GATEWAY: u64 = 1_000_000_000_000;
 
-    /// The id of one of a request's decisions in a gateway. It follows from the request's number there, so a replay
-    /// gives the same id. A router keeps fewer than ten decisions for each request.
+    /// Returns the id of a gateway's decision number `index` for a request. The id is derived from the request's
+    /// number, so a replay produces the same id. Each request gets a range of ten ids, because the router keeps fewer
+    /// than ten decisions per request.
     #[cfg_attr(not(feature = "agent"), allow(dead_code, reason = "only the agent runs a gateway"))]
     pub(crate) fn of_gateway(node: NodeName, generation: Generation, request: u64, index: usize) -> Self {
         let number = request.saturating_mul(10).saturating_add(index as u64);
@@ -379,7 +384,7 @@ impl RailName {
         self.as_str() == ENGINE_RAIL || self.as_str().starts_with("rank") && self.as_str().contains("-rank")
     }
 
-    /// The rail between two engines, or between these ranks of them.
+    /// Returns the rail name for a path between two engines. The name includes their ranks if either is given.
     pub(crate) fn between_ranks(from: Option<u32>, to: Option<u32>) -> Self {
         match from.or(to) {
             Some(_) => Self(format!("rank{}-rank{}", from.unwrap_or(0), to.unwrap_or(0)).into()),

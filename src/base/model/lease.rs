@@ -11,9 +11,9 @@ pub const PAGE_BYTES: u64 = 64 * 1024;
 coded!(
     /// The component that moves the KV bytes of a lease.
     Mover {
-        /// Seam, from arena to arena.
+        /// Seam moves the bytes, from one arena to another.
         Seam = "seam",
-        /// The engine; the lease is its admission token.
+        /// The engines move the bytes, and the lease serves as an admission token.
         Engine = "engine",
     }
 );
@@ -49,7 +49,7 @@ pub struct LeaseAsk {
     pub holder: NodeName,
     /// The holder's incarnation.
     pub holder_generation: Generation,
-    /// The request's number within that incarnation; an idempotency key.
+    /// The number of this lease request within the holder's incarnation. It serves as an idempotency key.
     pub ask: u64,
     /// The client request that the lease is for.
     pub request_id: RequestId,
@@ -57,18 +57,18 @@ pub struct LeaseAsk {
     pub kv_bytes: u64,
     /// The time allowed for the bytes to arrive, in milliseconds.
     pub ttl_ms: u64,
-    /// The holder's model; a host that serves another refuses.
+    /// The model that the holder serves. A decode host that serves a different model refuses the lease.
     pub model: Option<ModelName>,
 }
 
-/// A decode host's grant of one session and its bytes.
+/// A decode host's grant of one session and its KV memory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lease {
     /// The lease's id: the granting node, its incarnation and a sequence number.
     pub id: LeaseId,
     /// The requested size, in bytes.
     pub kv_bytes: u64,
-    /// The destination in the arena, in order; whole pages, so their sum may exceed `kv_bytes`.
+    /// The arena ranges to write to, in order. They consist of whole pages, so their total size may exceed `kv_bytes`.
     pub extents: Vec<Extent>,
     /// The time allowed for the bytes to arrive, in milliseconds from the grant on the decode host's clock.
     pub ttl_ms: u64,
@@ -124,7 +124,7 @@ pub enum LeaseReply {
     Granted {
         /// The grant.
         lease: Lease,
-        /// The headroom after it.
+        /// The host's headroom after the grant.
         quote: Quote,
     },
     /// The lease was refused.
@@ -150,8 +150,8 @@ pub enum LeaseCall {
         /// The new TTL, in milliseconds from this call.
         ttl_ms: u64,
     },
-    /// Abandons a lease when the holder does not know whether its bytes arrived. It becomes void unless they were
-    /// delivered, in which case the decode engine owns the session.
+    /// Abandons a lease when the holder does not know whether its bytes arrived. If the bytes were delivered, the
+    /// decode engine owns the session. Otherwise the lease becomes void.
     GiveUp(LeaseId),
 }
 

@@ -32,7 +32,7 @@ pub enum Action {
 }
 
 impl Action {
-    /// The mode that it sets, if any.
+    /// Returns the mode that this action sets, if any.
     #[must_use]
     pub fn mode(self) -> Option<Mode> {
         match self {
@@ -73,20 +73,21 @@ pub struct Order {
     /// For a drain: the last incarnation of the host that it applies to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub life: Option<Generation>,
-    /// For a mode: limits it to this class.
+    /// For a mode change: the only class that the mode applies to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub class: Option<WorkloadName>,
-    /// For a path: its destination.
+    /// For an order about a path: the path's destination.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<NodeName>,
-    /// For a path: limits it to this rail.
+    /// For an order about a path: the only rail that the order applies to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rail: Option<RailName>,
     /// The reason that the operator gave.
     pub reason: String,
     /// The agent that received the order.
     pub by: NodeName,
-    /// The time of issue, in milliseconds since the Unix epoch; later than every order that the agent knew.
+    /// The time of issue, in milliseconds since the Unix epoch. The agent makes it later than that of every order that
+    /// it already knows.
     pub given_ms: u64,
     /// The duration, in milliseconds.
     pub for_ms: u64,

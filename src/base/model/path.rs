@@ -93,7 +93,8 @@ pub struct PathHealth {
     /// The ratio of achieved to expected bandwidth in the path's newest large samples, if there are any.
     #[serde(default)]
     pub bandwidth_ratio: Option<f64>,
-    /// Size in bytes of the largest failed transfer, until one of that size succeeds; otherwise 0.
+    /// The size in bytes of the largest failed transfer, or 0 if there is none. It is cleared when a transfer of that
+    /// size succeeds.
     #[serde(default)]
     pub failed_bytes: u64,
 }
@@ -111,15 +112,16 @@ impl PathHealth {
         failed_bytes: 0,
     };
 
-    /// Whether all figures are in their ranges. No transfer is awaited for a day.
+    /// Whether all values are within their valid ranges. Delays are limited to a day, which is longer than any transfer
+    /// timeout.
     #[cfg(feature = "agent")]
     pub(crate) fn is_valid(&self) -> bool {
         [self.gfs, self.mean_drop_rate].iter().chain(&self.bandwidth_ratio).all(|share| (0.0..=1.0).contains(share))
             && [self.p99_latency_ms, self.jitter_ms].iter().all(|ms| (0.0..=86_400_000.0).contains(ms))
     }
 
-    /// As [`limited_by`](Self::limited_by), and with the delays of `limit` too. The result must not be compared with a
-    /// class's limits on probes, because the delays of transfers would exceed them all.
+    /// Like [`limited_by`](Self::limited_by), but also raises the latency and the jitter to those of `limit`. Do not
+    /// compare the result with a class's limits for probes, because transfer delays would exceed all of those limits.
     pub(crate) fn shown_with(self, limit: &Self) -> Self {
         Self {
             p99_latency_ms: self.p99_latency_ms.max(limit.p99_latency_ms),
@@ -128,7 +130,8 @@ impl PathHealth {
         }
     }
 
-    /// This health, with a state, a GFS, a drop rate and a bandwidth that are no better than those of `limit`.
+    /// Combines this health with `limit`, taking the worse of the two for the state, the GFS, the drop rate and the
+    /// bandwidth ratio.
     pub(crate) fn limited_by(self, limit: &Self) -> Self {
         Self {
             state: if limit.state.severity() > self.state.severity() { limit.state } else { self.state },
@@ -151,11 +154,11 @@ pub struct PathSpec {
     pub bandwidth_gbps: f64,
 }
 
-/// The paths from `source`, with its `rails`, to the host of `destination`.
+/// Returns the paths from the `rails` of `source` to the rails of `destination`.
 ///
-/// Rails pair within one rail group and one backend: the source's k-th rail of a group and backend pairs with the
-/// destination's k-th (modulo how many it has), so a host with eight rails on eight switches has eight paths to its
-/// peer, not sixty-four.
+/// Only rails with the same group and backend are paired. Among those, the source's k-th rail pairs with the
+/// destination's k-th rail, wrapping around if the destination has fewer. So a host with eight rails on eight switches
+/// has eight paths to its peer, not sixty-four.
 #[must_use]
 pub fn paths_between(source: &NodeName, rails: &[RailRecord], destination: &NodeRecord) -> Vec<PathSpec> {
     let mut paths = Vec::new();

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Profile {
-    /// The published prototype exactly.
+    /// The published prototype's rules, unchanged.
     Reference,
     /// The published prototype's rules, corrected and extended for a live mesh.
     #[default]
@@ -44,7 +44,7 @@ impl FromStr for Profile {
     }
 }
 
-/// A profile that does not exist.
+/// The error for an unknown profile name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("profile {0:?}: unknown, allowed: reference, mesh")]
 pub struct InvalidProfile(String);

@@ -1,4 +1,4 @@
-//! Outcomes and reason codes: one enum each for records, logs, metric labels and the CLI.
+//! Outcomes and reason codes. Records, logs, metric labels and the CLI all use these same enums.
 
 use serde::{Deserialize, Serialize};
 
@@ -40,7 +40,7 @@ coded!(
         Admitted = "admitted",
         /// Degraded, but the class tolerates it.
         AdmittedDespiteDegradation = "admitted_despite_degradation",
-        /// The path is quarantined or a candidate for it.
+        /// The path is quarantined, or is a candidate for quarantine.
         RejectedPoolState = "rejected_pool_state",
         /// The propagation risk is above its limit.
         RejectedPrsTooHigh = "rejected_prs_too_high",
@@ -64,13 +64,13 @@ coded!(
         RejectedStale = "rejected_stale",
         /// The host is draining.
         RejectedDraining = "rejected_draining",
-        /// A different model or compatibility tag.
+        /// The host has a different model or compatibility tag.
         RejectedIncompatible = "rejected_incompatible",
         /// The decode host refused the lease or did not answer.
         RejectedLeaseRefused = "rejected_lease_refused",
         /// The predicted time is above the transfer budget.
         RejectedTransferBudget = "rejected_transfer_budget",
-        /// An operator's override or the caller excluded it.
+        /// An operator's override or the caller excluded the candidate.
         RejectedOverride = "rejected_override",
         /// The achieved bandwidth collapsed.
         RejectedBandwidth = "rejected_bandwidth",

@@ -89,7 +89,7 @@ pub struct LoadRecord {
     pub active_sessions: u32,
     /// Maximum number of sessions.
     pub max_sessions: u32,
-    /// The share from which the host counts as soft saturated, in (0, 1].
+    /// The share of `max_sessions` at which the host counts as soft saturated (nearly full), in (0, 1].
     pub soft_fraction: f64,
     /// KV bytes free for leases.
     pub kv_bytes_free: u64,
@@ -109,7 +109,7 @@ pub struct HostRecord {
     /// The agent's build, [`BUILD`](crate::BUILD); empty for a 0.1 agent.
     pub build: String,
     /// The host restarted, and grants nothing until its previous incarnation's leases are accounted for. Its
-    /// [`LoadRecord`] reports it as full, because 0.1 agents understand nothing else.
+    /// [`LoadRecord`] reports it as full, because agents of version 0.1 do not know this flag.
     pub recovering: bool,
     /// The engine has stopped its periodic load reports, so the host's headroom is the last known value.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -154,6 +154,6 @@ pub struct ObservedPath {
 pub struct PathsRecord {
     /// The chunk's number; it replaces the earlier chunk of that number.
     pub chunk: u16,
-    /// The paths in it; none when all are healthy again.
+    /// The unhealthy paths in this chunk. Empty once they have all recovered.
     pub paths: Vec<ObservedPath>,
 }

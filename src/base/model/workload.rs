@@ -60,7 +60,8 @@ pub struct Workload {
 }
 
 impl Workload {
-    /// Criticality raised to 0.90 on a release path and to 0.60 for strict prefill/decode, at most 1.
+    /// Returns the criticality after applying its minimums: 0.90 for a class on a release path, and 0.60 for a class
+    /// with `is_prefill_decode_strict`. The result is at most 1.
     #[must_use]
     pub fn effective_criticality(&self) -> f64 {
         let mut value = self.criticality;
@@ -103,11 +104,11 @@ impl Workload {
     }
 }
 
-/// The effective criticality from which a class is strict. All other classes are tolerant. It matches the mesh
-/// profile's default for ranking health first.
+/// A class is strict if its effective criticality is at least this value, and tolerant otherwise. By default, the mesh
+/// profile uses the same threshold to decide which classes rank paths by health first.
 pub const STRICT_FROM: f64 = 0.70;
 
-/// The classes that exist without configuration: the published prototype's five.
+/// Returns the five built-in classes, which come from the published prototype.
 #[must_use]
 pub fn builtin_workloads() -> Vec<Workload> {
     // name, criticality, SLA ms, sync frequency, jitter tolerance, release path, prefill/decode strict
