@@ -89,7 +89,7 @@ impl Pairing {
     }
 }
 
-/// The status of an engine, with all its ranks as one.
+/// The status of an engine, aggregated over all its ranks.
 #[deprecated = "does not report data-parallel ranks; read `GET /v1/engines`"]
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]

@@ -15,7 +15,7 @@ pub use fleet::{Chosen, Fleet};
 pub use handovers::{PendingTransfer as UnderWay, Transfer as Moving, TransferTimer as Handovers};
 pub use life::{Failure, Life, Refusal, Rules, Step, Told};
 
-/// The message of a request that found the queue full.
+/// The error message for a request that is rejected because the queue is full.
 #[deprecated = "match the error code `engines_full` instead"]
 pub const LINE_FULL: &str = crate::cores::routing::QUEUE_FULL;
 

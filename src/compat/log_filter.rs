@@ -26,7 +26,8 @@ const MOVED: &[(&str, &str)] = &[
     ("seam::transport::worker::inside", "seam::io::transport::worker::event_loop"),
 ];
 
-/// Returns `filter` with a further directive for each moved module that one of its directives selects by the old path.
+/// Extends `filter` for moved modules. Whenever a directive matches a module's old path, an equivalent directive is
+/// added for the new path.
 #[must_use]
 pub fn with_moved_modules(filter: &str) -> String {
     let directives: Vec<(&str, &str)> = filter

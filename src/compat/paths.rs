@@ -1,4 +1,5 @@
-//! The public modules at the crate's root. Their paths are released, and do not follow the folders.
+//! The public modules at the crate's root. Their paths are part of the stable API, so they differ from the directory
+//! layout.
 
 pub use super::{engine, gateway};
 pub use crate::base::{causes, codec, core, fault, model};

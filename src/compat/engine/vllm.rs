@@ -1,4 +1,4 @@
-//! Parsers of vLLM's status routes, as released in 0.2. They add up its ranks.
+//! Parsers of vLLM's status routes, as released in 0.2. They sum the values of all ranks.
 #![deprecated = "does not report data-parallel ranks; read `GET /v1/engines`"]
 
 use super::{Facts, Histogram, Served};

@@ -108,7 +108,7 @@ impl Ask {
         Self { route, model, tokens, whole, blocks, fetches: request.demand.fetches_media, request }
     }
 
-    /// Builds the demand from the public fields, because callers may have changed them.
+    /// Builds the request's profile from the public fields, because callers may have changed them.
     pub(super) fn demand(&self) -> RequestProfile {
         let parsed = &self.request.demand;
         RequestProfile {
@@ -207,7 +207,7 @@ impl Ask {
     }
 }
 
-/// A request for several choices, as one request per choice.
+/// A request for several choices, split into one request per choice.
 #[deprecated = "the gateway's internals are no longer public"]
 #[derive(Clone, Debug)]
 pub struct Parts {

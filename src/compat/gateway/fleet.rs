@@ -37,7 +37,7 @@ impl Chosen {
 #[derive(Clone, Debug, Default)]
 pub struct Fleet {
     pub(super) real: routing::Fleet,
-    /// Kept only because the released methods return references to them.
+    /// The status of each engine. These copies are kept only because the 0.2 methods return references to them.
     cards: BTreeMap<NodeName, Card>,
     departed: BTreeSet<NodeName>,
 }

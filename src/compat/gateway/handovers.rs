@@ -1,7 +1,9 @@
-//! The released timer of KV transfers, for programs that give an agent [`Handover`]s themselves.
+//! A timer of KV transfers, kept for API compatibility. It is for programs that report [`Handover`]s to an agent
+//! themselves.
 //!
 //! An engine knows how long its transfers take, but not their source. The gateway knows both engines, but only the time
-//! until the response began. Together these separate the path's share from the engine's queueing and decoding.
+//! until the response began. Combining the two measurements separates the time on the network from the engine's
+//! queueing and decoding.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,14 +12,14 @@ use crate::base::model::NodeName;
 use crate::cores::health::Handover;
 use crate::engines::Load;
 
-/// The decode engine's status includes a finished transfer after this many milliseconds. Without a status, the transfer
-/// is dropped after the second time.
+/// How long a finished transfer takes to appear in the decode engine's status, in milliseconds. If the engine has no
+/// status, the transfer's sample is dropped after `POLLED_WITHIN_MS`.
 const POLLED_AFTER_MS: u64 = 1_000;
 const POLLED_WITHIN_MS: u64 = 5_000;
 /// The maximum number of unreported transfers per pair. It equals the number of samples that determine a path's state.
 const MAX_UNREPORTED: usize = crate::cores::health::live::BULK_SAMPLES;
-/// The uncertainty of the decode time that is subtracted from the elapsed time, as a factor either way. The engine's
-/// token time is only a mean, and is read a second later.
+/// The factor by which the estimated decode time may be too high or too low. That estimate is subtracted from the
+/// elapsed time. It is uncertain because the engine's time per token is only a mean, and is read a second later.
 const TOKEN_TIME_UNCERTAINTY: f64 = 2.0;
 
 /// A KV transfer from one engine to another.
@@ -67,8 +69,8 @@ impl TransferTimer {
         PendingTransfer { transfer, since: now, beside_bytes }
     }
 
-    /// Stops timing when the response begins. `tokens` is the output so far; `None` if the leg failed or that is
-    /// unknown.
+    /// Stops timing when the response begins. `tokens` is the number of output tokens so far, or `None` if the leg
+    /// failed or the number is unknown.
     pub fn end(&mut self, now: Mono, mut pending: PendingTransfer, tokens: Option<u64>) {
         let transfer = &pending.transfer;
         for host in [&transfer.prefill, &transfer.decode] {
@@ -111,7 +113,8 @@ impl TransferTimer {
 }
 
 impl Finished {
-    /// The elapsed time without the engine's decoding, clamped to what the engine reported for its transfers.
+    /// Estimates the time on the network: the elapsed time minus the engine's decode time, clamped to the range of
+    /// transfer times that the engine reported.
     fn network_time(&self, load: &Load) -> Option<Handover> {
         let PendingTransfer { transfer: Transfer { bytes, new_bytes, .. }, since, beside_bytes } = self.pending;
         let (shortest_ms, longest_ms) = load.fetch_ms?;

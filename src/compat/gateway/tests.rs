@@ -13,7 +13,7 @@ fn node(name: &str) -> NodeName {
     name.parse().unwrap()
 }
 
-/// The status of an engine with two ranks, of which each runs one request.
+/// The status of an engine with two ranks, each running one request.
 fn card(name: &str, role: Role) -> Card {
     let metrics = "vllm:num_requests_running{engine=\"0\"} 1\nvllm:num_requests_running{engine=\"1\"} 1\n";
     let models = Some(vec![Served { id: "m".to_owned(), ..Served::default() }]);
