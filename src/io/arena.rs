@@ -1,8 +1,7 @@
 //! A host's registered KV memory: a file that the engine and the agent both map.
 //!
 //! Other processes may read and write it at any time, so no reference into the map ever exists: bytes are copied in and
-//! out by bounds-checked calls. The ledger decides who may access which extent and when. The only other unsafe code
-//! calls C libraries: in `transport`, and in the doctor's clock check.
+//! out by bounds-checked calls. The ledger decides who may access which extent and when.
 
 mod run;
 
@@ -107,7 +106,7 @@ impl Arena {
         }
         let arena = Self::map(&file, path, bytes);
         if arena.is_err() && found == 0 {
-            // Best effort: release what was reserved for a new file.
+            // Best effort: release the space that was reserved for a newly created file.
             let _ = file.set_len(0);
         }
         arena

@@ -87,7 +87,7 @@ pub struct Config {
     /// The routing policy.
     #[serde(default)]
     pub policy: PolicyConfig,
-    /// The KV mover, and the time limits of transfers.
+    /// Which component moves the KV caches, and the time limits of transfers.
     #[serde(default)]
     pub transfer: TransferConfig,
     /// This host's registered KV memory; needed when Seam moves the bytes.
@@ -193,8 +193,8 @@ impl Config {
         self.node.roles.contains(&role)
     }
 
-    /// All classes: the built-in ones, each replaced by a configured class of the same name, then the other configured
-    /// ones.
+    /// Returns the built-in classes, followed by the additional configured ones. A configured class replaces a built-in
+    /// class of the same name.
     #[must_use]
     pub fn workloads(&self) -> Vec<Workload> {
         self.policy.classes()

@@ -96,8 +96,8 @@ impl Header {
         self.build == crate::BUILD
     }
 
-    /// Whether the writer may know types that this build does not: it is another commit of the same version, or a later
-    /// version.
+    /// Whether the writer may have used types that this build does not know. That is possible if the writer is a later
+    /// version, or another commit of the same version.
     #[must_use]
     pub fn may_know_more(&self) -> bool {
         let version = |build: &str| {
@@ -168,13 +168,13 @@ pub enum Snapshot {
 /// An input to a core.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Input {
-    /// The health core.
+    /// An input to the health core.
     Health(health::Input),
-    /// The policy.
+    /// An input to the policy.
     Policy(policy::Input),
-    /// The ledger.
+    /// An input to the ledger.
     Ledger(ledger::Input),
-    /// The mesh core.
+    /// An input to the mesh core.
     Mesh(mesh::Input),
 }
 
@@ -194,7 +194,7 @@ pub struct Turn {
 /// A run of steps that were dropped.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gap {
-    /// The core.
+    /// The core whose steps were dropped.
     pub part: Part,
     /// The number of steps.
     pub lost: u64,

@@ -278,17 +278,18 @@ impl Metrics {
         }
     }
 
-    /// Sets the verdicts that the series of these paths are no better than.
+    /// Sets the health that the engines' transfers show for these paths. Each path's series then report the worse of
+    /// this health and the path's own measurements.
     pub(crate) fn limit_paths(&self, limits: BTreeMap<PathId, PathHealth>) {
         self.gauges.limit_paths(limits);
     }
 
-    /// Sets the drained hosts and engines. Their paths keep their measurements, but have no severity.
+    /// Sets the drained hosts and engines. Their paths still export measurements, but no `seam_path_severity`.
     pub(crate) fn set_drained(&self, names: BTreeSet<NodeName>) {
         self.gauges.set_drained(names);
     }
 
-    /// Replaces the series of all pairs of engines that have no agents: the prefill and the decode engine of each.
+    /// Replaces the series of all pairs of a prefill and a decode engine that no agent exports.
     pub(crate) fn pairs(&self, pairs: Vec<PairView>) {
         self.omitted.increment(self.gauges.pairs(pairs) as u64);
     }
@@ -315,7 +316,7 @@ impl Metrics {
         }
     }
 
-    /// Removes every series of a gauge, before those that still exist are set.
+    /// Removes every series of a gauge. The caller then sets the series that still exist.
     pub fn clear(&self, name: &'static str) {
         self.gauges.clear(name);
     }

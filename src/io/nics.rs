@@ -21,14 +21,15 @@ use bond::{Bond, is_up, network_gbps};
 use counters::{NET_COUNTERS, RDMA_COUNTERS, Source, add_counters};
 pub(crate) use host::HostNics;
 
-/// The most ports that are read.
+/// The maximum number of ports that are read.
 const MAX_PORTS: usize = 256;
 
-/// The ports that an operator has named.
+/// The ports that the operator has explicitly included or excluded.
 #[derive(Default)]
 pub(crate) struct Selection {
     pub(crate) ignored: Vec<String>,
-    /// Those of engines and rails. They are read even if they seem to serve others.
+    /// The ports that are configured for engines and rails. They are read even if they would normally be skipped, as a
+    /// host's virtual functions are.
     pub(crate) listed: Vec<String>,
 }
 
@@ -42,7 +43,8 @@ fn is_virtual_function(folder: &Path) -> bool {
     folder.join("device/physfn").symlink_metadata().is_ok()
 }
 
-/// The RDMA devices of a pod that has only virtual functions. `sysfs` is the pod's own, which lists its network devices.
+/// Returns a pod's RDMA devices if all of its NICs are virtual functions, and nothing otherwise. `sysfs` must be the
+/// pod's own sysfs, which lists the pod's network devices.
 pub(crate) fn own_functions(sysfs: &Path) -> Vec<String> {
     let net = sysfs.join("class/net");
     let physical =
@@ -61,11 +63,11 @@ struct Found {
     device: PathBuf,
 }
 
-/// Reads a host's ports again and again.
+/// Polls a host's ports, and remembers which counters cannot be read.
 #[derive(Default)]
 struct Reader {
-    /// For each port, whether it was up, and the counters that its driver has refused to read since it came to be so.
-    /// They are not tried again, because each attempt may log a kernel error.
+    /// For each port: whether it was up at the last poll, and the counters that have failed to read since it last went
+    /// up or down. Those counters are not retried, because each attempt may log a kernel error.
     refused: BTreeMap<String, (bool, BTreeSet<&'static str>)>,
 }
 
@@ -96,14 +98,16 @@ impl Reader {
     }
 }
 
-/// A network device that belongs to an RDMA port only adds its counters to that, and is removed from `devices`.
+/// Finds the selected RDMA ports. A network device that belongs to an RDMA port is not reported separately: its
+/// counters are added to the RDMA port's, and it is removed from `devices`.
 fn rdma_ports(root: &Path, selection: &Selection, devices: &mut Vec<String>) -> Vec<Found> {
     let rdma = root.join("class/infiniband");
     let net = root.join("class/net");
     let all = names(&rdma);
     let with_rdma = Vec::from_iter(all.iter().flat_map(|device| names(&rdma.join(device).join("device/net"))));
     devices.retain(|name| !with_rdma.contains(name));
-    // A host's virtual functions go down when their pods end. A pod that sees nothing else owns them.
+    // On a host, skip virtual functions: they belong to pods, and go down when those pods exit. If only virtual
+    // functions are visible, this process is in the pod that owns them.
     let is_host = all.iter().any(|device| !is_virtual_function(&rdma.join(device)));
     let mut found = Vec::new();
     for device in &all {
@@ -121,7 +125,8 @@ fn rdma_ports(root: &Path, selection: &Selection, devices: &mut Vec<String>) -> 
             };
             let own = own_devices.iter().map(|name| net.join(name)).find(is_of_port);
             let mut reading = rdma_port(name, &folder, &port_folder);
-            // The members of a software bond keep their own RDMA ports.
+            // Treat a bond as one port only if it has a single RDMA port. In a software bond, each member keeps its own
+            // RDMA port.
             let is_one_port = |bond: &Bond| bond.members.iter().filter(|it| with_rdma.contains(it)).count() == 1;
             if let Some(bond) = own.as_ref().and_then(|own| Bond::of(&net, own)).filter(is_one_port) {
                 bond.apply(&mut reading);
@@ -134,7 +139,8 @@ fn rdma_ports(root: &Path, selection: &Selection, devices: &mut Vec<String>) -> 
     found
 }
 
-/// A bond stands for its members, unless they are listed.
+/// Finds the selected ports among the network `devices`. A bond is reported in place of its members, unless the
+/// operator has listed the members.
 fn network_ports(net: &Path, selection: &Selection, devices: Vec<String>) -> Vec<Found> {
     let mut found = Vec::<Found>::new();
     for device in devices {
@@ -159,7 +165,8 @@ fn network_ports(net: &Path, selection: &Selection, devices: Vec<String>) -> Vec
     found
 }
 
-/// A card cannot do better than its slot. If sysfs hides the slot, the fastest of several like cards shows its speed.
+/// Caps each card's best possible PCIe link at what its slot supports. If sysfs does not show the slot and the host has
+/// several cards of that model, the fastest of them gives the expected speed.
 fn limit_by_slots(ports: &mut [Found]) {
     let speeds = ports.iter().filter_map(|it| Some((it.reading.model.clone(), it.reading.pcie?.0.gt_per_s)));
     let speeds = Vec::from_iter(speeds);
@@ -174,12 +181,13 @@ fn limit_by_slots(ports: &mut [Found]) {
     }
 }
 
-/// The name of an RDMA port in readings.
+/// The name under which an RDMA port is reported: the device's name, plus `:port` for ports after the first.
 pub(crate) fn port_name(device: &str, port: u32) -> String {
     if port > 1 { format!("{device}:{port}") } else { device.to_owned() }
 }
 
-/// The name and rate of the physical or bonded port that has this address. Virtual devices report a made-up rate.
+/// The name and rate of the physical or bonded port that has this address. Virtual devices are excluded, because the
+/// rate that they report is fictitious.
 pub(crate) fn port_of_address(sysfs: &Path, address: IpAddr) -> Option<(String, Option<f64>)> {
     let interface = if_addrs::get_if_addrs().ok()?.into_iter().find(|interface| interface.ip() == address)?;
     let name = port_of_interface(sysfs, &interface.name)?;
@@ -202,14 +210,14 @@ fn port_of_interface(sysfs: &Path, interface: &str) -> Option<String> {
 }
 
 fn rdma_port(name: String, device: &Path, folder: &Path) -> Reading {
-    // As in `400 Gb/sec (4X NDR)`.
+    // The file contains a text such as `400 Gb/sec (4X NDR)`.
     let rate = text(&folder.join("rate")).unwrap_or_default();
     let hardware = hardware(&device.join("device"));
     let board = text(&device.join("board_id"));
     Reading {
         name,
         identity: text(&device.join("node_guid")).or(board.clone()),
-        // One chip is sold on boards of several rates.
+        // Prefer the board id as the model, because the same chip is sold on boards with different rates.
         model: board.or(hardware.model.clone()),
         rdma_layer: Some(text(&folder.join("link_layer")).unwrap_or_else(|| "Unknown".to_owned())),
         is_up: text(&folder.join("state")).is_some_and(|state| is_active(&state)),
@@ -219,15 +227,15 @@ fn rdma_port(name: String, device: &Path, folder: &Path) -> Reading {
     }
 }
 
-/// `which` is `current` or `max`.
+/// Reads the speed and width of a device's PCIe link. `which` is `current` or `max`.
 fn pcie_link(device: &Path, which: &str) -> Option<PcieLink> {
-    // As in `16.0 GT/s PCIe`. A virtual function has `Unknown`, and no lanes.
+    // The file contains a text such as `16.0 GT/s PCIe`. A virtual function reports `Unknown`, and no lanes.
     let gt_per_s = leading_number(&text(&device.join(format!("{which}_link_speed")))?)?;
     let lanes = parse(&device.join(format!("{which}_link_width"))).filter(|lanes| (1..=32).contains(lanes))?;
     Some(PcieLink { gt_per_s, lanes })
 }
 
-/// A reading with only the fields that a PCI device's folder has.
+/// Reads the model and the PCIe link from a PCI device's folder. The other fields keep their defaults.
 fn hardware(device: &Path) -> Reading {
     let model = text(&device.join("vendor")).zip(text(&device.join("device")));
     let model = model.map(|(vendor, device)| format!("{vendor}:{device}"));

@@ -6,9 +6,10 @@ use std::path::Path;
 
 use pki_types::pem;
 
-/// A shorter word is never taken for a generated key.
+/// The minimum length at which a word can be considered a generated key.
 const MIN_RANDOM_CHARS: usize = 16;
-/// `k8s-llama3-70b-v2` has five changes of character class, and 32 random letters and digits have about fourteen.
+/// The minimum number of changes of character class in a word that looks generated. For comparison, `k8s-llama3-70b-v2`
+/// has five, and 32 random letters and digits have about fourteen.
 const MIN_CLASS_CHANGES: usize = 6;
 
 /// Reads a text file, and removes the byte order mark that some editors add.
@@ -21,7 +22,8 @@ pub fn read_secret_file(path: &Path) -> io::Result<String> {
     Ok(text.trim_start_matches('\u{feff}').to_owned())
 }
 
-/// A secret file's path for an error message. A key that was given in place of the path is withheld.
+/// Formats a secret file's path for an error message. The path is redacted if it looks like a key that was passed in
+/// place of a path.
 #[must_use]
 pub fn redacted_path(path: &Path) -> Cow<'_, str> {
     let existing = path.ancestors().find(|ancestor| ancestor.exists());
@@ -46,8 +48,8 @@ pub(crate) fn looks_random(word: &str) -> bool {
         || word.replace('-', "").split(|it: char| !it.is_ascii_hexdigit()).any(|run| run.len() >= MIN_RANDOM_CHARS)
 }
 
-/// Describes a PEM error. The parser's own message quotes the BEGIN line, which is the whole private key if the file has
-/// lost its line breaks.
+/// Describes a PEM error. The parser's own message is not used because it quotes the BEGIN line, which is the whole
+/// private key if the file has lost its line breaks.
 pub(crate) fn pem_problem(error: &pem::Error) -> &'static str {
     match error {
         pem::Error::MissingSectionEnd { .. } => "a section has no END line; check the file's line breaks",

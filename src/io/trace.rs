@@ -26,7 +26,7 @@ pub use models::{KvModel, UnknownModel};
 pub use reader::TraceReader;
 pub use traffic::{Arrival, KV_SCALE, SPEEDUP, Traffic};
 
-/// The most input or output tokens of one request.
+/// The maximum number of input or output tokens of one request.
 pub const MAX_TOKENS: u64 = 16 * 1024 * 1024;
 
 /// One request of a trace.
@@ -80,10 +80,10 @@ pub enum TraceError {
 /// The supported trace formats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TraceFormat {
-    /// JSON lines with `timestamp` (ms), `input_length`, `output_length`, `hash_ids`; the later turns of a
-    /// `session_id` may have a `delay` (ms) after the turn before in place of a timestamp.
+    /// JSON lines with `timestamp` (ms), `input_length`, `output_length`, `hash_ids`. Instead of a timestamp, a later
+    /// turn of a `session_id` may have a `delay` (ms) since the previous turn.
     Mooncake,
-    /// As `Mooncake`, with `chat_id` and `parent_chat_id`, and a `timestamp` in seconds.
+    /// Like `Mooncake`, but with `chat_id` and `parent_chat_id`, and a `timestamp` in seconds.
     QwenBailian,
     /// CSV with `TIMESTAMP`, `ContextTokens`, `GeneratedTokens`.
     Azure,

@@ -2,8 +2,8 @@
 //!
 //! A backend probes paths and moves KV bytes once a request has been routed; it makes no decisions. It puts a deadline
 //! on every operation, classifies each error by what it means for the path, and writes only into extents that the
-//! receiver's [`Landing`] has confirmed for the lease. Over QUIC the receiver enforces that; a library that writes to
-//! remote memory directly must trust every mesh member to respect it.
+//! receiver's [`Landing`] has confirmed for the lease. Over QUIC, the receiver enforces those extents. With a library
+//! that writes directly to remote memory, the receiver must trust every mesh member to stay within them.
 
 mod blocks;
 mod dial;
@@ -125,7 +125,7 @@ pub struct Write {
 pub struct Written {
     /// Bytes moved.
     pub bytes: u64,
-    /// Their BLAKE3 hash, which matched at both ends.
+    /// The BLAKE3 hash of the bytes, which matched at both ends.
     pub hash: [u8; 32],
     /// The time from the first byte sent to the peer's confirmation, excluding idle time spent waiting for the source.
     pub elapsed: Duration,

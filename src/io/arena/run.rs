@@ -34,7 +34,7 @@ pub enum BadExtents {
 pub struct Run {
     extents: Vec<Extent>,
     index: usize,
-    /// Bytes of the current extent already walked.
+    /// The number of bytes already consumed from the current extent.
     within: u64,
     left: u64,
 }
@@ -51,7 +51,7 @@ impl Run {
         Ok(Self { extents: extents.to_vec(), index: 0, within: 0, left: bytes })
     }
 
-    /// As [`new`](Self::new), for writing: no byte may be written twice.
+    /// Like [`new`](Self::new), but rejects overlapping extents, so that a write never touches a byte twice.
     ///
     /// # Errors
     /// As [`new`](Self::new), and if two extents overlap.
@@ -69,7 +69,7 @@ impl Run {
         Ok(run)
     }
 
-    /// Bytes not walked yet.
+    /// The number of bytes that remain after the cursor.
     #[must_use]
     pub fn left(&self) -> u64 {
         self.left

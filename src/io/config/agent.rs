@@ -1,4 +1,5 @@
-//! An agent's complete configuration: the released [`Config`], which cannot gain fields, and the keys that it lacks.
+//! An agent's complete configuration. It consists of [`Config`], which cannot gain fields without breaking the public
+//! API, and the keys that were added later.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
@@ -56,9 +57,9 @@ pub struct AgentConfig {
     pub(crate) base: Config,
     pub(crate) engines: Vec<EngineEntry>,
     pub(crate) engine_tls: EngineTls,
-    /// The kind of `[engine]`, if the released type of that section cannot hold it.
+    /// The value of `engine.kind`, if the public type `LocalEngineKind` has no variant for it.
     pub(super) added_kind: Option<EngineKind>,
-    /// `rack` of `[engine]`.
+    /// The value of `engine.rack`.
     pub(super) rack: Option<Rack>,
     pub(crate) gateway_options: GatewayOptions,
     pub(crate) tls_options: TlsOptions,
@@ -74,9 +75,9 @@ pub struct AgentConfig {
     pub(super) has_split_threshold: bool,
     /// Whether `gateway.wait` is set.
     pub(super) has_wait: bool,
-    /// Whether `gateway.reserve` is set. Only then is a reserve also its class's minimum share.
+    /// Whether `gateway.reserve` is set explicitly. Only then does a class's reserve also act as its minimum share.
     pub(crate) has_reserve: bool,
-    /// Whether `stuck_after` of `[engine]` is set.
+    /// Whether `engine.stuck_after` is set.
     pub(crate) has_stuck_after: bool,
     /// Whether `decode.pool` is set. If it is not, the host's pool is named after its engine's model.
     pub(crate) has_pool: bool,
@@ -84,11 +85,11 @@ pub struct AgentConfig {
     pub(crate) rails_with_bandwidth: Vec<RailName>,
     /// Whether `[[rails]]` is set. If it is not, an agent beside an engine has one rail, on the mesh's address.
     pub(crate) has_listed_rails: bool,
-    /// Whether `base.engine` is only a placeholder for the first of `engines` that this agent hosts.
+    /// Whether `base.engine` is only a placeholder, derived from the first entry of `engines` that this agent hosts.
     pub(crate) has_implied_engine: bool,
     /// Settings that were dropped or ignored, with the reasons.
     pub warnings: Vec<String>,
-    /// Those of the warnings that are about a key without effect. They are findings too.
+    /// The subset of `warnings` about keys that have no effect. These are also reported as findings.
     pub(crate) keys_without_effect: Vec<String>,
     /// The source to read again at a reload.
     pub(crate) source: ConfigSource,
@@ -107,7 +108,8 @@ impl From<Config> for AgentConfig {
     fn from(base: Config) -> Self {
         Self {
             max_sessions: base.decode.as_ref().map(|decode| decode.max_sessions),
-            // A `Config` does not know which keys were set, so all keep their released meaning.
+            // A `Config` does not record which keys were set explicitly, so every key keeps the meaning that it had
+            // when `Config` was released.
             has_split_threshold: true,
             has_wait: true,
             has_reserve: base.gateway.as_ref().is_some_and(|it| it.reserve != GatewayConfig::default().reserve),
@@ -444,8 +446,8 @@ impl AgentConfig {
         }
     }
 
-    /// Applies the reloadable added keys from `new`: all except the set of engines that this agent hosts, and the
-    /// timeouts with which the gateway's listener and client were built.
+    /// Applies the added keys from `new` at a reload. Two things cannot be reloaded: the set of engines that this agent
+    /// hosts, and the timeouts that the gateway's listener and client were built with.
     pub(crate) fn reload_added(&mut self, new: &Self) {
         self.class_keys.clone_from(&new.class_keys);
         let identity =

@@ -31,7 +31,7 @@ const FILE_BYTES: (u64, u64) = (64 << 10, 4 << 30);
 /// 5 s more before it disconnects the peer.
 const MIN_UNREVOCABLE_FENCE: Duration = Duration::from_secs(10);
 
-/// What these checks need to know about the settings for which the released type `Config` has no field.
+/// The settings that these checks depend on, but that `Config` has no fields for.
 #[derive(Clone, Copy, Default)]
 pub(super) struct AddedFacts {
     pub(super) has_secret: bool,

@@ -1,4 +1,4 @@
-//! The keys of `[[policy.workloads]]` that the released type of a class cannot hold.
+//! The keys of `[[policy.workloads]]` that the public type `WorkloadConfig` has no fields for.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,14 +11,15 @@ use super::{AgentConfig, PolicyConfig, Problem};
 use crate::base::model::{Workload, WorkloadName};
 use crate::cores::policy::limits::{BATCH_TRANSFER_SLA_MS, Limits};
 
-/// `[policy]` without its other keys.
+/// A view of `[policy]` that reads only `workloads`.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct AddedToPolicy {
     workloads: Vec<Entry>,
 }
 
-/// One class in the file. Of the released keys, it only matters whether they are set.
+/// One class in the file. `WorkloadConfig` parses the values of `latency_sla` and `jitter_tolerance`, so this type
+/// records only whether they are set.
 #[derive(Deserialize)]
 struct Entry {
     transfer_sla: Option<Span>,
@@ -28,7 +29,7 @@ struct Entry {
     jitter_tolerance: Option<IgnoredAny>,
 }
 
-/// Unset keys are omitted when the configuration is serialised.
+/// The added keys of one class. Unset keys are omitted when the configuration is serialised.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub(crate) struct ClassKeys {
     pub(super) transfer_sla: Option<Span>,
@@ -42,7 +43,7 @@ impl ClassKeys {
 }
 
 impl AddedToPolicy {
-    /// The classes that set both ways to limit their jitter.
+    /// Returns a problem for each class that sets both `jitter_limit` and `jitter_tolerance`.
     pub(super) fn conflicts(&self) -> Vec<Problem> {
         let has_both = |entry: &Entry| entry.jitter_limit.is_some() && entry.jitter_tolerance.is_some();
         let problem = |(index, _)| Problem {
@@ -53,8 +54,8 @@ impl AddedToPolicy {
         self.workloads.iter().enumerate().filter(|(_, entry)| has_both(entry)).map(problem).collect()
     }
 
-    /// Gives each `jitter_limit` to its class, and returns the classes that have any of these keys. `policy` was read
-    /// from the same text.
+    /// Converts each `jitter_limit` to the jitter tolerance of its class in `policy`, and returns the added keys of
+    /// every class that has any. `policy` must have been parsed from the same text as `self`.
     pub(super) fn apply(self, policy: &mut PolicyConfig) -> BTreeMap<WorkloadName, ClassKeys> {
         let mut by_class = BTreeMap::new();
         for (class, entry) in policy.workloads.iter_mut().zip(self.workloads) {
@@ -93,7 +94,7 @@ impl AgentConfig {
         Some(wait.as_millis() as u64)
     }
 
-    /// Adds the values that are set to the table of the whole configuration.
+    /// Writes each class's added keys into `table`, which holds the whole serialised configuration.
     pub(super) fn write_class_keys(&self, table: &mut toml::Table) -> Option<()> {
         let written = table.get_mut("policy")?.get_mut("workloads")?.as_array_mut()?;
         for (class, written) in self.policy.workloads.iter().zip(written) {

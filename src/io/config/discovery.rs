@@ -19,7 +19,7 @@ pub(crate) use selector::{Selector, is_dns_label, is_label_key};
 /// The default engine port, the same as in vllm-router and sglang-router.
 pub(crate) const DEFAULT_PORT: u16 = 80;
 const DEFAULT_WATCH_TIMEOUT: Duration = Duration::from_secs(30);
-/// The label by which a DisaggregatedSet, as in llm-d, tells the pods of a rollout from the earlier ones.
+/// The label with which a DisaggregatedSet, as used in llm-d, distinguishes the pods of a new rollout from older pods.
 const REVISION_LABEL: &str = "disaggregatedset.x-k8s.io/revision";
 /// The engine keys that are derived from the pod.
 const POD_KEYS: [&str; 5] = ["url", "role", "name", "advertise", "bootstrap"];
@@ -28,13 +28,13 @@ const POD_KEYS: [&str; 5] = ["url", "role", "name", "advertise", "bootstrap"];
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct DiscoveryConfig {
-    /// Defaults to the gateway's own namespace.
+    /// The namespace to watch. Defaults to the gateway's own namespace.
     pub(crate) namespace: Option<String>,
-    /// The ports of each pod's engines, unless its role or its annotation has others.
+    /// The ports of each pod's engines. `prefill_port`, `decode_port` and a pod's annotation override them.
     pub(crate) port: Option<Ports>,
     pub(crate) prefill_port: Option<Ports>,
     pub(crate) decode_port: Option<Ports>,
-    /// The labels in which a prefill and a decode pod must not differ.
+    /// A prefill pod and a decode pod are not paired if they differ in any of these labels.
     pub(super) pair_labels: Option<Vec<String>>,
     /// The label whose value is a pod's rack.
     pub(crate) rack_label: Option<String>,
@@ -54,7 +54,7 @@ pub(crate) struct DiscoveryConfig {
 }
 
 impl DiscoveryConfig {
-    /// The selectors with their keys and roles. A pod has the role of the first that matches.
+    /// The selectors with their keys and roles. A pod has the role of the first selector that matches it.
     pub(crate) fn selectors(&self) -> impl Iterator<Item = (&'static str, EngineRole, &Selector)> {
         let all = [
             ("prefill_selector", EngineRole::Prefill, &self.prefill_selector),

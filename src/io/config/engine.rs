@@ -38,7 +38,7 @@ pub struct LocalEngineConfig {
     /// Whether vLLM runs with `--scheduling-policy priority`, which its API does not reveal.
     #[serde(default)]
     pub priority: bool,
-    /// vLLM's KV connector, which its API does not reveal either. Defaults to NIXL.
+    /// vLLM's KV connector, which its API does not reveal. Defaults to NIXL.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "connector")]
     pub connector: Option<Connector>,
     /// The bootstrap server of an SGLang or Mooncake prefill engine. Defaults to the host of `advertise` and the
@@ -80,7 +80,7 @@ impl From<LocalEngineKind> for EngineKind {
 }
 
 impl LocalEngineKind {
-    /// Converts from [`EngineKind`]; `None` for the kinds that only `[[engines]]` can name.
+    /// Converts from [`EngineKind`]; `None` for the kinds that this type has no variant for.
     pub(crate) fn of(kind: EngineKind) -> Option<Self> {
         [Self::Vllm, Self::Sglang].into_iter().find(|known| EngineKind::from(*known) == kind)
     }

@@ -19,7 +19,8 @@ const RAIL_PORT_STEP: u16 = 1_000;
 
 impl Config {
     /// Fills in the defaults that `[engine]` implies, for the keys that the text does not set. Returns a problem for
-    /// each key that conflicts with `[engine]`, or that is missing although it is required without `[engine]`.
+    /// each key that conflicts with `[engine]`. If there is no `[engine]`, returns a problem for each required key that
+    /// is missing.
     pub(super) fn apply_engine_defaults(&mut self, has_key: impl Fn(&str) -> bool) -> Vec<Problem> {
         let mut problems = Vec::new();
         let mut refuse = |key: &str, detail: String| problems.push(Problem { line: None, key: key.to_owned(), detail });

@@ -29,7 +29,7 @@ pub(crate) struct EngineEntry {
     pub(crate) advertise: Option<EngineUrl>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) token_file: Option<PathBuf>,
-    /// The key of `--api-key`, which applies unless there is a `token_file`.
+    /// The engine's API key from `--api-key`. A `token_file` takes precedence over it.
     #[serde(skip)]
     pub(crate) key: Option<Secret>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -37,7 +37,8 @@ pub(crate) struct EngineEntry {
     /// A copy of `[engine_tls]`.
     #[serde(skip)]
     pub(crate) tls: EngineTls,
-    /// If it is set, it also limits how long requests stay on an engine that shows no progress.
+    /// How long the engine may make no progress before it counts as stuck. If set explicitly, this is also a timeout
+    /// for the requests on an engine that makes no progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) stuck_after: Option<Span>,
     #[serde(default = "default_bytes_per_token", with = "size")]
@@ -50,10 +51,11 @@ pub(crate) struct EngineEntry {
     pub(crate) bootstrap: Option<EngineUrl>,
     #[serde(default, skip_serializing_if = "Facts::is_empty")]
     pub(crate) facts: Facts,
-    /// The ports that carry the engine's KV caches, in the order of its ranks.
+    /// The NIC ports that carry the engine's KV caches, in the order of its ranks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) nics: Vec<String>,
-    /// Transfers between two racks share a link that can be blamed.
+    /// The engine's rack. Transfers between two racks share an uplink, so this lets a finding name the uplink as the
+    /// cause of slow transfers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) rack: Option<Rack>,
 }
@@ -106,7 +108,7 @@ fn default_role() -> EngineRole {
 }
 
 impl EngineEntry {
-    /// The mesh role of a host that has such an engine.
+    /// The mesh role of the host that runs this engine.
     pub(super) fn mesh_role(&self) -> Role {
         match self.role {
             EngineRole::Prefill => Role::Prefill,
@@ -181,13 +183,13 @@ pub(crate) struct EngineSpec {
     pub(crate) roles: Vec<Role>,
     /// `decode.max_sessions`, if that is set.
     pub(crate) max_sessions: Option<u32>,
-    /// Whether it comes from `[engine]`. Its role is then copied from the node, and may not be the role that the engine
-    /// was started with.
+    /// Whether the engine is configured in `[engine]`. Its role is then copied from the node, and may not be the role
+    /// that the engine was started with.
     pub(crate) is_section: bool,
 }
 
 impl EngineSpec {
-    /// The settings for polling an engine of which only this much is known.
+    /// Returns default polling settings for an engine when only its name, URL and kind are known.
     pub(crate) fn with_defaults(name: NodeName, url: EngineUrl, kind: EngineKind) -> Self {
         let entry = EngineEntry {
             url: url.clone(),

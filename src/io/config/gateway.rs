@@ -24,7 +24,7 @@ pub struct GatewayConfig {
     pub bind: SocketAddr,
     /// The class of a request without an `x-seam-workload` header.
     pub workload: WorkloadName,
-    /// Whether a decode engine may serve a request aggregated, doing the prefill too.
+    /// Whether a decode engine may serve a request in aggregated mode, doing the prefill itself.
     pub local: bool,
     /// Prompts with fewer tokens than this go straight to a decode engine. A token is estimated as four bytes.
     pub local_below_tokens: u64,
@@ -38,7 +38,7 @@ pub struct GatewayConfig {
     /// The time at shutdown during which new requests are still served while `/health` returns 503.
     #[serde(with = "duration")]
     pub notice: Duration,
-    /// The time after `notice` that responses in flight have to finish.
+    /// How long responses in flight may take to finish at shutdown, once `notice` has passed.
     #[serde(with = "duration")]
     pub drain: Duration,
     /// An OTLP/HTTP collector that receives a span for each request.
@@ -127,7 +127,7 @@ impl GatewayOptions {
         self.max_body.map_or(32 << 20, |Size(bytes)| bytes as usize)
     }
 
-    /// The limit on the bytes of all responses that the gateway holds back.
+    /// The limit on the total bytes of the responses that the gateway buffers.
     pub(crate) fn max_buffered(&self) -> usize {
         self.max_buffered.map_or(128 << 20, |Size(bytes)| bytes as usize)
     }
@@ -141,7 +141,8 @@ impl GatewayOptions {
         self.resume.unwrap_or_default()
     }
 
-    /// Whether clients get every abort as the engine sends it, as trainers need.
+    /// Whether the gateway passes every abort from an engine on to the client unchanged. Reinforcement learning
+    /// trainers need this.
     pub(crate) fn passes_aborts(&self) -> bool {
         self.resume() == ResumeMode::Off || self.retries == Some(0)
     }
@@ -200,14 +201,14 @@ fn seconds_or(set: Option<Span>, default: u64) -> Duration {
 pub struct ClassRule {
     /// The class to assign.
     pub workload: WorkloadName,
-    /// The name of a key in `gateway.token_file`, or of a tenant as records show it. That client cannot request a more
-    /// critical class.
+    /// The client to match: the name of a key in `gateway.token_file`, or a tenant's name as it appears in records.
+    /// This client cannot request a class that is more critical than the assigned one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client: Option<String>,
-    /// A model or an adapter.
+    /// The model or adapter to match.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub model: Option<String>,
-    /// A path, such as `/v1/embeddings`.
+    /// The URL path to match, such as `/v1/embeddings`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub route: Option<String>,
 }

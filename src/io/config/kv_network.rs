@@ -1,26 +1,28 @@
-//! What the configuration says about the network that carries the engines' KV caches.
+//! The settings for the network that carries the engines' KV caches.
 
 use super::{AgentConfig, RailConfig};
 use crate::base::model::{DEFAULT_RAIL, Mover, Profile};
 use crate::cores::routing::EngineRole;
 
-/// The offset of the UDP port for probes from the mesh port. Rails take the offsets 1,000 and 2,000.
+/// The offset from the mesh port to the UDP port for probes. Rails already use the offsets 1,000 and 2,000.
 const PROBE_PORT_STEP: u16 = 3_000;
 
 impl AgentConfig {
-    /// Whether rails are no alternatives to each other. The reference profile keeps the prototype's rules.
+    /// Whether the engines choose the rail for each transfer, so that Seam cannot use one rail as an alternative to
+    /// another. Always false for the reference profile, which keeps the prototype's rules.
     pub(crate) fn engines_choose_rails(&self) -> bool {
         self.transfer.mover == Mover::Engine && self.policy.profile == Profile::Mesh
     }
 
-    /// A mesh on loopback has no network to find, and pooled engines transfer nothing.
+    /// Whether this agent probes the KV network. Unless `nics.kv` is set, it does not if the mesh is on loopback, where
+    /// there is no network to discover, or if all its engines are aggregated and so transfer nothing.
     pub(crate) fn probes_kv_network(&self) -> bool {
         let has_transfers = self.hosted_engines().iter().any(|engine| engine.entry.role != EngineRole::Both);
         let is_wanted = !self.nics.kv.is_empty() || has_transfers && !self.mesh_host().is_loopback();
         is_wanted && self.engines_choose_rails() && self.nics.probes_per_s > 0
     }
 
-    /// `nics.kv`, or else the ports that the engines list.
+    /// The names of the NICs that carry KV caches: `nics.kv` if it is set, or else the `nics` of the hosted engines.
     pub(crate) fn kv_interfaces(&self) -> Vec<String> {
         if self.nics.kv.is_empty() {
             self.hosted_engines().into_iter().flat_map(|engine| engine.entry.nics).collect()
@@ -29,7 +31,8 @@ impl AgentConfig {
         }
     }
 
-    /// The configured rails, without those on the mesh's address if any is elsewhere.
+    /// The configured rails that belong to the KV network. If any rail has an address other than the mesh's, the rails
+    /// on the mesh's address are left out.
     pub(crate) fn kv_rails(&self) -> impl Iterator<Item = &RailConfig> {
         let mesh = self.mesh_host().ip();
         let is_elsewhere = move |rail: &RailConfig| !rail.bind.ip().is_unspecified() && Some(rail.bind.ip()) != mesh;
@@ -37,7 +40,7 @@ impl AgentConfig {
         self.rails.iter().filter(move |rail| rail.name.as_str() != DEFAULT_RAIL && (is_elsewhere(rail) || !has_others))
     }
 
-    /// The UDP port at which a decode host receives probes; 0 for any.
+    /// The UDP port at which a decode host receives probes; 0 picks a free port.
     pub(crate) fn kv_probe_port(&self) -> u16 {
         match self.mesh.bind.port() {
             0 => 0,

@@ -10,14 +10,16 @@ use serde::{Deserialize, Serialize};
 pub(crate) struct NicsConfig {
     /// The mount point of the host's sysfs.
     pub(crate) sysfs: PathBuf,
-    /// The names of ports that are left out.
+    /// The names of the NIC ports to ignore.
     pub(crate) ignore: Vec<String>,
-    /// The network devices or RDMA ports that carry the engines' KV caches. Empty if the agent is to find them.
+    /// The network devices or RDMA ports that carry the engines' KV caches. If the list is empty, the agent detects
+    /// them.
     pub(crate) kv: Vec<String>,
-    /// The most trains of probes that a prefill host sends in a second; 0 turns them off on any host.
+    /// The maximum number of probe trains (bursts of packets) that a prefill host sends per second. 0 disables these
+    /// probes on a host of any role.
     pub(crate) probes_per_s: u32,
     pub(crate) probe_rdma: bool,
-    /// The traffic class of probes, if it is not that of each port.
+    /// The traffic class of probes. Defaults to each port's own traffic class.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) traffic_class: Option<u8>,
 }

@@ -21,7 +21,7 @@ coded!(
     FaultName {
         /// No fault.
         None = "none",
-        /// One path delays by 10 ± 12 ms.
+        /// One path adds a delay of 10 ± 12 ms.
         Jitter = "jitter",
         /// One path has a tenth of its bandwidth.
         SlowPath = "slow_path",
@@ -67,7 +67,7 @@ coded!(
         LeastLoaded = "least_loaded",
         /// Power of two choices, by latency EWMA.
         P2cEwma = "p2c_ewma",
-        /// Power of two choices, by slowdown and with a lease.
+        /// Power of two choices. It compares candidates by slowdown, and takes a lease.
         P2cSlowdownLease = "p2c_slowdown_lease",
         /// Prequal: splits candidates into hot and cold by requests in flight, then takes the lowest latency.
         Prequal = "prequal",

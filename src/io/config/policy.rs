@@ -11,7 +11,7 @@ use crate::cores::health::Thresholds;
 /// The key of the PRS limit, the only threshold whose default depends on the profile.
 pub(super) const PRS_LIMIT: &str = "policy.thresholds.prs_reject_threshold";
 
-/// The `latency_sla` of a new class that sets none. It is the loosest of the built-in classes.
+/// The default `latency_sla` of a custom class. It equals the loosest limit among the built-in classes.
 const DEFAULT_LATENCY_SLA: Duration = Duration::from_millis(200);
 
 /// `[policy]`: the routing policy.
@@ -42,8 +42,8 @@ impl Default for PolicyConfig {
 }
 
 impl PolicyConfig {
-    /// All classes: the built-in ones, each replaced by a configured class of the same name, then the other configured
-    /// ones.
+    /// Returns the built-in classes, followed by the additional configured ones. A configured class replaces a built-in
+    /// class of the same name.
     #[must_use]
     pub fn classes(&self) -> Vec<Workload> {
         let mut classes = builtin_workloads();
@@ -87,7 +87,7 @@ pub struct WorkloadConfig {
     pub on_no_admissible: OnNoAdmissible,
 }
 
-/// A class as a file gives it. It needs only a name.
+/// A class as it is written in a file. Only the name is required.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct WorkloadEntry {
@@ -106,7 +106,8 @@ struct WorkloadEntry {
 }
 
 impl From<WorkloadEntry> for WorkloadConfig {
-    /// A built-in class keeps the values that are left out. A new class is strict, and has only the limits that it sets.
+    /// Fills in the omitted limits. A built-in class keeps its built-in values. A custom class defaults to being
+    /// strict, with the loosest limits on latency and jitter.
     fn from(entry: WorkloadEntry) -> Self {
         let builtin = builtin_workloads().into_iter().find(|class| class.name == entry.name);
         let builtin = builtin.as_ref();

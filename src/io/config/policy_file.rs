@@ -113,7 +113,8 @@ impl PolicyConfig {
         if !reader::tables(&text).is_some_and(|tables| tables.iter().any(|table| table == "gateway")) {
             return Self::from_toml(&text, &origin);
         }
-        // A gateway's file may leave out the keys that its flags do not need either.
+        // A gateway's file may omit the keys that have defaults when a gateway is started from flags, so load it with
+        // those defaults.
         PolicyText::of_full(super::ConfigSource::file(path).load()?, &text, &origin)
     }
 }

@@ -71,7 +71,7 @@ pub(super) fn read<'t, T: DeserializeOwned>(text: &'t str, origin: &'t str) -> R
     read_without(text, origin, [])
 }
 
-/// As [`read`], skipping these dotted keys.
+/// Like [`read`], skipping these dotted keys.
 pub(super) fn read_without<'t, T: DeserializeOwned>(
     text: &'t str,
     origin: &'t str,
@@ -119,7 +119,7 @@ pub(super) fn read_without<'t, T: DeserializeOwned>(
     Err(ConfigError { origin: origin.to_owned(), problems })
 }
 
-/// Removes a dotted key, from each table of an array on its way too.
+/// Removes a dotted key. If the key's path passes through an array of tables, the key is removed from each of them.
 fn remove_key(table: &mut DeTable<'_>, key: &str) {
     let Some((section, key)) = key.split_once('.') else {
         table.remove(key);
@@ -218,7 +218,7 @@ fn locate(root: &Spanned<DeTable<'_>>, key: &str) -> Option<usize> {
     at
 }
 
-/// Adds to a syntax error the character of its line that only looks like a space or a quote, if there is one.
+/// Adds a hint to a syntax error if its line contains a Unicode character that only looks like a space or a quote.
 fn explain_syntax(message: &str, text: &str, span: Option<Range<usize>>) -> String {
     let line = span.and_then(|span| text.trim_start_matches('\u{feff}').lines().nth(line_of(text, span.start) - 1));
     for letter in line.unwrap_or_default().chars().take_while(|letter| *letter != '#') {
@@ -264,7 +264,7 @@ fn explain(message: &str, key: &str, found: &str) -> String {
     if let Some((_, expected)) = message.split_once(", expected ") {
         let number = found.trim_matches('"').trim();
         if kind(expected).contains("number") && found.starts_with('"') && number.parse::<f64>().is_ok() {
-            // The key's own range may be narrower than its type's.
+            // Do not state the type's range, because the key may allow a narrower one.
             let kind = if kind(expected).contains("whole") { "a whole number" } else { "a number" };
             return format!("found {found}, allowed {kind}: write {number} without quotes");
         }

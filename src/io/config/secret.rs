@@ -1,4 +1,4 @@
-//! The keys of `[tls]` for joining by a cluster secret.
+//! The keys of `[tls]` for joining a mesh with a cluster secret.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -27,7 +27,7 @@ impl TlsOptions {
 }
 
 impl TlsConfig {
-    /// Whether `dev` or any of the three files is set. If none is, the agent must have a cluster secret.
+    /// Whether `dev` or any of `ca`, `cert` and `key` is set. If none is, the agent must have a cluster secret.
     pub(crate) fn has_certificates(&self) -> bool {
         self.dev || self.ca.is_some() || self.cert.is_some() || self.key.is_some()
     }

@@ -46,7 +46,7 @@ pub struct MeshConfig {
     /// The UDP listen address. Port 0 picks a free port.
     #[serde(deserialize_with = "bind")]
     pub bind: SocketAddr,
-    /// The name or address that other agents connect to. Defaults to `bind`; required if that is a wildcard.
+    /// The name or address that other agents connect to. Defaults to `bind`; required if `bind` is a wildcard.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub advertise: Option<Advertised>,
     /// Members to join through, as `host:port`. The port defaults to 7981; an IPv6 address with a port needs brackets.
@@ -67,7 +67,8 @@ impl Default for MeshConfig {
     }
 }
 
-/// `[tls]`: mutual TLS between agents, from three files or with `dev`.
+/// `[tls]`: mutual TLS between agents. The credentials come from the files `ca`, `cert` and `key`, or from a
+/// development CA.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TlsConfig {
@@ -80,12 +81,12 @@ pub struct TlsConfig {
     /// The certificate's private key, PEM.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<PathBuf>,
-    /// Use a development CA instead of the three files.
+    /// Use a development CA instead of `ca`, `cert` and `key`.
     pub dev: bool,
     /// The development CA's directory. Agents that must trust each other use the same one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dev_dir: Option<PathBuf>,
-    /// Allow `dev` beyond loopback.
+    /// Allow `dev` on addresses other than loopback.
     pub allow_insecure_dev: bool,
 }
 
@@ -102,7 +103,7 @@ pub struct ApiConfig {
     /// A file with the bearer token; needed when `bind` is not loopback.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub token_file: Option<PathBuf>,
-    /// HTTPS instead of HTTP on `bind`.
+    /// If set, the API serves HTTPS instead of HTTP on `bind`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<ApiTls>,
 }
@@ -153,7 +154,7 @@ pub struct DecodeConfig {
 pub struct EngineConfig {
     /// The reporting mechanism.
     pub kind: EngineKind,
-    /// The engine's URL, for the kinds that are polled over HTTP.
+    /// Reserved for the engine's URL, and rejected by validation. Use `[engine]` to have the agent poll an engine.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub url: Option<String>,
 }
@@ -167,9 +168,9 @@ pub enum EngineKind {
     /// The engine reports with `PUT /v1/capacity`.
     #[default]
     Api,
-    /// vLLM's metrics.
+    /// Reserved for vLLM's metrics, and rejected by validation. Use `[engine]` instead.
     Vllm,
-    /// SGLang's metrics.
+    /// Reserved for SGLang's metrics, and rejected by validation. Use `[engine]` instead.
     Sglang,
 }
 
@@ -179,7 +180,7 @@ pub enum EngineKind {
 pub struct RailConfig {
     /// The rail's name, unique on this host.
     pub name: RailName,
-    /// Only rails in the same group are paired.
+    /// The rail's group. Only rails in the same group are paired.
     #[serde(default = "default_rail_group")]
     pub group: RailName,
     /// The transport backend.
@@ -188,7 +189,7 @@ pub struct RailConfig {
     /// The UDP listen address. Port 0 picks a free port.
     #[serde(deserialize_with = "bind")]
     pub bind: SocketAddr,
-    /// The name or address that other agents connect to. Defaults to `bind`, or to the mesh's host if that is a
+    /// The name or address that other agents connect to. Defaults to `bind`, or to the mesh's host if `bind` is a
     /// wildcard.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub advertise: Option<Advertised>,
@@ -272,7 +273,7 @@ impl Default for ProbeConfig {
     }
 }
 
-/// `[transfer]`: the KV mover, and the time limits of transfers.
+/// `[transfer]`: which component moves the KV caches, and the time limits of transfers.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TransferConfig {
@@ -391,7 +392,6 @@ fn default_data_dir() -> PathBuf {
 
 /// The default pool of a host with an engine.
 pub(super) fn default_pool() -> PoolName {
-    // The literal is a valid name, so the fallback never runs.
     PoolName::unnamed()
 }
 

@@ -37,7 +37,8 @@ pub struct ConfigSource {
     /// The only IP address on which the mesh listens.
     address: Option<IpAddr>,
     env_secrets: Option<Secrets>,
-    /// Not among `settings`, so that it is never printed or recorded with the configuration.
+    /// The engines' API key. It is kept out of `settings`, so that it is never printed or recorded with the
+    /// configuration.
     engine_key: Option<Secret>,
     /// Dotted keys with their values, in order.
     settings: Vec<(String, Value)>,
@@ -67,7 +68,8 @@ impl ConfigSource {
         self.rail = Some(backend);
     }
 
-    /// Makes the mesh listen on this address at its default port. If it is a loopback address, so does the API.
+    /// Makes the mesh listen on this address at its default port. If it is a loopback address, the API listens on it
+    /// too.
     pub fn set_address(&mut self, address: IpAddr) {
         self.address = Some(address);
     }
@@ -136,9 +138,9 @@ impl ConfigSource {
             || self.has_engines()
             || !self.settings.is_empty();
         let table = text.parse::<Table>().ok();
-        // A gateway's file without `[node]` needs no more keys than its flags do.
+        // A gateway's file without `[node]` gets the same defaults as a gateway that is started from flags alone.
         let is_bare = |table: &Table| table.contains_key("gateway") && !table.contains_key("node");
-        // Neither does a file that only adds classes to what the flags say.
+        // Those defaults also apply if flags are given and the file contains only `[policy]`.
         let has_only_policy = |table: &Table| has_overrides && table.keys().all(|key| key == "policy");
         let needs_defaults = self.file.is_none() || table.as_ref().is_some_and(|it| is_bare(it) || has_only_policy(it));
         let table = if has_overrides || needs_defaults { table } else { None };
@@ -163,7 +165,8 @@ impl ConfigSource {
             Ok(config) => Ok(AgentConfig { source: self.clone(), fallbacks, ..config }),
             Err(error) if has_overrides || self.file.is_none() => Err(self.in_terms_of_flags(error)),
             Err(mut error) => {
-                // The merged text has other lines than the file.
+                // Line numbers in the merged text do not match the file, so parse the file alone to find the right
+                // ones.
                 let own = AgentConfig::parse(&text, &origin, None).err().map(|it| it.problems).unwrap_or_default();
                 for problem in &mut error.problems {
                     problem.line = own.iter().find(|own| own.key == problem.key).and_then(|own| own.line);
@@ -219,7 +222,7 @@ impl ConfigSource {
         let Some(address) = self.address else { return Vec::new() };
         let setting = |key: &str, port| (key.to_owned(), SocketAddr::new(address, port).to_string().into());
         let mut settings = vec![setting("mesh.bind", DEFAULT_MESH_PORT)];
-        // On any other address, the API would need a token.
+        // Bind the API to the address only if it is loopback. On any other address, the API would need a token.
         if address.is_loopback() {
             settings.push(setting("api.bind", ApiConfig::default().bind.port()));
         }

@@ -1,6 +1,7 @@
 //! "Did you mean" suggestions for unknown keys.
 
-/// Formats the error for the key `unknown`, with the nearest of `known` if it is close, and a list of all of them.
+/// Formats the error for the key `unknown`. It lists the `known` keys, and suggests the most similar one if that is
+/// close enough.
 pub(crate) fn unknown_key(unknown: &str, known: &[&str]) -> String {
     let unknown: String = unknown.chars().take(80).collect();
     let nearest = known

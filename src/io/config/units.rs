@@ -79,7 +79,7 @@ pub(crate) mod size {
 #[serde(transparent)]
 pub(super) struct Span(#[serde(with = "duration")] pub(super) Duration);
 
-/// As [`Span`], for a size in bytes.
+/// Like [`Span`], but for a size in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(super) struct Size(#[serde(with = "size")] pub(super) u64);
@@ -90,7 +90,8 @@ pub(super) struct Size(#[serde(with = "size")] pub(super) u64);
 /// The text is not a duration. The message shows it, with examples.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let read = humantime::parse_duration(text).or_else(|error| {
-        // A lone `M` means months to the parser, but may have been meant as minutes.
+        // Retry in lower case, unless the text has the unit `M`. The parser reads `M` as months, but the user may have
+        // meant minutes.
         let is_month = |unit: &str| unit == "M";
         let ambiguous = text.split(|letter: char| !letter.is_ascii_alphabetic()).any(is_month);
         if ambiguous { Err(error) } else { humantime::parse_duration(&text.to_ascii_lowercase()) }
@@ -104,7 +105,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
 /// The text is not a size. The message shows it, with examples.
 pub fn parse_size(text: &str) -> Result<u64, String> {
     match text.trim().parse::<bytesize::ByteSize>() {
-        // The parser saturates; a size that large is a typo.
+        // The parser saturates at `u64::MAX`. Reject that value, because such a large size must be a typo.
         Ok(size) if size.as_u64() < u64::MAX => Ok(size.as_u64()),
         _ => Err(format!("found {:?}, allowed {}", truncate(text), size::EXPECTED)),
     }

@@ -8,8 +8,8 @@
 //! All numbers are little-endian. A length is trusted only if its own checksum matches, so a flipped bit in it is not
 //! mistaken for the end of the file. An entry that does not fit one frame continues in the next.
 //!
-//! After a power failure a file may have its length but not its contents, so it ends in zeros that can start anywhere.
-//! A frame that overlaps those zeros counts as torn, not damaged.
+//! After a power failure, a file's length may have reached the disk without all of its contents. The file then ends in
+//! zeros, which can start at any offset. A frame that overlaps those zeros counts as torn, not damaged.
 
 use std::io::{self, Read, Write};
 
@@ -17,7 +17,7 @@ use super::error::{Damage, JournalError};
 
 /// The first bytes of every segment.
 pub(super) const MAGIC: [u8; 8] = *b"SEAMJRNL";
-/// The format that is written. Earlier ones are read too.
+/// The format version that this build writes. It can also read earlier versions.
 pub const FORMAT: u16 = 2;
 /// Format 1: entries without field names, each in its own frames.
 pub(super) const FORMAT_1: u16 = 1;
@@ -86,7 +86,7 @@ pub(super) fn write_entry(out: &mut impl Write, entry: &[u8]) -> io::Result<usiz
     Ok(written)
 }
 
-/// Reads the frames of one entry after another.
+/// Reads entries in order, reassembling each from its frames.
 pub(super) struct Frames<R> {
     source: R,
     /// Bytes read so far.
@@ -155,7 +155,8 @@ impl<R: Read> Frames<R> {
         }
     }
 
-    /// The next frame's head; none at the end of the file. `begin` is where its entry begins.
+    /// Reads the next frame's header, or returns `None` at the end of the file. `begin` is the offset of the entry that
+    /// the frame belongs to.
     fn head(&mut self, begin: u64) -> Result<Option<[u8; HEAD]>, Damage> {
         let mut head = Vec::with_capacity(HEAD);
         let found = self.fill(&mut head, HEAD)?;

@@ -33,7 +33,7 @@ const MAX_ENTRIES: u32 = (MAX_PACK / LENGTH) as u32;
 /// Packs entries.
 pub(super) struct Packer {
     stream: FrameEncoder<Vec<u8>>,
-    /// Bytes and entries that wait to be packed.
+    /// The number of uncompressed bytes that are not flushed yet. `entries` counts the entries in them.
     waiting: usize,
     entries: u32,
     appended: u64,
@@ -64,7 +64,7 @@ impl Packer {
         self.write_full(out)
     }
 
-    /// As `append`, with a streamed body after the head.
+    /// Like `append`, but with a streamed body after the head.
     pub(super) fn append_with(
         &mut self,
         out: &mut impl Write,

@@ -18,11 +18,11 @@ pub struct Reader<R> {
     header: Header,
     entries: Entries<R>,
     decoder: Decoder,
-    /// The end or damage has been reached.
+    /// Whether the reader has reached the end of the file or a damaged entry.
     ended: bool,
 }
 
-/// The entries of a segment by its format.
+/// The entry reader for the segment's format.
 enum Entries<R> {
     Format1(Format1<R>),
     Packed(Box<Unpacker<R>>),
@@ -94,7 +94,7 @@ impl<R: Read> Reader<R> {
         skipped
     }
 
-    /// As [`next_entry`](Self::next_entry), for a routing log. Do not call it again after an error.
+    /// Like [`next_entry`](Self::next_entry), but for a routing log. Do not call it again after an error.
     pub(crate) fn next_routing<S: DeserializeOwned>(&mut self) -> Result<Option<RoutingEntry<S>>, Damage> {
         let at = self.at();
         let bytes = match &mut self.entries {
@@ -110,7 +110,8 @@ impl<R: Read> Reader<R> {
         &self.decoder.skipped
     }
 
-    /// The raw outputs of the last step, with the fields that the writing build had. Empty if this build wrote it.
+    /// Takes the encoded outputs of the last step, which contain exactly the fields that the writer's build had. Empty
+    /// if this build wrote the segment.
     pub(crate) fn take_raw_outputs(&mut self) -> Vec<Blob> {
         std::mem::take(&mut self.decoder.said)
     }

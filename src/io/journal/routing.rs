@@ -1,10 +1,11 @@
-//! The routing log: the files in which a gateway records its router.
+//! The routing log: the files in which a gateway records its router's inputs and decisions.
 //!
-//! They have the header and the framing of a journal segment, but entries of their own, because the released
-//! [`Entry`](super::Entry) cannot gain variants. Each file begins with a snapshot and has no gap, so it replays alone.
+//! These files have the same header and framing as a journal segment. They have their own entry type, because
+//! [`Entry`](super::Entry) cannot gain variants without breaking the public API. Each file begins with a snapshot and
+//! has no gaps, so it can be replayed on its own.
 //!
-//! Steps and responses are a stable format. The router's state in a snapshot is not: only the build that wrote it may
-//! decode it as a [`Router`].
+//! Steps and responses have a stable format, but the router's state in a snapshot does not. Only the build that wrote a
+//! snapshot may decode it as a [`Router`].
 
 use std::path::PathBuf;
 
@@ -18,7 +19,7 @@ use crate::cores::routing::{Decision, Input, Router, Rules};
 /// The file extension of a routing log.
 pub const ROUTING_EXTENSION: &str = "routing";
 
-/// One entry of a routing log. `R` is the form of the router's state.
+/// One entry of a routing log. `R` is the type that holds the router's state in a snapshot.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[allow(clippy::large_enum_variant, reason = "nearly every entry is a step")]
@@ -30,25 +31,27 @@ pub enum RoutingEntry<R = Box<Router>> {
         /// The router's configuration, for builds that cannot decode its state. Seam 0.3 did not write it.
         #[serde(default)]
         config: Option<Box<(Rules, Thresholds)>>,
-        /// The entries that were dropped since the end of the previous file.
+        /// The number of entries that were dropped since the end of the previous file.
         lost: u64,
     },
     /// One step of the router.
     Step {
         /// The step's time.
         now: Now,
-        /// The input, with keyed hashes.
+        /// The router's input. The hashes in it are scrambled with a random key.
         input: Input,
-        /// The result, if the input asked for one.
+        /// The router's decision, if the input asked for one.
         decision: Option<Decision>,
     },
-    /// What the router does not learn of a response. It precedes the step that ends the request.
+    /// The details of a response that are not among the router's inputs. This entry precedes the step that ends the
+    /// request.
     Response {
-        /// The request's number in the steps.
+        /// The number that identifies the request in `Step` entries.
         request: u64,
-        /// The tokens of the response, including those before a move.
+        /// The number of tokens in the response, including those generated before the stream was resumed on another
+        /// engine.
         output_tokens: u64,
-        /// The ids that the client has got, as far as they do not follow from the request's name.
+        /// The ids that the client received, except those that can be derived from the request's name.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         ids: Vec<String>,
     },

@@ -14,9 +14,9 @@ use crate::base::core::Now;
 use crate::cores::policy::Costs;
 use crate::cores::policy::forecast::Forecast;
 
-/// Maximum distinct names of skipped data; further ones are counted as `others`.
+/// The maximum number of distinct names under which skipped data is counted. Further names are counted as `others`.
 const MAX_NAMES: usize = 32;
-/// Maximum characters of such a name.
+/// The maximum length of a name of skipped data, in characters.
 const MAX_NAME: usize = 120;
 
 /// An entry as it is stored. A snapshot's state is not included; it is written after this, as the entry's body.
@@ -177,12 +177,13 @@ impl Skipped {
 /// Decodes entries from their stored pieces.
 #[derive(Debug)]
 pub(super) struct Decoder {
-    /// Whether another build wrote them.
+    /// Whether another build wrote the entries.
     foreign: bool,
-    /// Whether the build that wrote them may be newer than this one. If so, unknown data is skipped.
+    /// Whether the build that wrote the entries may be newer than this one. If so, unknown data is skipped.
     lenient: bool,
     pub(super) skipped: Skipped,
-    /// The raw, decodable outputs of the last step, if another build wrote it.
+    /// The last step's outputs in their encoded form, without those that failed to decode. Kept only if another build
+    /// wrote the step.
     pub(super) said: Vec<Blob>,
     /// The gateway's cost estimates that were stored with the last step.
     pub(super) costs: Costs,

@@ -147,7 +147,7 @@ fn zeroed_tail_is_a_torn_end_and_keeps_all_earlier_entries() {
     let small = small().0;
     let golden = include_bytes!("../../../tests/data/journal-format-1.journal");
     for (whole, longer) in [(&small[..], 0), (&small[..], 200_000), (&golden[..], 5_000)] {
-        // Where the head and each entry end.
+        // The end offsets of the header and of each entry.
         let (ends, damage) = skip_all(whole).unwrap();
         assert!(damage.is_none());
         let mut bytes = whole.to_vec();
@@ -332,7 +332,7 @@ fn unknown_data_of_a_later_build_is_skipped_and_counted() {
     assert_eq!((unknown.part, unknown.said.len()), (Part::Health, 1));
     // Two outputs, an input, and an entry of an unknown kind.
     assert_eq!((skipped.values, skipped.fields), (4, 0), "{skipped:?}");
-    // Unknown data from this exact build is damage.
+    // If this exact build wrote the journal, unknown data counts as damage.
     assert!(matches!(read(crate::BUILD).0[..], [Err(Damage::Entry { .. })]));
 }
 

@@ -20,7 +20,7 @@ pub struct Writer<W> {
     bytes: Vec<u8>,
 }
 
-/// Buffers that grew beyond this are freed after the entry.
+/// A buffer that has grown beyond this many bytes is freed once the current entry is written.
 const MAX_KEPT_BUFFER: usize = 1024 * 1024;
 
 impl<W: Write> Writer<W> {
@@ -44,7 +44,7 @@ impl<W: Write> Writer<W> {
         self.append_with_costs(entry, &Costs::default())
     }
 
-    /// As [`append`](Self::append), for a policy step that came with the gateway's costs.
+    /// Like [`append`](Self::append), but for a policy step that came with the gateway's costs.
     pub(crate) fn append_with_costs(&mut self, entry: &Entry, costs: &Costs) -> io::Result<u64> {
         self.bytes.clear();
         stored::append(entry, costs, &mut self.pieces, &mut self.bytes)
@@ -62,7 +62,7 @@ impl<W: Write> Writer<W> {
         Ok(self.packer.appended() - before)
     }
 
-    /// As [`append`](Self::append), for a routing log.
+    /// Like [`append`](Self::append), but for a routing log.
     pub(crate) fn append_routing(&mut self, entry: &RoutingEntry) -> io::Result<()> {
         self.bytes.clear();
         codec::append_named("routing entry", entry, &mut self.bytes).map_err(io::Error::other)?;
@@ -112,7 +112,7 @@ impl<W: Write> Writer<W> {
         Ok(self.out)
     }
 
-    /// As [`finish`](Self::finish), but ignores errors. Use it for a writer that cannot fail.
+    /// Like [`finish`](Self::finish), but ignores errors. Use it for a writer that cannot fail.
     pub fn into_inner(mut self) -> W {
         let _ = self.flush();
         self.out

@@ -91,7 +91,7 @@ impl LabelEnum for Option<LeaseRefusal> {
     }
 }
 
-/// Counters of one name, by one enum.
+/// The series of one counter, labelled by one enum.
 pub(super) struct Family<A> {
     registry: Arc<Registry>,
     name: &'static str,
@@ -116,7 +116,7 @@ impl<A: LabelEnum> Family<A> {
     }
 }
 
-/// Counters of one name, by two enums.
+/// The series of one counter, labelled by two enums.
 pub(super) struct Grid<A, B> {
     registry: Arc<Registry>,
     name: &'static str,
@@ -140,7 +140,7 @@ impl<A: LabelEnum, B: LabelEnum> Grid<A, B> {
     }
 }
 
-/// Durations of one name, by backend.
+/// The series of one duration histogram, labelled by backend.
 pub(super) struct Durations {
     registry: Arc<Registry>,
     name: &'static str,

@@ -71,7 +71,7 @@ impl Metrics {
         first_token.get_or_init(make).record(elapsed.as_secs_f64());
     }
 
-    /// Records where the time to a stream's first token went.
+    /// Records the time to a stream's first token, broken down by stage.
     pub(crate) fn gateway_stages(&self, workload: &WorkloadName, times: &StageTimes) {
         let Requests { class, stages, .. } = &self.workload(workload).requests;
         for ((stage, ms), histogram) in times.all().into_iter().zip(stages) {
@@ -99,7 +99,7 @@ impl Metrics {
         self.registry.counter("seam_gateway_waits_total", vec![Label::new("reason", reason)]).increment(count);
     }
 
-    /// Counts cold prompts that have waited for room in a cache.
+    /// Counts requests with an uncached prompt that had to wait for space in a KV cache.
     pub(crate) fn gateway_deferred(&self, count: u64) {
         self.registry.counter("seam_gateway_deferred_total", Vec::new()).increment(count);
     }
@@ -110,12 +110,12 @@ impl Metrics {
         self.registry.counter("seam_gateway_checks_total", labels).increment(1);
     }
 
-    /// Counts copies of requests whose KV transfers were overdue.
+    /// Counts the hedged attempts that were started because a KV transfer was overdue.
     pub(crate) fn gateway_hedged(&self, count: u64) {
         self.registry.counter("seam_gateway_hedges_total", Vec::new()).increment(count);
     }
 
-    /// Counts the end of a decode leg that nobody waited for any more.
+    /// Counts how a decode leg ended after the gateway had abandoned it.
     pub(crate) fn gateway_abandoned_leg(&self, result: &'static str) {
         self.registry.counter("seam_gateway_abandoned_legs_total", vec![Label::new("result", result)]).increment(1);
     }
@@ -125,7 +125,7 @@ impl Metrics {
         self.registry.counter("seam_gateway_transfer_tests_total", vec![Label::new("result", result)]).increment(1);
     }
 
-    /// Counts the outcome of a stream's move to another endpoint.
+    /// Counts the outcome of resuming a stream on another endpoint.
     pub(crate) fn gateway_moved(&self, cause: &'static str, result: &'static str) {
         let labels = vec![Label::new("cause", cause), Label::new("result", result)];
         self.registry.counter("seam_gateway_moves_total", labels).increment(1);

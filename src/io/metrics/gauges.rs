@@ -32,7 +32,8 @@ pub(super) struct Gauges {
 #[derive(Default)]
 struct Values {
     paths: BTreeMap<PathId, (Option<PoolName>, PathSeries)>,
-    /// At most one for each of `paths`.
+    /// The health that the engines' transfers show for a path, which caps the health that it exports. There is at most
+    /// one entry for each entry of `paths`.
     limits: BTreeMap<PathId, PathHealth>,
     pairs: Vec<PairView>,
     drained: BTreeSet<NodeName>,
@@ -70,7 +71,8 @@ impl Gauges {
         self.values().limits = limits;
     }
 
-    /// Returns the number of pairs that were omitted because of the path limit. Those are the healthiest.
+    /// Replaces all pairs, and returns how many were omitted because of the path limit. Healthy pairs are omitted
+    /// first.
     pub(super) fn pairs(&self, mut pairs: Vec<PairView>) -> usize {
         let omitted = pairs.len().saturating_sub(self.max_paths);
         if omitted > 0 {
@@ -174,7 +176,8 @@ impl Gauges {
     }
 }
 
-/// Renders each pair as a path, and each of their engines as a node. Transfers measure neither latency nor loss.
+/// Renders the path metrics of each pair, and the node metrics of each engine in a pair. A pair's latency is the delay
+/// that it adds to a transfer.
 fn render_pairs(registry: &Registry, pairs: &[PairView], drained: &BTreeSet<NodeName>) {
     let mut scores = BTreeMap::<(&NodeName, &'static str), Vec<f64>>::new();
     for PairView { prefill: source, decode: peer, health, has_agents, .. } in pairs {
@@ -193,7 +196,8 @@ fn render_pairs(registry: &Registry, pairs: &[PairView], drained: &BTreeSet<Node
             continue;
         }
         registry.gauge("seam_path_severity", labels).set(health.state.severity());
-        // Agents score their own hosts. Of their pairs, only those with a gray rank are here.
+        // Score only engines without agents. Agents score their own hosts, and their pairs appear here only if
+        // individual ranks are gray.
         if !has_agents {
             for end in [(source, "source"), (peer, "destination")] {
                 scores.entry(end).or_default().push(health.gfs);

@@ -1,4 +1,5 @@
-//! The times of the router's lock. They are rendered here, because the exporter's counters hold only integers.
+//! The wait and hold times of the router's lock. They are rendered here, because the exporter's counters hold only
+//! integers.
 
 use std::fmt::Write as _;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -6,7 +7,7 @@ use std::time::Duration;
 
 use super::text::describe;
 
-/// Only the holder of the lock writes these, so that they cause no contention of their own.
+/// The statistics of the router's lock. Only the lock's holder writes them, so they cause no contention of their own.
 #[derive(Default)]
 pub(crate) struct LockTimes {
     acquisitions: AtomicU64,

@@ -21,7 +21,7 @@ const TOTALS: [&str; 3] = [
 ];
 /// Maximum number of models with their own series.
 const MAX_MODELS: usize = 1_000;
-/// The time for which a removed model's series outlive its last request, so that they are still scraped.
+/// How long a removed model's series are kept after its last request, so that their final values are still scraped.
 const RETENTION: Duration = Duration::from_secs(300);
 
 #[derive(Default)]
@@ -80,7 +80,8 @@ impl Metrics {
         });
     }
 
-    /// Counts the end of a request for a known model, with its prompt tokens and those that were cached.
+    /// Counts a finished request for a known model. `tokens` holds its number of prompt tokens, and how many of them
+    /// were cached.
     pub(crate) fn count_model_ending(
         &self,
         model: &str,

@@ -1,4 +1,4 @@
-//! Tokens by client and model. Clients come and go, so their series expire, and their number is limited.
+//! Token usage by client and model. Clients come and go, so the series expire and are limited in number.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -10,10 +10,11 @@ use super::text::{describe, escape};
 
 const NAME: &str = "seam_gateway_client_tokens_total";
 const KINDS: [&str; 3] = ["prompt", "cached", "output"];
-/// The most pairs of a client and a model. Beyond it, new clients count as [`OTHER`], which has a pair for each model.
+/// The maximum number of (client, model) pairs with their own series. Beyond it, new clients are counted as [`OTHER`],
+/// still broken down by model.
 const MAX_PAIRS: usize = 2_000;
 const OTHER: &str = "(other)";
-/// The time for which a pair's series outlive its last request.
+/// How long the series of a (client, model) pair are kept after its last request.
 const RETENTION: Duration = Duration::from_secs(600);
 
 #[derive(Default)]
@@ -21,7 +22,7 @@ pub(super) struct Usage(Mutex<Clients>);
 
 #[derive(Default)]
 struct Clients {
-    /// By model, then by client.
+    /// The series, keyed by model and then by client.
     series: BTreeMap<String, BTreeMap<String, Series>>,
     pairs: usize,
 }

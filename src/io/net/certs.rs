@@ -22,7 +22,7 @@ use crate::cores::mesh::node_uri;
 use crate::io::secret_files::{pem_problem, read_secret_file};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// Certificates are valid from a day ago, for hosts whose clocks run behind.
+/// How far a certificate's validity is backdated, to allow for hosts whose clocks run behind.
 const BACKDATED: Duration = DAY;
 const CA_VALID: Duration = Duration::from_secs(3_650 * 24 * 3600);
 const NODE_VALID: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -44,7 +44,7 @@ const CA_SUBJECT: &str = "Seam CA of ";
 /// A failure to issue a certificate. No file was changed, unless the variant says otherwise.
 #[derive(Debug, thiserror::Error)]
 pub enum CertsError {
-    /// The file exists; replacing a CA or a key is left to its owner.
+    /// The file already exists. Seam never overwrites a CA or a key, so the operator must remove it first.
     #[error("{} exists already; move it away first", .0.display())]
     Exists(PathBuf),
     /// A file could not be read or written. Files written before it remain.
@@ -98,7 +98,8 @@ pub fn init_ca(dir: &Path, cluster: &str) -> Result<Issued, CertsError> {
     make_ca(dir, cluster, CA_URI)
 }
 
-/// As [`init_ca`], for a directory shared with agents of the first release, which read the cluster from the CA's URI.
+/// Like [`init_ca`], but for a directory shared with agents of the first release, which read the cluster from the CA's
+/// URI.
 pub(crate) fn init_shared_ca(dir: &Path, cluster: &str) -> Result<Issued, CertsError> {
     make_ca(dir, cluster, &format!("{CA_URI}/{cluster}"))
 }
@@ -198,7 +199,7 @@ impl Ca {
     pub(crate) fn load(dir: &Path) -> Result<Self, CertsError> {
         let (cert, cluster) = read_ca(&dir.join(CA_CERT))?;
         let path = dir.join(CA_KEY);
-        // The parser's message may quote the file.
+        // Discard the parser's message, because it may quote the private key.
         let key = KeyPair::from_pem(&read(&path)?).map_err(|_| CertsError::Content {
             path: path.clone(),
             detail: "not a PKCS#8 private key in PEM form".to_owned(),
@@ -211,7 +212,8 @@ impl Ca {
                 detail: format!("not the key of {CA_CERT} in the same directory"),
             });
         }
-        // The issuer name and key identifier follow from the cluster and the key alone.
+        // The issuer can be rebuilt here, because its name and key identifier depend only on the cluster name and the
+        // key.
         let issuer = Issuer::new(ca_params(&cluster), key);
         Ok(Self { cluster, cert, issuer })
     }

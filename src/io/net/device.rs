@@ -21,11 +21,11 @@ pub(crate) struct Interface {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Binding {
     Local,
-    /// The socket begins to work when the host gets the address (`IP_FREEBIND`).
+    /// The host need not have the address yet. The socket starts to work once the address is assigned (`IP_FREEBIND`).
     Free,
 }
 
-/// All addresses but the link-local ones, IPv4 first.
+/// Returns all of this host's addresses except the link-local ones, with IPv4 addresses first.
 pub(crate) fn interfaces() -> Vec<Interface> {
     let all = if_addrs::get_if_addrs().unwrap_or_default().into_iter().filter(|it| !it.is_link_local());
     let interface = |it: if_addrs::Interface| {
@@ -44,7 +44,7 @@ pub(crate) fn interface_of(address: IpAddr) -> Option<Interface> {
     interfaces().into_iter().find(|it| it.subnet.address == address)
 }
 
-/// Asks the kernel, because sysfs may show the devices of another network namespace.
+/// Returns an interface's MTU. It uses an `ioctl`, because sysfs may show the devices of another network namespace.
 pub(crate) fn mtu(interface: &str) -> Option<u32> {
     let socket = Socket::new(Domain::UNIX, Type::DGRAM, None).ok()?;
     // SAFETY: a plain C structure, for which all zeros is valid.
@@ -76,8 +76,8 @@ pub(crate) fn bind(socket: &Socket, address: SocketAddr, binding: Binding) -> io
     }
 }
 
-/// Makes a socket send by one interface. Unlike `SO_BINDTODEVICE`, this still accepts packets that arrive at another,
-/// as they do if the host answers ARP on all of its interfaces.
+/// Makes a socket send through one interface. Unlike with `SO_BINDTODEVICE`, the socket still accepts packets that
+/// arrive on other interfaces. That happens if the host answers ARP requests on all of its interfaces.
 pub(crate) fn pin(socket: &Socket, interface: &Interface) -> io::Result<()> {
     let (level, option) = match interface.subnet.address {
         IpAddr::V4(_) => (libc::IPPROTO_IP, libc::IP_UNICAST_IF),
@@ -86,7 +86,7 @@ pub(crate) fn pin(socket: &Socket, interface: &Interface) -> io::Result<()> {
     set_option(socket, level, option, interface.index.to_be_bytes())
 }
 
-/// Makes a socket send whole packets even after a router has reported a smaller MTU.
+/// Stops a socket from fragmenting packets, even after a router has reported a smaller MTU.
 pub(crate) fn forbid_fragments(socket: &Socket, address: IpAddr) -> io::Result<()> {
     let (level, option, value) = match address {
         IpAddr::V4(_) => (libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, libc::IP_PMTUDISC_PROBE),
@@ -103,8 +103,8 @@ fn set_option(socket: &Socket, level: i32, option: i32, value: [u8; 4]) -> io::R
     }
 }
 
-/// Pins a socket to the interface of its address if another one is in the same subnet. Linux routes by the destination,
-/// so both would send by the first.
+/// Pins a socket to the interface that has `address`, if another interface is in the same subnet. Linux routes by
+/// destination, so the sockets of both interfaces would otherwise send through the first one.
 pub(crate) fn pin_if_ambiguous(socket: &Socket, address: IpAddr) {
     if let Some(own) = ambiguous(&interfaces(), address)
         && let Err(error) = pin(socket, own)

@@ -1,4 +1,4 @@
-//! QUIC endpoints whose every connection is between two verified nodes of the cluster.
+//! QUIC endpoints that connect only verified nodes of the cluster.
 
 mod error;
 mod recheck;
@@ -50,9 +50,9 @@ const CODE_IDENTITY: VarInt = VarInt::from_u32(2);
 /// Counters of inbound connections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EndpointCounters {
-    /// Verified and queued for `accept`.
+    /// Connections that were verified and queued for `accept`.
     pub accepted: u64,
-    /// Refused because a limit was reached.
+    /// Connections that were refused because a limit was reached.
     pub refused: u64,
     /// Handshakes that failed, for example because of a wrong certificate.
     pub failed: u64,
@@ -140,7 +140,7 @@ struct Presented {
 
 impl Credentials {
     fn get(&self) -> Arc<Presented> {
-        // Nothing panics under the lock, and the value is replaced as a whole.
+        // A poisoned lock is safe to use: nothing panics under the lock, and the value is replaced as a whole.
         Arc::clone(&self.presented.read().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -187,7 +187,7 @@ impl Endpoint {
         Self::bind_with(addr, identity, traffic, EndpointOptions::default())
     }
 
-    /// As [`bind`](Self::bind), with an operator's options.
+    /// Like [`bind`](Self::bind), but with an operator's options.
     ///
     /// # Errors
     /// As [`bind`](Self::bind).
@@ -239,9 +239,9 @@ impl Endpoint {
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// Presents `identity` in all further handshakes. It must be a renewed certificate of the same node, from the same
-    /// CA unless both come from cluster secrets. Open connections stay, unless the peer's secret was dropped. May be
-    /// called from any thread, even outside a runtime.
+    /// Presents `identity` in all further handshakes. It must be a renewed certificate of the same node. The CA must
+    /// not change, unless both the old and the new certificate come from cluster secrets. Open connections stay open,
+    /// unless the peer's secret was dropped. May be called from any thread, even outside a runtime.
     ///
     /// # Errors
     /// See [`RenewError`]; the identity is then unchanged.

@@ -41,8 +41,8 @@ pub(crate) fn put_frame(bytes: &mut Vec<u8>, payload: &[u8]) -> io::Result<()> {
     Ok(())
 }
 
-/// Reads one frame of at most `limit` bytes. Memory grows with what has arrived, not with what
-/// was announced.
+/// Reads one frame of at most `limit` bytes. The buffer grows as data arrives, so a false length prefix cannot force a
+/// large allocation.
 pub(crate) async fn read_frame(stream: &mut (impl AsyncRead + Unpin), limit: usize) -> Result<Vec<u8>, FrameError> {
     let mut header = [0_u8; 4];
     if stream.read(&mut header[..1]).await? == 0 {

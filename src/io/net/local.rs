@@ -15,7 +15,8 @@ pub fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
-/// This host's source address towards the first of `seeds` that is not loopback, or else on its default route.
+/// Returns the source address that this host uses to reach the first non-loopback seed. Falls back to the source
+/// address of the default route.
 #[must_use]
 pub fn address(seeds: &[Advertised]) -> Option<IpAddr> {
     let looked_up = seeds.iter().filter_map(|seed| (seed.host.as_str(), 0).to_socket_addrs().ok()).flatten();

@@ -1,9 +1,8 @@
 //! The secret with which a restarted node resets the connections of its previous incarnation.
 //!
-//! A peer that sends into a connection which this process does not know gets a stateless reset
-//! (RFC 9000, section 10.3) and so dials again at once, instead of waiting for its idle timeout.
-//! For that, a later process must recognise the connection ids of an earlier one and make the same
-//! tokens for them.
+//! When a peer sends on a connection that this process does not know, it gets a stateless reset (RFC 9000, section
+//! 10.3). The peer then reconnects at once, instead of waiting for its idle timeout. For this to work, a restarted
+//! process must recognise its predecessor's connection ids, and derive the same reset tokens for them.
 
 use std::fmt;
 use std::fs;
@@ -22,8 +21,8 @@ use super::TlsError;
 /// The secret's file name in the data directory.
 const FILE: &str = "reset-secret";
 const BYTES: usize = 32;
-/// Minimum interval between an endpoint's resets, so that a restarted node can reset a thousand peers in a second. Each
-/// reset is smaller than the packet that provoked it, so there is no amplification.
+/// Minimum interval between an endpoint's resets. It is short enough that a restarted node can reset a thousand peers
+/// in a second. Each reset is smaller than the packet that provoked it, so there is no amplification.
 const RESET_EVERY: Duration = Duration::from_millis(1);
 
 /// A node's stateless reset secret, the same in all its incarnations.

@@ -1,4 +1,4 @@
-//! Finds the interface that leads to a peer's port, also where rules choose a routing table by the source address.
+//! Finds the local interface that leads to a peer's NIC port, including on hosts with source-based policy routing.
 
 use std::io::Read;
 use std::net::IpAddr;
@@ -11,8 +11,8 @@ use crate::cores::kv_network::ports::{Port, RailDistance};
 /// The size of `rtmsg`.
 const ROUTE_BYTES: usize = 12;
 
-/// Of the interfaces that have a route to `port`, the one that is most likely on its rail. Without rules by source,
-/// only one has a route.
+/// Among the interfaces that have a route to `port`, returns the one that is most likely on the same rail as `port`.
+/// Without source-based routing rules, only one interface has a route.
 pub(crate) fn interface_towards<'a>(port: &Port, interfaces: &'a [Interface]) -> Option<&'a Interface> {
     let to = port.address()?;
     let usual = own_address_towards(to).and_then(|own| interfaces.iter().find(|it| it.subnet.address == own));
@@ -26,7 +26,8 @@ pub(crate) fn interface_towards<'a>(port: &Port, interfaces: &'a [Interface]) ->
     ranked.into_iter().map(|(_, own)| own).find(|own| Some(*own) == usual || has_own_route(own))
 }
 
-/// The index of the interface in `ip route get TO from FROM`. This needs no privileges, and sends no packet.
+/// Returns the index of the outgoing interface, as `ip route get TO from FROM` would find it. This needs no privileges,
+/// and sends no packet.
 fn egress_index(from: IpAddr, to: IpAddr) -> Option<u32> {
     let (family, bits) = if to.is_ipv4() { (libc::AF_INET, 32) } else { (libc::AF_INET6, 128) };
     let mut body = vec![family as u8, bits, bits];

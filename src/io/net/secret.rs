@@ -1,7 +1,7 @@
 //! Cluster secrets: their text format, and what is derived from them.
 //!
-//! The derivation is a stored format, because agents of neighbouring releases must arrive at the same CA. Every value
-//! is HKDF-SHA256 of the secret's 32 bytes with the salt `seam1`:
+//! The derivation must never change, because agents of consecutive releases must derive the same CA. Every value is
+//! HKDF-SHA256 of the secret's 32 bytes with the salt `seam1`:
 //!
 //! | info | value |
 //! | --- | --- |
@@ -40,7 +40,7 @@ pub struct Secrets {
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Secret([u8; BYTES]);
 
-/// A text that is not one or two secrets. The message never quotes the text.
+/// The error for a text that does not consist of one or two valid secrets. The message never quotes the text.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}; allowed one or two secrets from `seamctl secret`, separated by white space")]
 pub struct InvalidSecret(String);
@@ -169,7 +169,7 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// The secret's id in the DER name of a derived CA; `None` for any other CA.
+/// Extracts the secret's id from the DER-encoded name of a CA. Returns `None` if the CA was not derived from a secret.
 pub(super) fn id_in(ca_name: &[u8]) -> Option<&str> {
     let at = memchr::memmem::find(ca_name, CA_SUBJECT.as_bytes())?;
     let id = std::str::from_utf8(ca_name.get(at + CA_SUBJECT.len()..)?).ok()?;

@@ -1,7 +1,7 @@
-//! The counters of all TCP connections in this network namespace, from sock_diag(7). That needs no privileges.
+//! Reads the counters of all TCP connections in this network namespace through sock_diag(7), which needs no privileges.
 //!
-//! The crate `netlink-packet-sock-diag` is not used. It either leaves `tcp_info` as bytes, or rejects the shorter one
-//! of an older kernel.
+//! The crate `netlink-packet-sock-diag` is not used, because it either leaves `tcp_info` unparsed, or rejects the
+//! shorter `tcp_info` of older kernels.
 
 use std::io::{self, ErrorKind, Read};
 use std::net::{IpAddr, SocketAddr};
@@ -17,7 +17,7 @@ const REQUEST_BYTES: usize = 56;
 const SOCKET_BYTES: usize = 72;
 /// The largest datagram of a dump.
 const DUMP_BYTES: usize = 32 << 10;
-/// Further connections are left out.
+/// The maximum number of connections to read. Further ones are left out.
 pub(crate) const MAX_CONNECTIONS: usize = 65_536;
 
 /// The established connections that `keep` accepts. Blocks while the kernel walks its table.
@@ -33,7 +33,7 @@ pub(crate) fn read(keep: &dyn Fn(&Connection) -> bool) -> io::Result<Vec<Connect
             while !rest.is_empty() {
                 let (kind, body) = next_message(&mut rest).ok_or(ErrorKind::InvalidData)?;
                 if kind != SOCK_DIAG_BY_FAMILY {
-                    // Both the end of the dump and an error begin with a negated errno.
+                    // The message that ends a dump and an error message both begin with a negated errno.
                     match bytes(body, 0).map_or(0, i32::from_ne_bytes) {
                         code if code < 0 && family == libc::AF_INET => return Err(io::Error::from_raw_os_error(-code)),
                         _ => break 'dump,
@@ -55,7 +55,8 @@ fn request(family: u8) -> Vec<u8> {
     netlink::request(SOCK_DIAG_BY_FAMILY, libc::NLM_F_DUMP, &body)
 }
 
-/// The offsets are those of `inet_diag_msg` and `tcp_info`, which the kernel only ever extends.
+/// Parses one connection. The offsets refer to `inet_diag_msg` and `tcp_info`, and are stable because the kernel only
+/// appends fields.
 fn connection(body: &[u8]) -> Option<Connection> {
     let end = |port_at, address_at| {
         let address = match i32::from(*body.first()?) {

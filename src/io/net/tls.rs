@@ -52,7 +52,7 @@ pub enum TlsError {
         /// A description of the expected content.
         detail: String,
     },
-    /// The certificate has another kind of key.
+    /// The certificate's key is not an Ed25519 key.
     #[error("{}: the certificate's key is not Ed25519", path.display())]
     NotEd25519 {
         /// The certificate.
@@ -81,7 +81,7 @@ pub enum TlsError {
     OutOfDate {
         /// The certificate.
         path: PathBuf,
-        /// The time since expiry, or until validity.
+        /// How long ago the certificate expired, or how long it will take to become valid.
         detail: String,
     },
     /// The certificate names another node or cluster.
@@ -164,7 +164,7 @@ impl NodeIdentity {
         Self::minted_by(&Ca::load(&ca_dir)?, node, &ca_dir)
     }
 
-    /// An identity from a CA of its own, which no other node can share.
+    /// Creates an identity from a new in-memory CA, which no other node can share.
     pub(crate) fn private(cluster: &str, node: &NodeName) -> Result<Self, TlsError> {
         Self::minted_by(&Ca::in_memory(cluster)?, node, Path::new(""))
     }
@@ -215,7 +215,7 @@ impl NodeIdentity {
         self.chain.first().map_or(&[], |cert| cert)
     }
 
-    /// The certificate of the CA that issued the node's.
+    /// The certificate of the CA that issued this node's certificate.
     #[must_use]
     pub fn ca_der(&self) -> &[u8] {
         self.trust.cas().next().unwrap_or_default()

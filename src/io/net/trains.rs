@@ -1,7 +1,9 @@
-//! Trains of UDP packets, and their acknowledgements. Nothing is ever resent, so every loss shows.
+//! Probe trains (short bursts of UDP packets) and their acknowledgements. Packets are never retransmitted, so every
+//! loss is visible.
 //!
-//! The receiver acknowledges each packet by returning its header, and keeps no state. It ignores packets without its
-//! token, which only members learn. Both ends use the kernel's receive times, so a busy CPU adds nothing to a round trip.
+//! The receiver acknowledges each packet by returning its header, and keeps no state. It ignores packets that lack the
+//! receiver's token, which only mesh members know. Both ends use the kernel's receive timestamps, so a busy CPU does
+//! not inflate the measured round-trip time.
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -16,12 +18,12 @@ use super::device::{self, Binding, Interface};
 use crate::cores::kv_network::train::{Ack, FLOWS, PACKETS, TIMED_PACKETS, Train, is_large};
 
 const HEADER_BYTES: usize = 26;
-/// The first byte of a packet. Another layout needs other values.
+/// The packet types, stored in a packet's first byte. If the packet layout changes, it must use new values.
 const PROBE: u8 = 1;
 const ACK: u8 = 2;
-/// The most packets that one call reads from a socket, so that a flood cannot hold its thread.
+/// The maximum number of packets that one call reads from a socket, so that a flood cannot hold its thread.
 const MAX_READS: usize = 4_096;
-/// The kernel lowers this to `net.core.rmem_max`.
+/// The requested size of a socket's receive buffer. The kernel caps it at `net.core.rmem_max`.
 const RECEIVE_BUFFER_BYTES: usize = 4 << 20;
 /// The `ioctl` that returns the arrival time of the packet that was read last.
 const SIOCGSTAMP: u32 = 0x8906;
@@ -30,9 +32,10 @@ const SIOCGSTAMP: u32 = 0x8906;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Egress {
     pub(crate) interface: Interface,
-    /// The packets leave by that interface whatever the routes say, as those of an RDMA port do.
+    /// Whether packets leave through `interface` regardless of the routing table, as an RDMA port's packets do.
     pub(crate) is_pinned: bool,
-    /// RDMA cannot adapt to a smaller MTU on the way, as TCP does.
+    /// Whether this is an RDMA port. Its probes must not be fragmented, because RDMA, unlike TCP, cannot adapt to a
+    /// smaller path MTU.
     pub(crate) is_rdma: bool,
     pub(crate) traffic_class: u8,
 }
@@ -54,7 +57,7 @@ impl Egress {
         }
         device::bind(&socket, address, Binding::Local)?;
         let socket = UdpSocket::from(socket);
-        // The first query turns the timestamps on.
+        // Query a timestamp once, because the kernel enables timestamps only at the first query.
         arrival_us(&socket);
         Ok(socket)
     }
@@ -67,7 +70,8 @@ struct Header {
     token: u64,
     link: u64,
     train: u32,
-    /// The time at which the probe was sent. An acknowledgement adds the time that the receiver took.
+    /// The time at which the probe was sent, in microseconds. In an acknowledgement, the receiver adds its own
+    /// processing time, so that the round-trip time excludes it.
     sent_us: u32,
 }
 
@@ -94,7 +98,7 @@ impl Header {
     }
 }
 
-/// Passes on the waiting packets of one kind. Returns whether the socket is now empty.
+/// Reads the queued packets, and calls `each` for those of type `kind`. Returns whether the socket is now empty.
 fn receive(socket: &UdpSocket, kind: u8, each: &mut dyn FnMut(Header, SocketAddr)) -> bool {
     let mut bytes = [0; HEADER_BYTES];
     for _ in 0..MAX_READS {
@@ -108,7 +112,8 @@ fn receive(socket: &UdpSocket, kind: u8, each: &mut dyn FnMut(Header, SocketAddr
     false
 }
 
-/// The sending end on one port. Each flow has a source port of its own, so that switches spread them over their paths.
+/// The sender of probes on one NIC port. Each flow has its own UDP source port, so that switches spread the flows over
+/// their paths.
 pub(crate) struct Sender(Vec<UdpSocket>);
 
 impl Sender {
@@ -116,7 +121,7 @@ impl Sender {
         (0..FLOWS).map(|_| egress.open(0)).collect::<io::Result<_>>().map(Self)
     }
 
-    /// Returns false if this host's own buffers were full. A packet that has no route counts as lost.
+    /// Sends one train. Returns false if this host's own buffers were full. A packet that has no route counts as lost.
     pub(crate) fn send(&self, train: &Train) -> bool {
         let ip_and_udp_bytes = if train.to.is_ipv4() { 28 } else { 48 };
         let mut large = vec![0; usize::from(train.frame_bytes).saturating_sub(ip_and_udp_bytes).max(HEADER_BYTES)];
@@ -142,7 +147,7 @@ impl Sender {
         for socket in &self.0 {
             receive(socket, ACK, &mut |Header { link, train, packet, sent_us, .. }, _| {
                 let arrival_us = if packet < TIMED_PACKETS { arrival_us(socket) } else { None };
-                // A clock that has been set back gives a negative time.
+                // Discard a negative round-trip time, which occurs if the clock was set back.
                 let round_trip_us = arrival_us.map(|us| us.wrapping_sub(sent_us)).filter(|us| us.cast_signed() >= 0);
                 acks.push(Ack { link, train, packet, round_trip_us });
             });
@@ -151,7 +156,7 @@ impl Sender {
     }
 }
 
-/// The receiving end on one port.
+/// The receiver of probes on one NIC port.
 pub(crate) struct Responder {
     pub(crate) socket: UdpSocket,
     pub(crate) token: u64,
@@ -166,7 +171,7 @@ impl Responder {
         Ok(Self { port: socket.local_addr()?.port(), socket, token, unsent: AtomicU64::new(0) })
     }
 
-    /// Acknowledges the packets that have arrived. Returns whether none is left.
+    /// Acknowledges the packets that have arrived. Returns whether the socket is now empty.
     pub(crate) fn acknowledge(&self) -> bool {
         receive(&self.socket, PROBE, &mut |mut header, from| {
             if header.token != self.token {
@@ -185,7 +190,7 @@ impl Responder {
         })
     }
 
-    /// The packets that this host has dropped because its own buffers were full.
+    /// The number of packets that this host has dropped because its own buffers were full.
     pub(crate) fn overflows(&self) -> u64 {
         let mut info = [0_u32; libc::SK_MEMINFO_DROPS as usize + 1];
         let mut length = size_of_val(&info) as libc::socklen_t;
@@ -208,7 +213,7 @@ fn is_full(sent: io::Result<usize>) -> bool {
     sent.is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
 }
 
-/// The wall clock, which the kernel's timestamps use. It wraps after 71 minutes.
+/// The wall-clock time in microseconds, which wraps after 71 minutes. The kernel's timestamps use the same clock.
 fn now_us() -> u32 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO).as_micros() as u32
 }

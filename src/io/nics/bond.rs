@@ -1,6 +1,7 @@
-//! The rate of network devices, and of bonds of them.
+//! The link rates of network devices and bonds.
 //!
-//! The RDMA port of a bond has the bond's state but the rate of its first member, so only the members show a lost link.
+//! A bond's RDMA port reports the bond's state, but the rate of its first member. A lost link can therefore be detected
+//! only by reading the members.
 
 use std::path::Path;
 
@@ -16,7 +17,8 @@ pub(super) struct Bond {
 }
 
 impl Bond {
-    /// The bond that the network device in `folder` is a member of. `net` has all network devices.
+    /// Returns the bond that the network device in `folder` belongs to. `net` is the sysfs folder that lists all
+    /// network devices.
     pub(super) fn of(net: &Path, folder: &Path) -> Option<Self> {
         let master = folder.join("master");
         let members = Vec::from_iter(text(&master.join("bonding/slaves"))?.split_whitespace().map(str::to_owned));
@@ -29,14 +31,15 @@ impl Bond {
         })
     }
 
-    /// Gives the bond's port the rate of its members.
+    /// Sets the rate of the bond's `port` from the rates of the bond's members.
     pub(super) fn apply(&self, port: &mut Reading) {
         let Some(fastest) = self.rates.iter().copied().reduce(f64::max) else { return };
         if self.is_active_backup {
             port.gbps = Some(fastest);
             return;
         }
-        // While all members are up, the port's own rate is that of one of them, and may be the lower figure.
+        // While all members are up, the port reports the rate of a single member. That may be lower than what the
+        // members report, so use it to cap each member's rate.
         let limit = if self.rates.len() == self.members.len() { port.gbps.unwrap_or(fastest) } else { fastest };
         port.gbps = Some(self.rates.iter().map(|rate| rate.min(limit)).sum());
         port.bonded_gbps = Some(fastest * self.members.len() as f64);
@@ -47,7 +50,8 @@ pub(super) fn is_up(folder: &Path) -> bool {
     text(&folder.join("operstate")).is_some_and(|state| state == "up")
 }
 
-/// `speed` is in Mb/s. Where it is unknown, it is -1, the same as an unsigned number, or unreadable.
+/// Reads a network device's rate in Gb/s. The file `speed` is in Mb/s. If the rate is unknown, the file is unreadable
+/// or contains -1, possibly printed as an unsigned number.
 pub(super) fn network_gbps(folder: &Path) -> Option<f64> {
     let mbps: i32 = text(&folder.join("speed"))?.parse().ok()?;
     if mbps > 0 && mbps != 0xffff { Some(f64::from(mbps) / 1e3) } else { None }

@@ -10,12 +10,12 @@ use crate::cores::nics::CounterKind::{
 };
 use crate::cores::nics::{Counter, CounterKind};
 
-/// A counter's file, what it counts, and its width in bits if it stops at its largest value.
+/// A counter's file, what it counts, and its width in bits if the counter saturates.
 pub(super) type Source = (&'static str, CounterKind, Option<u32>);
 
-/// The counters of an RDMA port. Of those for traffic, only the first that exists is read.
+/// The counters of an RDMA port. For each kind of packet or byte counter, only the first file that exists is read.
 pub(super) const RDMA_COUNTERS: &[Source] = &[
-    // InfiniBand's own, which mlx4 and mlx5 also have for RoCE.
+    // The standard InfiniBand counters, which mlx4 and mlx5 also provide for RoCE.
     ("counters/link_downed", LinkDowns, Some(8)),
     ("counters/symbol_error", LinkErrors, Some(16)),
     ("counters/port_rcv_errors", LinkErrors, Some(16)),
@@ -42,7 +42,7 @@ pub(super) const RDMA_COUNTERS: &[Source] = &[
     ("hw_counters/rx_rdma_ucast_pkts", ReceivedPackets, None),
     ("hw_counters/tx_rdma_ucast_bytes", SentBytes, None),
     ("hw_counters/rx_rdma_ucast_bytes", ReceivedBytes, None),
-    // Broadcom: bnxt_re. AWS's efa has the same names for its traffic.
+    // Broadcom: bnxt_re. AWS's efa has the same names for its traffic counters.
     ("hw_counters/to_retransmits", Timeouts, None),
     ("hw_counters/seq_err_naks_rcvd", Retransmissions, None),
     ("hw_counters/max_retry_exceeded", BrokenConnections, None),
@@ -52,7 +52,8 @@ pub(super) const RDMA_COUNTERS: &[Source] = &[
     ("hw_counters/rx_pkts", ReceivedPackets, None),
     ("hw_counters/tx_bytes", SentBytes, None),
     ("hw_counters/rx_bytes", ReceivedBytes, None),
-    // AWS: efa. Not `retrans_pkts`: its transport resends under ordinary congestion, and sends no notices of that.
+    // AWS: efa. `retrans_pkts` is left out, because EFA retransmits under ordinary congestion and sends no congestion
+    // notifications.
     ("hw_counters/retrans_timeout_events", Timeouts, None),
     // Intel: irdma.
     ("hw_counters/RetransSegs", Retransmissions, None),
@@ -98,7 +99,7 @@ pub(super) fn add_counters(
         let value = match std::fs::read_to_string(folder.join(file)).map(|text| text.trim().parse::<u64>()) {
             Ok(Ok(value)) => value,
             Err(error) if error.kind() == ErrorKind::NotFound => continue,
-            // The read fails with EINVAL, or gives `N/A (no PMA)`.
+            // For an unavailable counter, the read fails with EINVAL or returns `N/A (no PMA)`.
             Ok(Err(_)) | Err(_) => {
                 refused.insert(file);
                 continue;
@@ -110,7 +111,8 @@ pub(super) fn add_counters(
     }
 }
 
-/// A port whose own counters cannot be read has those of its network device, which count no RDMA.
+/// Returns the received bytes according to the RDMA counters only. If those cannot be read, `counters` holds the
+/// network device's counters instead, which do not include RDMA traffic.
 pub(super) fn rdma_received_bytes(counters: &BTreeMap<&'static str, Counter>) -> Option<u64> {
     let mut sources = RDMA_COUNTERS.iter().filter(|(_, kind, _)| *kind == ReceivedBytes);
     sources.find_map(|(file, ..)| counters.get(file)).map(|counter| counter.value)

@@ -1,4 +1,4 @@
-//! Ties this host's RDMA ports to its network interfaces.
+//! Maps this host's RDMA ports to its network interfaces.
 
 use std::path::Path;
 
@@ -10,22 +10,23 @@ use crate::io::transport::verbs::{ROCE_TRAFFIC_CLASS, VerbsConfig};
 /// What probes need to know about an RDMA port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RdmaDevice {
-    /// The interface that has its IP address, which on InfiniBand is that of IPoIB.
+    /// The interface that has the port's IP address. On InfiniBand, this is the IPoIB interface.
     pub(crate) interface: Option<Interface>,
     /// The port, and the traffic class that engines use on it.
     pub(crate) verbs: VerbsConfig,
 }
 
-/// Looks up the RDMA port with this name in readings. That reads its whole GID table. If the port has the addresses of
-/// several `interfaces`, it gets the first.
+/// Looks up an RDMA port by its reported name, which involves reading the port's whole GID table. If the port has the
+/// addresses of several `interfaces`, the first of them is chosen.
 pub(crate) fn rdma_device(root: &Path, name: &str, interfaces: &[Interface]) -> Option<RdmaDevice> {
     let (device, number) = name.split_once(':').unwrap_or((name, "1"));
     let folder = root.join("class/infiniband").join(device);
     let port = sysfs::port(device.to_owned(), folder.join("ports").join(number), number.parse().ok()?)?;
-    // A port that is down has no GID for its address. Only a pod's own sysfs shows the pod's interfaces.
+    // A port that is down has no GID for its address, so fall back to finding its interface in sysfs. Use `/sys`,
+    // because only a pod's own sysfs shows the pod's interfaces.
     let is_own = |it: &&Interface| port_of_interface(Path::new("/sys"), &it.name).as_deref() == Some(name);
     let by_gid = interfaces.iter().find(|it| port.has_address(it.subnet.address));
-    // NVIDIA's driver can force one class on all of a port's traffic, and UCX follows that setting.
+    // NVIDIA's driver can force one traffic class on all of a port's traffic, and UCX follows that setting.
     let forced = text(&folder.join(format!("tc/{number}/traffic_class")))
         .and_then(|rules| rules.lines().find_map(|rule| rule.strip_prefix("Global tclass=")?.parse().ok()));
     let traffic_class = Some(forced.unwrap_or(if port.is_ethernet() { ROCE_TRAFFIC_CLASS } else { 0 }));
@@ -40,7 +41,7 @@ pub(crate) fn rdma_device(root: &Path, name: &str, interfaces: &[Interface]) -> 
     })
 }
 
-/// Whether sysfs has the driver's counters of an RDMA port. It hides them from other network namespaces.
+/// Whether sysfs shows the driver's counters for an RDMA port. They are hidden from other network namespaces.
 pub(crate) fn shows_counters(root: &Path, name: &str) -> bool {
     let (device, number) = name.split_once(':').unwrap_or((name, "1"));
     root.join(format!("class/infiniband/{device}/ports/{number}/hw_counters")).exists()

@@ -1,4 +1,4 @@
-//! One round over a host's NICs: reads them, ties them to GPUs, and has them judged.
+//! Polls a host's NICs: reads them, maps them to GPUs, and checks them for faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -9,24 +9,26 @@ use super::{Reader, Selection, ordinals};
 use crate::base::core::Now;
 use crate::cores::nics::{Monitor, Nic, Reading};
 
-/// What is known about a host's NICs from earlier rounds.
+/// The state of a host's NICs that is kept between polls.
 #[derive(Default)]
 pub(crate) struct HostNics {
     reader: Reader,
     monitor: Monitor,
     inventory: Inventory,
-    /// The RDMA ports that have been up or that an operator has listed, and then the others.
+    /// The RDMA ports with their PCI locations, in two lists. The first has the ports that have been up or that an
+    /// operator has listed, and the second has the rest.
     placed: [Vec<PlacedPort>; 2],
-    /// Placeholders for the ports that GPUs lack, and that this agent has never seen.
+    /// Placeholders for ports that the PCIe topology suggests a GPU should have, but that this agent has never seen.
     gaps: Vec<PlacedPort>,
-    /// The GPUs of each port and placeholder.
+    /// The GPUs that each port or placeholder serves.
     gpus: BTreeMap<String, Vec<u16>>,
     /// The PCI folder of each GPU.
     gpu_folders: Vec<PathBuf>,
 }
 
 impl HostNics {
-    /// Blocks, because drivers ask the firmware for some counters. The ports in `required` are meant to be up.
+    /// Polls the NICs and returns their status. This call blocks, because drivers query the firmware for some counters.
+    /// The ports in `required` are expected to be up.
     pub(crate) fn update(&mut self, now: Now, sysfs: &Path, selection: &Selection, required: &[String]) -> Vec<Nic> {
         let mut readings = self.reader.read(sysfs, selection);
         self.inventory.update(sysfs, selection, required, &mut readings);
@@ -37,7 +39,8 @@ impl HostNics {
             let names = unexplained_gaps(sysfs, &self.gaps, &selection.ignored, &readings);
             readings.extend(names.into_iter().map(|name| missing_port(name, rdma_layer.clone())));
         }
-        // Storage and management networks have rates of their own, so their ports are compared with no others.
+        // Storage and management networks run at their own rates. Clear the model of their ports, so that they are not
+        // compared with other ports.
         if rdma_layer.is_some() {
             for port in &mut readings {
                 let serves_gpus = self.gpus.is_empty() || self.gpus.contains_key(&port.name);
@@ -46,7 +49,8 @@ impl HostNics {
         }
         let required = Vec::from_iter(required.iter().chain(self.gpus.keys()).cloned());
         let mut nics = self.monitor.update(now, &readings, &required);
-        // Ordinals change without any change of the ports, when the GPUs' driver is loaded or a GPU is partitioned.
+        // Read the ordinals at every poll. They can change while the ports stay the same, when the GPU driver is loaded
+        // or a GPU is partitioned.
         let ordinals = ordinals::read(sysfs, &self.gpu_folders).unwrap_or_default();
         for nic in &mut nics {
             nic.gpus = self.gpus.get(&nic.name).cloned().unwrap_or_default();
@@ -57,7 +61,7 @@ impl HostNics {
         nics
     }
 
-    /// Walks the PCIe tree if the ports have changed.
+    /// Maps the ports to GPUs. The PCIe tree is walked only if the ports have changed.
     fn tie_to_gpus(&mut self, sysfs: &Path, readings: &[Reading], required: &[String]) {
         let placed = readings.iter().filter(|port| port.rdma_layer.is_some()).filter_map(|Reading { name, .. }| {
             Some((name.clone(), self.inventory.place(name).or_else(|| topology::place(sysfs, name))?))
@@ -65,7 +69,8 @@ impl HostNics {
         let (in_use, unused): (Vec<_>, Vec<_>) = placed.partition(|(name, _)| self.inventory.contains(name));
         if self.placed.each_ref() != [&in_use, &unused] {
             self.gaps = topology::gaps(sysfs, &in_use, &unused);
-            // A required name that no device has is probably that of the missing port.
+            // If a required port matches no device, it is probably the missing port, so give its name to the
+            // placeholder.
             let unknown = BTreeSet::from_iter(
                 required.iter().filter(|name| !self.inventory.contains(name) && !exists(sysfs, name)),
             );
@@ -79,8 +84,8 @@ impl HostNics {
     }
 }
 
-/// The names of the gaps that no ignored port explains. An ignored port that no longer exists explains one gap if it is
-/// named like the host's RDMA ports.
+/// Returns the names of the placeholders in `gaps`, except those that correspond to an ignored port. An ignored port
+/// that no longer exists accounts for one placeholder, if its name follows the pattern of the host's RDMA ports.
 fn unexplained_gaps(sysfs: &Path, gaps: &[PlacedPort], ignored: &[String], ports: &[Reading]) -> Vec<String> {
     let stem = |name: &str| name.replace(char::is_numeric, "");
     let is_rdma_name =

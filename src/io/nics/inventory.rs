@@ -1,7 +1,8 @@
-//! Remembers a host's ports and their places, because a firmware crash removes a device from sysfs.
+//! Remembers a host's ports and their PCI locations, because a firmware crash removes a device from sysfs.
 //!
-//! A port that matters and vanishes is missing until it returns, is replaced, or is ignored. Other ports are forgotten,
-//! because devices also vanish when they are given to a container.
+//! If a port vanishes that may carry KV caches or had a fault, it is reported as missing until it returns, is replaced
+//! or is ignored. Other ports that vanish are forgotten, because a device also leaves sysfs when it is assigned to a
+//! container.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -19,9 +20,9 @@ struct Entry {
     folder: PathBuf,
     /// The folder of its PCI device.
     place: Option<PathBuf>,
-    /// It is a virtual function or a bond, which software creates and removes.
+    /// Whether the port is a virtual function or a bond, which software can create and remove.
     is_virtual: bool,
-    /// It may carry KV caches, or has a fault.
+    /// Whether the port may carry KV caches or has a fault, and so must be reported if it vanishes.
     matters: bool,
 }
 
@@ -39,12 +40,13 @@ impl Entry {
         }
     }
 
-    /// The place without the number of the PCI function.
+    /// Identifies the port's card: its PCI folder without the function number.
     fn card(&self) -> Option<PathBuf> {
         self.place.as_ref().map(|place| place.with_extension(""))
     }
 
-    /// The network device that an RDMA port leaves behind does not replace that port.
+    /// Whether this port can be the replacement for `old`. When an RDMA port vanishes and its plain network device
+    /// remains, that device does not count as a replacement.
     fn replaces(&self, old: &Self) -> bool {
         let places = self.place.as_ref().zip(old.place.as_ref());
         self.is_virtual == old.is_virtual
@@ -54,7 +56,8 @@ impl Entry {
 }
 
 impl Inventory {
-    /// Takes the ports that exist, and adds a reading for each one that is missing.
+    /// Records the existing `ports` in the inventory, and adds a reading to `ports` for each known port that is
+    /// missing.
     pub(super) fn update(
         &mut self,
         sysfs: &Path,
@@ -65,13 +68,15 @@ impl Inventory {
         let is_read = |name: &String| ports.iter().any(|port| port.name == *name);
         for port in ports.iter().filter(|port| port.is_up || required.contains(&port.name)) {
             let entry = Entry::read(sysfs, port);
-            // A device that is being removed has already lost its place.
+            // Keep the known entry if the PCI location is unchanged or unreadable. A device that is being removed has
+            // already lost its location.
             if self.0.get(&port.name).is_some_and(|known| entry.place.is_none() || known.place == entry.place) {
                 continue;
             }
             let is_replaced =
                 |name: &String, old: &Entry| !is_read(name) && !required.contains(name) && entry.replaces(old);
-            // A new port replaces one card, preferably the one in its slot. A hardware bond joins all ports of a card.
+            // A new port replaces the missing ports of one card, preferably the card in the same slot. It replaces all
+            // of them, because a hardware bond merges a card's ports into one.
             let cards = self.0.iter().filter(|(name, old)| is_replaced(name, old)).map(|(_, old)| old.card());
             if let Some(card) = cards.min_by_key(|card| *card != entry.card()) {
                 self.0.retain(|name, old| !is_replaced(name, old) || old.card() != card);
@@ -82,19 +87,20 @@ impl Inventory {
         }
         self.0.retain(|name, entry| {
             let is_expected = required.contains(name) || entry.matters && selection.includes(name, || entry.is_virtual);
-            // A port also has no reading after it has joined a bond.
+            // A port is missing only if its folder is gone too, because a port that has joined a bond also has no
+            // reading.
             is_read(name) || is_expected && !selection.ignored.contains(name) && !entry.folder.exists()
         });
         for (name, entry) in &self.0 {
             if ports.iter().all(|port| port.name != *name) {
-                // The ports of two hosts may be paired by their positions.
+                // Insert the port at its usual position, because the ports of two hosts may be paired by position.
                 let position = ports.iter().take_while(|port| port.rdma_layer.is_some() && port.name < *name).count();
                 ports.insert(position, missing_port(name.clone(), entry.rdma_layer.clone()));
             }
         }
     }
 
-    /// Notes which of the judged ports would be missed.
+    /// Records which of these ports must be reported if they vanish.
     pub(super) fn record_verdicts(&mut self, nics: &[Nic]) {
         let has_topology = nics.iter().any(|nic| !nic.gpus.is_empty());
         for nic in nics {
@@ -114,7 +120,7 @@ impl Inventory {
         self.0.get(name)?.place.clone()
     }
 
-    /// Whether RDMA ports are virtual functions. A pod has those only for its own GPUs.
+    /// Whether any RDMA port is a virtual function. A pod gets virtual functions only for its own GPUs.
     pub(super) fn has_virtual_functions(&self) -> bool {
         self.0.values().any(|entry| entry.rdma_layer.is_some() && entry.is_virtual)
     }

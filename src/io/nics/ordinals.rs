@@ -1,7 +1,7 @@
 //! Finds the device ordinals of GPUs: the numbers by which an engine's ranks select them.
 //!
-//! NVIDIA's GPUs are numbered by PCI address. HIP numbers AMD's in the order of their nodes in the topology of the
-//! kernel's compute driver (KFD), which often differs from that.
+//! NVIDIA GPUs are numbered by PCI address. HIP numbers AMD GPUs in the order of their topology nodes in the kernel's
+//! compute driver (KFD), which often differs from the PCI order.
 
 use std::path::{Path, PathBuf};
 
@@ -10,8 +10,8 @@ use crate::io::transport::verbs::sysfs::{numbers, text};
 
 const KFD_NODES: &str = "class/kfd/kfd/topology/nodes";
 
-/// The ordinals of each of `gpus`, which are PCI folders in the order of their addresses. A partitioned GPU has
-/// several. `None` unless they are known for every GPU.
+/// Returns the ordinals of each GPU in `gpus`, which lists PCI folders sorted by address. A partitioned GPU has several
+/// ordinals. Returns `None` unless the ordinals of every GPU are known.
 pub(super) fn read(sysfs: &Path, gpus: &[PathBuf]) -> Option<Vec<Vec<u16>>> {
     if !gpus.iter().any(|gpu| text(&gpu.join("vendor")).as_deref() == Some(AMD)) {
         return Some((0..=u16::MAX).take(gpus.len()).map(|ordinal| vec![ordinal]).collect());
@@ -19,7 +19,7 @@ pub(super) fn read(sysfs: &Path, gpus: &[PathBuf]) -> Option<Vec<Vec<u16>>> {
     let position = |address: String| gpus.iter().position(|gpu| gpu.ends_with(&address));
     let mut ordinals = vec![Vec::new(); gpus.len()];
     for (ordinal, node) in (0..=u16::MAX).zip(gpu_nodes(sysfs)?) {
-        // KFD puts the number of a partition where the PCI function belongs.
+        // For a partition, KFD stores the partition's number in the bits of the PCI function, so also try function 0.
         if let Some(gpu) = position(node.address(node.location & 7)).or_else(|| position(node.address(0))) {
             ordinals.get_mut(gpu)?.push(ordinal);
         }
@@ -43,7 +43,8 @@ impl Node {
     }
 }
 
-/// The nodes of GPUs, in order. `None` if any node is unreadable, as it is in a container that may not use its GPU.
+/// Returns the KFD nodes of GPUs, in order. Returns `None` if any node is unreadable, which happens in a container that
+/// has no access to that node's GPU.
 fn gpu_nodes(sysfs: &Path) -> Option<Vec<Node>> {
     let folder = sysfs.join(KFD_NODES);
     let mut nodes = Vec::new();
@@ -52,7 +53,7 @@ fn gpu_nodes(sysfs: &Path) -> Option<Vec<Node>> {
         let property = |name: &str| {
             properties.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse::<u32>().ok())
         };
-        // CPUs have nodes too, without SIMD units.
+        // Skip the nodes of CPUs, which have no SIMD units.
         if property("simd_count")? > 0 {
             // Old kernels do not report the domain.
             nodes.push(Node { domain: property("domain").unwrap_or(0), location: property("location_id")? });

@@ -1,11 +1,12 @@
-//! The trees follow the drivers' documentation. None was copied from hardware.
+//! Tests with mock sysfs trees. The trees follow the drivers' documentation, and none was copied from real hardware.
 
 use tempfile::TempDir;
 
 use super::*;
 use crate::cores::nics::CounterKind::{self, *};
 
-/// Builds a tree. A line that ends in `/` names a folder under `class`, and the others a file in it and its content.
+/// Builds a sysfs tree. A line that ends in `/` names a folder under `class`. Each following `file = content` line
+/// creates a file in that folder.
 fn tree(listing: &str) -> TempDir {
     let sysfs = TempDir::new().unwrap();
     let mut folder = "";

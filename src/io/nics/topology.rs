@@ -18,13 +18,14 @@ pub(super) fn place(sysfs: &Path, port: &str) -> Option<PathBuf> {
     sysfs.join("class/infiniband").join(port.split(':').next()?).join("device").canonicalize().ok()
 }
 
-/// Whether two devices are one, or share a PCIe bridge.
+/// Whether two paths name the same device, or devices that share a PCIe bridge.
 pub(super) fn are_near(one: &Path, other: &Path) -> bool {
     shared_bridges(one, other) > 0
 }
 
-/// Placeholders for the ports that the host's symmetry calls for, named like `gpu3-nic`. A PCIe switch lacks a port if it
-/// has fewer ports than GPUs, and three quarters of the host's GPUs are near more.
+/// Returns placeholders, named like `gpu3-nic`, for the ports that are missing if the host is symmetric. A PCIe switch
+/// is missing a port if it has fewer ports than GPUs, and at least three quarters of the host's GPUs have more ports
+/// nearby than this switch has.
 pub(super) fn gaps(sysfs: &Path, in_use: &[PlacedPort], unused: &[PlacedPort]) -> Vec<PlacedPort> {
     let count = |gpu: &Path, ports: &[PlacedPort]| ports.iter().filter(|(_, port)| are_near(gpu, port)).count();
     let gpus = Vec::from_iter(gpus(sysfs));
@@ -32,7 +33,8 @@ pub(super) fn gaps(sysfs: &Path, in_use: &[PlacedPort], unused: &[PlacedPort]) -
     for (number, gpu) in gpus.iter().enumerate() {
         let ports = count(gpu, in_use) + count(gpu, unused) + count(gpu, &gaps);
         let neighbours = gpus.iter().filter(|other| are_near(gpu, other)).count();
-        // A GPU at another depth of the tree is attached differently, as a display adapter is.
+        // Compare only GPUs at the same depth of the tree. A GPU at another depth, such as a display adapter, is
+        // attached differently.
         let alike = gpus.iter().filter(|other| other.iter().count() == gpu.iter().count());
         if ports < neighbours && alike.filter(|other| count(other, in_use) > ports).count() * 4 >= gpus.len() * 3 {
             let sibling = in_use.iter().map(|(_, port)| port).find(|port| are_near(gpu, port));
@@ -42,11 +44,12 @@ pub(super) fn gaps(sysfs: &Path, in_use: &[PlacedPort], unused: &[PlacedPort]) -
     gaps
 }
 
-/// For each RDMA port, the GPUs that have no nearer one. Empty unless every GPU shares a PCIe switch with a port: in a
-/// flat tree, as in most virtual machines, any port may serve any GPU.
+/// Maps each RDMA port to the GPUs for which it is a nearest port. The map is empty unless every GPU shares a PCIe
+/// switch with a port, because in a flat tree, as in most virtual machines, any port may serve any GPU.
 ///
-/// A port that has never been up is `unused`, and serves no GPU however near it is. But if it is all that a GPU has,
-/// while most GPUs have a port in use, it was meant to be up.
+/// `unused` lists the ports that have never been up. They normally serve no GPU, however near they are. The exception
+/// is a GPU that has only unused ports nearby while most GPUs have a port in use. That GPU's nearest ports were meant
+/// to be up, so they are mapped to it.
 pub(super) fn nearest_gpus(sysfs: &Path, in_use: &[PlacedPort], unused: &[PlacedPort]) -> BTreeMap<String, Vec<u16>> {
     let gpus = Vec::from_iter(gpus(sysfs));
     let is_served = |gpu: &&PathBuf| in_use.iter().any(|(_, port)| are_near(gpu, port));
@@ -64,7 +67,7 @@ pub(super) fn nearest_gpus(sysfs: &Path, in_use: &[PlacedPort], unused: &[Placed
     nearest
 }
 
-/// The folders of the GPUs, in the order of their addresses, which is that of `nvidia-smi`.
+/// The PCI folders of the GPUs, sorted by address. `nvidia-smi` uses the same order.
 pub(super) fn gpus(sysfs: &Path) -> impl Iterator<Item = PathBuf> {
     let devices = sysfs.join("bus/pci/devices");
     names(&devices).into_iter().filter_map(move |address| {

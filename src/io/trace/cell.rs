@@ -1,16 +1,16 @@
 //! Keeps users' text from becoming a formula when a spreadsheet opens a CSV file.
 //!
-//! Spreadsheets take a cell that begins with an apostrophe for text. Such text gets a further one if it could be taken
-//! for an escaped formula, so that [`unescape`] always returns the original.
+//! Spreadsheets treat a cell that begins with an apostrophe as text, so a formula is escaped with an apostrophe. A text
+//! that already looks like an escaped formula gets one more, so that [`unescape`] always returns the original.
 
 use std::borrow::Cow;
 
-/// The cell for a text. Numbers must not pass through here, because a negative one would become text.
+/// Escapes a text for use as a cell. Do not pass numbers, because a negative number would be turned into text.
 pub(crate) fn escape(text: &str) -> Cow<'_, str> {
     if is_like_formula(text) { format!("'{text}").into() } else { text.into() }
 }
 
-/// The text in a cell.
+/// Returns the original text of an escaped cell.
 pub(crate) fn unescape(cell: &str) -> &str {
     cell.strip_prefix('\'').filter(|text| is_like_formula(text)).unwrap_or(cell)
 }

@@ -1,4 +1,4 @@
-//! Reads the request trace of Dynamo's frontend: JSON lines, plain or gzip, in rolled segments.
+//! Reads the request trace of Dynamo's frontend: JSON lines, plain or gzip, in rotated files (segments).
 
 mod record;
 mod segment;
@@ -13,7 +13,7 @@ pub(crate) use segment::Remainder;
 use segment::Segment;
 pub use workers::WorkerNames;
 
-/// The most segments that cover the same time, which is one for each frontend.
+/// The maximum number of segments that overlap in time. Each frontend contributes one.
 const MAX_OPEN_SEGMENTS: usize = 256;
 
 /// The files of one trace, from any number of frontends.
@@ -23,7 +23,7 @@ pub struct DynamoTrace {
 }
 
 impl DynamoTrace {
-    /// The trace among these files and directories; `None` if none has Dynamo's content.
+    /// Finds the trace in these files and directories. Returns `None` if none of them contains a Dynamo trace.
     #[must_use]
     pub fn find(paths: &[PathBuf]) -> Option<Self> {
         let mut files = Vec::new();
@@ -42,13 +42,14 @@ impl DynamoTrace {
         if is_found { Some(Self { files }) } else { None }
     }
 
-    /// Its segments.
+    /// The trace's segment files.
     #[must_use]
     pub fn files(&self) -> &[PathBuf] {
         &self.files
     }
 
-    /// Passes on all requests in the order of their ends. A segment is open only while its time is being read.
+    /// Calls `take` for each request, in the order in which the requests ended. A segment is kept open only while the
+    /// merge is within its time range.
     pub(crate) fn read(&self, mut take: impl FnMut(Record)) -> Result<Remainder, TraceError> {
         let mut remainder = Remainder::default();
         let mut waiting = Vec::new();
@@ -86,7 +87,8 @@ fn segments_in(directory: &Path) -> Vec<PathBuf> {
     if !files.iter().any(|file| segment::is_dynamos(file)) {
         return Vec::new();
     }
-    // A segment that is empty or damaged has no content to know it by, and must not be skipped in silence.
+    // Keep every `.gz` file. An empty or damaged segment cannot be recognised by its content, and must not be skipped
+    // silently.
     files.retain(|file| file.extension().is_some_and(|it| it == "gz") || segment::is_dynamos(file));
     files.sort();
     files

@@ -11,10 +11,10 @@ use super::{Lines, TraceError};
 /// The supported separators and their names.
 const SEPARATORS: [(char, &str); 3] = [('\t', "tab"), (';', "semicolon"), (',', "comma")];
 
-/// The most lines of titles and comments that are skipped.
+/// The maximum number of lines of titles and comments that are skipped.
 const MAX_LINES_ABOVE_HEADER: usize = 1_000;
 
-/// The fields of one line. The buffers are reused for the next.
+/// The fields of one line. The buffers are reused for the next line.
 #[derive(Default)]
 pub(crate) struct Fields {
     line: String,
@@ -29,8 +29,8 @@ pub(crate) struct Fields {
 impl Fields {
     /// Reads the header without splitting it, and skips any title or comments above it. Returns whether there was a line.
     ///
-    /// `missing` counts the columns that a line lacks. If every line lacks some, the likeliest header becomes the
-    /// current line, so that the caller's error is about that one. The lines after it are then lost.
+    /// `missing` counts the required columns that a line lacks. If no line has them all, the closest match becomes the
+    /// current line, so that the caller's error refers to it. The lines that were read after it are then lost.
     pub(crate) fn read_header(
         &mut self,
         lines: &mut Lines,
@@ -52,7 +52,7 @@ impl Fields {
                 count if count < likeliest.0 => likeliest = (count, lines.line(), self.line.clone()),
                 _ => {}
             }
-            // Rows above a header must not be skipped silently.
+            // Stop at the first line that looks like a data row, so that data above a header is never skipped silently.
             let numbers = (0..self.len()).filter(|index| number(&self.decimal(*index)).is_some()).count();
             let is_row = numbers >= 3 && !self.line.trim_start().starts_with('#');
             if is_row || !matches!(lines.read_line(&mut self.line), Ok(true)) {
@@ -66,13 +66,13 @@ impl Fields {
         Ok(any)
     }
 
-    /// Takes the most frequent separator, since a column name may contain another.
+    /// Chooses the line's most frequent separator, because a column name may contain one of the other separators.
     fn detect_separator(&mut self) {
         let count = |(separator, _): &(char, &str)| self.line.matches(*separator).count();
         self.separator = SEPARATORS.into_iter().max_by_key(count).map_or(',', |(separator, _)| separator);
     }
 
-    /// The number of these columns that the line does not name.
+    /// Counts the columns in `names` that are missing from this line.
     pub(crate) fn missing_columns(&self, names: &[&str]) -> usize {
         names.iter().filter(|name| !(0..self.len()).any(|index| is_alike(self.get(index), name))).count()
     }
@@ -144,7 +144,7 @@ impl Fields {
     /// Splits a line with quoted fields, in which a doubled quote stands for one.
     fn unquote(&mut self, lines: &Lines) -> Result<(), TraceError> {
         self.unquoted.clear();
-        // A tab may be a separator.
+        // Do not treat the separator as white space, even if it is a tab.
         let separator = self.separator;
         let is_blank = |letter: char| letter.is_whitespace() && letter != separator;
         let mut rest = self.line.as_str();

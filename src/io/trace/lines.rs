@@ -23,12 +23,12 @@ pub(crate) struct Lines {
     gzip: bool,
     line: u64,
     max_bytes: u64,
-    /// The last line has ended in a CR, so an LF that follows belongs to it.
+    /// Whether the previous line ended in a CR. If so, an LF that follows is part of the same line break.
     is_after_cr: bool,
 }
 
 impl Lines {
-    /// `gzip` says whether `input` is being decompressed.
+    /// Creates a reader. `gzip` says whether `input` is being decompressed.
     fn new(file: &str, input: Input, gzip: bool) -> Self {
         Self { file: file.to_owned(), input, gzip, line: 0, max_bytes: MAX_LINE_BYTES, is_after_cr: false }
     }
@@ -121,7 +121,7 @@ impl Lines {
         self.malformed_untruncated(field, found.chars().take(80).collect(), allowed)
     }
 
-    /// As `malformed`, but does not truncate `found`, which is Seam's own description rather than input.
+    /// Like `malformed`, but does not truncate `found`, which is Seam's own description rather than input.
     pub(crate) fn malformed_untruncated(&self, field: &str, found: String, allowed: &str) -> TraceError {
         let file = self.file.clone();
         let field = field.to_owned();

@@ -8,7 +8,7 @@ use rand_chacha::rand_core::Rng;
 
 use crate::base::model::WorkloadName;
 
-/// The most classes in a mix.
+/// The maximum number of classes in a mix.
 pub const MAX_CLASSES: usize = 64;
 /// The largest share.
 pub const MAX_SHARE: u32 = 1_000_000;

@@ -14,8 +14,8 @@ pub struct KvModel {
 
 const LLAMA_8B: KvModel = KvModel { name: "llama-3.1-8b", bytes_per_token: 131_072 };
 
-/// Grouped-query attention: 2 · layers · KV heads · head size · 2 bytes.
-/// Multi-head latent attention: layers · (latent rank + rotary size) · 2 bytes.
+/// The known models. With grouped-query attention, a token takes 2 · layers · KV heads · head size · 2 bytes. With
+/// multi-head latent attention, it takes layers · (latent rank + rotary size) · 2 bytes.
 const MODELS: [KvModel; 10] = [
     LLAMA_8B,
     KvModel { name: "llama-3.1-70b", bytes_per_token: 327_680 },

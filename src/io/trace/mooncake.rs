@@ -9,7 +9,7 @@ use crate::base::codec::normalize_integers;
 
 pub(super) struct Mooncake {
     lines: Lines,
-    /// The line used for format detection, until it is parsed as a row.
+    /// The first line, which was read to detect the format and has not been parsed as a row yet.
     pending: Option<String>,
     /// Milliseconds per unit of the trace's timestamps.
     unit_ms: f64,
@@ -18,7 +18,7 @@ pub(super) struct Mooncake {
 
 impl Mooncake {
     pub(super) fn new(lines: Lines, first: String) -> (TraceFormat, Self) {
-        // Qwen-Bailian is recognised by each chat naming its parent.
+        // Qwen-Bailian is recognised by its `chat_id` and `parent_chat_id` fields.
         let row: Value = serde_json::from_str(&first).unwrap_or_default();
         let (format, unit_ms) = match row.get("chat_id").and(row.get("parent_chat_id")) {
             Some(_) => (TraceFormat::QwenBailian, 1_000.0),

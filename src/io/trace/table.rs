@@ -19,7 +19,7 @@ const FORMATS: [(TraceFormat, [&str; 3]); 6] = [
 /// Columns that add to `text_tokens`: lists of the tokens of each image, audio clip and video in the prompt.
 const MEDIA: [&str; 3] = ["image_tokens", "audio_tokens", "video_tokens"];
 
-/// The upper bound on seconds, which rejects Unix timestamps in milliseconds.
+/// The upper limit on an arrival time in seconds. It catches Unix timestamps that are in milliseconds.
 const SECONDS_BELOW: f64 = 1e11;
 const ARRIVAL: &str = "a number of seconds, 0 to below 100000000000, or a date like 2023-11-16 18:15:46.68";
 
@@ -32,7 +32,7 @@ pub(super) struct Table {
 }
 
 impl Table {
-    /// The number of columns that a line lacks to be the header of some format.
+    /// Counts the columns that `line` lacks, compared with the header of the closest format.
     pub(super) fn missing_columns(line: &Fields) -> usize {
         FORMATS.iter().map(|(_, names)| line.missing_columns(names)).min().unwrap_or(usize::MAX)
     }
@@ -97,7 +97,8 @@ impl Table {
     }
 }
 
-/// Parses an arrival as milliseconds since the trace's own origin, or since 1970 for a date, which is in UTC.
+/// Parses an arrival time into milliseconds. A number counts from the trace's own origin. A date is read as UTC, and
+/// counts from the Unix epoch.
 fn arrival_ms(text: &str) -> Option<f64> {
     if let Some(seconds) = number(text) {
         return if seconds < SECONDS_BELOW { Some(seconds * 1_000.0) } else { None };

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, HashMap};
 
 use super::TraceRequest;
 
-/// The most sessions tracked; turns of further ones count as independent requests.
+/// The maximum number of sessions tracked; turns of further ones count as independent requests.
 const MAX_SESSIONS: usize = 1 << 20;
-/// The most bytes of buffered turns. Beyond it, the earliest is released even if it is not due.
+/// The maximum number of bytes of buffered turns. Beyond it, the earliest is released even if it is not due.
 const MAX_WAITING_BYTES: usize = 64 << 20;
 
 /// A reorder buffer for turns. The trace lists first turns, and requests without a session, in arrival order. Once one
@@ -16,7 +16,7 @@ const MAX_WAITING_BYTES: usize = 64 << 20;
 pub(super) struct Turns {
     /// The arrival time of each session's latest turn, by the hash of its name.
     newest: HashMap<[u8; 32], f64>,
-    /// Keyed by arrival time, then by position in the trace.
+    /// The buffered turns, keyed by arrival time and then by position in the trace.
     waiting: BTreeMap<(u64, u64), TraceRequest>,
     waiting_bytes: usize,
     added: u64,

@@ -16,7 +16,7 @@ use crate::io::arena::{Arena, Run};
 /// before it expired would be checked in a busy loop.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The most blocks read at a time; the chunks of a long prompt add up to millions.
+/// The maximum number of blocks to read at a time. The chunks of a long prompt can add up to millions of blocks.
 const MAX_PART: usize = 100_000;
 
 /// Blocks of the local arena, in order.

@@ -1,4 +1,5 @@
-//! A rail's pool of outgoing QUIC connections: one dial at a time per key, and silent connections are dropped.
+//! A rail's pool of outgoing QUIC connections. It makes one connection attempt at a time for each key, and drops
+//! connections that have gone silent.
 
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -47,7 +48,7 @@ impl Dialer {
         self.run_with_grace(peer, purpose, (deadline, Duration::ZERO), work).await
     }
 
-    /// As [`run`](Self::run), but a peer that has sent anything by the deadline gets `grace` more.
+    /// Like [`run`](Self::run), but extends the deadline by `grace` if the peer has sent anything by then.
     pub(super) async fn run_with_grace<T>(
         &self,
         peer: &Peer,
@@ -60,7 +61,7 @@ impl Dialer {
             .parse()
             .map_err(|_| PathError::Local(format!("address of {}: {:?} is not IP:PORT", peer.node, peer.address)))?;
         let slot = self.cached.slot((peer.node.clone(), addr, purpose));
-        // The connection in use, and the datagrams that had arrived on it before.
+        // The connection in use, and the number of datagrams that it had received before this attempt.
         let used = Mutex::new(None);
         let used = || used.lock().unwrap_or_else(PoisonError::into_inner);
         let mut attempt = pin!(async {

@@ -12,10 +12,11 @@
 //!       ◀─────────────────────────────────── landed
 //! ```
 //!
-//! Everything except the payload goes over the rail's own QUIC endpoint, which also authenticates the peer; none of the
-//! libraries does. A session lasts as long as its stream. Libraries do not fence: a dead peer's put may land after its
-//! session has ended, unless the library's entry can be closed against it. Otherwise, a lease whose sender has not
-//! confirmed the end of its put is reported unfinished and stays fenced until reuse is safe.
+//! Everything except the payload goes over the rail's own QUIC endpoint. That endpoint also authenticates the peer,
+//! which none of the libraries does. A session lasts as long as its stream. A dead peer's put may still land after its
+//! session has ended, unless the library can fence the peer by closing the receiving end of its link (the entry). If
+//! the library cannot, and the sender has not confirmed the end of its put, the lease is reported as unfinished and
+//! stays fenced until reuse is safe.
 
 #[cfg(any(feature = "nixl", feature = "ucx", feature = "verbs"))]
 mod arrivals;
@@ -37,7 +38,7 @@ use crate::base::model::NodeName;
 pub(super) use arrivals::Arrivals;
 pub use rail::FabricRail;
 
-/// The longest greeting or welcome, in bytes.
+/// The maximum size of a handshake message (a greeting or a welcome), in bytes.
 pub const MAX_GREETING: usize = 64 * 1024;
 
 /// The size of the probe memory registered beside the arena. Probes read from one half; peers write to the other.
@@ -139,7 +140,7 @@ pub trait Opening: Send {
     fn connect(self: Box<Self>, welcome: Vec<u8>) -> BoxFuture<'static, Result<Arc<dyn Link>, FabricError>>;
 }
 
-/// The sending end.
+/// The sending end of a link.
 pub trait Link: Send + Sync {
     /// Puts the pieces into the peer's arena. If `number` is given, it is then announced to the peer to signal that
     /// this put and all earlier ones are complete; `pieces` may be empty in that case. Pieces must be within both

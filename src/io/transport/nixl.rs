@@ -2,7 +2,8 @@
 //!
 //! One worker thread owns NIXL's objects. It posts puts in chunks, so that no long copy blocks other work, and polls
 //! the requests in flight. NIXL cannot fence a peer: a posted write lands even after the memory is deregistered. An
-//! aborted put is therefore drained to its last chunk, and closing an entry guarantees nothing.
+//! aborted put therefore waits for its last posted chunk, and closing the receiving end of a link does not stop the
+//! peer's writes.
 //!
 //! The configuration and the library search are in every build; the rest needs the feature `nixl`.
 

@@ -24,7 +24,7 @@ use crate::io::arena::Arena;
 use crate::io::net::{Endpoint, EndpointCounters, EndpointOptions, NetError, NodeIdentity, Traffic};
 use load::{LoadLog, ResponderLoad};
 
-/// Larger probes use the bulk connection, so that they do not delay small ones.
+/// The maximum size of a small probe. Larger probes use the bulk connection, so that they do not delay small ones.
 const SMALL_PROBE_BYTES: u32 = 64 * 1024;
 /// The time that [`Backend::close`] waits for its streams to end.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -94,7 +94,7 @@ impl QuicRail {
         Self::start_with(bind, identity, EndpointOptions::default(), arena, landing)
     }
 
-    /// As [`start`](Self::start), with an operator's options.
+    /// Like [`start`](Self::start), but with an operator's options.
     ///
     /// # Errors
     /// As [`start`](Self::start).
@@ -117,8 +117,8 @@ impl QuicRail {
         Self { dialer: Dialer::new(endpoint.clone()), endpoint, shared, tasks }
     }
 
-    /// Registers the callback that tells load queries how long this process has been stalled since a given instant.
-    /// Later calls are ignored.
+    /// Registers a callback that returns how long this process has been stalled since a given instant. The rail uses it
+    /// to answer load queries. Only the first registration takes effect.
     pub(crate) fn report_stalls(&self, stalled_since: impl Fn(Instant) -> Duration + Send + Sync + 'static) {
         let _ = self.shared.load.stalled_since.set(Box::new(stalled_since));
     }

@@ -23,7 +23,7 @@ pub(super) struct Outgoing {
     stream: SendStream,
     /// The peer's final response has arrived.
     pub(super) has_response: bool,
-    /// The code to reset it with.
+    /// The error code with which the stream is reset.
     pub(super) code: VarInt,
 }
 

@@ -1,12 +1,13 @@
 //! The UCX backend: a fabric over libucp, which is loaded at run time and not needed to build.
 //!
-//! One worker thread owns UCX's objects. It puts in chunks, flushes, and then announces with an active message. It
-//! sleeps on UCX's event descriptor, so that bytes sent over TCP land even while this host is otherwise idle. UCX
-//! chooses its own transports: the choice is logged once per link, with a warning if RDMA was expected and not chosen.
+//! One worker thread owns UCX's objects. It writes the payload in chunks, flushes them, and then announces completion
+//! with an active message. It sleeps on UCX's event descriptor, so that bytes sent over TCP land even while this host
+//! is otherwise idle. UCX chooses its own transports: the choice is logged once per link, with a warning if RDMA was
+//! expected and not chosen.
 //!
 //! UCX cannot fence a peer: a remote key stays valid while its memory is registered, and bytes in a socket's buffers
-//! land whenever they are read. An aborted put counts as over only after a flush, and closing an entry guarantees
-//! nothing.
+//! land whenever they are read. An aborted put counts as finished only after a flush, and closing the receiving end of
+//! a link does not stop the peer's writes.
 //!
 //! The configuration is in every build; the rest needs the feature `ucx`.
 

@@ -139,7 +139,8 @@ fn gateway(checks: &mut Checks, config: &AgentConfig) {
     }
 }
 
-/// A tenant's name is logged, so it must not be a secret.
+/// Whether the header `name` may identify a tenant. Tenant names are logged, so headers that carry secrets are not
+/// allowed.
 fn is_tenant_header(name: &str) -> bool {
     let secrets = ["authorization", "proxy-authorization", "x-api-key", "cookie"];
     name.parse::<hyper::header::HeaderName>().is_ok_and(|name| !secrets.contains(&name.as_str()))

@@ -1,4 +1,4 @@
-//! The ports of a pod's engines: one, or a list with ranges.
+//! The ports of a pod's engines: a single port, or a list of ports and ranges.
 
 use std::fmt;
 use std::ops::Deref;
@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// The most engines in one pod.
+/// The maximum number of engines in one pod.
 const MAX_PORTS: usize = 64;
 
 /// Ports in the order in which they were written, such as `8000-8007,9000`. Never empty.

@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 const FORM: &str = "allowed KEY=VALUE, KEY!=VALUE, KEY in (A,B), KEY notin (A,B), KEY or !KEY, separated by commas";
 const NAME: &str = "at most 63 letters, digits, '-', '_' and '.', with a letter or digit at both ends";
 
-/// Requirements that a pod's labels must all meet. Spaces separate them as commas do. Never empty.
+/// A non-empty set of requirements, all of which a pod's labels must meet. In text, they are separated by commas or
+/// spaces.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub(crate) struct Selector(BTreeSet<Requirement>);
@@ -49,7 +50,7 @@ impl Selector {
         self.0.iter().all(|Requirement { key, test }| test.accepts(labels.get(key)))
     }
 
-    /// Whether it is certain to match every pod that `other` does.
+    /// Whether this selector is certain to match every pod that `other` matches.
     pub(in crate::io::config) fn covers(&self, other: &Self) -> bool {
         let accepts_all = |own: &Requirement| {
             other.values_of(&own.key).is_some_and(|values| values.iter().all(|value| own.test.accepts(Some(value))))
@@ -57,7 +58,7 @@ impl Selector {
         self.0.iter().all(|own| other.0.contains(own) || accepts_all(own))
     }
 
-    /// The values of which a label must have one, if the selector lists them.
+    /// Returns the values that this selector allows for `label`, if it lists them.
     fn values_of(&self, label: &str) -> Option<&BTreeSet<String>> {
         self.0.iter().find_map(|requirement| match requirement {
             Requirement { key, test: Test::In(values) } if key == label => Some(values),
@@ -65,7 +66,8 @@ impl Selector {
         })
     }
 
-    /// The text of a selector that matches at least the pods of all these. It may be empty.
+    /// Returns the text of a selector that matches every pod that any selector in `all` matches. It may match other
+    /// pods too, and may be empty.
     pub(super) fn union(all: &[&Self]) -> String {
         let widen = |own: &Requirement| {
             if all.iter().all(|other| other.0.contains(own)) {
@@ -208,7 +210,7 @@ fn is_label_name(text: &str) -> bool {
         && text.chars().all(|c| is_alphanumeric(c) || "-_.".contains(c))
 }
 
-/// Whether `text` is a label of RFC 1123, as a namespace's name is.
+/// Whether `text` is an RFC 1123 label, which a namespace's name must be.
 pub(crate) fn is_dns_label(text: &str) -> bool {
     is_label_name(text) && !text.contains(|c: char| c.is_ascii_uppercase() || "_.".contains(c))
 }
@@ -226,7 +228,7 @@ mod tests {
             ),
             ("role in (decode, both),tier notin(a,b) !canary", "!canary,role in (both,decode),tier notin (a,b)"),
             ("app = vllm, role != prefill, gpu, index<1", "app=vllm,gpu,index<1,role!=prefill"),
-            // A shell has split this, and the flag has joined the parts.
+            // This form results when a shell splits the selector into words, and the flag's parser joins them again.
             ("role in (a, b) x>2", "role in (a,b),x>2"),
         ] {
             let selector: Selector = typed.parse().unwrap();

@@ -10,7 +10,8 @@ use crate::io::config::EngineUrl;
 use crate::io::config::engine_defaults::probe_port;
 use crate::io::net::{Advertised, DEFAULT_MESH_PORT, local, reaches};
 
-/// The rail's name, the arena and the session limit of an agent that moves KV caches itself. They suit a trial on one machine.
+/// The default rail name, arena size and session limit of an agent that moves KV caches itself. They are meant for
+/// trying Seam on one machine.
 const RAIL: &str = "r0";
 const ARENA_SIZE: &str = "256MiB";
 const MAX_SESSIONS: i64 = 64;
@@ -24,7 +25,7 @@ pub(crate) struct Fallbacks {
     pub(crate) private_ca: bool,
     /// The API picks any free port if the default one is in use.
     pub(crate) any_api_port: bool,
-    /// The advertised address is one that was found on the host, and follows its changes.
+    /// The advertised address was detected automatically, and is updated when the host's address changes.
     pub(crate) found_address: bool,
 }
 
@@ -91,7 +92,8 @@ impl ConfigSource {
 fn set_missing(table: &mut Table, defaults: Defaults) {
     for (key, value) in defaults {
         if get(table, key).is_none() {
-            // A section of the wrong type is reported when the whole configuration is checked.
+            // Ignore the error. If a section has the wrong type, validation of the whole configuration reports it
+            // later.
             let _ = set(table, key, value);
         }
     }

@@ -9,10 +9,10 @@ use serde::Deserialize;
 use crate::base::codec::CodecError;
 
 pub(super) const WHAT: &str = "journal entry";
-/// The maximum factor by which names may enlarge an entry. No real entry reaches it.
+/// The maximum factor by which an entry may grow when field names are added. No real entry reaches it.
 const MAX_GROWTH: usize = 64;
 
-/// The types of the first format, by name, in the form of the crate `serde-reflection`.
+/// The types of format 1, by name, in the representation that the crate `serde-reflection` uses.
 pub(super) static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
     #[allow(clippy::expect_used, reason = "the file is a part of the program, and tests read it")]
     let types = serde_json::from_str(include_str!("types.json")).expect("the schema is sound");

@@ -17,7 +17,8 @@ use super::{CODE_IDENTITY, Connection, Endpoint, HANDSHAKE_TIMEOUT, SERVER_NAME,
 use crate::base::model::NodeName;
 use crate::io::net::NodeIdentity;
 
-/// Marks a connection that exists only for its handshake, so that the peer does not start to use it.
+/// The ALPN protocol of a recheck. It tells the peer that the connection exists only for its handshake, and must not be
+/// used.
 pub(super) const ALPN: &[u8] = b"seam-recheck/1";
 const MAX_CONCURRENT: usize = 128;
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -71,7 +72,7 @@ fn public_key(quinn: &quinn::Connection) -> Option<Vec<u8>> {
 }
 
 impl Endpoint {
-    /// Closes the connections of peers that have no certificate which the current identity accepts.
+    /// Closes each connection whose peer cannot present a certificate that the current identity accepts.
     pub(super) async fn recheck_connections(self) {
         let presented = self.inner.credentials.get();
         let mut connections = self.inner.credentials.open.list();
@@ -94,7 +95,8 @@ impl Endpoint {
         let config = self.client_config(identity, addr, Some(&connection.peer), ALPN).ok()?;
         let quinn = loop {
             match self.inner.quinn.connect_with(config.clone(), addr, SERVER_NAME).ok()?.await {
-                // All members recheck at about the same time, which can fill a peer's limit on handshakes.
+                // Retry, because all members recheck at about the same time and can exceed a peer's limit on concurrent
+                // handshakes.
                 Err(ConnectionClosed(close)) if close.error_code == TransportErrorCode::CONNECTION_REFUSED => {
                     sleep(RETRY_INTERVAL).await;
                 }
@@ -152,7 +154,7 @@ mod tests {
             tokio::join!(one.quinn.closed(), other.quinn.closed());
             assert!([one, other].iter().any(|end| end.quinn.close_reason().unwrap().to_string().contains(DROPPED)));
         }
-        // The recheck that `set_identity` started cannot be awaited.
+        // Run a second recheck, because the one that `set_identity` started cannot be awaited.
         a.endpoint.clone().recheck_connections().await;
         assert!(kept.iter().all(|(one, other)| one.is_open() && other.is_open()));
         assert_eq!(rotated.endpoint.counters().accepted, 1, "accept must not return a recheck connection");

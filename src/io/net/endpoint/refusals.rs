@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use crate::io::net::tls::OTHER_NODE;
 
-/// The minimum interval between log lines. A refused agent retries for ever, and anyone can start a handshake.
+/// The minimum interval between log lines. The log is rate-limited because a refused agent retries for ever, and anyone
+/// can start a handshake.
 const INTERVAL: Duration = Duration::from_secs(30);
 
 #[derive(Default)]

@@ -105,8 +105,8 @@ impl Traffic {
                 idle(&mut config, 10_000);
                 let mut cubic = CubicConfig::default();
                 cubic.initial_window(u64::from(MIB));
-                // The connection's window covers several streams, so that one waiting for the ledger does not block the
-                // others.
+                // The connection's window covers several streams, so that a stream that is waiting for the ledger does
+                // not block the others.
                 config
                     .keep_alive_interval(Some(Duration::from_secs(3)))
                     .max_concurrent_bidi_streams(VarInt::from_u32(64))
@@ -153,7 +153,7 @@ impl ServerConfigs {
     }
 }
 
-/// Whether `peer` is this machine; an IPv4 address may come in its IPv6 form from a dual socket.
+/// Whether `peer` is a loopback address. This includes the IPv4-mapped form that a dual-stack socket reports.
 fn is_loopback(peer: IpAddr) -> bool {
     peer.to_canonical().is_loopback()
 }

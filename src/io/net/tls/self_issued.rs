@@ -31,8 +31,8 @@ impl NodeIdentity {
     /// Creates an identity whose certificate is issued from the first of `secrets`, and that trusts certificates from
     /// any of them.
     ///
-    /// It keeps the key of `previous`. Signed records and open connections thus stay valid across renewals and
-    /// rotations.
+    /// The new identity reuses the key of `previous`, so signed records and open connections stay valid across renewals
+    /// and rotations.
     pub(crate) fn from_secrets(
         cluster: &str,
         node: &NodeName,

@@ -16,7 +16,7 @@ use crate::io::net::secret::id_in;
 pub(crate) const OTHER_NODE: &str = "this is ";
 const MAX_REFUSAL_CHARS: usize = 256;
 
-/// The node that the peer must be.
+/// The identity that the peer is expected to have.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Expected {
     /// Any node of the cluster: incoming connections, and seeds known by address only.
@@ -64,7 +64,7 @@ impl Trust {
         self.cas.iter().map(|ca| &**ca)
     }
 
-    /// Whether it has every CA of `other`, by name and key.
+    /// Whether `self` trusts every CA that `other` trusts. CAs are compared by name and key.
     pub(crate) fn includes(&self, other: &Self) -> bool {
         other.anchors.iter().all(|theirs| {
             let mut mine = self.anchors.iter();
@@ -72,7 +72,8 @@ impl Trust {
         })
     }
 
-    /// Whether the issuing CA has expired; path validation does not look at an anchor's dates.
+    /// Returns the reason if the issuing CA's certificate is out of date. This needs a separate check, because path
+    /// validation ignores the dates of a trust anchor.
     pub(crate) fn ca_out_of_date(&self, now: UnixTime) -> Option<String> {
         match self.check_chain(self.cas.first()?, &[], Usage::Server, now) {
             Err(ChainFault::OutOfDate(detail)) => Some(detail),
@@ -109,7 +110,7 @@ impl Trust {
             })
     }
 
-    /// The node that `cert` names, if it is one of the cluster.
+    /// Returns the node that `cert` names, or an error if that node does not belong to the cluster.
     pub(crate) fn member_name(&self, cert: &CertificateDer<'_>) -> Result<NodeName, String> {
         let parsed = EndEntityCert::try_from(cert).map_err(|error| error.to_string())?;
         let mut uris = parsed.valid_uri_names();
@@ -134,7 +135,8 @@ impl Trust {
     ) -> Result<(), rustls::Error> {
         self.check_chain(leaf, intermediates, usage, now).map_err(|fault| match fault {
             ChainFault::OutOfDate(detail) => refused(detail),
-            // Two CAs for the same cluster name have the same subject, and differ only by key.
+            // A bad signature also means an unknown issuer, because two CAs for the same cluster name have the same
+            // subject and differ only by key.
             ChainFault::Other(webpki::Error::UnknownIssuer | webpki::Error::InvalidSignatureForPublicKey) => {
                 refused(self.explain_unknown_issuer(leaf))
             }

@@ -1,4 +1,5 @@
-//! Whole hosts. The ids and rates are those in public dumps: NVIDIA's DGX user guides, scitix/sichek and leptonai/gpud.
+//! Tests with the sysfs trees of whole hosts. The ids and rates come from public dumps: NVIDIA's DGX user guides,
+//! scitix/sichek and leptonai/gpud.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -48,7 +49,7 @@ impl Host {
         host
     }
 
-    /// The same with AMD's accelerators, whose driver has not been loaded.
+    /// Like `hgx`, but with AMD accelerators whose driver has not been loaded.
     fn instinct() -> Self {
         let host = Self::hgx();
         for gpu in Vec::from_iter(topology::gpus(host.sysfs.path())) {
@@ -122,7 +123,7 @@ impl Host {
         self.nics.update(now, self.sysfs.path(), &self.selection, &self.required)
     }
 
-    /// The faults after enough readings to report one.
+    /// Polls often enough for a fault to be reported, and returns the faults.
     fn faults(&mut self) -> Vec<String> {
         let [.., nics] = [(); 3].map(|()| self.read());
         nics.into_iter().filter_map(|nic| Some(format!("{} {} {:?}", nic.name, nic.fault?, nic.gpus))).collect()
@@ -186,7 +187,7 @@ fn a_counter_that_is_refused_is_missing_and_is_not_read_again_until_the_link_cha
     let mut host = Host::new();
     host.port("mlx5_0", &[0x10], COMPUTE, 400);
     let counter = host.sysfs.path().join("class/infiniband/mlx5_0/ports/1/counters/symbol_error");
-    // Reading a directory fails, as reading the counter of a restricted port does.
+    // Replace the counter with a directory, so that reading it fails as it does on a restricted port.
     fs::remove_file(&counter).and_then(|()| fs::create_dir(&counter)).unwrap();
     assert_eq!(host.read()[0].errors_per_s, None);
     fs::remove_dir(&counter).and_then(|()| fs::write(&counter, "0")).unwrap();
@@ -208,7 +209,7 @@ fn loss_is_found_by_each_drivers_counters() {
         (100_000, &[("tx_rdma_ack_timeout", 50)], "has 50 timeouts a second"),
         (100_000, &[("packet_seq_err", 5_000), ("rp_cnp_handled", 6_000)], ""),
         (100_000, &[("roce_adp_retrans", 200)], ""),
-        // The port reads.
+        // In these cases, the port performs RDMA reads.
         (130_000, &[("rx_pkts", 1_000_000), ("implied_nak_seq_err", 20)], ""),
         (130_000, &[("rx_pkts", 1_000_000), ("implied_nak_seq_err", 500), ("np_cnp_sent", 5_000)], ""),
         (130_000, &[("req_rx_impl_nak_seq_err", 500), ("tx_rdma_cnp_pkts", 5_000)], ""),

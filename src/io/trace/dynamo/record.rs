@@ -1,4 +1,5 @@
-//! One line of Dynamo's request trace. Every field is optional, because its content has changed within one schema.
+//! One line of Dynamo's request trace. Every field is optional, because Dynamo has changed the fields without changing
+//! the schema version.
 
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -7,7 +8,7 @@ use crate::io::trace::{Lines, MAX_TOKENS, TraceError};
 
 const SCHEMA: &str = "dynamo.request.trace.v1";
 const EVENT_TYPE: &str = "request_end";
-/// The latest time and the longest duration, in milliseconds. Their sums still fit into 64 bits as nanoseconds.
+/// The upper limit on timestamps and durations, in milliseconds. Their sums still fit into 64 bits as nanoseconds.
 const MAX_MS: f64 = 4e12;
 
 #[derive(Deserialize)]
@@ -39,12 +40,12 @@ pub(crate) struct Record {
     pub(crate) cached_tokens: Option<u64>,
     /// The arrival, in Unix time.
     pub(crate) request_received_ms: Option<f64>,
-    /// From the arrival to the dispatch.
+    /// The time from the request's arrival to its dispatch.
     pub(crate) prefill_wait_time_ms: Option<f64>,
     prefill_time_ms: Option<f64>,
-    /// From the arrival to the prefill's result. Despite its name, it leaves out the handover.
+    /// The time from the request's arrival to the prefill's result. Despite its name, it excludes the KV transfer.
     ttft_ms: Option<f64>,
-    /// The handover: from the prefill's result to the decode worker's first token.
+    /// The KV transfer time, measured from the prefill's result to the decode worker's first token.
     pub(crate) kv_transfer_estimated_latency_ms: Option<f64>,
     pub(crate) total_time_ms: Option<f64>,
     pub(crate) worker: Option<Workers>,
@@ -68,7 +69,7 @@ struct Prompt {
 }
 
 impl Record {
-    /// `None` if the line is another event.
+    /// Parses a line. Returns `None` if the event is not the end of a request.
     pub(super) fn parse(line: &str) -> Result<Option<Self>, serde_json::Error> {
         let event = match serde_json::from_str::<Line<Self>>(line) {
             Ok(line) => line.event,
@@ -86,7 +87,7 @@ impl Record {
         Ok(Some(Self { written_ms: event.event_time_unix_ms.unwrap_or(ended_ms), ..record }))
     }
 
-    /// Checks the ranges of its numbers. `lines` has just read it.
+    /// Checks that the record's numbers are in range. Errors refer to the line that `lines` read last.
     pub(super) fn check(&self, lines: &Lines) -> Result<(), TraceError> {
         let times = [
             ("request_received_ms", self.request_received_ms),

@@ -7,15 +7,16 @@ use std::path::Path;
 use super::record::Record;
 use crate::io::trace::{Lines, TraceError, open_lines};
 
-/// A line has a hash for each block of its prompt, so those of long prompts are longer than other traces allow.
+/// The maximum line length. It is higher than for other traces, because a line contains a hash for each block of its
+/// prompt.
 const MAX_LINE_BYTES: u64 = 16 * 1024 * 1024;
 
-/// What the files hold besides their requests.
+/// A summary of the input that was not read as requests.
 #[derive(Debug, Default)]
 pub(crate) struct Remainder {
-    /// Lines of another schema or type of event.
+    /// The number of lines with another schema or event type.
     pub(crate) other_events: u64,
-    /// The files that end in the middle of a record, as one does while the frontend writes it.
+    /// The files that end in the middle of a record, which happens while the frontend is still writing a file.
     pub(crate) cut_files: Vec<String>,
 }
 

@@ -18,17 +18,17 @@ const ALLOWED: &str = r#"the answer to the frontend's GET /health, or an object 
 #[derive(Debug, Default)]
 pub struct WorkerNames(BTreeMap<u64, String>);
 
-/// One endpoint of a worker in the answer to `GET /health`.
+/// One endpoint of a worker in the response to `GET /health`.
 #[derive(Deserialize)]
 struct Instance {
     instance_id: u64,
-    /// The address by the name of its protocol, as in `{"tcp": "10.0.0.7:4100/generate"}`.
+    /// The endpoint's addresses, keyed by protocol, as in `{"tcp": "10.0.0.7:4100/generate"}`.
     #[serde(default)]
     transport: BTreeMap<String, Value>,
 }
 
 impl WorkerNames {
-    /// Reads a saved answer to the frontend's `GET /health`, or a JSON object of ids and names.
+    /// Reads a saved response of the frontend's `GET /health`, or a JSON object that maps ids to names.
     ///
     /// # Errors
     /// The file cannot be read, or is neither of these.
@@ -46,7 +46,7 @@ impl WorkerNames {
         })
     }
 
-    /// The error says what was found.
+    /// Parses either format. An error describes what was found instead.
     fn parse(text: &[u8]) -> Result<Self, String> {
         let mut fields: BTreeMap<String, Value> = serde_json::from_slice(text).map_err(|error| error.to_string())?;
         let mut names = BTreeMap::new();

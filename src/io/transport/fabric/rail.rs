@@ -18,11 +18,12 @@ use crate::io::transport::dial::Dialer;
 use crate::io::transport::slots::Slots;
 use crate::io::transport::{Backend, BoxFuture, Landing, PathError, Peer, Write, Written};
 
-/// The most cached links; the least recently used is evicted.
+/// The maximum number of cached links; the least recently used is evicted.
 const MAX_LINKS: usize = 1_024;
-/// The most incoming sessions; further ones are refused.
+/// The maximum number of incoming sessions; further ones are refused.
 pub(super) const MAX_SESSIONS: usize = 1_024;
-/// The most sessions per peer. A peer needs one, plus replacements for any whose end has not been noticed yet.
+/// The maximum number of sessions per peer. A peer needs only one, but may open a replacement before this side notices
+/// that the old session has ended.
 pub(super) const MAX_PEER_SESSIONS: usize = 8;
 /// The time that [`Backend::close`] waits for the rail's tasks to end.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);

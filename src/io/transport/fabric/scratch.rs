@@ -6,7 +6,7 @@ use memmap2::{MmapOptions, MmapRaw};
 
 use super::{Piece, SCRATCH_BYTES};
 
-/// One half, in bytes.
+/// The size of each half of the probe memory, in bytes.
 pub(crate) const HALF: u32 = (SCRATCH_BYTES / 2) as u32;
 
 /// Maps both halves. No reference into them may exist, because peers write at any time.

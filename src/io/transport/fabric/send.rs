@@ -24,7 +24,8 @@ const HASH_CHUNK_BYTES: u64 = 256 * 1024;
 const NO_GRACE: Duration = Duration::ZERO;
 /// The time that an aborted put has to drain.
 const DRAIN: Duration = Duration::from_secs(5);
-/// The time that the libraries at both ends get to set up a link, beyond the deadline of the operation that needs it.
+/// The extra time that the libraries at both ends get to set up a link, after the deadline of the operation that needs
+/// the link.
 const SETUP_GRACE: Duration = Duration::from_secs(10);
 
 /// A link to a peer, and the session that it is part of.
@@ -57,7 +58,8 @@ pub(super) async fn probe(
     check_probe(payload_bytes)?;
     let deadline = Deadline::from(deadline);
     let outbound = with_deadline(peer, &deadline, NO_GRACE, outbound(shared, peer, &deadline)).await?;
-    // If setting the link up took most of the time, a timeout says nothing about the link.
+    // A timeout ends the link only if the probe had enough time. If the setup used most of the deadline, a timeout says
+    // nothing about the link.
     let started = Instant::now();
     let has_time = deadline.left() >= deadline.limit / 2;
     let probe = async {
@@ -326,8 +328,8 @@ async fn outbound(shared: &Arc<Shared>, peer: &Peer, deadline: &Deadline) -> Res
         return Ok(Arc::clone(outbound));
     }
     *cached = None;
-    // The setup outlives this call. If it takes longer than a probe may, each probe would otherwise start it again, and
-    // the path would never work.
+    // Run the setup in a task that outlives this call. Otherwise, a setup that takes longer than a probe's timeout
+    // would restart with every probe, and the path would never work.
     let rail = Arc::clone(shared);
     let peer = peer.clone();
     let limit = deadline.limit.min(SETUP_GRACE);
@@ -340,7 +342,7 @@ async fn outbound(shared: &Arc<Shared>, peer: &Peer, deadline: &Deadline) -> Res
     setup.await.unwrap_or_else(|error| Err(PathError::Local(format!("setting up a link failed: {error}"))))
 }
 
-/// Opens a session with a peer, which must show a sign of life within `limit`.
+/// Opens a session with a peer, which must send something within `limit`.
 async fn set_up(shared: &Shared, peer: &Peer, limit: Duration) -> Result<Arc<Outbound>, PathError> {
     let node = &peer.node;
     let local = |error: FabricError| path_error(node, &limit.into(), error);

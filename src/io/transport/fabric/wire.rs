@@ -18,7 +18,7 @@ pub(super) enum Request {
         /// Opaque connection data for the peer's library.
         greeting: Vec<u8>,
     },
-    /// `bytes` are to be put into `lease` on an open session.
+    /// Asks to put `bytes` bytes into `lease`, on an open session.
     Offer {
         /// The session's number.
         session: u64,
@@ -58,7 +58,7 @@ pub(super) enum Reply {
 /// whether its bytes may still land.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Done {
-    /// BLAKE3 of what was put.
+    /// The BLAKE3 hash of the payload.
     pub(super) hash: [u8; 32],
 }
 

@@ -25,7 +25,7 @@ coded!(
         Jitter = "jitter",
         /// Delays are normal with mean 2 b and deviation 1, and 4 % of operations are lost.
         Drops = "drops",
-        /// As clean, plus the time that the bytes take at `bandwidth_gbps`.
+        /// Delays are those of `Clean`, plus the transmission time at `bandwidth_gbps`.
         Collapse = "collapse",
         /// No response ever arrives.
         Stall = "stall",

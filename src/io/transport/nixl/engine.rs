@@ -1,4 +1,4 @@
-//! NIXL as the worker thread drives it.
+//! Implements the worker thread's `Engine` trait for NIXL.
 
 use std::ffi::CString;
 use std::rc::Rc;
@@ -88,7 +88,7 @@ impl Engine for NixlEngine {
     }
 
     fn flush(&mut self, _peer: &CString) -> Result<Option<Request>, FabricError> {
-        // A completed NIXL request has completed at the peer too.
+        // No flush is needed, because a completed NIXL request has completed at the peer too.
         Ok(None)
     }
 

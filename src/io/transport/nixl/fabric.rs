@@ -1,4 +1,4 @@
-//! NIXL as a fabric.
+//! The `Fabric` implementation for NIXL.
 
 use std::rc::Rc;
 use std::sync::Arc;

@@ -57,7 +57,7 @@ impl Agent {
     pub(super) fn new(api: Rc<Api>, name: &str, receives: bool, config: &NixlConfig) -> Result<Self, NixlError> {
         let c_name = c_string(name).map_err(NixlError::Call)?;
         let settings = AgentConfig {
-            // Puts over TCP land only while a thread drives progress.
+            // A receiver needs the progress thread, because puts over TCP land only while a thread drives progress.
             enable_prog_thread: receives,
             enable_listen_thread: false,
             listen_port: 0,
@@ -71,7 +71,7 @@ impl Agent {
         // SAFETY: both pointers are to live values, and `handle` is where the result goes.
         let status = unsafe { (api.create_configured_agent)(c_name.as_ptr(), &raw const settings, &raw mut handle) };
         check("creating the agent failed", status).map_err(NixlError::Call)?;
-        // Owned from here on, so that an early return releases it.
+        // Wrap the handle now, so that an early return releases it.
         let mut agent = Self { api, handle, backend: ptr::null_mut(), options: ptr::null_mut() };
         agent.open_plugin(config)?;
         // SAFETY: `options` is where the result goes; the handles were made by this library.

@@ -1,9 +1,9 @@
 //! The load query: after a slow probe, the prober asks whether the responder itself was the cause.
 //!
-//! A query is a probe of no bytes, followed by a period: a u32 of microseconds, little-endian like the rest. The
-//! response is the empty echo and two u32 values for that period: the microseconds for which the responder was stalled,
-//! and the number of bulk probes that it served for other hosts. Earlier releases see an ordinary probe, and send only
-//! the echo.
+//! A query is an empty probe, followed by the length of a period in microseconds, as a u32. All numbers are
+//! little-endian. The response is the empty echo and two u32 values for that period: the microseconds for which the
+//! responder was stalled, and the number of bulk probes that it served for other hosts. Earlier releases see an
+//! ordinary probe, and send only the echo.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
@@ -63,7 +63,7 @@ struct BulkProbes {
     finished: VecDeque<(NodeName, Instant)>,
 }
 
-/// Counts a bulk probe as in flight until it is dropped.
+/// A guard that counts a bulk probe as in flight until the guard is dropped.
 pub(super) struct BulkGuard<'a> {
     log: &'a LoadLog,
     sender: &'a NodeName,

@@ -66,7 +66,8 @@ async fn serve_stream(shared: &Shared, peer: &NodeName, mut out: SendStream, mut
             Some(Reply::refused(&format!("probe size: found {payload_bytes} bytes, allowed at most {MAX_PROBE_BYTES}")))
         }
         Request::Probe { payload_bytes, deadline_ms } => {
-            // Screening probes are brief and frequent. If they counted as load, they would excuse real delays.
+            // Do not count screening probes as load. They are brief and frequent, so real network delays would be
+            // blamed on them.
             let is_bulk = payload_bytes > SMALL_PROBE_BYTES && payload_bytes != SCREENING_BYTES;
             let bulk = is_bulk.then(|| shared.load.track_bulk_probe(peer));
             match timeout(limit(deadline_ms), echo(&mut out, &mut incoming, payload_bytes)).await {

@@ -13,9 +13,9 @@ const MAX_REASON: usize = 1_024;
 /// The first message of a stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Request {
-    /// `payload_bytes` follow; send them back.
+    /// A probe. `payload_bytes` bytes follow, and the receiver echoes them.
     Probe { payload_bytes: u32, deadline_ms: u64 },
-    /// `bytes` follow, for `lease`, then the 32 bytes of their BLAKE3 hash.
+    /// A write into `lease`. `bytes` bytes of payload follow, and then their 32-byte BLAKE3 hash.
     Write { lease: LeaseId, bytes: u64, deadline_ms: u64 },
     /// A write in parts, sent as the source produces them. Each part is its length (u64, little-endian) and its bytes;
     /// the hash of all the bytes follows the last part.

@@ -1,7 +1,7 @@
 //! The functions of libucp that are used, and their structures, as its headers declare them.
 //!
 //! Sizes and offsets were compared with the headers of UCX 1.13.1 and 1.22.0 on x86-64, and tests run against both and
-//! 1.23. Newer versions only append fields, and read no field whose bit is not set in the mask. So structures that the
+//! 1.23. Newer versions only append fields, and read a field only if its bit is set in the mask. So structures that the
 //! library reads can have the shorter 1.13 layout, and the one that it writes ([`EpAttr`]) extends only to the
 //! requested fields.
 
@@ -238,7 +238,7 @@ functions! {
 }
 
 impl Api {
-    /// Major, minor, release.
+    /// Returns the library's major, minor and release numbers.
     pub(super) fn version(&self) -> (u32, u32, u32) {
         let mut major = 0;
         let mut minor = 0;

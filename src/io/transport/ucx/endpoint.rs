@@ -15,7 +15,7 @@ use super::transports::{Chosen, printed};
 use crate::io::transport::fabric::FabricError;
 use crate::io::transport::worker::{Announcement, Area, Progress, Span};
 
-/// The most transports queried per endpoint.
+/// The maximum number of transports queried per endpoint.
 const MAX_TRANSPORTS: usize = 32;
 /// The number of zero bytes appended to a peer's address or key.
 const PADDING: usize = 4 * 1024;
@@ -31,7 +31,7 @@ pub(super) struct Endpoint {
     failure: Box<AtomicI8>,
 }
 
-/// An endpoint that is being closed, with what must outlive it.
+/// An endpoint that is being closed, and the resources that must stay alive until the close completes.
 pub(super) struct Closing {
     endpoint: Endpoint,
     /// The flush that precedes the close, and its deadline.

@@ -1,4 +1,4 @@
-//! UCX as the worker thread drives it.
+//! Implements the worker thread's `Engine` trait for UCX.
 
 use std::collections::HashMap;
 use std::os::fd::BorrowedFd;

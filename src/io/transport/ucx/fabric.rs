@@ -1,4 +1,4 @@
-//! UCX as a fabric.
+//! The `Fabric` implementation for UCX.
 
 use std::rc::Rc;
 use std::sync::Arc;

@@ -20,16 +20,16 @@ use crate::io::arena::Segment;
 use crate::io::transport::fabric::FabricError;
 use crate::io::transport::worker::{Announcement, Area, Memory, Progress, Region};
 
-/// The active message that announces a put.
+/// The id of the active message that announces a completed put.
 pub(super) const ANNOUNCES: u32 = 0x5EA;
-/// The most announcements buffered between polls. Further ones are lost, and their puts fail.
+/// The maximum number of announcements buffered between polls. Further ones are lost, and their puts fail.
 const MAX_RECEIVED: usize = 65_536;
-/// Seam's default settings, which the environment and the configuration override. Without keepalives, a dead peer on
-/// the same host goes unnoticed. With rendezvous enabled, UCX puts only over transports that can invalidate a remote
-/// key. TCP and shared memory cannot, so every put would be copied through small messages (openucx/ucx, issue 11929).
-/// Seam's messages are only a few bytes, so it needs no rendezvous.
+/// Seam's default settings, which the environment and the configuration override. Keepalives are enabled, because a
+/// dead peer on the same host would otherwise go unnoticed. Rendezvous is disabled, because with it UCX puts only over
+/// transports that can invalidate a remote key. TCP and shared memory cannot, so every put would be copied through
+/// small messages (openucx/ucx, issue 11929). Seam's messages are only a few bytes, so it needs no rendezvous.
 const SETTINGS: [(&str, &str); 2] = [("KEEPALIVE_INTERVAL", "250ms"), ("RNDV_THRESH", "inf")];
-/// The most progress calls in a row before other work runs.
+/// The maximum number of progress calls in a row before other work runs.
 const STEPS: u32 = 64;
 
 /// A context with one worker, and this host's memory mapped in it.
@@ -46,7 +46,7 @@ impl Ucp {
     /// Loads the library and maps memory. `receives` says whether peers may write to it.
     pub(super) fn new(configured: &UcxConfig, receives: bool, memory: &Rc<Memory>) -> Result<Self, UcxError> {
         let (api, _) = library::open(configured.library.as_deref())?;
-        // Owned from here on, so that an early return releases it.
+        // Build the owner first, so that an early return releases whatever has been created.
         let mut ucp = Self {
             api,
             context: ptr::null_mut(),
@@ -164,7 +164,7 @@ impl Ucp {
         Ok(())
     }
 
-    /// The handle of mapped memory, or null if it is not mapped, which the library accepts as none.
+    /// Returns the memory handle of `area`, or null if the area is not mapped. The library treats null as no handle.
     pub(super) fn memory(&self, area: Area) -> Handle {
         self.mapped.iter().find(|(mapped, _)| *mapped == area).map_or(ptr::null_mut(), |(_, handle)| *handle)
     }
@@ -250,8 +250,8 @@ impl Ucp {
 
 impl Drop for Ucp {
     fn drop(&mut self) {
-        // SAFETY: every object created from this one holds a reference to it, so only those released here are left, in
-        // this order. A handle that was never created is null and is skipped.
+        // SAFETY: every object created from this value holds a reference to it, so the only objects left are those that
+        // are released here, in order. A handle that was never created is null and is skipped.
         unsafe {
             for (_, memory) in self.mapped.drain(..) {
                 (self.api.mem_unmap)(self.context, memory);

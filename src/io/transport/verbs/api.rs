@@ -1,8 +1,8 @@
 //! The functions of libibverbs that are used, loaded at run time.
 //!
 //! `rdma-sys` provides the types and the functions that are inline in C. Calling any other function through it would
-//! link the library, and the program would not start on a host without it. So those are resolved at run time, and an
-//! inline query that falls back to one of them is reimplemented here.
+//! link the library, and the program would not start on a host without it. The other functions are therefore resolved
+//! at run time. The inline port query falls back to one of them, so it is reimplemented here.
 
 use std::ffi::{c_char, c_int, c_uint, c_void};
 use std::path::Path;
@@ -31,7 +31,7 @@ macro_rules! functions {
         /// The loaded functions, named without their prefix. Valid while this value lives.
         pub(super) struct Api {
             $(pub(super) $name: unsafe extern "C" fn($($argument),*) -> $result,)+
-            /// Absent before rdma-core 28.
+            /// `ibv_reg_mr_iova2`, which does not exist before rdma-core 28.
             pub(super) reg_mr_iova2: Option<RegMrIova2>,
             _library: Library,
         }

@@ -13,7 +13,8 @@ use super::sysfs::{self, Address, GidSelector, NoPort, Port};
 use super::window::MAX_WRITES;
 use super::{VerbsConfig, handshake};
 
-/// Receives kept posted for announcements; many times what arrives between two polls.
+/// The number of receives that are kept posted for announcements. It is many times the number of announcements that
+/// arrive between two polls.
 pub(super) const RECEIVE_DEPTH: u32 = 256;
 /// The smallest queue depth that a device must support.
 const MIN_REQUESTS: u32 = if RECEIVE_DEPTH > MAX_WRITES { RECEIVE_DEPTH } else { MAX_WRITES };
@@ -102,7 +103,8 @@ pub(super) fn check_errno(call: &'static str, code: c_int) -> Result<(), VerbsEr
     }
 }
 
-/// As `check_errno`, for a call that resolves a route to a peer. Losing the local address also counts as unreachable.
+/// Like `check_errno`, but for a call that resolves a route to a peer. Losing the local address also counts as
+/// unreachable.
 pub(super) fn check_route(call: &'static str, code: c_int) -> Result<(), VerbsError> {
     check_errno(call, code).map_err(|error| match (code.abs(), error) {
         (
@@ -134,7 +136,7 @@ pub(super) struct Device {
     pub(super) service_level: u8,
     /// The largest message of the port, in bytes.
     pub(super) max_message: u64,
-    /// The most scatter/gather entries per work request.
+    /// The maximum number of scatter/gather entries per work request.
     pub(super) max_gather_entries: usize,
     pub(super) mtu: u8,
     lid: u16,

@@ -19,11 +19,11 @@ use crate::io::arena::Arena;
 use crate::io::transport::fabric::{FabricError, Put, scratch};
 use crate::io::transport::waker::wait;
 
-/// The most commands per iteration, so that completions are not starved.
+/// The maximum number of commands per iteration, so that completions are not starved.
 const MAX_COMMANDS_PER_ITERATION: usize = 64;
 /// The largest write in bytes; small enough that puts interleave.
 const MAX_WRITE_BYTES: u64 = 256 * 1024;
-/// The most scatter/gather entries per write.
+/// The maximum number of scatter/gather entries per write.
 const MAX_GATHER_ENTRIES: usize = 16;
 /// The pause after a wake-up from the device that yields no event.
 const EMPTY_PAUSE: Duration = Duration::from_millis(10);
@@ -185,8 +185,8 @@ impl EventLoop {
         true
     }
 
-    /// Applies cancellations and releases. Call it only once the command queue is empty, because the put or queue pair
-    /// that one refers to may still be waiting there.
+    /// Applies cancellations and releases. Call this only when the command queue is empty, because they may refer to a
+    /// put or a queue pair that is still in that queue.
     fn apply_releases(&mut self, now: Instant) -> bool {
         let Releases { pairs, puts, all } = std::mem::take(&mut *self.shared.releases());
         for (pair, put) in puts {
@@ -203,7 +203,8 @@ impl EventLoop {
             Command::Add(mut pair, reply) => {
                 let number = pair.queue_pair().tag();
                 self.pairs.insert(number, *pair);
-                // A caller that is gone may have released the pair before this command was read.
+                // If the caller is gone, destroy the pair now. The caller's release may have been processed before this
+                // command.
                 if reply.send(()).is_err() {
                     self.destroy(number);
                 }

@@ -1,4 +1,4 @@
-//! Verbs as a fabric.
+//! The `Fabric` implementation for RDMA verbs.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ impl Verbs {
         Self::start_at(config, None, receives, arena)
     }
 
-    /// As [`start`](Self::start), but uses the GID of `address` if the port has it and no index is configured.
+    /// Like [`start`](Self::start), but uses the GID of `address` if the port has it and no index is configured.
     pub(crate) fn start_at(
         config: &VerbsConfig,
         address: Option<IpAddr>,

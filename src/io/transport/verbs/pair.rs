@@ -16,7 +16,7 @@ use crate::io::transport::fabric::{Arrivals, FabricError, Put};
 
 /// The time for an aborted put's last writes to drain before the queue pair is stopped.
 const DRAIN: Duration = Duration::from_secs(3);
-/// The most completions per iteration, so that other queue pairs are not starved.
+/// The maximum number of completions per iteration, so that other queue pairs are not starved.
 const MAX_COMPLETIONS: usize = 256;
 
 /// The parameters of a put.
@@ -261,7 +261,7 @@ impl Receiving {
         &mut self.queue_pair
     }
 
-    /// Destroys the queue pair. Returns true if none of the peer's writes can still land.
+    /// Destroys the queue pair. Returns true if no further write from the peer can land.
     pub(super) fn close(self) -> bool {
         self.queue_pair.destroy()
     }

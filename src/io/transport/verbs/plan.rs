@@ -7,9 +7,9 @@ use crate::io::transport::fabric::Piece;
 /// The limits on one work request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limits {
-    /// The most bytes; at least 1.
+    /// The maximum number of bytes; at least 1.
     pub(super) bytes: u64,
-    /// The most scatter/gather entries; at least 1.
+    /// The maximum number of scatter/gather entries; at least 1.
     pub(super) gather_entries: usize,
 }
 

@@ -66,7 +66,8 @@ impl Region {
     }
 }
 
-/// Registers memory with relaxed ordering, or else without it. If both fail, returns null and leaves `errno` set.
+/// Registers memory with relaxed ordering, and retries without it if that fails. If both fail, returns null and leaves
+/// `errno` set.
 ///
 /// Only `ibv_reg_mr_iova2` is given the flag, because it removes optional flags for a kernel that would reject them.
 ///

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use tokio::sync::{Semaphore, oneshot};
 
-/// The most threads of one port.
+/// The maximum number of resolver threads per port.
 const MAX_THREADS: usize = 32;
 
 type PeerLock = tokio::sync::Mutex<()>;

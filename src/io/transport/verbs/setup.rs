@@ -14,7 +14,8 @@ use super::resolver::Resolver;
 use super::window::MAX_WRITES;
 use crate::io::transport::fabric::FabricError;
 
-/// The most queue pairs open at once, including those that are not connected yet; further ones are refused.
+/// The maximum number of queue pairs open at once, including those that are not connected yet; further ones are
+/// refused.
 const MAX_PAIRS: usize = 4_096;
 /// The retry settings of every queue pair. With Soft-RoCE, a dead peer is detected after 5 timeouts of 134 ms. The
 /// InfiniBand specification lets a device take up to four times as long, 2.7 s. The retry counts stay below 7, which
@@ -27,7 +28,7 @@ const RETRY: RetrySettings = RetrySettings { timeout: 15, retries: 4, receive_re
 pub(super) struct Setup {
     device: Arc<Device>,
     channel: Arc<Channel>,
-    /// The most scatter/gather entries per write.
+    /// The maximum number of scatter/gather entries per write.
     gather_entries: usize,
     capacity: Arc<Semaphore>,
     next_tag: AtomicU64,
@@ -57,7 +58,7 @@ impl Setup {
         self.connect(queue_pair, peer, move |queue_pair| queue_pair.send_from(first_packet, RETRY)).await
     }
 
-    /// Creates a queue pair that receives from the sender of `greeting`, which may write to registered memory.
+    /// Creates a queue pair through which the sender of `greeting` may write to registered memory.
     pub(super) async fn accept(&self, greeting: &[u8]) -> Result<(QueuePair, End), FabricError> {
         let (queue_pair, own) = self.create(1, RECEIVE_DEPTH, 1, true).await?;
         let peer = handshake::greeting(greeting, &own)?.end;
@@ -107,7 +108,8 @@ impl Setup {
     }
 }
 
-/// With a random first PSN, stale packets for an earlier queue pair of the same number are dropped.
+/// Draws a random initial packet sequence number (PSN), so that stale packets for an earlier queue pair with the same
+/// number are dropped.
 fn random_first_packet() -> Result<u32, VerbsError> {
     let random = getrandom::u32().map_err(|error| VerbsError::System(error.to_string()))?;
     Ok(random & handshake::MAX_PACKET)

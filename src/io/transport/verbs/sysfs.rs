@@ -91,10 +91,10 @@ pub struct Address {
 pub(crate) enum GidSelector {
     /// The GID at this index, and no other.
     Index(u8),
-    /// The GID of this IP address. A rail may use an address of another device for its control messages, so a port
-    /// that lacks this one falls back to `Any`.
+    /// The GID of this IP address. A rail may use an address of another device for its control messages, so the
+    /// selector falls back to `Any` if the port does not have this address.
     Address(IpAddr),
-    /// The GID with the widest reach, and of those the first.
+    /// The first GID of the most widely routable kind: IPv4, then IPv6, then link-local.
     Any,
 }
 
@@ -115,7 +115,7 @@ impl GidSelector {
         }
     }
 
-    /// Whether no address that the port gains later would be preferred to this GID.
+    /// Whether `gid` is the best possible match, so that it stays the choice even if the port gains addresses later.
     fn is_first_choice(self, gid: [u8; 16]) -> bool {
         match self {
             Self::Index(_) => true,
@@ -257,7 +257,7 @@ impl Port {
         self.gids.iter().filter_map(|gid| gid.raw).any(|raw| is_gid_of(raw, address))
     }
 
-    /// The index of the first partition in which the port is a full member, which UCX takes too.
+    /// The index of the first partition in which the port is a full member. UCX chooses the same partition.
     #[cfg(any(test, feature = "verbs"))]
     pub(super) fn partition_index(&self) -> u16 {
         const FULL_MEMBER: u16 = 0x8000;
@@ -291,9 +291,9 @@ impl Port {
         self.select_address(GidSelector::new(index, None))
     }
 
-    /// As [`address_now`](Self::address_now), for any selector.
+    /// Like [`address_now`](Self::address_now), but for any selector.
     pub(crate) fn select_address(&self, selector: GidSelector) -> Result<Address, NoPort> {
-        // A table has up to 1,024 files, so it is not read again while a known first choice is still in its place.
+        // A GID table has up to 1,024 files, so skip rereading it if the best possible GID is still at its known index.
         if let Ok(known) = self.address(selector)
             && selector.is_first_choice(known.gid)
             && gid(&self.folder, known.gid_index.into())
@@ -358,17 +358,19 @@ pub(crate) fn carries_data(sysfs: &Path, device: &str, port: u32) -> bool {
     let file = |name: &str| text(&folder.join(format!("ports/{port}/{name}")));
     match file("gid_attrs/ndevs/0") {
         Some(interface) => !is_representor(&sysfs.join("class/net").join(interface)),
-        // A representor may have no GID. A device with more than two Ethernet ports is in switchdev mode.
+        // A representor may have no GID, so use the port count instead: a device with more than two Ethernet ports is
+        // in switchdev mode.
         None => !folder.join("ports/3").exists() || file("link_layer").as_deref() == Some("InfiniBand"),
     }
 }
 
-/// Whether a network device stands for a function on the card's switch, such as `pf0vf3`. An uplink is `p0`.
+/// Whether a network device represents a PCI function on the card's embedded switch. A representor has a port name such
+/// as `pf0vf3`, while an uplink has a name such as `p0`.
 pub(crate) fn is_representor(folder: &Path) -> bool {
     text(&folder.join("phys_port_name")).is_some_and(|name| name.contains("pf"))
 }
 
-/// Names the port that has `address` in a configuration that names no device.
+/// If `config` names neither a device nor a port, fills in the port that has `address`.
 pub(crate) fn at_address(root: &Path, config: VerbsConfig, address: IpAddr) -> VerbsConfig {
     if config.device.is_some() || config.port.is_some() {
         return config;
@@ -406,7 +408,7 @@ pub fn choose(root: &Path, config: &VerbsConfig) -> Result<Chosen, NoPort> {
     choose_for(root, config, None)
 }
 
-/// As [`choose`], but prefers the GID of `address` unless an index is configured.
+/// Like [`choose`], but prefers the GID of `address` unless an index is configured.
 pub(crate) fn choose_for(root: &Path, config: &VerbsConfig, address: Option<IpAddr>) -> Result<Chosen, NoPort> {
     let all = ports(root);
     if all.is_empty() {

@@ -11,7 +11,7 @@ use crate::io::transport::waker::{Waker, wait};
 
 /// The polling interval, in addition to the device's own events.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The most events read per iteration.
+/// The maximum number of events read per iteration.
 const MAX_EVENTS: usize = 64;
 
 /// A handle to the monitor's results. Dropping it stops the thread.
@@ -104,7 +104,7 @@ impl Monitor {
             }
             for (name, count) in errors {
                 let base = before.get(name).copied().unwrap_or_default();
-                // A device that was reset counts from 0 again.
+                // Never lower a count, because a device that was reset counts from 0 again.
                 let counted = monitor.errors.entry(name).or_default();
                 *counted = (*counted).max(count.saturating_sub(base));
             }

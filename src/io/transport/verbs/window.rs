@@ -5,10 +5,10 @@
 
 use std::collections::VecDeque;
 
-/// The most writes in flight.
+/// The maximum number of writes in flight.
 pub(super) const MAX_WRITES: u32 = 128;
-/// No further write is posted with this many bytes in flight. Bounds a probe's wait behind a put, and the bytes left to
-/// drain after an abort.
+/// The maximum bytes in flight; once it is reached, no further write is posted. This bounds how long a probe waits
+/// behind a put, and how many bytes must drain after an abort.
 const MAX_BYTES: u64 = 4 * 1024 * 1024;
 /// A write is signalled after this many writes or bytes. Both are well below the window's limits, so a full window
 /// always holds a signalled write.
@@ -65,7 +65,7 @@ impl Window {
         number <= self.ended
     }
 
-    /// Whether a signalled write covers this one.
+    /// Whether this write or a later one is signalled, so that a completion will cover it.
     pub(super) fn is_signalled(&self, number: u64) -> bool {
         number <= self.signalled
     }

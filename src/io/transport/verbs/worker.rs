@@ -66,7 +66,7 @@ impl Shared {
 
     /// Queue pairs that could not be destroyed. The device's limit on queue pairs bounds this set.
     pub(super) fn stuck(&self) -> MutexGuard<'_, BTreeSet<u64>> {
-        // As above.
+        // No update can panic halfway, so a poisoned lock is safe to use.
         self.stuck.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -119,7 +119,7 @@ impl Worker {
         Ok((Self { commands, shared, puts: AtomicU64::new(1), ended, setup, port }, ready))
     }
 
-    /// Sets up queue pairs, unless the port is down or the rail is closed.
+    /// Returns the handle for setting up queue pairs, or an error if the port is down or the rail is closed.
     pub(super) fn setup(&self) -> Result<&Setup, FabricError> {
         self.check_port()?;
         if self.ended.has_changed().is_err() {

@@ -17,9 +17,9 @@ use crate::base::model::NodeName;
 use crate::io::transport::fabric::{FabricError, Put};
 use crate::io::transport::waker::Waker;
 
-/// The most puts in flight; further ones are refused.
+/// The maximum number of puts in flight; further ones are refused.
 const MAX_TRANSFERS: usize = 4_096;
-/// The most abandoned chunks tracked until they end; the oldest are dropped.
+/// The maximum number of abandoned chunks tracked until they end; the oldest are dropped.
 const MAX_ABANDONED: usize = 4_096;
 /// Idle polls in a row before the thread starts sleeping between polls.
 const BUSY_POLLS: u32 = 64;
@@ -27,7 +27,7 @@ const BUSY_POLLS: u32 = 64;
 const LINGER: Duration = Duration::from_millis(100);
 /// The longest tolerated stall of the thread with puts in flight (SIGSTOP, a suspended machine). A receiver declares a
 /// silent sender's connection dead after 5 s, and reuses the pages after `transfer.fence_max`, at least 10 s. This
-/// limit plus the waits in [`AbortTimeouts`] must end before that.
+/// limit plus the waits in [`AbortTimeouts`] must elapse before the pages are reused.
 const MAX_STALL: Duration = Duration::from_secs(4);
 
 /// Logs a panic of the thread, after which every call fails.
@@ -140,7 +140,8 @@ impl<E: Engine> EventLoop<E> {
         self.stall_detector.beat(now);
     }
 
-    /// Runs queued commands. `Err` tells the thread to shut down; if it holds a channel, confirm the shutdown there.
+    /// Runs queued commands. `Err` tells the thread to shut down; if the error holds a channel, the thread confirms the
+    /// shutdown on it.
     fn run_commands(&mut self, commands: &Receiver<Command<E>>) -> Result<bool, Option<oneshot::Sender<()>>> {
         // Take at most one queue's worth, so that puts in flight are not starved.
         for taken in 0..MAX_COMMANDS {
@@ -162,7 +163,7 @@ impl<E: Engine> EventLoop<E> {
         match command {
             Command::Register(info, node, reply) => {
                 let known = self.register(&info, &node);
-                // The caller is gone and will never release the peer.
+                // If the caller is gone, it will never release the peer, so release it here.
                 if let Err(Ok(peer)) = reply.send(known) {
                     self.forget(&peer);
                 }
@@ -287,8 +288,8 @@ impl<E: Engine> EventLoop<E> {
         moved
     }
 
-    /// Aborts peers with abandoned requests: immediately if no other transfer to them is progressing, otherwise after a
-    /// short wait that lets it finish.
+    /// Aborts the peers that have abandoned requests. If another transfer to a peer is still progressing, the abort is
+    /// delayed briefly so that the transfer can finish.
     fn abort_stuck_peers(&mut self) {
         let progressing: HashSet<&E::Peer> =
             self.transfers.iter().filter(|transfer| transfer.is_progressing()).map(|transfer| &transfer.peer).collect();

@@ -12,11 +12,11 @@ use super::{Announcement, Area, Ends, Engine, Memory, Progress, Span};
 use crate::io::arena::Segment;
 use crate::io::transport::fabric::{FabricError, Piece, Put};
 
-/// The limits on a chunk's bytes and spans. A chunk that is copied on this thread blocks other puts for only a few
-/// milliseconds.
+/// The limits on a chunk's bytes and spans. They are small enough that copying a chunk on this thread blocks other puts
+/// for only a few milliseconds.
 const CHUNK_BYTES: u64 = 4 * 1024 * 1024;
 const CHUNK_PIECES: usize = 512;
-/// The most chunks in flight per put.
+/// The maximum number of chunks in flight per put.
 const WINDOW: usize = 4;
 /// The timeouts for aborted requests to end.
 #[derive(Clone, Copy)]
@@ -37,7 +37,7 @@ impl Default for AbortTimeouts {
 
 /// The parameters of a put.
 pub(crate) struct Job {
-    /// Local offsets, and those at the peer.
+    /// The ranges to write, each with its local and its remote offset.
     pub(crate) pieces: Vec<Piece>,
     /// The peer's kind of memory, and the base address of the remote offsets.
     pub(crate) remote: (Segment, u64),
@@ -229,8 +229,8 @@ impl<E: Engine> Transfer<E> {
     }
 
     fn end(&mut self) -> Step<E> {
-        // In the announce stage everything is in the peer's memory. Before it, only a successful flush proves that
-        // nothing is in flight.
+        // In the announce stage everything is in the peer's memory. In earlier stages, only a successful flush proves
+        // that nothing is in flight.
         let flushed = !self.posted || self.stage == Stage::Flushing && !self.failed && self.in_flight.is_empty();
         let over = flushed || self.stage == Stage::Announcing;
         let result = self.aborted.take().map_or(Ok(()), |(error, _)| Err(error));
