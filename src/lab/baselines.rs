@@ -1,8 +1,8 @@
 //! Baseline policies ("rivals") that Seam is compared with. Each is a small pure module that cites its source.
 //!
-//! A baseline sees what its real counterpart would see, as a slice of [`Sight`], and picks one element. Results are
-//! reported to it through [`Rival::finished`]. The caller supplies time and the seed, so equal calls give equal
-//! choices.
+//! A baseline gets a slice with one [`Sight`] per pool, and picks one of the pools. The slice holds what the real
+//! system that the baseline models would know. The caller reports each request's result through [`Rival::finished`].
+//! The caller also supplies the time and the random seed, so the same calls always give the same choices.
 
 mod interface;
 mod kv_load;
@@ -38,8 +38,8 @@ coded!(
         RoundRobin = "round_robin",
         /// Power of two choices, on peak-EWMA latency times requests in flight.
         P2cEwma = "p2c_ewma",
-        /// Power of two choices on slowdown (elapsed over ideal time). Requests a lease first, so that full pools can
-        /// refuse.
+        /// Power of two choices, on slowdown (elapsed time divided by ideal time). It requests a lease first, so that
+        /// full pools can refuse.
         P2cSlowdownLease = "p2c_slowdown_lease",
         /// Prequal: avoids pools with many requests in flight, then picks the lowest latency.
         Prequal = "prequal",
@@ -50,7 +50,8 @@ coded!(
     }
 );
 
-/// The pools that a baseline may choose from, as set by `--rivals-see`. The published results use both views.
+/// The pools that a baseline may choose from, as set by `--rivals-see`. The prototype's published results use both
+/// settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Choosable {
     /// Every pool that is neither quarantined nor full, as in the published experiments.
@@ -73,7 +74,8 @@ impl Choosable {
 }
 
 impl Policy {
-    /// Creates this baseline, with `seed` if it is random; `None` for Seam itself.
+    /// Creates the baseline that implements this policy, or returns `None` for Seam itself. Only the randomised
+    /// baselines use `seed`.
     #[must_use]
     pub fn rival(self, seed: u64) -> Option<Box<dyn Rival + Send>> {
         match self {
@@ -90,7 +92,7 @@ impl Policy {
         }
     }
 
-    /// Whether its choices depend on a seed.
+    /// Whether the policy makes random choices, and so depends on a seed.
     #[must_use]
     pub fn draws(self) -> bool {
         matches!(self, Self::P2cEwma | Self::P2cSlowdownLease | Self::Prequal)

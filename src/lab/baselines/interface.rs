@@ -3,7 +3,8 @@
 use crate::base::model::PathState;
 use crate::cores::policy::decide::{Candidate, Load};
 
-/// The most pools that a baseline remembers: more than any bundled trace has. They take a few MiB at worst.
+/// The maximum number of pools that a baseline keeps state for. No bundled trace has this many pools, and their state
+/// takes a few MiB at worst.
 pub(super) const MAX_POOLS: usize = 4_096;
 
 /// The request that a baseline routes.
@@ -18,13 +19,13 @@ pub struct Ask<'a> {
 /// A baseline's view of one pool.
 #[derive(Clone, Copy, Debug)]
 pub struct Sight<'a> {
-    /// The pool's name, which keys a baseline's state.
+    /// The pool's name, which a baseline uses as the key for its per-pool state.
     pub name: &'a str,
-    /// The state that Seam's health model gives its path.
+    /// The state of the path to the pool, according to Seam's health model.
     pub state: PathState,
     /// Gray Failure Score in [0, 1].
     pub gfs: f64,
-    /// The p99 latency of its path in milliseconds. In a CSV replay, the row's latency.
+    /// The p99 latency of the path to the pool, in milliseconds. In a CSV replay, this is the row's latency.
     pub latency_ms: f64,
     /// The pool's session counts.
     pub load: Load,
@@ -53,7 +54,7 @@ pub struct Finished<'a> {
     pub name: &'a str,
     /// The request's duration, in milliseconds.
     pub elapsed_ms: f64,
-    /// The duration on an idle, healthy path, in milliseconds; above 0.
+    /// How long the request would take on an idle, healthy path, in milliseconds. Must be above 0.
     pub ideal_ms: f64,
     /// Whether it succeeded.
     pub ok: bool,

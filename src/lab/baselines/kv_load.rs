@@ -1,27 +1,31 @@
 //! Prefix-aware baseline: balances KV cache hits against decode load.
 //!
-//! Follows NVIDIA Dynamo's KV router (2025) as documented, with weights of 1 and a temperature of 0. The lowest cost in
-//! blocks wins, and the first pool wins a tie:
+//! This follows the documentation of NVIDIA Dynamo's KV router (2025), with weights of 1 and a temperature of 0. The
+//! pool with the lowest cost in blocks wins, and the first pool wins a tie:
 //!
 //! `cost = uncached blocks of the prompt + decode blocks`
 //!
-//! Only an unbroken prefix of the prompt counts as cached, because a block is useless without all those before it.
-//! Cache contents are inferred from this baseline's own placements, as if each succeeded; Dynamo gets them from the
-//! engines. Decode blocks are a pool's active sessions times a constant; Dynamo counts them per request. For a request
-//! without prefix blocks, only decode blocks count. Latency and health are ignored.
+//! Only an unbroken prefix of the prompt counts as cached, because a block is useless without all those before it. For
+//! a request without prefix blocks, only decode blocks count. Latency and health are ignored.
+//!
+//! The baseline differs from Dynamo in two ways. It infers the cache contents from its own placements, assuming that
+//! they all succeeded, whereas Dynamo gets them from the engines. It also estimates a pool's decode blocks as its
+//! active sessions times a constant, whereas Dynamo counts them per request.
 
 use super::interface::{Ask, MAX_POOLS, Rival, Sight};
 use crate::base::lru::Lru;
 
-/// Blocks per decoding session: the mean of Mooncake's conversation trace, whose prompts have 12,035 tokens in blocks
-/// of 512. A much lower value lets the cache decide everything; a much higher one makes it irrelevant.
+/// The number of blocks that each decoding session is assumed to hold. This is the mean prompt length of Mooncake's
+/// conversation trace (12,035 tokens) in blocks of 512 tokens. With a much lower value, cache hits would decide every
+/// choice. With a much higher value, they would not matter at all.
 const DECODE_BLOCKS_PER_SESSION: u64 = 24;
 
-/// The most blocks cached per pool: 2 Mi tokens in blocks of 512. At 320 KiB per token (a dense 70B model), that is the
-/// memory of one host with eight large accelerators.
+/// The maximum number of blocks cached per pool: 2 Mi tokens in blocks of 512. At 320 KiB per token (a dense 70B
+/// model), that is the memory of one host with eight large accelerators.
 const MAX_BLOCKS: usize = 4_096;
 
-/// The most blocks over all pools, about 100 MiB. Beyond this, the least recently chosen pool is evicted.
+/// The maximum number of blocks tracked across all pools, which takes about 100 MiB. Above this limit, the least
+/// recently chosen pool is evicted.
 const MAX_BLOCKS_IN_ALL: usize = 1 << 20;
 
 pub(super) struct KvLoad {

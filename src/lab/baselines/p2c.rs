@@ -21,8 +21,9 @@ use super::interface::{Ask, Finished, MAX_POOLS, Rival, Sight};
 use super::simple::compare;
 use crate::base::lru::Lru;
 
-/// τ, the decay's time constant: Finagle's and Linkerd's default. Must be above 0. Much shorter forgets a fault between
-/// two requests; much longer avoids a pool for minutes after it has recovered.
+/// The time constant τ of the decay, which must be above 0. This value is Finagle's and Linkerd's default. With a much
+/// shorter τ, a fault would be forgotten between two requests. With a much longer τ, a pool would be avoided for
+/// minutes after it has recovered.
 const TAU_MS: f64 = 10_000.0;
 
 /// The initial estimate for a pool without samples. This is the default RTT in Linkerd's proxy; tower has no default,
@@ -31,7 +32,7 @@ const TAU_MS: f64 = 10_000.0;
 /// one second, that would be 58 s.
 const UNSEEN_MS: f64 = 30.0;
 
-/// The slowdown of an idle, healthy path: both the initial and the resting estimate.
+/// The slowdown of an idle, healthy path. A slowdown estimate starts at this value and decays back to it.
 const IDEAL_SLOWDOWN: f64 = 1.0;
 
 /// P2C on elapsed milliseconds. The pool drawn first wins a tie.
@@ -57,10 +58,12 @@ impl Rival for P2cEwma {
     }
 }
 
-/// P2C on slowdown (elapsed over ideal time), so that large requests do not make a pool look slow, and with leases.
-/// Both drawn pools get a lease request, and a full one refuses. Among those that grant, the lower cost wins, using the
-/// session counts in their quotes. If both refuse, two others are drawn, so a pool with capacity is always found. If
-/// all refuse, the request queues at the cheapest.
+/// P2C on slowdown, with leases. Slowdown is elapsed time divided by ideal time, so large requests do not make a pool
+/// look slow.
+///
+/// Both drawn pools get a lease request, and a full pool refuses it. Of the pools that grant a lease, the cheaper one
+/// wins, based on the session counts that they report. If both refuse, two others are drawn, so a pool with free
+/// capacity is always found. If all pools refuse, the request queues at the cheapest pool.
 ///
 /// This stands for a strong balancer with no notion of health. No known system implements exactly this.
 pub(super) struct P2cSlowdownLease {
@@ -265,7 +268,7 @@ mod tests {
         let mut baseline = P2cSlowdownLease::new(3);
         let pools = [full("a"), full("b"), sight("c", 1.0, 7), full("d"), full("e")];
         assert_eq!(counts(&mut baseline, 0.0, &pools), [0, 0, 1_000, 0, 0]);
-        // Without leases, the policy cannot tell that they are full.
+        // Without leases, the policy cannot tell which pools are full.
         assert!(counts(&mut P2cEwma::new(3), 0.0, &pools)[0] > 0);
     }
 

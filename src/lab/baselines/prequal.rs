@@ -2,13 +2,15 @@
 //!
 //! From Wydrowski et al., "Load is not what you should balance: Introducing Prequal" (NSDI 2024). A probe returns a
 //! pool's requests in flight (RIF) and its latency. Each request probes a few random pools and adds the results to a
-//! small probe pool. A probe is *hot* if its RIF is above the `Q_RIF` quantile of recent RIF, else *cold*. Among cold
-//! probes the lowest latency wins; if all are hot, the lowest RIF. The winner's RIF is then incremented, and one probe
-//! is evicted: alternately the oldest and the worst.
+//! small cache, which the paper calls the probe pool. A probe is *hot* if its RIF is above the `Q_RIF` quantile of
+//! recent RIF values, and *cold* otherwise. The cold probe with the lowest latency wins. If all probes are hot, the one
+//! with the lowest RIF wins. The winner's RIF is then incremented, and one probe is evicted, alternating between the
+//! oldest and the worst.
 //!
-//! Simplifications: probes return at once, whereas the paper's are asynchronous and serve later requests; latency is
-//! the p99 of a pool's path, not a server's median at a similar RIF; a newer probe replaces an older one of the same
-//! pool; and probes have no reuse budget, since each use already raises a probe's RIF.
+//! This version is simpler than the paper's in four ways. Probes return at once, whereas the paper's are asynchronous
+//! and serve later requests. Latency is the p99 of a pool's path, not a server's median at a similar RIF. A newer probe
+//! replaces an older probe of the same pool. Finally, probes have no reuse budget, since each use already raises a
+//! probe's RIF.
 
 use std::collections::VecDeque;
 
@@ -26,10 +28,10 @@ const Q_RIF: f64 = 0.84;
 const PROBES_PER_REQUEST: usize = 3;
 /// The size of the probe pool, as in the paper.
 const MAX_PROBES: usize = 16;
-/// A probe older than this is dropped, the paper's limit.
+/// Probes older than this are dropped, as in the paper.
 const MAX_AGE_MS: f64 = 1_000.0;
-/// Probe results in the RIF distribution: about the last 43 requests' worth. Fewer would make the quantile jumpy; many
-/// more would make it lag the load.
+/// The number of recent probe results from which the RIF quantile is computed. They cover about 43 requests. With
+/// fewer, the quantile would be noisy, and with many more it would lag behind the load.
 const RIF_WINDOW: usize = 128;
 
 pub(super) struct Prequal {
@@ -89,7 +91,8 @@ impl Prequal {
 }
 
 impl Probe {
-    /// Lower is better: cold probes by latency, then hot ones by RIF.
+    /// The probe's sort key, where lower is better. Cold probes come first, ordered by latency, and hot probes follow,
+    /// ordered by RIF.
     fn rank(&self, threshold: u32) -> [f64; 3] {
         let rif = f64::from(self.rif);
         if self.rif > threshold { [1.0, rif, self.latency_ms] } else { [0.0, self.latency_ms, rif] }
@@ -172,7 +175,7 @@ mod tests {
             baseline.choose(&request(at_ms), &[sight("e", 5.0, 0)]);
             baseline.probes.iter().filter(|probe| probe.at_ms == 0.0).count()
         };
-        // At 1,000 ms the slowest probe is evicted, which is e itself.
+        // At 1,000 ms all four old probes survive, because the eviction takes the slowest probe, which is pool e's.
         assert_eq!([old_after(1_000.0), old_after(1_000.1)], [4, 0]);
     }
 

@@ -14,11 +14,11 @@ use super::interface::{Ask, Finished, MAX_POOLS, Rival, Sight};
 use super::round_robin::Rotation;
 use crate::base::lru::Lru;
 
-/// Errors that pause a rail.
+/// The number of errors that pause a rail.
 const ERRORS: usize = 3;
 /// The window in which those errors must occur.
 const WINDOW_MS: f64 = 10_000.0;
-/// The first pause.
+/// The duration of a rail's first pause.
 const PAUSE_MS: f64 = 30_000.0;
 /// The longest pause.
 const MAX_PAUSE_MS: f64 = 300_000.0;

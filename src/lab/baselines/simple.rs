@@ -8,7 +8,7 @@ use std::cmp::Ordering;
 use super::interface::{Ask, Rival, Sight};
 use crate::base::model::PathState;
 
-/// The smallest (p99 latency in ms, GFS, utilization).
+/// Picks the pool with the smallest key (p99 latency in ms, GFS, utilization).
 pub(super) struct LowestLatency;
 
 impl Rival for LowestLatency {
@@ -17,8 +17,8 @@ impl Rival for LowestLatency {
     }
 }
 
-/// The lowest p99 latency among HEALTHY pools; if there is none, the lowest (p99 latency, utilization) of all. Health
-/// is binary here: a slightly degraded pool is treated like a quarantined one.
+/// Picks the HEALTHY pool with the lowest p99 latency. If no pool is HEALTHY, it picks the pool with the smallest key
+/// (p99 latency, utilization). Health is binary here: a slightly degraded pool is treated like a quarantined one.
 pub(super) struct BinaryHealthOnly;
 
 impl Rival for BinaryHealthOnly {
@@ -29,8 +29,8 @@ impl Rival for BinaryHealthOnly {
     }
 }
 
-/// The smallest (−free sessions, p99 latency). The prototype's replay writes it as the largest
-/// (free sessions, −p99 latency), which is the same order.
+/// Picks the pool with the smallest key (−free sessions, p99 latency). The prototype's replay picks the largest key
+/// (free sessions, −p99 latency), which is equivalent.
 pub(super) struct CapacityOnly;
 
 impl Rival for CapacityOnly {
