@@ -6,8 +6,8 @@
 //!      (the same for all)       └─ balancers, and the oracle ┘
 //! ```
 //!
-//! Hosts and rails are those of [`sim`](crate::lab::sim). The same plan gives the same bytes on any machine, with any
-//! number of threads.
+//! The hosts and rails are simulated by [`sim`](crate::lab::sim). A plan gives byte-identical results on any machine,
+//! with any number of threads.
 
 mod agents;
 mod balancers;

@@ -109,8 +109,8 @@ impl Router for Agents {
     fn poll_engine(&mut self, run: &mut Run<'_>, host: usize) {
         let now_ms = run.now_ms();
         let Some(engine) = run.engines.get(host) else { return };
-        // A real engine reports a mean over recent tokens, which lags. Model that by reporting the previous poll's
-        // value.
+        // A real engine reports its time per token as a mean over recent tokens, so the value lags. Model the lag by
+        // reporting the value from the previous poll.
         let known = self.token_times_ms.get(&host).filter(|(at_ms, _)| now_ms - at_ms < TOKEN_TIME_HOLDS_MS as f64);
         run.world.engine_runs_at(run.world.decode(host), engine.others, known.map(|(_, ms)| *ms));
         if engine.running() > 0 {

@@ -20,13 +20,13 @@ use crate::io::config::plan::Contender;
 use crate::lab::baselines::{Ask, Finished, Policy, Rival, Sight};
 use crate::lab::sim::{Notice, Process};
 
-/// A host answers a Prequal probe with the median slowdown of its recent requests. These are the maximum number of
-/// those requests, and their maximum age in milliseconds.
+/// A host answers a Prequal probe with the median slowdown of its recent requests. This pair holds the maximum number
+/// of those requests, and their maximum age in milliseconds.
 const RECENT: (usize, f64) = (3, 30_000.0);
 
 pub(super) struct Balancers {
     policy: Contender,
-    /// One for each prefill host; none for the oracle.
+    /// One baseline instance per prefill host. Empty if the policy is the oracle.
     baselines: Vec<Box<dyn Rival + Send>>,
     names: BTreeMap<Route, String>,
     rng: ChaCha8Rng,
@@ -36,7 +36,7 @@ pub(super) struct Balancers {
     in_flight: BTreeMap<u64, Attempt>,
     /// Pairs of hosts that have failed to connect.
     unreachable: BTreeSet<(usize, usize)>,
-    /// By decode host and rail: when its last requests ended, and their slowdowns.
+    /// The end time and slowdown of the most recent requests, keyed by decode host and rail.
     recent: BTreeMap<(usize, usize), VecDeque<(f64, f64)>>,
 }
 
@@ -53,7 +53,8 @@ impl Balancers {
         let baseline =
             if policy == Contender::LeastLoaded { Some(Policy::CapacityOnly) } else { policy.as_str().parse().ok() };
         let seed = run.script.seed << 32;
-        // Round robin goes by name, so offset the names per host to keep hosts from moving in lockstep.
+        // Round robin visits pools in name order. Give each prefill host a different offset in the names, so that the
+        // hosts do not all pick the same decode host in lockstep.
         let name =
             |route: &Route| (*route, format!("{}/{}", route.rail, (route.decode + route.prefill) % run.fleet.decode));
         Self {
@@ -157,8 +158,8 @@ impl Balancers {
         let token_ms = run.engines.get(route.decode)?.token_ms();
         let idle_ms = run.fleet.token_ms(1);
         let elapsed_ms = at_ms - attempt.chosen_ms + token_ms;
-        // A lease quote would reveal a slow engine, so let the baseline see it too: cap the ideal time, so that the
-        // reported slowdown is at least that of the engine's time per token.
+        // A response to a lease request would reveal a slow engine, so the baseline should see that too. Cap the ideal
+        // time, so that the reported slowdown is at least the slowdown of the engine's time per token.
         let ideal_ms = (run.request(attempt.request)?.wire_ms + idle_ms).min(elapsed_ms * idle_ms / token_ms);
         if self.policy == Contender::Prequal {
             let recent = self.recent.entry((route.decode, route.rail)).or_default();
@@ -215,8 +216,8 @@ fn reaches(run: &Run<'_>, route: Route) -> bool {
     run.world.process(host) == Process::Running && run.world.network().connects_both(route.prefill, host)
 }
 
-/// The oracle's choice: the earliest first token, preferring healthy hosts and NICs. The choice is greedy, so another
-/// policy can beat it.
+/// Picks the route that gives the earliest first token, preferring healthy hosts and NICs. The oracle is greedy, so
+/// another policy can beat it.
 fn oracle_choice(run: &Run<'_>, request: &Request, routes: impl Iterator<Item = Route>) -> Option<Route> {
     let judged = routes.filter_map(|route| {
         let gbps = run.world.would_get_gbps(run.paths.get(&route)?, request.bytes);

@@ -22,7 +22,7 @@ pub(super) const BASELINES: &[Contender] = &[
     Contender::RailMonitor,
 ];
 
-/// One value per seed, where it could be measured.
+/// One value per seed, or `None` for a seed where the value could not be measured.
 pub(super) type BySeed = Vec<Option<f64>>;
 
 /// The results of every run of a plan.
@@ -61,8 +61,9 @@ impl CaseRuns<'_> {
         self.seeds.iter().map(|seed| seed.get(&policy)?.get(group)?.get(&measure).copied()).collect()
     }
 
-    /// The in-time percentage of the best of several policies, by two-fold cross-validation: the best on even seeds is
-    /// scored on odd ones, and vice versa. Otherwise the luckiest policy would pass for the best.
+    /// Returns, for each seed, the percentage of first tokens that the best policy in `among` delivered in time. The
+    /// best policy is selected by two-fold cross-validation: the winner on the even seeds is scored on the odd seeds,
+    /// and vice versa. Without that, a policy could look best through luck alone.
     pub(super) fn best(&self, among: &[Contender], group: usize) -> BySeed {
         let all: Vec<BySeed> = among.iter().map(|&policy| self.values(policy, group, Measure::InTimePct)).collect();
         let [even, odd] = [1, 0].map(|other| {

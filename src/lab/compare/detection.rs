@@ -19,10 +19,10 @@ pub(super) struct Detection {
     routes: BTreeMap<PathId, Route>,
     /// The time of the first decision that recognised a slow engine.
     slow_ms: Option<f64>,
-    /// The first attempt that failed during a fault on its path.
+    /// The time and path of the first attempt that failed while its path had a fault.
     first_failure: Option<(f64, PathId)>,
-    /// The number of candidates for which a decision named the side at fault, and how many of those were correct. Any
-    /// blame on a healthy path is wrong.
+    /// How many times a decision blamed a part of a candidate's path, and how many of those attributions were correct.
+    /// Blaming any part of a healthy path counts as wrong.
     blamed: (usize, usize),
 }
 

@@ -2,7 +2,7 @@
 
 use crate::io::config::plan::Fleet;
 
-/// The rounding tolerance for a finished session, in tokens.
+/// A session counts as finished when it has fewer tokens left than this, which allows for rounding errors.
 const EPSILON_TOKENS: f64 = 1e-6;
 
 impl Fleet {
@@ -16,7 +16,7 @@ impl Fleet {
 #[derive(Clone, Debug)]
 pub(super) struct Engine {
     fleet: Fleet,
-    /// Each session's request, and the tokens that it has yet to get.
+    /// For each session, the index of its request and the number of tokens still to generate.
     pub(super) sessions: Vec<(usize, f64)>,
     /// The number of sessions taken by background load.
     pub(super) others: u32,

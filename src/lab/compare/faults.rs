@@ -26,7 +26,8 @@ pub(super) struct Route {
     pub(super) rail: usize,
 }
 
-/// An injected fault. Indexes count hosts within their role; shares are the fraction of bandwidth that remains.
+/// An injected fault. Prefill hosts and decode hosts are each indexed from 0. In the NIC and rail faults, the `f64` is
+/// the fraction of the bandwidth that remains.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Injection {
     Path(Route, Fault),
@@ -134,7 +135,8 @@ impl Schedule {
             .map(|(when, _)| when.start + BURST_MS.2)
     }
 
-    /// The last fault that affects a path at `at_ms`, or did within `grace_ms` before, with its index.
+    /// Returns the index and kind of the latest fault that affects `route` at `at_ms`. A fault still counts for
+    /// `grace_ms` after it has ended.
     pub(super) fn active_on(&self, route: Route, at_ms: f64, grace_ms: f64) -> Option<(usize, Injection)> {
         let injections = self.injections.iter().enumerate();
         let present = injections.filter(|(_, (when, _))| (when.start..when.end + grace_ms).contains(&at_ms));

@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 use crate::base::model::coded;
 
 coded!(
-    /// A measurement. Those before [`OverCommits`](Self::OverCommits) cover a class's requests whose KV became ready
-    /// during the fault; the rest cover the whole run.
+    /// A quantity that is measured in a run. The variants before [`OverCommits`](Self::OverCommits) are per class, and
+    /// cover only the requests whose KV cache became ready during the fault. The others cover the whole run.
     Measure {
         /// The percentage of requests whose first token met its deadline.
         InTimePct = "in_time_pct",
@@ -16,11 +16,11 @@ coded!(
         GoodputPerS = "goodput_per_s",
         /// The median time from arrival to the first token, or until the client left.
         FirstTokenP50Ms = "first_token_p50_ms",
-        /// The 99th percentile of that time.
+        /// The 99th percentile of the time to the first token.
         FirstTokenP99Ms = "first_token_p99_ms",
         /// The median time from the end of prefill until the KV was delivered, or until the client left.
         HandoverP50Ms = "handover_p50_ms",
-        /// The 99th percentile of that time.
+        /// The 99th percentile of the handover time.
         HandoverP99Ms = "handover_p99_ms",
         /// Requests sent over a faulty path or to a faulty engine.
         OnFaulty = "on_faulty",
@@ -38,12 +38,12 @@ coded!(
         DetectionMs = "detection_ms",
         /// The time from the first failed transfer until its path left HEALTHY.
         AfterFailureMs = "after_failure_ms",
-        /// Times that a path without a fault left HEALTHY.
+        /// The number of times that a path left the HEALTHY state although it had no fault.
         FalseExclusions = "false_exclusions",
         /// The percentage of fault attributions (source, destination or between) that were correct, in decisions made
         /// during the fault.
         RightBlamePct = "right_blame_pct",
-        /// Times that a path left HEALTHY again for the same fault.
+        /// The number of times that a path recovered and then left the HEALTHY state again during the same fault.
         Flaps = "flaps",
     }
 );

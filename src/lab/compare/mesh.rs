@@ -25,7 +25,7 @@ use crate::cores::mesh::{
 use crate::lab::sim::{Action, Gossip, Key, Link, Settings, World};
 
 const CLUSTER: &str = "seam";
-/// IP, UDP and QUIC around each packet, in bytes.
+/// The overhead that IP, UDP and QUIC add to each packet, in bytes.
 const HEADERS: usize = 66;
 /// The resolution of measured times.
 const STEP_MS: u64 = 20;
@@ -34,14 +34,16 @@ const TIMEOUT_MS: u64 = 60_000;
 /// In milliseconds: the interval at which a host republishes its load, and the time in which every record is refreshed
 /// once.
 const REPUBLISH_MS: (u64, u64) = (24_000, 120_000);
-/// The duration of each loss phase, and the number of updates tracked in it.
+/// The duration of each packet-loss phase in milliseconds, and the number of load updates tracked during the phase.
 const LOSSY: (u64, u64) = (15_000, 15);
 const PARTITION_MS: u64 = 8_000;
 
-/// One mesh's measurements, by name with a unit suffix; `None` for an event that took over a minute.
+/// One mesh's measurements, as pairs of a name (which ends in the unit) and a value. The value is `None` if the
+/// measured event took over a minute.
 pub type Figures = Vec<(&'static str, Option<f64>)>;
 
-/// Measures a mesh of each size, 4 to 1,000 hosts. `progress` gets the number finished and the total.
+/// Measures one mesh for each of `sizes`, which must be between 4 and 1,000 hosts. `progress` is called with the number
+/// of finished meshes and the total.
 ///
 /// # Errors
 /// A size is out of range.
@@ -134,13 +136,13 @@ impl Experiment {
         .map(|(key, bytes)| (key, Some(bytes as f64 / REPUBLISH_MS.1 as f64 / self.hosts as f64)))
     }
 
-    /// The median and maximum seconds until 99 % of the other hosts have an update, and the number of times that a live
-    /// host was declared down.
+    /// Runs one phase with packet loss. Returns the median and the maximum time in seconds for an update to reach 99 %
+    /// of the other hosts, followed by the number of times that a live host was declared down.
     fn measure_loss(&mut self, loss: f64) -> [Option<f64>; 3] {
         self.world.lose_everywhere(loss);
         self.downs.clear();
         let enough = ((self.hosts - 1) * 99).div_ceil(100);
-        // One update per host, because a second would supersede the first.
+        // Publish at most one update per host, because a second update would supersede the first.
         let updates = (LOSSY.1 as usize).min(self.hosts / 2);
         for host in 0..updates {
             self.updates.insert(self.world.now_ms(), Vec::new());
@@ -240,7 +242,7 @@ impl Sent {
 /// Creates a CA and a key for each host, valid at any simulated time.
 fn gossip(hosts: usize) -> Result<Gossip, Box<dyn std::error::Error>> {
     let mut params = CertificateParams::default();
-    // Random serial numbers would vary in length.
+    // Use a fixed serial number, because random ones would make the certificates vary in length.
     params.serial_number = Some(u64::MAX.into());
     let mut ca_params = params.clone();
     let key = KeyPair::generate_for(&PKCS_ED25519)?;

@@ -26,7 +26,8 @@ const OF_PATHS: [FaultName; 8] = [
 pub struct Part<'a> {
     plan: &'a Plan,
     cases: &'a [CaseRuns<'a>],
-    /// The group that headline figures use: the strict classes, if there are any.
+    /// The index of the group of classes that the headline figures cover. It is the group of strict classes, if the
+    /// plan has any.
     group: usize,
 }
 
@@ -65,7 +66,7 @@ impl Part<'_> {
         )
     }
 
-    /// The tables, including those about Seam if it is among the policies.
+    /// Builds the result tables. The tables about Seam are included only if Seam is among the plan's policies.
     #[must_use]
     pub fn sheets(&self) -> Vec<Sheet> {
         let mut sheets = vec![self.by_class(), self.times()];
@@ -105,7 +106,7 @@ impl Part<'_> {
         }
     }
 
-    /// Each seed's mean over all loads of some faults.
+    /// For each seed, averages the value of `of` over the cases with one of `faults`, at all loads.
     fn over(&self, faults: &[FaultName], of: impl Fn(&CaseRuns<'_>) -> BySeed) -> BySeed {
         pooled(self.cases.iter().filter(|runs| faults.contains(&runs.case.fault)).map(of))
     }
@@ -141,7 +142,8 @@ impl Part<'_> {
             let [seam, baseline, oracle] = [&[Contender::Seam], BASELINES, &[Contender::Oracle]].map(best);
             let deployed = pooled(DEPLOYED.iter().map(|policy| best(&[*policy])));
             let [gained, possible] = [&seam, &oracle].map(|its| Mean::of(minus(its, &deployed)).map(|mean| mean.value));
-            // If the oracle leads by less than one percentage point, the share of that gap that Seam closes is noise.
+            // Report how much of the gap to the oracle Seam closes, but only if the gap is at least one percentage
+            // point. For a smaller gap, the ratio would be noise.
             let closed = gained.zip(possible.filter(|points| *points >= 1.0)).map(|(gained, all)| 100.0 * gained / all);
             let shares = [&seam, &baseline, &deployed, &oracle].map(|its| mean_only(its, 1));
             let differences = [with_interval(&minus(&seam, &baseline)), mean_only(&vec![closed], 0)];

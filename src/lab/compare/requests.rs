@@ -1,6 +1,7 @@
 //! Builds one run's requests: a part of a trace, time-scaled to the target load, with each prompt's prefill time.
 //!
-//! Prefill hosts are assigned the same way for every policy, so that all decide the same requests at the same times.
+//! Requests are assigned to prefill hosts independently of the policy, so that every policy has to route the same
+//! requests at the same times.
 
 use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
@@ -61,7 +62,7 @@ impl Case<'_> {
         let mut arrival_ms = schedule.requests.start;
         let mut free_ms = vec![0.0_f64; fleet.prefill];
         for row in stretch {
-            // Queue it on the prefill host with the least pending work.
+            // Queue the request on the prefill host with the least pending work.
             let Some((host, free_ms)) = free_ms.iter_mut().enumerate().min_by(|a, b| a.1.total_cmp(b.1)) else { break };
             *free_ms = free_ms.max(arrival_ms) + fleet.prompt_ms(row.input_tokens);
             requests.extend(self.request(row, arrival_ms, (host, *free_ms), rng));

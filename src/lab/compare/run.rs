@@ -21,16 +21,17 @@ use crate::io::config::plan::Fleet;
 use crate::lab::sim::queue::Queue;
 use crate::lab::sim::{Action, Notice, World};
 
-/// An unplaced request retries after this long, or sooner if it is the oldest and a session ends.
+/// A request that could not be placed is retried after this delay. The oldest queued request is also retried whenever a
+/// session ends.
 const RETRY_MS: f64 = 250.0;
 /// The time for a host to learn that a session has ended.
 const ENDED_MS: f64 = 1.0;
 /// The engine polling interval, the same as agents use for vLLM.
 const POLL_MS: f64 = 500.0;
-/// The most attempts per transfer, for every policy.
+/// The maximum number of attempts per transfer, for every policy.
 pub(super) const ATTEMPTS: u32 = 3;
 
-/// A policy that assigns requests to decode hosts. Both are identified by index.
+/// A policy that assigns requests to decode hosts. Requests and hosts are identified by their indexes.
 pub(super) trait Router {
     /// Places a request. The router must eventually call [`Run::start_session`] or [`Run::requeue`] for it.
     fn route_request(&mut self, run: &mut Run<'_>, request: usize);
@@ -56,7 +57,7 @@ pub(super) struct Outcome {
 
 enum Due {
     Ready(usize),
-    /// Retries this request, unless it has been retried since.
+    /// Retries this request, unless it was already retried after this event was scheduled.
     Retry(usize),
     /// Retries the oldest queued request.
     RetryOldest,
@@ -205,7 +206,8 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Records that a request's KV has arrived. Returns whether its session starts; it does not if the client left.
+    /// Records that a request's KV cache has arrived, and starts its session. Returns `false`, and starts no session,
+    /// if the client has already timed out.
     pub(super) fn start_session(&mut self, number: usize, host: usize) -> bool {
         let request = if self.has_timed_out(number) { None } else { self.request(number) };
         let Some(request) = request else {

@@ -13,7 +13,8 @@ use crate::io::config::plan::{GROUPS, Plan};
 /// The available measurements for each of [`groups`].
 pub(super) type Tally = Vec<BTreeMap<Measure, f64>>;
 
-/// The groups reported: each class, all strict classes, and all classes. Each has a name and its classes' indexes.
+/// Returns the groups of classes that are reported: each class on its own, the strict classes together, and all classes
+/// together. A group is a name and the indexes of its classes.
 pub(super) fn groups(plan: &Plan) -> Vec<(&str, Vec<usize>)> {
     let mut strict = plan.policy.classes();
     strict.retain(Workload::is_strict);

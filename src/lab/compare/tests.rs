@@ -27,7 +27,8 @@ fn exponential() -> impl FnMut(f64) -> f64 {
     move |mean| -mean * libm::log(1.0 - rng.random::<f64>())
 }
 
-/// Poisson arrivals. `tokens` maps an exponential variate of mean 1 to input and output tokens.
+/// Builds a trace with Poisson arrivals. `tokens` maps an exponential variate with mean 1 to a request's numbers of
+/// input and output tokens.
 fn poisson(tokens: impl Fn(f64) -> (f64, f64)) -> Trace {
     let mut draw = exponential();
     let mut arrival_ms = 0.0;

@@ -6,7 +6,7 @@ use crate::base::stats::quantile;
 use crate::io::config::plan::BUILTIN;
 use crate::io::trace::{Builtin, TraceError, TraceReader, TraceRequest};
 
-/// The most requests read from a trace, and in one run.
+/// The maximum number of requests that are read from a trace. The same limit applies to the requests of one run.
 pub(super) const MAX_REQUESTS: usize = 500_000;
 /// Gaps between requests are capped at this multiple of the 99th percentile gap. Otherwise, when a trace is scaled to
 /// the length of a run, one idle night would take up most of the run and the requests would arrive all at once.
@@ -20,7 +20,7 @@ const BUILTIN_REQUESTS: usize = 10_000;
 #[derive(Clone, Debug)]
 pub struct Trace {
     pub(super) name: String,
-    /// Never empty.
+    /// One row per request. There is always at least one.
     pub(super) rows: Vec<Row>,
     is_cut: bool,
     /// The number of pauses that were shortened.
@@ -52,7 +52,7 @@ impl Trace {
         let mut reader = TraceReader::open(path)?.map(|request| Ok(TraceRequest { prefix_hashes: None, ..request? }));
         let requests = reader.by_ref().take(MAX_REQUESTS).collect::<Result<Vec<_>, TraceError>>()?;
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        // The name appears in tables, charts and CSV.
+        // Sanitise the name, because it appears in tables, charts and CSV.
         let name = name.replace(|letter: char| !letter.is_alphanumeric() && letter != '.', "_");
         Ok(Self { is_cut: reader.next().is_some(), ..Self::from_requests(name, &requests) })
     }
