@@ -1,5 +1,5 @@
-//! Reproduces the prototype's published results, next to those of the mesh profile. Everything here is offline and
-//! seeded, and gives the same bytes on any machine.
+//! Reproduces the prototype's published results, and shows the results of the mesh profile next to them. Everything
+//! here runs offline with fixed seeds, and gives byte-identical output on any machine.
 //!
 //! ```text
 //! data/ ──▶ episode ──▶ experiments ─┐

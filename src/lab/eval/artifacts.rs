@@ -75,7 +75,7 @@ impl Written {
     }
 }
 
-/// Both profiles. The first, `reference`, is that of the published prototype.
+/// The two profiles that are evaluated. The first, `reference`, has the rules of the published prototype.
 pub const PROFILES: [Profile; 2] = [Profile::Reference, Profile::Mesh];
 
 /// Runs the experiments under each of `profiles`, and returns their reports.

@@ -1,9 +1,8 @@
-//! Renders line and bar charts as SVG, with the same bytes on any machine.
+//! Renders line and bar charts as SVG. The output is byte-identical on any machine.
 //!
-//! A chart is plain data: [`LineChart`] or [`BarChart`], and [`LineChart::to_svg`] or
-//! [`BarChart::to_svg`] checks it and draws it. The picture follows the reader's light or dark scheme.
-//! Series differ in colour and also in dashes and markers, or in hatching, so that no reader depends on
-//! colour.
+//! A [`LineChart`] or [`BarChart`] is plain data, which [`LineChart::to_svg`] or [`BarChart::to_svg`] validates and
+//! draws. The picture follows the viewer's light or dark theme. Series differ not only in colour, but also in their
+//! dashes and markers or their hatching, so a chart can be read without colour.
 //!
 //! ```
 //! use seam::eval::chart::{Axis, BarChart, BarSeries};

@@ -1,4 +1,5 @@
-//! Runs the published experiments' episodes (operation logs) under a profile or a baseline policy.
+//! Runs the episodes of the prototype's published experiments, under a profile or a baseline policy. An episode is the
+//! log of the operations in one trial.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
@@ -17,7 +18,7 @@ use crate::cores::policy::decide::{Candidate, Decision, MAX_EXCLUDED_FRACTION, T
 use crate::lab::baselines::{Ask, Choosable, Finished, Policy, Rival, Sight};
 
 const EPISODES: &[u8] = include_bytes!("data/experiments.jsonl.gz");
-/// The time that a baseline sees between episodes, in milliseconds: long enough for its state to go stale.
+/// The simulated time between episodes, in milliseconds. It is long enough for a baseline's state to go stale.
 const EPISODES_APART_MS: f64 = 3_600_000.0;
 
 /// An invalid episode.
@@ -30,7 +31,7 @@ pub struct BadEpisode {
     pub what: String,
 }
 
-/// One operation log.
+/// The log of the operations in one trial of an experiment.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 pub struct Episode {
     /// The experiment that it belongs to.
@@ -47,7 +48,8 @@ pub struct Episode {
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(try_from = "Vec<Value>")]
 pub enum Op {
-    /// Adds a pool: its name, its capacity in sessions, and the fraction from which it is soft saturated.
+    /// Adds a pool. The fields are its name, its capacity in sessions, and its soft limit as a fraction of that
+    /// capacity.
     Pool(String, u32, f64),
     /// A latency in milliseconds and a drop rate, measured on the path to a pool.
     Sample(String, f64, f64),
@@ -125,8 +127,8 @@ impl Routed {
 /// The policy under test, whose state persists across episodes.
 ///
 /// A baseline may choose any pool that is neither quarantined nor full, as the published baselines did. Before each
-/// request it gets the samples taken so far as if they were its own requests' results, ordered by time and then by
-/// pool.
+/// request, the new samples are reported to the baseline as if they were results of its own requests. They are reported
+/// in order of time, and then of pool.
 pub struct Chooser {
     baseline: Option<Box<dyn Rival + Send>>,
     began_ms: f64,

@@ -28,7 +28,7 @@ use trials::Trials;
 /// The results of every experiment under one profile.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Report {
-    /// The degradation at which each class avoids a path.
+    /// How degraded a path must be before each class avoids it.
     pub admissibility_boundary: Boundary,
     /// Placement by class as the healthy pool fills.
     pub capacity_tradeoff: Tradeoff,

@@ -16,7 +16,8 @@ const NAME: &str = "replay_trace.csv";
 pub struct Histories {
     /// One summary per view and profile. The first uses the published prototype's settings.
     pub summaries: Vec<Summary>,
-    /// Each policy's choice for each request in the published view, as CSV, by profile.
+    /// For each profile, a CSV of every policy's choice for every request. It uses the prototype's view, in which
+    /// baselines choose only among admissible pools.
     choices: Vec<(Profile, String)>,
 }
 
@@ -80,8 +81,8 @@ impl Histories {
         }
     }
 
-    /// The percentages of strict requests on healthy pools and of tolerant ones on degraded pools, for `policy` under
-    /// `profile` in the published view.
+    /// Returns the percentage of strict requests that `policy` placed on healthy pools under `profile`, and the
+    /// percentage of tolerant requests that it placed on degraded pools. Both are for the prototype's view.
     pub(super) fn of(&self, profile: Profile, policy: Policy) -> Option<(Option<f64>, Option<f64>)> {
         let mut published = self.summaries.iter().filter(|summary| summary.rivals_see == Choosable::AdmissibleOnly);
         let summary = published.find(|summary| summary.profile == profile)?;

@@ -38,8 +38,8 @@ use crate::cores::policy::select::Skipped;
 pub use artifacts::{PoolTally, RouteTally, TALLY_SEEDS, Tally, decision_trace, scenarios_json, tally};
 pub use published::{named, published};
 
-/// The default seed: the smallest at which every fault shows in its path's state when the requests arrive. [`tally`]
-/// counts how often that happens over many seeds.
+/// The default random seed. It is the smallest seed for which every faulty path is in a degraded state by the time that
+/// the requests arrive. [`tally`] counts the path states over many seeds.
 pub const DEFAULT_SEED: u64 = 9;
 
 /// A published scenario by its letter.
@@ -131,11 +131,11 @@ pub struct PoolSetup {
 pub struct Ask {
     /// The request's class.
     pub workload: Arc<Workload>,
-    /// The published placement.
+    /// Where the prototype's published results place this request.
     pub expected: Expected,
 }
 
-/// A published placement.
+/// Where the prototype's published results place a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct Expected {
     /// The fault pattern of the expected pool's path.
@@ -145,11 +145,11 @@ pub struct Expected {
 }
 
 coded!(
-    /// The strictness of a published placement.
+    /// Whether a published placement is required or only allowed.
     Binding {
-        /// The request must be placed there.
+        /// The request must be placed on the expected pool.
         Must = "must",
-        /// The request is admissible there, and may go elsewhere.
+        /// The expected pool must be admissible for the request, but the request may go elsewhere.
         May = "may",
     }
 );
@@ -178,7 +178,7 @@ pub struct Summary {
     pub seed: u64,
     /// Each pool's state when the requests arrived.
     pub pools: Vec<PoolSummary>,
-    /// Each request.
+    /// The result of each request, in order.
     pub routes: Vec<RouteSummary>,
 }
 
@@ -211,7 +211,7 @@ pub struct PoolSummary {
     pub soft_limit: u32,
 }
 
-/// One request.
+/// The result of routing one request.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct RouteSummary {
     /// The request's class.
@@ -241,18 +241,18 @@ pub struct CandidateSummary {
     pub code: Reason,
     /// The observed value, if the verdict compared a number.
     pub observed: Option<f64>,
-    /// The limit that it was compared with.
+    /// The limit that `observed` was compared with.
     pub limit: Option<f64>,
-    /// The criterion on which it lost, if it was admissible but not chosen.
+    /// The criterion on which the pool lost to another, if it was admissible but not chosen.
     pub skipped_reason: Option<Skipped>,
 }
 
 /// Runs `scenario` under `profile`, with that profile's default thresholds.
 ///
-/// Each pool's samples come from its own random stream, determined by `seed`, the scenario and the pool's index; both
-/// profiles see the same samples. The mesh profile needs timestamps, and gets them a second apart, ending at the
-/// present. The requests are then routed in order. As in the published experiments, each releases its session before
-/// the next one arrives, so all requests see the same pools.
+/// Each pool's samples come from its own random stream, which is determined by `seed`, the scenario and the pool's
+/// index. Both profiles therefore see the same samples. The mesh profile needs timestamps, so the samples are spaced
+/// one second apart and end at the current time. The requests are then routed in order. As in the published
+/// experiments, each request releases its session before the next one arrives, so all requests see the same pools.
 #[must_use]
 pub fn run(scenario: &Scenario, profile: Profile, seed: u64) -> ScenarioResult {
     let thresholds = Thresholds::of(profile);

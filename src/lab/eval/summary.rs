@@ -8,7 +8,7 @@ use crate::base::model::Profile;
 use crate::lab::baselines::Policy;
 use crate::lab::replay::STRICT_CLASSES;
 
-/// The page, as Markdown. Every number on it is in the files beside it.
+/// Renders the page as Markdown. Every number on the page also appears in the evaluation's other output files.
 pub(super) fn markdown(reports: &[(Profile, Report)], histories: &Histories) -> String {
     let mut page = String::from(HEAD);
     page += &headline(reports);
@@ -75,7 +75,7 @@ fn headline(reports: &[(Profile, Report)]) -> String {
             row(format!("**seam**, {profile} profile"), found);
         }
     }
-    // Baselines have no profile, so take their results from the first report, the published one.
+    // Baselines have no profile, so take their results from the first report, which uses the prototype's profile.
     if let Some((_, report)) = reports.first() {
         for (policy, found) in report.baseline_comparison.standings.iter().filter(|(policy, _)| *policy != Policy::Seam)
         {

@@ -21,7 +21,8 @@ struct Plot<'a> {
     chart: &'a BarChart,
     y: Scale,
     left: f64,
-    /// Width of one bar with its value, and of one group with the space around it.
+    /// `slot` is the width of one bar including its value label. `group` is the width of one group including the space
+    /// around it.
     slot: f64,
     group: f64,
     /// Groups per row.
@@ -93,7 +94,7 @@ impl<'a> Plot<'a> {
             self.draw_group(canvas, index, middle, y_of);
             middle += self.group;
         }
-        // Drawn last, so that the axis covers the bars' edges.
+        // Draw the axis last, so that it covers the bars' edges.
         canvas.level(y_of(0.0), self.left, Ink::Axis);
     }
 

@@ -116,7 +116,7 @@ pub(crate) fn marker(style: usize) -> &'static str {
     MARKERS.get(style).copied().unwrap_or_default()
 }
 
-/// The reference to a style's hatching, where it has one.
+/// The SVG reference to a style's hatch pattern, or `None` if the style has no hatching.
 pub(crate) fn hatch(style: usize) -> Option<String> {
     (1..MAX_SERIES).contains(&style).then(|| format!("url(#seam-hatch-{style})"))
 }

@@ -150,8 +150,8 @@ fn x_labels(scale: &Scale, left: f64) -> Vec<(f64, f64, &str)> {
     ticks.collect()
 }
 
-/// The points that get a marker: all of them if they are far apart; otherwise the first, the last and some in between,
-/// at a spacing that differs by style.
+/// Selects the points that get a marker. If the points are far apart, they all get one. Otherwise the first, the last
+/// and some in between get one, at a spacing that differs by style.
 fn marked(points: &[Point], style: usize) -> Vec<Point> {
     let [first, between @ .., last] = points else { return points.to_vec() };
     let apart = |one: &Point, other: &Point| (one.0 - other.0).abs() + (one.1 - other.1).abs();

@@ -1,6 +1,6 @@
 //! Chooses round ticks and formats their labels, using only operations that give the same result on every platform.
 
-/// The most decimals in a label.
+/// The maximum number of decimals in a label.
 const MAX_DECIMALS: u8 = 9;
 
 /// An axis's range, with its ticks in ascending order.
@@ -18,8 +18,8 @@ pub(super) struct Tick {
 }
 
 impl Scale {
-    /// The scale of a given range, or of the smallest round range that covers `low` to `high`, with about `intervals`
-    /// intervals between ticks.
+    /// Creates a scale with about `intervals` intervals between ticks. The scale spans `range` if one is given, and
+    /// otherwise the smallest range with round ends that covers `low` to `high`.
     pub(super) fn new(range: Option<(f64, f64)>, low: f64, high: f64, intervals: u32) -> Self {
         let (low, high) = match range {
             Some(range) => range,
@@ -28,7 +28,8 @@ impl Scale {
         let step = Step::new(high - low, intervals);
         let first = low / step.width();
         let last = high / step.width();
-        // The rounding tolerance, as a fraction of a step: a tick this close to an end of the range counts as on it.
+        // A tick within this fraction of a step from an end of the range counts as lying on that end. This allows for
+        // rounding errors.
         let slack = 1e-6;
         let (first, last, from, to) = match range {
             Some(_) => ((first - slack).ceil(), (last + slack).floor(), low, high),
@@ -52,7 +53,7 @@ impl Scale {
     }
 }
 
-/// Widens a degenerate range: a single value is shown together with zero.
+/// Widens a range that holds only a single value, so that the range also includes zero.
 fn widened(low: f64, high: f64) -> (f64, f64) {
     let size = low.abs().max(high.abs());
     if high - low > 1e-9_f64.max(size * 1e-9) {
@@ -120,8 +121,9 @@ impl Step {
     }
 }
 
-/// The fewest decimals that show all values exactly. If three are not enough, returns enough for three significant
-/// digits of the largest value, and at least one decimal if that value is below 1,000.
+/// Returns the fewest decimals, up to three, that show all values exactly. Two or three are used only if all values are
+/// below 10. If no such count exists, returns enough decimals (at most four) for three significant digits of the
+/// largest value, and at least one decimal if that value is below 1,000.
 pub(super) fn decimals(values: impl Iterator<Item = f64> + Clone) -> u8 {
     for decimals in 0..=3_u8 {
         let power = (0..decimals).fold(1.0, |power, _| power * 10.0);

@@ -9,9 +9,9 @@ use super::text;
 pub(crate) const PAD: f64 = 20.0;
 
 pub(crate) const TITLE: Face = Face { size: 17.0, bold: true, ink: Ink::Text };
-/// Names and values.
+/// The text style of names and values.
 pub(crate) const LABEL: Face = Face { size: 12.0, bold: false, ink: Ink::Text };
-/// Axis labels and notes.
+/// The text style of axis labels and notes.
 pub(crate) const AXIS: Face = Face { size: 12.0, bold: false, ink: Ink::Muted };
 
 /// A text style.

@@ -52,7 +52,7 @@ pub(crate) fn wrap(text: &str, size: f64, bold: bool, max_width: f64) -> Vec<Str
     lines
 }
 
-/// The width of the widest part of a text that does not break.
+/// The width of the widest piece of a text between two possible line breaks.
 pub(crate) fn widest_piece(text: &str, size: f64, bold: bool) -> f64 {
     pieces(text).map(|piece| width(piece.trim_end(), size, bold)).fold(0.0, f64::max)
 }

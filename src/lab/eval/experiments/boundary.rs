@@ -1,4 +1,4 @@
-//! Experiment: the degradation at which each class avoids a path.
+//! Experiment: how degraded a path must be before each class avoids it.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +36,7 @@ pub struct BoundaryPoint {
     pub dominant_path_state: Option<PathState>,
     /// The share of trials in which the degraded path was admissible, per class, in percent.
     pub admissibility_rate_pct: BTreeMap<String, f64>,
-    /// The share of trials in which it was chosen, per class, in percent.
+    /// The share of trials in which the degraded path was chosen, per class, in percent.
     pub chosen_rate_pct: BTreeMap<String, f64>,
 }
 
@@ -58,7 +58,7 @@ fn point(severity: usize, played: &[Played]) -> BoundaryPoint {
         admissible.entry(routed.workload.name.to_string()).or_default().count(admits);
         chosen.entry(routed.workload.name.to_string()).or_default().count(takes);
     }
-    // The path is the same for every request of a trial.
+    // The path's health is the same for every request of a trial, so use only the first request.
     let health = || {
         let first = played.iter().filter_map(|played| played.routes.first());
         first.filter_map(|routed| routed.candidates.get(degraded(routed)?)).map(|candidate| candidate.health)

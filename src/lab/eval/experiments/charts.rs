@@ -105,7 +105,7 @@ fn scarcity(reports: &[(Profile, Report)]) -> Result<String, ChartError> {
     lines(chart, reports, &names, |report| &report.alternate_scarcity.points).to_svg()
 }
 
-/// Seam under each profile, then the others under the first.
+/// Draws bars for Seam under each profile, followed by bars for the baselines under the first profile.
 fn baselines(reports: &[(Profile, Report)]) -> Result<String, ChartError> {
     let seam = reports.iter().rev().map(|(profile, report)| (format!("seam {profile}"), report, Policy::Seam));
     let others = reports.iter().take(1).flat_map(|(_, report)| {

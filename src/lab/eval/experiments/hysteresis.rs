@@ -8,17 +8,18 @@ use super::trials::Trials;
 use crate::base::model::PathState;
 use crate::lab::eval::episode::BadEpisode;
 
-/// The number of states listed individually.
+/// The number of samples whose states are listed in `first_24_states`.
 const LISTED: usize = 24;
-/// Leaving HEALTHY within this many samples counts as an oscillation.
+/// A path that leaves HEALTHY within this many samples of entering it counts as oscillating.
 const HEALTHY_SAMPLES: usize = 3;
 
 /// The same latency series under two sets of thresholds.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Hysteresis {
-    /// The result with the profile's default numbers of bad windows to escalate and clean windows to restore.
+    /// The result with the profile's default thresholds, which set how many bad windows escalate a path's state and how
+    /// many clean windows restore it.
     pub default: Stability,
-    /// The result when one bad window escalates and one clean window restores.
+    /// The result when a single bad window escalates the path's state and a single clean window restores it.
     pub no_hysteresis_baseline: Stability,
     /// The oscillations without hysteresis minus those with it.
     pub oscillations_avoided: i64,

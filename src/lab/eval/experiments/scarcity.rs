@@ -14,7 +14,7 @@ const PRIMARY: usize = 0;
 /// The experiment's results, one point per number of alternates.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Scarcity {
-    /// Ordered by the number of alternates, starting at zero.
+    /// One point per number of alternate pools, in ascending order from zero.
     pub points: Vec<ScarcityPoint>,
 }
 

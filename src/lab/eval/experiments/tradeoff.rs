@@ -18,7 +18,7 @@ const TOLERANT: &str = "batch";
 /// The experiment's results, one point per occupancy.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Tradeoff {
-    /// From the emptiest healthy pool to the fullest.
+    /// One point per occupancy of the healthy pool, from the emptiest to the fullest.
     pub points: Vec<TradeoffPoint>,
 }
 

@@ -9,7 +9,7 @@ use super::{Ask, Scenario, ScenarioName, Summary, published, run};
 use crate::base::model::{PathState, PoolName, Profile, WorkloadName};
 use crate::lab::eval::artifacts::PROFILES;
 
-/// The seeds that are counted.
+/// The seeds over which path states and placements are counted.
 pub const TALLY_SEEDS: Range<u64> = 0..200;
 
 /// One scenario's results over many seeds.
@@ -21,9 +21,9 @@ pub struct Tally {
     pub profile: Profile,
     /// The number of seeds.
     pub seeds: u64,
-    /// Each pool.
+    /// The counts of path states for each pool.
     pub pools: Vec<PoolTally>,
-    /// Each request.
+    /// The counts of placements for each request.
     pub routes: Vec<RouteTally>,
 }
 
@@ -32,7 +32,7 @@ pub struct Tally {
 pub struct PoolTally {
     /// The pool.
     pub pool: PoolName,
-    /// The number of seeds for each state that occurred.
+    /// For each state that occurred, the number of seeds that put the path in that state.
     pub states: BTreeMap<PathState, u64>,
 }
 

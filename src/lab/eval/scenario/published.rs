@@ -25,7 +25,8 @@ struct Row {
     asks: &'static [RequestRow],
 }
 
-/// A healthy path has a base latency of 2 ms. A path has 24 samples unless the publication says otherwise.
+/// The table of scenarios. A healthy path has a base latency of 2 ms. A path has 24 samples unless the publication says
+/// otherwise.
 const ROWS: &[Row] = &[
     Row {
         name: ScenarioName::A,
@@ -84,7 +85,7 @@ pub fn named(name: ScenarioName) -> Option<Scenario> {
 }
 
 impl Row {
-    /// `None` only if a name in the table is invalid.
+    /// Builds the scenario for this row. Returns `None` only if a name in the table is invalid.
     fn scenario(&self) -> Option<Scenario> {
         Some(Scenario {
             name: self.name,

@@ -58,8 +58,9 @@ fn strict_work_keeps_the_healthy_path_except_for_one_reference_rule() {
             for seed in TALLY_SEEDS {
                 let summary = run(&scenario(name), profile, seed).summary;
                 for route in summary.routes.iter().filter(|route| route.workload.as_str() != "batch" && !route.held) {
-                    // Below criticality 0.75 the reference ranks by the soft limit first, and the healthy pool is past
-                    // it. Occasionally ten samples of the other pool jitter so little that it is admissible.
+                    // This is the one known exception. Below criticality 0.75, the reference profile ranks pools by
+                    // their soft limit first, and the healthy pool is past its soft limit. The jittery pool therefore
+                    // wins whenever its last ten samples happen to vary so little that it is admissible.
                     let why = (name, profile, route.workload.as_str());
                     assert_eq!(why, (ScenarioName::F, Profile::Reference, "interactive-sync"), "seed {seed}");
                     assert_eq!(route.candidates[0].skipped_reason, Some(Skipped::SoftSaturated), "seed {seed}");
