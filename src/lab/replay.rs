@@ -151,7 +151,8 @@ pub fn replay(
 pub struct Replay {
     settings: Settings,
     players: Vec<Player>,
-    /// Each player's policy. Filled in from the first file, whose columns determine the default set.
+    /// The policy of each entry in `players`. This is filled in when the first file is read, because the default set of
+    /// policies depends on that file's columns.
     policies: Vec<Policy>,
     pools: Pools,
     ids: RequestIds,

@@ -1,4 +1,4 @@
-//! The classes that a what-if replay puts in place of those that travelled with the recorded requests.
+//! Class overrides for a what-if replay. They replace the class definitions that were recorded with the requests.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -45,7 +45,8 @@ impl ClassChange {
 }
 
 impl ClassChanges {
-    /// The classes that a file defines. A whole configuration also defines the built-in ones.
+    /// Collects the classes that `file` defines. If the file is a complete configuration, these include the built-in
+    /// classes.
     #[must_use]
     pub fn of(file: &PolicyText) -> Self {
         let change = |(class, limits): &(Workload, Limits)| {
@@ -105,7 +106,7 @@ impl ClassChanges {
         self.0.get(name)
     }
 
-    /// What a gateway with these classes would have sent to its agent.
+    /// Rewrites `costs` to what the gateway would have sent to the agent if it had been configured with these classes.
     pub(super) fn apply(&self, costs: &Costs) -> Costs {
         let Some(forecast) = &costs.forecast else { return costs.clone() };
         let Some(change) = self.get(&forecast.workload.name) else { return costs.clone() };

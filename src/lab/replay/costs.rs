@@ -1,4 +1,5 @@
-//! Access to the gateway's per-host cost estimates in journal items. The released entry types have no field for them.
+//! Gives access to the gateway's per-host cost estimates in journal items. These functions exist because the entry
+//! types of the released API have no field for the estimates.
 
 use super::class_changes::ClassChanges;
 use super::journal::{Item, What};
@@ -12,7 +13,8 @@ pub fn gateway_costs(item: &Item) -> &[(NodeName, u32)] {
     item.costs.as_slice()
 }
 
-/// Feeds a retrial the incarnation's next item. Unlike [`Retrial::entry`], it decides with the recorded costs.
+/// Feeds the next item of an incarnation's journal to `retrial`. Unlike [`Retrial::entry`], this also passes on the
+/// recorded cost estimates, so that decisions use them.
 pub fn feed_retrial(retrial: &mut Retrial, item: Item) {
     match item.what {
         What::Segment(_) | What::Skipped(_) => {}
@@ -21,7 +23,8 @@ pub fn feed_retrial(retrial: &mut Retrial, item: Item) {
     }
 }
 
-/// Makes a retrial's changed rules replace the classes that a gateway sent with its requests.
+/// Sets the classes that `retrial` uses under its changed rules, in place of the classes that a gateway sent with the
+/// recorded requests.
 pub fn change_classes(retrial: &mut Retrial, classes: ClassChanges) {
     retrial.classes = classes;
 }

@@ -1,4 +1,4 @@
-//! Finds gray KV paths in the request trace of Dynamo's frontend, and shows where the first tokens' time went.
+//! Finds gray KV paths in the request trace of Dynamo's frontend, and breaks down the time to first token.
 //!
 //! ```text
 //! records ─▶ requests.rs ─▶ sorted by the start ─▶ slots.rs: did it wait for a slot? ─▶ verdict.rs ─▶ RecordedPaths
@@ -6,8 +6,9 @@
 //!                                                                                      figures.rs     faults.rs
 //! ```
 //!
-//! A handover lasts from the prefill's result to the decode worker's first token. It holds the KV transfer, but also
-//! the wait for a slot and the first step, and the trace does not tell them apart.
+//! Here, a handover lasts from the prefill result to the decode worker's first token. Besides the KV transfer, it
+//! includes the wait for a free slot on the decode worker and the first decode step. The trace does not time these
+//! three parts separately.
 
 mod faults;
 mod figures;
@@ -32,14 +33,16 @@ pub(crate) use requests::{Handover, Request};
 use slots::Slots;
 use usual::Usual;
 
-/// A trace is in the order of the requests' ends. This many are held back, to sort them by their handovers.
+/// The number of requests that are buffered for sorting. A trace lists requests in the order in which they ended, but
+/// the replay needs them in the order in which their handovers began.
 const SORTED_REQUESTS: usize = 128 * 1024;
-/// A handover is compared with those of its batch, and with earlier ones.
+/// The maximum number of requests that are judged as one batch. Each handover is compared with the others in its batch
+/// and with earlier handovers.
 const BATCH: usize = 1_024;
-/// The most requests that are reported for one id, which a client may have used many times.
+/// The maximum number of requests that are reported for one id. A client may have used the same id many times.
 const MAX_EXPLAINED: usize = 20;
 
-/// A handover that has been judged, with the state of its path after it.
+/// A handover that has been judged, together with the resulting state of its path.
 pub(crate) struct Judged<'a> {
     pub(crate) request: &'a Request,
     pub(crate) route: Route,
@@ -47,10 +50,10 @@ pub(crate) struct Judged<'a> {
     pub(crate) paths: &'a RecordedPaths,
 }
 
-/// Judges all handovers of a trace. The report has the details of the requests with the id `wanted`.
+/// Judges all handovers of a trace. The report includes details of the requests whose id is `wanted`.
 ///
 /// # Errors
-/// A file cannot be read, or has a line that is no event of Dynamo's.
+/// A file cannot be read, or has a line that is not a Dynamo trace event.
 pub fn replay(trace: &DynamoTrace, names: &WorkerNames, wanted: Option<&str>) -> Result<Report, TraceError> {
     replay_into(trace, names, wanted, &mut |_| {})
 }
@@ -118,7 +121,8 @@ impl Replay {
     fn judge_earliest(&mut self, count: usize, sink: &mut dyn FnMut(Judged<'_>)) {
         let mut requests = std::mem::take(&mut self.unjudged);
         requests.sort_by(|a, b| a.began_ms.total_cmp(&b.began_ms));
-        // The batches have equal sizes, because a short last one would have too few handovers to compare.
+        // Split the requests into batches of equal size, because a short last batch would have too few handovers to
+        // compare.
         let size = count.div_ceil(count.div_ceil(BATCH).max(1)).max(1);
         for first in (0..count).step_by(size) {
             let end = count.min(first + size);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::base::model::{InvalidName, PoolName};
 use crate::cores::policy::decide::Target;
 
-/// The most pools in one replay.
+/// The maximum number of pools in one replay.
 pub const MAX_POOLS: usize = 65_536;
 
 /// A duplicate request id is always detected if it follows the original within this many requests.
@@ -151,7 +151,7 @@ mod tests {
             assert_eq!(pools.candidate(&format!("p{pool}"), 1, 1.0).ok(), Some(pool));
         }
         assert!(matches!(pools.candidate("one-more", 1, 1.0), Err(Refused::TooMany)));
-        // An invalid name is reported before the limit.
+        // An invalid name takes precedence over the error for too many pools.
         assert!(matches!(pools.candidate("\u{1b}[31m", 1, 1.0), Err(Refused::Name(_))));
         assert_eq!(pools.candidate("p7", 2, 1.0).ok(), Some(7));
     }

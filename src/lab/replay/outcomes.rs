@@ -1,4 +1,5 @@
-//! Simulates the results of baselines' choices, and delays each until its request would have finished.
+//! Simulates the results of the baselines' choices. Each result is reported only at the time when its request would
+//! have finished.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -6,7 +7,8 @@ use std::collections::BinaryHeap;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-/// The most choices in flight, over all policies. Beyond this, the one that would finish first is reported at once.
+/// The maximum number of choices in flight, over all policies. Beyond this, the one that would finish first is reported
+/// at once.
 const MAX_IN_FLIGHT: usize = 65_536;
 
 /// Non-negative milliseconds, stored as float bits, which sort in numeric order.
@@ -60,8 +62,8 @@ impl Outcomes {
     }
 }
 
-/// Draws which of one policy's choices fail, each with its row's drop rate. Every policy has its own generator, so its
-/// results do not depend on which others are compared.
+/// Decides at random which of one policy's choices fail, using the chosen row's drop rate as the probability. Every
+/// policy has its own generator, so its results do not depend on which other policies are compared.
 pub(super) struct Losses(ChaCha8Rng);
 
 impl Losses {

@@ -10,7 +10,7 @@ use crate::base::model::{Capacity, InvalidName, Mode, OnNoAdmissible, RequestId,
 use crate::io::trace::fields::{Fields, flag, number, share, shown};
 use crate::io::trace::{Lines, TraceError, open_lines};
 
-/// The most candidates in one request.
+/// The maximum number of candidates in one request.
 pub const MAX_CANDIDATES: usize = 4_096;
 
 /// The largest latency or jitter of a row: a day, in milliseconds.
@@ -219,7 +219,8 @@ impl Requests {
                 }
             }
         }
-        // The first row gives the arrival time. Later rows may have been sampled slightly later.
+        // Only validate the timestamp. It may differ from the first row's, which gives the arrival time, because later
+        // rows may have been sampled slightly later.
         if self.text(Column::Timestamp) != self.timestamp {
             self.read_timestamp()?;
         }

@@ -1,4 +1,5 @@
-//! Decides the requests in a journal again, under changed rules and with baseline policies.
+//! A what-if replay, called a retrial: decides the requests in a journal again, under changed rules and with baseline
+//! policies.
 //!
 //! ```text
 //! one incarnation's entries ──▶ World, as recorded ─┐ a dry run for ┌▶ tallies: states, observed latencies
@@ -6,13 +7,15 @@
 //!                               baselines ──────────┘               └▶ changes, each with its rule
 //! ```
 //!
-//! Samples, membership and host load stay as recorded, whatever is chosen here. After the first choice that differs,
-//! the real history would have differed too, so later choices are counted as estimates. Each choice is a first choice,
-//! made before any lease request, because the hosts' responses to other lease requests are unknown. It is therefore
-//! compared with the recorded rules' first choice, not with the final recorded decision.
+//! Samples, membership and host load stay as recorded, whatever the replay chooses. Once a choice differs from the
+//! recording, the real history would have differed too, so later choices are counted as estimates.
 //!
-//! The requests are either the recorded ones or those of a trace. A trace's requests have no recorded decisions, and
-//! see the load of the recorded traffic.
+//! The replay makes only a policy's *first choice*, which is the path that it picks before requesting a lease. It
+//! cannot go further, because the journal does not show how hosts would have answered other lease requests. Each choice
+//! is therefore compared with the first choice under the recorded rules, not with the final recorded decision.
+//!
+//! The requests come either from the journal or from an imported trace. Imported requests have no recorded decisions,
+//! and they see the host load that the recorded traffic caused.
 
 mod histogram;
 mod import;
@@ -47,9 +50,9 @@ use pending::{Decided, Observed, PendingRequests};
 use tally::Tallies;
 use world::World;
 
-/// The most changes listed; the rest are counted.
+/// The maximum number of changes listed; the rest are counted.
 pub const MAX_CHANGES: usize = 10_000;
-/// The most paths whose best latency is kept, for baselines that compute slowdown.
+/// The maximum number of paths whose best latency is kept, for baselines that compute slowdown.
 const MAX_IDEALS: usize = 65_536;
 /// The floor for a path's ideal latency, in milliseconds, because slowdown divides by it.
 const MIN_IDEAL_MS: f64 = 0.001;
@@ -65,7 +68,8 @@ pub struct Settings {
     pub rivals_see: Choosable,
     /// Seeds the random policies.
     pub seed: u64,
-    /// The request whose full decisions are kept, for `--explain`. The id that a gateway's client sent finds it too.
+    /// The id of the request whose full decisions are kept for `--explain`. This may also be the id that a client sent
+    /// to a gateway.
     pub explain: Option<RequestId>,
     /// A trace to take the requests from; `None` uses the recorded requests.
     pub import: Option<Import>,
@@ -89,7 +93,7 @@ pub enum RetrialError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Chooser {
-    /// The recorded decision, after leases and quotes.
+    /// The final recorded decision, made after the decode hosts had answered the lease requests.
     Recorded,
     /// Seam's first choice under the recorded rules.
     Seam,
@@ -114,7 +118,7 @@ impl std::fmt::Display for Chooser {
 /// The result of a retrial.
 #[derive(Clone, Debug, Serialize)]
 pub struct Report {
-    /// Requests decided again.
+    /// The number of requests that were decided again.
     pub requests: u64,
     /// The thresholds that differ under the changed rules, with both values.
     pub thresholds_changed: Vec<ThresholdChange>,
@@ -126,7 +130,8 @@ pub struct Report {
     pub not_decided: u64,
     /// Requests whose recorded decision equals the recorded rules' first choice.
     pub as_first_chosen: u64,
-    /// Requests that followed a changed choice in the same incarnation. The real history would have differed by then.
+    /// Requests that came after a changed choice in the same incarnation. Their results are only estimates, because the
+    /// real history would have differed by then.
     pub estimates: u64,
     /// The earliest time at which the changed rules chose differently, in milliseconds since the Unix epoch.
     pub first_change: Option<u64>,
@@ -472,7 +477,7 @@ impl Retrial {
             let name = closed.decided.request_id.as_str();
             if self.settings.explain.as_ref().is_some_and(|id| is_attempt(name, id.as_str())) {
                 self.explained.push(closed.explained());
-                // Keep the newest, which are the likeliest to be wanted.
+                // Keep the newest matches, which the user most likely wants to see.
                 if self.explained.len() > MAX_EXPLAINED {
                     self.explained.remove(0);
                 }
@@ -482,7 +487,7 @@ impl Retrial {
     }
 }
 
-/// The most decisions kept for one request id, which may recur in a later incarnation.
+/// The maximum number of decisions kept for one request id, which may recur in a later incarnation.
 const MAX_EXPLAINED: usize = 64;
 
 fn describe(problem: &policy::RouteProblem) -> String {

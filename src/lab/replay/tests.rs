@@ -8,7 +8,7 @@ use super::*;
 /// A log of the calls that a baseline received.
 type CallLog = Arc<Mutex<Vec<String>>>;
 
-/// Takes the first pool that it sees.
+/// A test baseline that logs its calls and always picks the first pool.
 struct First(CallLog);
 
 impl Rival for First {
@@ -47,7 +47,7 @@ fn results_arrive_when_choices_finish_and_time_never_goes_back() {
         ("100", "r1", "a", "30", "0.004", "0"),
         ("100.010", "r2", "a", "10", "0.005", "0"),
         ("100.025", "r3", "b", "2", "0", "0"),
-        // Earlier than the previous request, so it arrives at that request's time.
+        // This timestamp is earlier than the previous request's, so it is clamped to that request's time.
         ("99", "r4", "b", "1", "0", "0"),
         ("100.1", "r5", "b", "4", "0", "0"),
     ];
@@ -106,6 +106,6 @@ fn baselines_see_admissible_pools_or_those_up_and_not_full() {
     ];
     assert_eq!(calls(Choosable::UpAndNotFull, &rows), ["0 asked restricted sound"]);
     assert_eq!(calls(Choosable::AdmissibleOnly, &rows), ["0 asked restricted sound"]);
-    // Above the SLA of 200 ms and quarantined, so the baseline is not called.
+    // The only pool is quarantined and above the SLA of 200 ms, so the baseline is not called.
     assert!(calls(Choosable::UpAndNotFull, &[("0", "r1", "a", "300", "0", "0")]).is_empty());
 }

@@ -4,8 +4,8 @@ use std::time::UNIX_EPOCH;
 
 use crate::io::trace::fields::number;
 
-/// Numbers from this value up are milliseconds; smaller ones are seconds. As seconds it is in the year 5138, as
-/// milliseconds in 1973.
+/// Numeric timestamps from this value up are read as milliseconds, and smaller ones as seconds. The value is a date in
+/// the year 5138 if read as seconds, and in 1973 if read as milliseconds.
 const MS_FROM: f64 = 1e11;
 /// The exclusive upper limit: the year 5138 in milliseconds. Any recent date in microseconds or nanoseconds is larger.
 const MS_BELOW: f64 = 1e14;

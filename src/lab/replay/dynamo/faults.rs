@@ -1,4 +1,5 @@
-//! Keeps the findings of a whole trace, one for each part, however often its fault has come and gone.
+//! Collects the findings of a whole trace. Each faulty part of the fleet, such as a worker or a pair of workers, gets
+//! one finding, even if its fault clears and recurs.
 
 use std::collections::BTreeMap;
 
@@ -10,11 +11,11 @@ const MAX_FINDINGS: usize = 1_024;
 
 #[derive(Default)]
 pub(super) struct Faults {
-    /// By the transfers that each is about.
+    /// The findings, keyed by their scope, which names the affected transfers.
     findings: BTreeMap<String, Finding>,
-    /// Those that last, each with the route of a late transfer.
+    /// The faults that are still active. Each scope maps to the route of one of its late transfers.
     open: BTreeMap<String, Route>,
-    /// The times that a fault was found and did not fit.
+    /// The number of faults that were dropped because `findings` was full.
     pub(super) left_out: u64,
 }
 
@@ -45,7 +46,8 @@ impl Faults {
         for (scope, example) in before {
             let Some(finding) = self.findings.get_mut(&scope) else { continue };
             finding.cleared_ms = Some(now_ms as u64);
-            // The path is still gray, so more transfers have only moved the blame, as from a pair to its sender.
+            // If the path is still gray, the fault has not cleared. Further transfers have only moved the blame, for
+            // example from a pair to its sender, so do not count this occurrence.
             if paths.state(example) != PathState::Healthy {
                 finding.times -= 1;
             }
@@ -55,7 +57,7 @@ impl Faults {
         }
     }
 
-    /// Oldest first.
+    /// Returns the findings, oldest first.
     pub(super) fn into_findings(self) -> Vec<Finding> {
         let mut findings = Vec::from_iter(self.findings.into_values());
         findings.sort_by_key(|finding| finding.from_ms);

@@ -1,4 +1,4 @@
-//! Sums up the handovers of each pair, and the stages of the first tokens.
+//! Computes handover statistics for each pair of workers, and statistics for each stage of the time to first token.
 
 use std::collections::BTreeMap;
 
@@ -8,9 +8,9 @@ use crate::cores::console::series::Histogram;
 use crate::cores::routing::recorded::{RecordedPaths, Route};
 
 const MAX_PAIRS: usize = 65_536;
-/// The time of a shorter prompt is mostly fixed, so it gives no time for each token.
+/// The minimum prompt length for computing a time per token. For shorter prompts, fixed overhead dominates the time.
 const LARGE_TOKENS: u64 = 1_000;
-/// A comparison of workers or lengths needs this many requests on each side.
+/// Two workers, or two prompt lengths, are compared only if each has at least this many requests.
 const MIN_REQUESTS: u64 = 10;
 const STAGES: [&str; 4] = ["queue", "prefill", "handover", "first_token"];
 
@@ -28,7 +28,7 @@ impl Times {
         self.sum_ms += ms;
     }
 
-    /// `None` if there are too few for a comparison.
+    /// Returns the quantile, or `None` if there are too few samples for a comparison.
     fn reliable_quantile(&self, share: f64) -> Option<f64> {
         if self.count >= MIN_REQUESTS { self.histogram.quantile(share) } else { None }
     }
@@ -45,14 +45,14 @@ struct Pair {
 pub(super) struct Figures {
     pairs: BTreeMap<(u32, u32), Pair>,
     stages: [Times; STAGES.len()],
-    /// The handovers by the binary logarithm of their new tokens.
+    /// Handover times, bucketed by the base-2 logarithm of the number of uncached prompt tokens.
     by_length: BTreeMap<u32, Times>,
-    /// Each prefill worker's time for 1,000 new tokens, by its model.
+    /// Prefill times per 1,000 uncached tokens, keyed by model and prefill worker.
     prefills: BTreeMap<(u32, u32), Times>,
 }
 
 impl Figures {
-    /// Returns false if there is no space for the request's pair.
+    /// Adds a request to the statistics. Returns `false` if its pair is not counted because the table of pairs is full.
     pub(super) fn add(&mut self, route: Route, request: &Request, verdict: Verdict) -> bool {
         if let Some(handover_ms) = request.handover_ms() {
             let total_ms = request.queue_ms + request.prefill_ms + handover_ms;
@@ -84,7 +84,7 @@ impl Figures {
         true
     }
 
-    /// In the order of their names.
+    /// Returns the statistics of each pair, sorted by the workers' names.
     pub(super) fn pairs(&self, paths: &RecordedPaths) -> Vec<PairFigures> {
         let mut pairs = Vec::from_iter(self.pairs.iter().map(|((from, to), pair)| PairFigures {
             prefill: paths.worker_name(*from).to_owned(),
@@ -110,13 +110,13 @@ impl Figures {
         STAGES.into_iter().zip(&self.stages).filter_map(figures).collect()
     }
 
-    /// Whether long prompts have longer handovers than short ones, as they must if a handover holds the transfer.
-    /// `None` if the prompts are too few or too alike to tell.
+    /// Whether long prompts have longer handovers than short prompts. They must, if the handover time includes the KV
+    /// transfer. Returns `None` if the prompts are too few, or too similar in length, to tell.
     pub(super) fn do_handovers_grow(&self) -> Option<bool> {
         let quick = self.by_length.iter().filter_map(|(length, times)| Some((length, times.reliable_quantile(0.25)?)));
         let (shortest, short_ms) = quick.clone().next()?;
         let (longest, long_ms) = quick.clone().next_back()?;
-        // No transfer and first step together are this quick.
+        // A handover of less than 1 ms is too short to include a KV transfer and a decode step.
         if long_ms < 1.0 {
             return Some(false);
         }
@@ -126,8 +126,8 @@ impl Figures {
         Some(long_ms >= 1.5 * short_ms)
     }
 
-    /// The prefill workers that take at least twice as long as their model's quickest, each with both times for 1,000
-    /// tokens.
+    /// Finds the prefill workers that take at least twice as long as the fastest worker of their model. Each result
+    /// holds the worker, its median time per 1,000 tokens, and the fastest worker's median.
     pub(super) fn slow_prefills(&self) -> Vec<(u32, f64, f64)> {
         let medians = self.prefills.iter().filter_map(|(key, times)| Some((*key, times.reliable_quantile(0.5)?)));
         let mut quickest = BTreeMap::<u32, f64>::new();

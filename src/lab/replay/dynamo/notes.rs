@@ -1,4 +1,5 @@
-//! Says what a trace cannot show, so that a lack of findings is never taken for health that was not measured.
+//! Adds notes to the report on what the trace cannot show, so that users do not mistake unmeasured paths for healthy
+//! ones.
 
 use std::collections::BTreeMap;
 
@@ -6,9 +7,10 @@ use super::figures::Figures;
 use super::report::{Counts, Report};
 use crate::cores::routing::recorded::RecordedPaths;
 
-/// The most workers or files that the notes of one kind name.
+/// The maximum number of workers or files that are named in each kind of note.
 const MAX_NAMED: usize = 5;
-/// A decode worker is named if at least this many of its handovers, and one in ten, may have waited for a slot.
+/// A decode worker is reported as full only if at least this many of its handovers, and at least 10 % of them, may have
+/// waited for a slot.
 const MIN_WAITS: u64 = 3;
 
 pub(super) fn add_to(report: &mut Report, figures: &Figures, paths: &RecordedPaths, cut_files: &[String]) {
@@ -58,7 +60,8 @@ fn on_full_workers(report: &Report) -> Vec<String> {
         *waits += pair.in_full_worker;
         *handovers += pair.handovers;
     }
-    // A gray path makes its receiver look busy, so a worker with that many late handovers needs no second explanation.
+    // A gray path also makes its decode worker look full. So if the report has findings, leave out a worker that has at
+    // least one late handover for every four waits: the gray path already explains its waits.
     let late_on = |worker: &str| report.pairs.iter().filter(|it| it.decode == worker).map(|it| it.late).sum::<u64>();
     let full = workers.into_iter().filter(|(worker, (waits, handovers))| {
         *waits >= MIN_WAITS && 10 * waits >= *handovers && (report.findings.is_empty() || 4 * late_on(worker) < *waits)

@@ -1,65 +1,67 @@
-//! What a replay of Dynamo's trace has found. Times are in milliseconds, and dates in milliseconds since 1970.
+//! The results of replaying a Dynamo trace. Durations are in milliseconds, and timestamps are in milliseconds since the
+//! Unix epoch.
 
 use serde::Serialize;
 
 /// The result of a replay.
 #[derive(Debug, Default, Serialize)]
 pub struct Report {
-    /// The number of segments.
+    /// The number of files that make up the trace.
     pub files: u64,
-    /// The first arrival.
+    /// The time at which the first request arrived.
     pub from_ms: Option<u64>,
-    /// The last end.
+    /// The time at which the last request ended.
     pub to_ms: Option<u64>,
-    /// What became of the records.
+    /// The numbers of records in each category.
     #[serde(flatten)]
     pub counts: Counts,
-    /// Whether the handovers hold the KV transfers; `None` if the trace cannot tell.
+    /// Whether the handover times include the KV transfers; `None` if the trace does not show this either way.
     pub shows_transfers: Option<bool>,
-    /// The gray parts, oldest first.
+    /// The faults that were found on KV paths, oldest first.
     pub findings: Vec<Finding>,
-    /// The handovers of each pair of workers.
+    /// Handover statistics for each pair of workers.
     pub pairs: Vec<PairFigures>,
-    /// The stages of the split requests that got a first token, and then their sum.
+    /// Statistics for each stage of the time to first token, followed by those for the total. They cover the split
+    /// requests that got a first token.
     pub stages: Vec<StageFigures>,
-    /// What the trace cannot show, and what was left out.
+    /// Notes for the user on what the trace cannot show, and on what the replay left out.
     pub notes: Vec<String>,
-    /// The number of records with the id that was asked for.
+    /// The number of records that match the request id to explain.
     #[serde(skip)]
     pub wanted_requests: u64,
-    /// The first of them, if they have times and workers.
+    /// Details of the first few requests that match that id. Records without times or workers are omitted.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub explained: Vec<RequestFigures>,
 }
 
-/// The numbers of records, by what they showed.
+/// The numbers of trace records in each category.
 #[derive(Debug, Default, Serialize)]
 pub struct Counts {
     /// All requests.
     pub requests: u64,
-    /// Split requests whose handover has a time, or gave no token.
+    /// Split requests that either have a handover time or ended without a token.
     pub handovers: u64,
     /// Handovers that were in time.
     pub timely: u64,
-    /// Handovers that were late on their paths.
+    /// Handovers that were late although the decode worker had a free slot. These count against their KV paths.
     pub late: u64,
-    /// Handovers that were late or gave no token, and may have waited for a slot.
+    /// Handovers that were late or produced no token, but may have been waiting for a slot on a full decode worker.
     pub in_full_worker: u64,
-    /// Other handovers that gave no token.
+    /// Handovers that produced no token although the decode worker had a free slot.
     pub lost: u64,
-    /// Requests that one worker served alone.
+    /// Aggregated requests, for which one worker did both prefill and decode.
     pub not_split: u64,
     /// Split requests that were answered, but whose handover time cannot be read from the trace.
     pub not_timed: u64,
-    /// Requests without their times, their length or their decode worker.
+    /// Requests whose record lacks the times, the prompt length or the decode worker.
     pub incomplete: u64,
-    /// Requests that exceeded a limit of the replay.
+    /// Requests that were skipped because they were too far out of order, or because the trace has too many ranks.
     pub left_out: u64,
-    /// Handovers that are missing from the pairs' figures.
+    /// Handovers that are omitted from the per-pair statistics because the trace has too many pairs.
     pub pairs_left_out: u64,
-    /// Faults that are missing from the findings.
+    /// Faults that are not listed because there are too many findings.
     pub findings_left_out: u64,
-    /// Lines that are no request of the known schema.
+    /// Lines that were skipped because they are not request records of the supported schema.
     pub other_events: u64,
 }
 
@@ -77,59 +79,60 @@ impl Counts {
     }
 }
 
-/// What a request says about its KV path.
+/// The classification of one request's handover, as evidence about its KV path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
-    /// Its handover took about the usual time.
+    /// The handover took about the usual time.
     Timely,
-    /// Its handover was close to the limit, or had too few others to be compared with.
+    /// The handover was just below the limit for being late, or there were too few other handovers to compare it with.
     Unclear,
-    /// Its handover was late, although its decode worker had a slot.
+    /// The handover was late, although the decode worker had a free slot.
     Late,
-    /// Its handover was late, and its decode worker may have been full.
+    /// The handover was late, but the decode worker may have been full.
     FullWorker,
-    /// It got no token, although its decode worker had a slot.
+    /// The request got no token, although the decode worker had a free slot.
     Lost,
-    /// It got no token, and its decode worker may have been full.
+    /// The request got no token, but the decode worker may have been full.
     LostInFullWorker,
-    /// Its handover has no time.
+    /// The trace does not give the handover's duration.
     NotTimed,
-    /// One worker served it alone.
+    /// The request was aggregated, so it had no handover.
     NotSplit,
 }
 
-/// A gray part of the KV paths, in the words of a gateway.
+/// A fault on one or more KV paths, described as a gateway would report it.
 #[derive(Debug, Serialize)]
 pub struct Finding {
-    /// The part and its symptom.
+    /// A one-line summary that names the faulty part and its symptom.
     pub line: String,
-    /// The figures behind it.
+    /// The measurements that support the finding.
     pub evidence: String,
-    /// What to do.
+    /// The suggested action for the operator.
     pub advice: String,
     /// The sending worker, unless the fault spans several.
     pub prefill: Option<String>,
     /// The receiving worker, unless the fault spans several.
     pub decode: Option<String>,
-    /// Its transfers hang or fail, as opposed to being slow.
+    /// Whether the affected transfers hang or fail, as opposed to being slow.
     pub is_loss: bool,
-    /// The start of its first late transfer.
+    /// The time at which the first late transfer began.
     pub from_ms: u64,
-    /// The time at which timely transfers last cleared it; `None` if it lasts to the end.
+    /// The time at which the finding was last cleared, because transfers were on time again. `None` if the fault lasts
+    /// until the end of the trace.
     pub cleared_ms: Option<u64>,
     /// The number of times that this finding was raised.
     pub times: u64,
 }
 
-/// The handovers between two workers. A quantile is within 5 %.
+/// Statistics of the handovers between two workers. Quantiles are accurate to within 5 %.
 #[derive(Debug, Default, Serialize)]
 pub struct PairFigures {
     /// The sending worker.
     pub prefill: String,
     /// The receiving worker.
     pub decode: String,
-    /// All split requests.
+    /// The number of split requests that this pair served.
     pub handovers: u64,
     /// See [`Counts::late`].
     pub late: u64,
@@ -137,31 +140,31 @@ pub struct PairFigures {
     pub in_full_worker: u64,
     /// See [`Counts::lost`].
     pub lost: u64,
-    /// The median.
+    /// The median handover time.
     pub p50_ms: Option<f64>,
-    /// The 99th percentile.
+    /// The 99th percentile of the handover time.
     pub p99_ms: Option<f64>,
-    /// The median for each 1,000 tokens, among prompts of at least that length.
+    /// The median handover time per 1,000 prompt tokens, over the prompts of at least 1,000 tokens.
     pub p50_ms_per_1000_tokens: Option<f64>,
 }
 
-/// One stage of the first tokens.
+/// Statistics for one stage of the time to first token.
 #[derive(Debug, Serialize)]
 pub struct StageFigures {
-    /// `queue`, `prefill` or `handover`, or `first_token` for their sum.
+    /// The stage's name: `queue`, `prefill` or `handover`, or `first_token` for the sum of those three.
     pub stage: &'static str,
-    /// The mean. Unlike the quantiles, the stages' means add up.
+    /// The stage's mean duration. Unlike the quantiles, the means of the stages add up to the mean time to first token.
     pub mean_ms: f64,
-    /// The median.
+    /// The stage's median duration.
     pub p50_ms: f64,
-    /// The 99th percentile.
+    /// The 99th percentile of the stage's duration.
     pub p99_ms: f64,
 }
 
-/// One request.
+/// The timings and verdict of one request.
 #[derive(Debug, Serialize)]
 pub struct RequestFigures {
-    /// Its arrival.
+    /// The time at which the request arrived.
     pub received_ms: u64,
     /// Its prefill rank, if it was split.
     pub prefill: Option<String>,
@@ -169,14 +172,14 @@ pub struct RequestFigures {
     pub decode: String,
     /// The length of its prompt.
     pub tokens: u64,
-    /// Its wait in the frontend.
+    /// The time that the request waited in the frontend.
     pub queue_ms: f64,
-    /// Its time on the prefill worker.
+    /// The time that the request spent on the prefill worker.
     pub prefill_ms: f64,
-    /// Its handover, if that gave a token.
+    /// The handover's duration; `None` if it produced no token or was not timed.
     pub handover_ms: Option<f64>,
-    /// The usual handover of such a prompt at that time.
+    /// The usual handover duration for a prompt of this length, at this point in the trace.
     pub usual_handover_ms: Option<f64>,
-    /// What it says about its KV path.
+    /// The classification of the request's handover.
     pub verdict: Verdict,
 }

@@ -1,20 +1,20 @@
-//! Turns records into requests between numbered workers.
+//! Converts trace records to requests, and assigns a number to each worker.
 
 use std::collections::BTreeMap;
 
 use crate::cores::routing::recorded::{Rank, RecordedPaths};
 use crate::io::trace::dynamo::{Record, WorkerNames};
 
-/// The most ranks that are told apart. A worker has new ones after each start.
+/// The maximum number of distinct ranks in a trace. A worker's ranks count as new ones after each restart.
 const MAX_RANKS: usize = 16_384;
 
 /// A request as its decode worker saw it. Times are in milliseconds.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Request {
-    /// `None` if one worker did everything.
+    /// The prefill rank; `None` if the request was aggregated.
     pub(super) from: Option<Rank>,
     pub(super) to: Rank,
-    /// The time of the prefill's result, at which the handover began.
+    /// The time at which the prefill result arrived and the handover began.
     pub(crate) began_ms: f64,
     pub(crate) ended_ms: f64,
     pub(crate) handover: Handover,
@@ -45,26 +45,28 @@ impl Request {
     }
 }
 
-/// Why a record gives no request.
+/// The reason why a record cannot be converted to a request.
 pub(super) enum Unusable {
-    /// It lacks its times, its length or its decode worker.
+    /// The record lacks the times, the prompt length or the decode worker.
     Incomplete,
     NoSpace,
 }
 
-/// Whether a client may know the request by this id. A response's id is the request's, after a prefix.
+/// Whether `id` is one of the ids by which a client may know this request. That includes the response id, which is the
+/// request id with a prefix such as `chatcmpl-`.
 pub(super) fn has_id(record: &Record, id: &str) -> bool {
     let bare = id.strip_prefix("chatcmpl-").or_else(|| id.strip_prefix("cmpl-")).unwrap_or(id);
     record.x_request_id.as_deref() == Some(id)
         || record.request_id.as_deref().is_some_and(|own| own == id || own == bare)
 }
 
-/// The workers of a trace. Most records name no model, so workers that share requests count as one model's.
+/// The workers of a trace. Most records do not name a model, so two workers are assumed to serve the same model if they
+/// have served a request together.
 #[derive(Default)]
 pub(super) struct Workers {
     numbers: BTreeMap<u64, u32>,
     ranks: BTreeMap<(u64, u16), Rank>,
-    /// For each worker, the lowest number among those of its model.
+    /// The model of each worker. A model is identified by the lowest number among its workers.
     models: Vec<u32>,
 }
 
@@ -148,7 +150,7 @@ impl Workers {
         self.models.get(worker as usize).copied().unwrap_or(worker)
     }
 
-    /// The number of a model's workers.
+    /// The number of workers that serve `model`.
     pub(super) fn count_of(&self, model: u32) -> usize {
         self.models.iter().filter(|own| **own == model).count()
     }

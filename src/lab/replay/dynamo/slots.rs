@@ -1,10 +1,10 @@
-//! Finds out from when a request certainly had a slot on its decode rank. A full worker makes handovers as long as a
-//! gray path does, so only the time after that counts against the path.
+//! Estimates the time by which a request must have had a slot on its decode rank. Waiting for a slot lengthens a
+//! handover just as a gray path does, so only the time after the wait counts against the path.
 //!
-//! A rank admits its requests in order. So a request has a slot
-//! - at once, if the rank has at some time run clearly more than the requests that are ahead of it;
-//! - after the last of those has left, of the ones that left before its first token;
-//! - when a clearly later request gets its first token.
+//! A rank admits its requests in order, which gives three ways to tell that a request had a slot. First, it had one
+//! immediately if the rank is known to have run a clearly higher load than the requests ahead of it. Second, some of
+//! the requests ahead of it may have ended before its first token, and it had a slot once the last of them had ended.
+//! Third, it had a slot by the time that a clearly later request got its first token.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,14 +12,16 @@ use super::requests::Request;
 use crate::cores::console::series::Histogram;
 use crate::cores::routing::recorded::Rank;
 
-/// The frontend may see the end of a stream this many milliseconds after the first token that its slot has allowed.
+/// When one request frees a slot for another, the frontend may see the old request's end up to this many milliseconds
+/// after the new request's first token.
 const END_LAG_MS: f64 = 100.0;
 /// Handovers that begin within this many milliseconds of each other may reach their worker in either order.
 const DISPATCH_LAG_MS: f64 = 250.0;
-/// The shares of a rank's peak that certainly fit. The trace omits some requests, and shows memory only roughly.
+/// A load certainly fits on a rank if it is within these fractions of the rank's peak load. The margin is needed
+/// because the trace omits some requests, and shows memory use only roughly.
 const SAFE_SHARE_OF_REQUESTS: f64 = 0.9;
 const SAFE_SHARE_OF_TOKENS: f64 = 0.75;
-/// The most requests that are kept for one rank. A rank with more counts as full.
+/// The maximum number of requests that are kept for one rank. A rank with more counts as full.
 const MAX_AHEAD: usize = 2_048;
 
 /// The time from which a request certainly had a slot, in milliseconds; `None` if it may never have had one.
@@ -32,36 +34,36 @@ struct Load {
 }
 
 struct Occupant {
-    /// Infinite if the trace does not show that it ran.
+    /// The time of the request's first token. Infinite if the trace does not show that the request ever ran.
     running_from_ms: f64,
     ended_ms: f64,
     tokens: f64,
 }
 
-/// What has stood between a request and its slot.
+/// The load and the earlier requests that may have kept a request from getting a slot.
 #[derive(Clone, Copy)]
 struct Need {
-    /// Its own load, and that of the requests ahead of it.
+    /// The combined load of the request and of the requests ahead of it.
     load: Load,
-    /// The time from which none of those can have held it up.
+    /// The time after which the requests ahead can no longer have delayed this request.
     free_since_ms: f64,
 }
 
-/// The requests of a rank from some handover on.
+/// The requests on a rank whose handovers began no earlier than that of the request being examined.
 #[derive(Default)]
 struct Later<'a> {
-    /// Those within the lag of the dispatch.
+    /// The requests whose handovers began within `DISPATCH_LAG_MS` of the examined one.
     close: VecDeque<&'a Request>,
-    /// The earliest first token of the others.
+    /// The time of the earliest first token among the requests that began later than those in `close`.
     first_token_ms: Option<f64>,
 }
 
 #[derive(Default)]
 struct Occupancy {
     ahead: Vec<Occupant>,
-    /// The last end of a request that did not fit into `ahead`.
+    /// The latest end time of any request that did not fit into `ahead`. Until then, the rank's load is unknown.
     overflows_until_ms: f64,
-    /// The most that the rank has run at once.
+    /// The highest load that the rank has run at one time.
     peak: Load,
 }
 
@@ -69,7 +71,7 @@ struct Occupancy {
 pub(super) struct Slots {
     ranks: BTreeMap<Rank, Occupancy>,
     last_end_ms: f64,
-    /// The times that requests have stayed on their decode workers.
+    /// How long requests stayed on their decode workers.
     stays: Histogram,
 }
 
@@ -91,7 +93,7 @@ impl Occupant {
         Self { running_from_ms, ended_ms: request.ended_ms, tokens }
     }
 
-    /// Whether its slot may be the one that the other has got.
+    /// Whether this request ended early enough that `other` may have taken over its slot.
     fn has_made_room_for(&self, other: &Self) -> bool {
         self.ended_ms <= other.running_from_ms + END_LAG_MS
     }
@@ -107,7 +109,8 @@ impl Need {
 }
 
 impl Occupancy {
-    /// `None` if the requests ahead of this one are too many to know.
+    /// Adds a request to the rank, and returns what may have delayed it. Returns `None` if the requests ahead of it
+    /// were too many to track.
     fn admit(&mut self, request: &Request) -> Option<Need> {
         self.ahead.retain(|other| other.ended_ms > request.began_ms);
         let own = Occupant::of(request);
@@ -134,7 +137,7 @@ impl Occupancy {
 }
 
 impl<'a> Later<'a> {
-    /// Takes the requests from the last to the first.
+    /// Adds a request. Requests must be added in reverse order of their handovers.
     fn add(&mut self, request: &'a Request) {
         while self.close.back().is_some_and(|other| other.began_ms > request.began_ms + DISPATCH_LAG_MS) {
             let first_token_ms = self.close.pop_back().and_then(Request::first_token_ms);
@@ -143,7 +146,7 @@ impl<'a> Later<'a> {
         self.close.push_front(request);
     }
 
-    /// Counts the close requests that have run first as ahead of this one.
+    /// Adds to `need` the requests in `close` that started running before `request` did, and so were ahead of it.
     fn add_those_ahead(&self, request: &Request, mut need: Need) -> Need {
         let own = Occupant::of(request);
         for other in self.close.iter().map(|other| Occupant::of(other)) {
@@ -156,18 +159,19 @@ impl<'a> Later<'a> {
 }
 
 impl Slots {
-    /// Takes every request as soon as it is read.
+    /// Records when a request ended and how long it stayed. Call this for every request as soon as it is read.
     pub(super) fn note_end(&mut self, request: &Request) {
         self.last_end_ms = self.last_end_ms.max(request.ended_ms);
         self.stays.record(request.ended_ms - request.first_token_ms().unwrap_or(request.began_ms));
     }
 
-    /// Takes the next requests in the order of their handovers, and gives a result for each. The `following` ones may
-    /// have reached their workers before the last of them.
+    /// Returns, for each request in `batch`, the time by which it had a slot. Requests must be passed in the order of
+    /// their handovers. `following` holds the requests after the batch, which are needed because they may have reached
+    /// their workers before the batch's last requests did.
     pub(super) fn find(&mut self, batch: &[Request], following: &[Request]) -> Vec<SlotSince> {
         let needs =
             Vec::from_iter(batch.iter().map(|request| self.ranks.entry(request.to).or_default().admit(request)));
-        // The requests that still ran when the trace ended are missing from it, so its last loads are too low.
+        // The trace omits the requests that were still running when it ended, so it understates the load near its end.
         let complete_until_ms = self.last_end_ms - self.stays.quantile(0.99).unwrap_or(0.0);
         let mut later = BTreeMap::<Rank, Later<'_>>::new();
         for request in following.iter().rev() {

@@ -1,24 +1,28 @@
-//! The time that a handover usually takes, by the model and the length of the prompt.
+//! Estimates how long a handover usually takes, given the model and the length of the prompt.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use super::requests::{Request, Workers};
 use crate::base::stats::quantile;
 
-/// The timely handovers that are kept, so that a fault of all paths does not become the usual time.
+/// The number of recent on-time handovers that are kept for comparison. Without them, a fault that slows down all paths
+/// would come to look normal.
 const REMEMBERED: usize = 1_024;
-/// The usual time is this quantile, so most of a fleet's paths may be slow.
+/// The quantile of handover times that is taken as the usual time. It is low, so that the estimate stays valid even if
+/// most of a fleet's paths are slow.
 const QUANTILE: f64 = 0.25;
-/// The least number of handovers that give a usual time, and the number that is taken if there are more.
+/// Estimating the usual time needs at least `MIN_SAMPLES` handovers, and aims for `WANTED_SAMPLES`.
 const MIN_SAMPLES: usize = 8;
 const WANTED_SAMPLES: usize = 32;
-/// A handover's fixed costs, such as the first step, count like this many tokens.
+/// A handover's fixed overhead, such as the first decode step, expressed in tokens. A handover's weight is its prompt
+/// length plus this number.
 const FIXED_TOKENS: f64 = 1_024.0;
 
 #[derive(Clone, Copy)]
 struct Sample {
     worker: u32,
-    /// The prompt was largely cached, so the decode worker may have fetched only a part of it.
+    /// Whether over a quarter of the prompt was cached. If so, the decode worker may have fetched only part of the KV
+    /// cache.
     is_warm: bool,
     weight: f64,
     ms: f64,
@@ -40,11 +44,11 @@ pub(super) struct Usual {
     timely: VecDeque<Sample>,
 }
 
-/// The handovers with which those of one batch are compared.
+/// The reference samples that the handovers of one batch are compared with.
 pub(super) struct Comparison {
-    /// By model and warmth, in the order of their weights.
+    /// The samples, grouped by model and `is_warm`. Each group is sorted by weight.
     samples: BTreeMap<(u32, bool), Vec<Sample>>,
-    /// The milliseconds for each unit of weight, by model and class of weight.
+    /// A cache of the usual rates, in milliseconds per unit of weight, keyed by model and size class.
     rates: BTreeMap<(u32, u32), Option<f64>>,
 }
 
@@ -67,7 +71,9 @@ impl Usual {
 }
 
 impl Comparison {
-    /// `None` if the model has had too few handovers. Any prompt may take as long as one that no cache holds.
+    /// Returns the usual handover time for a prompt of this length, or `None` if the model has had too few handovers.
+    /// It uses the slower of the rates for cached and uncached prompts, because any prompt may take as long as an
+    /// uncached one.
     pub(super) fn usual_ms(&mut self, model: u32, tokens: u64) -> Option<f64> {
         let own_class = class(weight(tokens));
         let rate = self.rates.entry((model, own_class)).or_insert_with(|| {
@@ -78,12 +84,13 @@ impl Comparison {
     }
 }
 
-/// Each doubling has two classes.
+/// Returns the size class of a weight. There are two classes for each doubling of the weight.
 fn class(weight: f64) -> u32 {
     (2.0 * libm::log2(weight)) as u32
 }
 
-/// The usual rate of a class. One with few samples borrows the nearest of its neighbours'.
+/// Returns the usual rate of a size class. If the class has few samples, the nearest samples of the neighbouring
+/// classes are included.
 fn rate_in(samples: &[Sample], own_class: u32) -> Option<f64> {
     if samples.len() < MIN_SAMPLES {
         return None;

@@ -5,12 +5,12 @@ use super::requests::{Handover, Request};
 use super::slots::SlotSince;
 use crate::cores::routing::recorded::Measured;
 
-/// A handover is late if it takes this many times the usual time, and this many milliseconds more. The slack is for the
-/// decode worker's steps and the frontend's own delays, which the trace does not show.
+/// A handover is late if it takes longer than `LATE_FACTOR` times the usual time, plus `SLACK_MS`. The slack allows for
+/// the decode worker's steps and the frontend's own delays, which the trace does not show.
 const LATE_FACTOR: f64 = 2.0;
 const SLACK_MS: f64 = 100.0;
 
-/// Also returns what the paths are to be told, if anything.
+/// Returns the verdict on a handover, and the measurement to record for its path, if there is one.
 pub(super) fn judge(
     request: &Request,
     slot: SlotSince,
@@ -29,7 +29,8 @@ pub(super) fn judge(
         (Handover::Took(ms), ..) if ms <= limit_ms - SLACK_MS / 2.0 => {
             (Verdict::Timely, Some(Measured::Timely { tokens: request.new_tokens }))
         }
-        // A handover just below the limit must not clear a path whose others are just above it.
+        // A handover just below the limit does not count as timely. Otherwise it could clear a gray path whose other
+        // handovers are just above the limit.
         (Handover::Took(ms), ..) if ms <= limit_ms => (Verdict::Unclear, None),
         (Handover::Took(took_ms), Some(usual_ms), Some(since_ms))
             if request.began_ms + took_ms - since_ms > limit_ms =>

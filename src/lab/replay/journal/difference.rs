@@ -12,9 +12,9 @@ use super::json::to_json;
 use super::outputs::name;
 use crate::io::journal::{Part, Said};
 
-/// The most fields listed for one difference; the rest are counted.
+/// The maximum number of fields listed for one difference; the rest are counted.
 pub const MAX_FIELDS: usize = 40;
-/// The most characters shown of a field's value.
+/// The maximum number of characters shown of a field's value.
 const MAX_VALUE: usize = 120;
 
 /// A step or snapshot of a core whose replay differs from the recording.
@@ -22,7 +22,8 @@ const MAX_VALUE: usize = 120;
 pub struct Difference {
     /// The core.
     pub part: Part,
-    /// The step's number, from 1, counting from the first step present. For a snapshot, the last step before it.
+    /// The step's number, where 1 is the core's first step in the available segments. For a snapshot, this is the
+    /// number of the last step before it.
     pub turn: u64,
     /// The time on the incarnation's [axis](super::Axis), in milliseconds since the Unix epoch.
     pub at_ms: u64,
@@ -56,7 +57,8 @@ pub enum Wrong {
         /// The replayed outputs, abbreviated.
         replayed: Vec<String>,
     },
-    /// Only the digest of all outputs differs. The outputs at fault were not recorded in full.
+    /// Only the digest over all of the step's outputs differs. The journal does not record the differing outputs in
+    /// full, so they cannot be shown.
     Digest {
         /// The number of replayed outputs of each kind.
         replayed: BTreeMap<String, u64>,
@@ -110,7 +112,8 @@ impl Wrong {
     }
 }
 
-/// The fields in which two values differ, and the number of further ones beyond [`MAX_FIELDS`].
+/// Returns up to [`MAX_FIELDS`] fields in which two values differ, and the number of differing fields beyond that
+/// limit.
 pub(super) fn fields<T: Serialize>(recorded: &T, replayed: &T) -> (Vec<FieldDifference>, u64) {
     let mut found = Found { fields: Vec::new(), more: 0 };
     if let (Ok(recorded), Ok(replayed)) = (to_json(recorded), to_json(replayed)) {

@@ -26,7 +26,7 @@ coded!(
     Lost {
         /// A snapshot of the core should have preceded the step, but did not.
         NoSnapshot = "no_snapshot",
-        /// The incarnation's first segment is absent, and the step ran before the first available one was opened.
+        /// The incarnation's first segment is absent, and the step ran before the oldest available segment was opened.
         BegunBefore = "begun_before",
         /// Earlier steps were not recorded.
         Gap = "gap",
@@ -60,7 +60,7 @@ pub fn in_step() -> bool {
 
 /// A core that can be restored from a journal and fed its recorded inputs.
 pub(super) trait Replayable: Taped {
-    /// `None` if the snapshot is insufficient or belongs to another core.
+    /// Restores the core from `snapshot`. Returns `None` if the snapshot is insufficient or belongs to another core.
     fn restored(snapshot: Snapshot) -> Option<Self>;
 
     fn extract_input(input: Input, costs: Costs) -> Option<Self::Input>;
@@ -141,8 +141,8 @@ impl<C: Replayable> Track<C> {
         self.core.is_ok()
     }
 
-    /// Restores from another build's snapshot without comparing, since its rules may differ. A running mesh core cannot
-    /// be restored, and continues as it is.
+    /// Restores the core from a snapshot that another build wrote. The two states are not compared, since that build's
+    /// rules may differ. A running mesh core cannot be restored, so it keeps its current state.
     fn adopt(&mut self, snapshot: Snapshot) -> bool {
         match guarded(|| C::restored(snapshot)) {
             Ok(Some(core)) => self.core = Ok(core),
@@ -254,7 +254,8 @@ fn size_and_hash(snapshot: &Snapshot) -> (u64, blake3::Hash) {
     (hasher.count(), hasher.finalize())
 }
 
-/// Whether two values serialise to the same bytes. So `0.0` differs from `-0.0`, and NaN equals itself.
+/// Whether two values serialise to the same bytes. Under this comparison, `0.0` differs from `-0.0`, and NaN equals
+/// itself.
 fn same<T: Serialize + ?Sized>(recorded: &T, replayed: &T, was: &mut Vec<u8>, is: &mut Vec<u8>) -> bool {
     was.clear();
     is.clear();

@@ -12,7 +12,7 @@ use super::reader::LifeReader;
 use crate::base::model::{Generation, NodeName};
 use crate::io::journal::{self, Header, JournalError, Reader};
 
-/// The most segment files in one history.
+/// The maximum number of segment files in one history.
 const MAX_SEGMENTS: usize = 1_000_000;
 
 /// The journal segments of one or more incarnations.
@@ -139,9 +139,9 @@ impl History {
                     strays.push(stray);
                     continue;
                 }
-                // Not a journal, despite its extension.
+                // Skip a file in a directory that has the journal extension but is not a journal.
                 Err(HistoryError::NoJournal { .. }) if listed => continue,
-                // A running agent deleted it after it was listed.
+                // A running agent deleted the file after the directory was listed.
                 Err(HistoryError::Io { source, .. }) if listed && source.kind() == io::ErrorKind::NotFound => continue,
                 Err(error) => return Err(error),
             };
@@ -257,7 +257,7 @@ fn head(path: &Path) -> Result<Result<Placed, Stray>, HistoryError> {
         Err(error) => error,
     };
     match (named, error) {
-        // The error recurs, and is reported, when the segment is read.
+        // The error can be dropped here, because it occurs again and is reported when the segment is read.
         (Some(named), _) => {
             let life = (named.node, named.generation);
             Ok(Ok((life, SegmentFile { path, number: named.number, bytes, header: None })))

@@ -12,7 +12,7 @@ use super::reader::{Item, LifeReader, What};
 pub struct Merged<'a> {
     lives: &'a [Life],
     cursors: Vec<Option<Cursor<'a>>>,
-    /// The time of each incarnation's next item. Ties go by node and generation.
+    /// A min-heap of the time of each incarnation's next item. Ties are broken by node and generation.
     next: BinaryHeap<Reverse<(u64, usize)>>,
 }
 
@@ -20,7 +20,7 @@ pub struct Merged<'a> {
 struct Cursor<'a> {
     reader: LifeReader<'a>,
     axis: Axis,
-    /// Never decreases within an incarnation.
+    /// The time of `item`, which never decreases within an incarnation.
     at_ns: u64,
     /// The next item, due at `at_ns`.
     item: Item,

@@ -11,7 +11,7 @@ use super::tally::Tally;
 use crate::base::model::{Generation, NodeName, coded};
 use crate::io::journal::{Entry, Part, Skipped, Unknown};
 
-/// The most notes kept for one incarnation; the rest are counted.
+/// The maximum number of notes kept for one incarnation; the rest are counted.
 pub const MAX_NOTES: usize = 100;
 
 coded!(
@@ -60,7 +60,7 @@ pub struct Overview {
     pub node: NodeName,
     /// The generation that identifies the incarnation.
     pub generation: Generation,
-    /// Counts.
+    /// The counts of segments, steps and decisions.
     #[serde(flatten)]
     pub tally: Tally,
     /// The irregularities found; at most [`MAX_NOTES`].
@@ -108,7 +108,8 @@ impl Overview {
     }
 
     pub(super) fn add_note(&mut self, noted: Noted, place: &Place, text: String) {
-        // Divergences can recur in every segment, so give them a lower limit, to leave space for notes on damage.
+        // Notes on diverging rules can recur in every segment. Give them a lower limit, so that they do not crowd out
+        // notes on damage.
         let limit = if noted == Noted::OtherRules { MAX_NOTES / 2 } else { MAX_NOTES };
         if self.notes.len() < limit {
             self.notes.push(Note { noted, file: place.path.to_path_buf(), at: place.at, text });

@@ -5,7 +5,7 @@ use std::fmt::{self, Debug, Write as _};
 
 use crate::io::journal::Said;
 
-/// The most characters in an abbreviated value.
+/// The maximum number of characters in an abbreviated value.
 const SHORT: usize = 88;
 
 /// The start of a value's `Debug` output. Formatting stops at the limit.

@@ -55,8 +55,8 @@ pub struct Report {
     pub lives: Vec<LifeReport>,
     /// Files that cannot be assigned to an incarnation.
     pub strays: Vec<StrayReport>,
-    /// The BLAKE3 hash of all incarnations' hashes, in hexadecimal. Equal for any two runs or builds that produce the
-    /// same outputs.
+    /// The BLAKE3 hash of all incarnations' hashes, in hexadecimal. Any two runs or builds that produce the same
+    /// outputs get the same hash.
     pub hash: String,
 }
 
@@ -117,8 +117,8 @@ impl Report {
         self.lives.iter().flat_map(|life| &life.cores).map(CoreReport::unverifiable).sum()
     }
 
-    /// Whether recorded data is damaged or missing. A truncated last entry is not damage. A missing snapshot is,
-    /// because every segment must have one for each core.
+    /// Whether recorded data is damaged or missing. A truncated last entry does not count as damage. A missing snapshot
+    /// does, because every segment must have a snapshot of each core.
     #[must_use]
     pub fn is_damaged(&self) -> bool {
         let no_snapshot = |core: &CoreReport| core.not_verifiable.contains_key(&Lost::NoSnapshot);
@@ -152,8 +152,8 @@ impl Report {
 }
 
 impl History {
-    /// Replays each incarnation in turn. For each item, `progress` gets how many of the
-    /// history's [bytes](Self::bytes) have been read.
+    /// Replays each incarnation in turn. For each item, `progress` is called with the number of the history's
+    /// [bytes](Self::bytes) that have been read so far.
     pub fn verify(&self, mut progress: impl FnMut(u64)) -> Report {
         let mut hash = blake3::Hasher::new();
         let mut before = 0;

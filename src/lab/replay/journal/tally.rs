@@ -9,7 +9,7 @@ use super::reader::{Item, What};
 use crate::base::model::Outcome;
 use crate::io::journal::{Entry, Header, Part, Said, Skipped, Unknown};
 
-/// The most classes counted by name; the rest are counted as `other`.
+/// The maximum number of classes counted by name; the rest are counted as `other`.
 const MAX_CLASSES: usize = 1_024;
 
 /// Counts for one incarnation's journal.
@@ -39,7 +39,8 @@ pub struct Tally {
     pub lost_turns: u64,
     /// Segments that are missing between others.
     pub missing_segments: u64,
-    /// Segments that cannot be read to their end, not counting a truncated last entry of the newest.
+    /// Segments that cannot be read to their end. The newest segment is not counted if only its last entry is
+    /// truncated.
     pub damaged_segments: u64,
     /// Segments of a format that this version does not read.
     pub other_formats: u64,

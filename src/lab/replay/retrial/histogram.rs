@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-/// Buckets for every doubling: each is 2.2 % wide.
+/// The number of buckets per doubling of the latency, which makes each bucket 2.2 % wide.
 const BUCKETS_PER_DOUBLING: f64 = 32.0;
 /// Latencies below a microsecond share one bucket.
 const MIN_MS: f64 = 0.001;

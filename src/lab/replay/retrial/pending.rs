@@ -14,7 +14,7 @@ use crate::cores::policy::select::Skipped;
 /// How long a request waits for its recorded decision and its probes, in milliseconds. This is longer than a decision
 /// takes with all its lease requests, and longer than any practical probe interval.
 const WAIT_MS: u64 = 5_000;
-/// The most requests waiting. Beyond this, the oldest is closed early.
+/// The maximum number of requests waiting. Beyond this, the oldest is closed early.
 const MAX_WAITING: usize = 65_536;
 
 /// A request, and what each chooser chose for it.
@@ -74,9 +74,9 @@ pub struct Change {
 /// The verdict on one candidate, as reason codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct Rule {
-    /// The reason why it is admissible or not.
+    /// The reason why the candidate is or is not admissible.
     pub code: Reason,
-    /// The criterion on which it lost, if it was admissible but not chosen.
+    /// The criterion on which the candidate lost to another, if it was admissible but not chosen.
     pub skipped_reason: Option<Skipped>,
 }
 
@@ -89,7 +89,8 @@ pub struct Explained {
     pub recorded: Vec<Arc<DecisionRecord>>,
     /// The first choice under the recorded rules.
     pub seam: Arc<DecisionRecord>,
-    /// The first choice under the changed rules, if there are any and they accept the request as valid.
+    /// The first choice under the changed rules. `None` if no rule was changed, or if the changed rules reject the
+    /// request as invalid.
     pub changed: Option<Arc<DecisionRecord>>,
     /// The changed rules' reason for refusing the request as invalid.
     pub refused: Option<String>,

@@ -25,7 +25,8 @@ pub struct ThresholdChange {
 pub struct Rules {
     /// The profile. If it differs from the recorded one, thresholds start from its defaults.
     pub profile: Option<Profile>,
-    /// Threshold values: those in `named` apply, or all if that is `None`.
+    /// The new threshold values. Only the thresholds listed in `named` are applied, or all of them if `named` is
+    /// `None`.
     pub thresholds: Option<Thresholds>,
     /// The thresholds to change; `None` changes all.
     pub named: Option<Vec<&'static str>>,

@@ -12,7 +12,7 @@ use crate::cores::policy::explain::explain_candidate;
 use crate::cores::policy::record::DecisionRecord;
 use crate::lab::replay::summary::percent;
 
-/// One chooser's results. Path states follow the recorded rules for every chooser.
+/// One chooser's results. The path states in every row are those under the recorded rules.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Row {
     /// The source of the choices.
@@ -76,9 +76,10 @@ pub(super) struct Tallies {
     thresholds: Vec<ThresholdChange>,
 }
 
-/// The most threshold changes listed. Nodes may have recorded different values.
+/// The maximum number of threshold changes that are listed. One threshold can appear several times, because nodes may
+/// have recorded different values for it.
 const MAX_THRESHOLDS: usize = 256;
-/// The most rows by class and chooser.
+/// The maximum number of rows by class and chooser.
 const MAX_CLASS_ROWS: usize = 16_384;
 
 impl Tallies {

@@ -114,8 +114,8 @@ impl World {
         self.policy_outputs.clear();
     }
 
-    /// Whether the node has a health report for one of its paths and knows a host's load. Until then it is starting up,
-    /// and can only refuse.
+    /// Whether the node is ready to route, which needs a health report for one of its paths and the load of one host.
+    /// Until then the node is still starting up, and would refuse every request.
     pub(super) fn routes(&self, now: Now) -> bool {
         let is_informed = |policy: &Policy| {
             let view = policy.view();

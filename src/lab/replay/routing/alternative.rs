@@ -11,21 +11,22 @@ use super::shadow::Shadow;
 use crate::cores::routing::{Decision, EndpointName, Input};
 use crate::io::journal::routing::RoutingEntry;
 
-/// The most changed requests that are listed for one set of rules.
+/// The maximum number of changed requests that are listed for one set of rules.
 const MAX_CHANGES: usize = 10_000;
 
 /// The result of [`alternatives`].
 #[derive(Clone, Debug, Serialize)]
 pub struct Alternatives {
-    /// The requests that both began and ended in the logs, without those that an engine found invalid.
+    /// The number of requests that both began and ended within the logs, excluding those that an engine rejected as
+    /// invalid.
     pub requests: u64,
     /// The recorded outcomes, and then those of each set of rules.
     pub outcomes: Vec<Outcomes>,
-    /// One for each file.
+    /// The result of reading each log file.
     pub files: Vec<FileReport>,
 }
 
-/// What became of the requests under one set of rules.
+/// The outcomes of the requests under one set of rules.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Outcomes {
     /// The name of the rules.
@@ -38,20 +39,22 @@ pub struct Outcomes {
     pub queued: u64,
     /// The requests that the gateway rejected.
     pub rejected: u64,
-    /// The requests that had neither an endpoint for their response nor a rejection when the recorded one ended.
+    /// The requests that these rules had neither assigned to a decode endpoint nor rejected by the time that the
+    /// recorded request ended.
     pub undecided: u64,
     /// The number of responses that each endpoint generated.
     pub responses: BTreeMap<String, u64>,
-    /// The first requests that differ, in the order in which they ended.
+    /// The requests whose route differs, in the order in which they ended. Only the first 10,000 are listed.
     pub changes: Vec<ChangedRequest>,
 }
 
 /// A request that would have gone elsewhere.
 #[derive(Clone, Debug, Serialize)]
 pub struct ChangedRequest {
-    /// Its name in engines and agents, which ends with the client's request id if it sent one.
+    /// The name by which engines and agents know the request. It ends with the client's request id, if the client sent
+    /// one.
     pub name: String,
-    /// Its arrival, in milliseconds since the Unix epoch.
+    /// The request's arrival time, in milliseconds since the Unix epoch.
     pub ts: u64,
     /// Where it went.
     pub recorded: Route,
@@ -59,7 +62,7 @@ pub struct ChangedRequest {
     pub replayed: Route,
 }
 
-/// The last attempt of a request.
+/// Where the last attempt of a request was sent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Route {
     /// The endpoint of the prefill leg, if the request was split.
@@ -77,7 +80,7 @@ struct Progress {
     has_queued: bool,
 }
 
-/// A request in flight, with its progress in the recorded router and then in each shadow.
+/// A request in flight. `progress` has an entry for the recorded router, followed by one for each shadow router.
 struct Request {
     name: String,
     ts: u64,
@@ -131,7 +134,7 @@ impl fmt::Display for Route {
     }
 }
 
-/// Decides the recorded requests again under each of `rules`, which have names.
+/// Decides the recorded requests again under each named set of changes in `rules`.
 #[must_use]
 pub fn alternatives(logs: &RoutingLogs, rules: &[(String, RuleChanges)]) -> Alternatives {
     let names = ["as recorded"].into_iter().chain(rules.iter().map(|(name, _)| name.as_str()));
@@ -140,7 +143,7 @@ pub fn alternatives(logs: &RoutingLogs, rules: &[(String, RuleChanges)]) -> Alte
     let mut in_flight = BTreeMap::<u64, Request>::new();
     let mut requests = 0;
     let files = logs.read(|file, entry| match entry {
-        // The shadows keep their own state for as long as no step is missing.
+        // Ignore the snapshot if no step is missing, so that the shadow routers keep their own state.
         RoutingEntry::Snapshot { lost: 0, .. } if file.follows_previous => {}
         RoutingEntry::Snapshot { router, config, .. } => {
             let router = router.into_router(config);

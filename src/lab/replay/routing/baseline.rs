@@ -1,4 +1,5 @@
-//! Lets a baseline policy choose a KV path in a recorded fleet: first the prefill endpoint, and then its partner.
+//! Lets a baseline policy choose a KV path in a recorded fleet. The policy picks the prefill endpoint first, and then
+//! the decode endpoint.
 
 use std::collections::BTreeMap;
 
@@ -9,16 +10,18 @@ use crate::cores::policy::decide::Load;
 use crate::cores::routing::{EndpointId, Fleet, OfferedEndpoint, engine_path};
 use crate::lab::baselines::{Ask, Choosable, Policy, Rival, Sight};
 
-/// The most instances of one policy. Beyond that, all start again.
+/// The maximum number of instances of one policy. At this limit, all instances are discarded and start with fresh
+/// state.
 const MAX_INSTANCES: usize = 4_096;
 
-/// An endpoint with the health of a path that it is an end of.
+/// An endpoint, together with the health of a KV path to or from it.
 type Candidate = (OfferedEndpoint, PathHealth);
 
 pub(super) struct Baseline {
     pub(super) policy: Policy,
     view: Choosable,
-    /// One chooses the prefill endpoint, and each prefill endpoint has its own. Round robin thus visits all pairs.
+    /// The instances of the policy. The one under `None` chooses the prefill endpoint, and each prefill endpoint has
+    /// its own instance to choose the decode endpoint. This makes round robin visit all pairs.
     instances: BTreeMap<Option<EndpointId>, Option<Box<dyn Rival + Send>>>,
 }
 
@@ -36,7 +39,8 @@ impl Baseline {
                     Choosable::UpAndNotFull => health.state.carries(),
                     Choosable::AdmissibleOnly => verdict(&request.limits, &health).admits(),
                 };
-                // A full endpoint is offered too, because it may be the recorded choice that has just filled it.
+                // Do not filter out full endpoints. The recorded choice for this very request may be what filled the
+                // endpoint.
                 if is_seen { Some((decode, health)) } else { None }
             })
         };
@@ -60,14 +64,15 @@ impl Baseline {
         if self.instances.len() >= MAX_INSTANCES {
             self.instances.clear();
         }
-        // None of these policies uses a seed or the time.
+        // The seed and the time can be 0, because none of the supported baselines uses them.
         let instance = self.instances.entry(prefill).or_insert_with(|| self.policy.rival(0)).as_mut()?;
         let chosen = instance.choose(&Ask { at_ms: 0.0, prefix_blocks: None }, &sights)?;
         candidates.into_iter().nth(chosen).map(|(endpoint, _)| endpoint)
     }
 }
 
-/// A prefill endpoint is as good as its best path. The search ends at the first path without a delay.
+/// Returns the health of a prefill endpoint's best path, which is used to rate the endpoint. The search stops early at
+/// a path that is not degraded and has no delay.
 fn best_health(partners: impl Iterator<Item = Candidate>) -> Option<PathHealth> {
     let key = |health: &PathHealth| (health.state.is_degraded(), health.p99_latency_ms);
     let mut best = None;

@@ -1,7 +1,9 @@
-//! Compares the KV paths that a gateway chose with those of baseline policies, and with those under other class limits.
+//! Compares the KV paths that a gateway chose with the paths that baseline policies would choose, and with the paths
+//! that the gateway would choose under different class limits.
 //!
-//! Every choice is made in the recorded fleet, and changes nothing in it. A router that ran on with its own choices
-//! would lose the incident, because the log has the times of the recorded transfers only.
+//! Every choice is made against the recorded state of the fleet, and does not change that state. The log has timings
+//! only for the transfers that really happened, so a router that carried on from its own choices would no longer see
+//! the recorded incident.
 
 use std::collections::BTreeMap;
 
@@ -20,47 +22,49 @@ use crate::lab::baselines::{Choosable, Policy};
 use crate::lab::replay::request_names::is_request;
 use crate::lab::replay::retrial::Chooser;
 
-/// The baselines that a routing log can replay. The others learn from the results of their own choices.
+/// The baselines that can be replayed on a routing log. The other baselines learn from the results of their own
+/// choices, which the log does not have.
 pub const BASELINES: [Policy; 4] =
     [Policy::LowestLatency, Policy::BinaryHealthOnly, Policy::CapacityOnly, Policy::RoundRobin];
-/// The most requests that are kept for one id. The newest stay.
+/// The maximum number of requests that are kept for one id. Beyond this, the oldest are dropped.
 const MAX_EXPLAINED: usize = 64;
 
 /// What [`compare`] compares the recorded choices with.
 #[derive(Clone, Debug)]
 pub struct ComparisonSettings {
-    /// Only those among [`BASELINES`] count.
+    /// The baselines to compare. Policies that are not in [`BASELINES`] are ignored.
     pub policies: Vec<Policy>,
     /// The paths that the baselines choose from.
     pub view: Choosable,
-    /// Other limits for classes.
+    /// The class limits to try in place of the recorded ones.
     pub classes: ClassChanges,
-    /// The request whose choices are kept.
+    /// The id of a request whose choices are reported in detail.
     pub explain: Option<RequestId>,
 }
 
 /// The result of [`compare`].
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Comparison {
-    /// The requests that were split, or were not for lack of a good path.
+    /// The number of requests compared. These were either split, or left unsplit only because no path was good enough.
     pub requests: u64,
     /// The requests that needed no path, or ended before they had one.
     pub not_split: u64,
-    /// The requests of either kind that the gateway answered with an error of its own.
+    /// The requests, split or not, that the gateway itself rejected with an error.
     pub rejected: u64,
-    /// The requests that are left out because this build does not reproduce the log.
+    /// The requests that are left out because this build's router diverged from the recorded decisions.
     pub not_reproduced: u64,
-    /// The requests whose class has other limits than it had in the log.
+    /// The requests whose class limits in the replay differ from the recorded limits.
     pub with_changed_limits: u64,
-    /// Those of them that would have waited, so that their path is unknown. They are not in the changed rows.
+    /// The requests that would have been queued under the changed limits, so that their path is unknown. The rows for
+    /// the changed limits do not count them.
     pub would_wait: u64,
     /// The results of each policy.
     pub choosers: Vec<PathRow>,
-    /// The same for each class.
+    /// The results of each policy, broken down by class.
     pub classes: Vec<PathRow>,
-    /// One for each file.
+    /// The result of reading each log file.
     pub files: Vec<FileReport>,
-    /// The requests with the id to explain.
+    /// The requests that match the id in the `explain` setting.
     #[serde(skip)]
     pub explained: Vec<ComparedRequest>,
 }
@@ -68,24 +72,24 @@ pub struct Comparison {
 /// One request, as it was routed and as it would have been.
 #[derive(Clone, Debug, Serialize)]
 pub struct ComparedRequest {
-    /// Its name in engines and agents.
+    /// The name by which engines and agents know the request.
     pub name: String,
-    /// Its arrival, in milliseconds since the Unix epoch.
+    /// The request's arrival time, in milliseconds since the Unix epoch.
     pub at: u64,
     /// Its class.
     pub workload: WorkloadName,
-    /// The gateway's decisions. Those of an agent are in that agent's journal.
+    /// The gateway's decision records. Decisions that an agent made are in that agent's journal instead.
     pub recorded: Vec<DecisionRecord>,
-    /// The gateway's decisions under the changed limits, if a gray path was at stake.
+    /// The gateway's decision records under the changed limits. Empty unless a gray path could affect the choice.
     pub changed: Vec<DecisionRecord>,
     /// The first choice of each policy. It is empty if the request needed no path.
     pub choices: Vec<ChosenPath>,
 }
 
-/// What is kept of a request until it is routed.
+/// The state that is kept for a request until it has been routed.
 #[derive(Default)]
 struct Pending {
-    /// Its route under the changed limits.
+    /// The request's path and routing trace under the changed limits.
     changed: Option<(Option<RankPath>, Trace)>,
     would_wait: bool,
     choices: Vec<ChosenPath>,
@@ -141,7 +145,9 @@ pub fn compare(logs: &RoutingLogs, settings: &ComparisonSettings) -> Comparison 
 }
 
 impl Comparer<'_> {
-    /// Routes an arriving request in a copy of the router, if its class has other limits and they can matter.
+    /// Does a dry run of an arriving request on a clone of the router, using the changed limits of its class. The dry
+    /// run is skipped if the limits are unchanged, or if they cannot matter because no KV path is suspect, gray or
+    /// under an inquiry.
     fn try_changed_limits(&mut self, router: &Router, now: Now, input: &Input) {
         let Input::Begin { request, workload: Some(name), class, limits: recorded, .. } = input else { return };
         let Some(change) = self.settings.classes.get(name) else { return };
@@ -170,7 +176,8 @@ impl Comparer<'_> {
         if *would_wait {
             self.result.would_wait += 1;
         } else if !self.settings.classes.is_empty() {
-            // A move between two paths that are not gray is due to the dry run's timing, and not to a limit.
+            // If neither the recorded path nor the new one is gray, keep the recorded path. Any difference then comes
+            // from the dry run's timing, not from the changed limits.
             let is_clear =
                 |path: Option<&RankPath>| path.is_some_and(|it| !fleet.path_health(it.from, it.to).state.is_degraded());
             changed.take_if(|(path, _)| is_clear(path.as_ref()) && is_clear(recorded));

@@ -9,9 +9,10 @@ use super::logs::{FileReport, RoutingLogs};
 use crate::cores::routing::{Input, RequestProfile};
 use crate::io::journal::routing::RoutingEntry;
 
-/// The tokens that one of a row's `hash_ids` stands for.
+/// The number of tokens in a prompt block. Each entry of a row's `hash_ids` identifies one block.
 const BLOCK_TOKENS: u64 = 512;
-/// The limit on a row's `input_length`, and so on its ids. A request body cannot hold more.
+/// The upper limit on a row's `input_length`, which also bounds the length of `hash_ids`. No request body can hold more
+/// tokens than this.
 const MAX_INPUT_TOKENS: u64 = 1 << 28;
 
 /// One line of the trace.
@@ -19,9 +20,9 @@ const MAX_INPUT_TOKENS: u64 = 1 << 28;
 pub struct TraceRow {
     /// Milliseconds since the first request.
     pub timestamp: u64,
-    /// The prompt's tokens.
+    /// The number of tokens in the prompt.
     pub input_length: u64,
-    /// The response's tokens; 0 if there was none.
+    /// The number of tokens in the response; 0 if there was no response.
     pub output_length: u64,
     /// An id for each block of the prompt. Equal ids mean equal prefixes.
     pub hash_ids: Vec<u64>,
@@ -30,15 +31,16 @@ pub struct TraceRow {
 struct Request {
     ts: u64,
     demand: RequestProfile,
-    /// The engine's own count.
+    /// The number of prompt tokens, as reported by the engine.
     prompt_tokens: Option<u64>,
     output_tokens: u64,
     is_invalid: bool,
 }
 
-/// The valid requests that generate text, of one model or of all, in the order of their arrival; and a report on each file.
+/// Returns a trace row for each valid text generation request, in order of arrival, and a report on each log file. If
+/// `model` is given, only the requests for that model are included.
 pub fn export(logs: &RoutingLogs, model: Option<&str>) -> (impl Iterator<Item = TraceRow> + use<>, Vec<FileReport>) {
-    // `in_flight` maps a request's number, or that of its continuation, to its place in `requests`.
+    // `in_flight` maps the number of a request, or of its continuation, to the request's index in `requests`.
     let mut requests = Vec::<Request>::new();
     let mut in_flight = BTreeMap::<u64, usize>::new();
     let files = logs.read(|file, entry| match entry {
@@ -83,7 +85,8 @@ pub fn export(logs: &RoutingLogs, model: Option<&str>) -> (impl Iterator<Item = 
 }
 
 fn rows(mut requests: Vec<Request>) -> impl Iterator<Item = TraceRow> {
-    // A stream whose continuation was refused has had a response.
+    // Drop invalid requests, unless they produced output. In that case, only a continuation of the stream was refused
+    // as invalid.
     requests.retain(|request| !request.is_invalid || request.output_tokens > 0);
     requests.sort_by_key(|request| request.ts);
     let first_ts = requests.first().map_or(0, |first| first.ts);
@@ -98,7 +101,7 @@ fn rows(mut requests: Vec<Request>) -> impl Iterator<Item = TraceRow> {
             let mut fresh = || next_id.next().unwrap_or_default();
             match (end <= input_length).then(|| demand.prefix_hash((end as f64 / ratio) as u64)).flatten() {
                 Some(hash) => *ids.entry((hash, block)).or_insert_with(fresh),
-                // A last block that is not full is shared with no other prompt.
+                // A partial last block gets a unique id, because no other prompt can share it.
                 None => fresh(),
             }
         };
@@ -107,8 +110,8 @@ fn rows(mut requests: Vec<Request>) -> impl Iterator<Item = TraceRow> {
     })
 }
 
-/// For each model, the engines' tokens per token of the prefix index. Blocks must end at the same byte in all prompts,
-/// so this is one figure for the whole trace.
+/// For each model, computes the ratio of the engines' token counts to the token counts of the gateway's prefix index.
+/// One ratio is used for the whole trace, because blocks must end at the same byte offset in all prompts.
 fn token_ratios(requests: &[Request]) -> BTreeMap<Option<Arc<str>>, f64> {
     let mut sums = BTreeMap::<_, (f64, f64)>::new();
     for Request { demand, prompt_tokens, .. } in requests.iter().filter(|it| it.demand.is_text) {

@@ -25,9 +25,9 @@ pub struct LogFile<'a> {
     pub path: &'a Path,
     /// Its header.
     pub header: &'a Header,
-    /// The byte at which the entry's pack begins.
+    /// The byte offset of the pack (a batch of entries) that contains the entry.
     pub at: u64,
-    /// The file before it in its incarnation was read to its end.
+    /// Whether the previous file of the same incarnation is present and was read to its end.
     pub follows_previous: bool,
 }
 
@@ -35,13 +35,14 @@ pub struct LogFile<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FileState {
-    /// To its end.
+    /// The file was read to its end.
     Sound,
-    /// An incarnation's newest file ends within an entry, as after a crash or while it is written.
+    /// The file is an incarnation's newest, and ends in the middle of an entry. This happens after a crash, or while
+    /// the file is still being written.
     Torn,
     /// A later version wrote something that this one cannot read.
     OtherFormat,
-    /// Anything else, or the file before it is missing.
+    /// The file has some other read error, or the file before it is missing.
     Damaged,
 }
 
@@ -50,15 +51,15 @@ pub enum FileState {
 pub struct FileReport {
     /// Its path.
     pub file: PathBuf,
-    /// The entries that were read.
+    /// The number of entries that were read.
     pub entries: u64,
-    /// The entries that the gateway dropped before it began this file.
+    /// The number of entries that the gateway dropped before it began this file.
     pub lost: u64,
-    /// Its size.
+    /// The file's size in bytes.
     pub bytes: u64,
     /// How far it could be read.
     pub state: FileState,
-    /// The problem, unless it is sound.
+    /// A description of the problem; `None` if the file is intact.
     pub detail: Option<String>,
 }
 
@@ -94,7 +95,7 @@ impl RoutingLogs {
         self.0.iter().map(|(_, path)| path)
     }
 
-    /// Passes every readable entry to `visit`, and reports on each file.
+    /// Passes every readable entry to `visit`, and returns a report on each file.
     pub fn read(&self, mut visit: impl FnMut(LogFile<'_>, RoutingEntry<Snapshot>)) -> Vec<FileReport> {
         let mut reports: Vec<FileReport> = Vec::new();
         for (index, (identity, path)) in self.0.iter().enumerate() {
@@ -137,7 +138,7 @@ impl RoutingLogs {
 fn collect(path: &Path, depth: u8, found: &mut Vec<PathBuf>) -> io::Result<()> {
     let named = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
     if RoutingLogs::is_file(path) {
-        // Only a file that the user has named must exist.
+        // A missing file is an error only if the user named it explicitly.
         if depth == 2 {
             path.metadata().map_err(named)?;
         }
@@ -154,7 +155,7 @@ fn open(path: &Path) -> Result<Reader<BufReader<File>>, JournalError> {
     Reader::open(BufReader::new(File::open(path)?))
 }
 
-/// By the header, or by the name if that is unreadable.
+/// Identifies a file by its header, or by its name if the header is unreadable.
 fn identity(path: &Path) -> Option<Identity> {
     match open(path).as_ref().map(Reader::header) {
         Ok(header) => Some((header.node.clone(), header.generation, header.segment)),

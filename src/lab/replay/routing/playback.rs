@@ -1,7 +1,7 @@
-//! Runs a recorded router again, to learn what it knew of the KV paths at each of its choices.
+//! Replays a router's recorded inputs, to reconstruct what it knew about the KV paths at each of its choices.
 //!
-//! After a decision that differs from the recorded one, the inputs would describe transfers on other paths. So the
-//! playback stops there, until the next snapshot.
+//! If a replayed decision differs from the recorded one, playback stops until the next snapshot. The inputs after that
+//! decision would describe transfers on paths that the replayed router did not choose.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,10 +25,10 @@ pub(crate) struct RankPath {
     pub(crate) connector: Connector,
 }
 
-/// A client's request. Copies and continuations are left out.
+/// A client's original request, as opposed to a hedged copy or a continuation.
 #[derive(Debug)]
 pub(crate) struct Request {
-    /// Its gateway and its number there.
+    /// Identifies the gateway, and the request's number on that gateway.
     pub(crate) id: DecisionId,
     pub(crate) name: String,
     pub(crate) arrival: Now,
@@ -43,46 +43,49 @@ pub(crate) struct FirstPath {
     pub(crate) at: Now,
     pub(crate) path: RankPath,
     pub(crate) prefill: Target,
-    /// The agent of the prefill host chose it.
+    /// Whether the prefill host's agent chose the path, instead of the gateway.
     pub(crate) is_placed: bool,
 }
 
 pub(crate) enum Event {
     /// A request has been given its first path.
     Split(Arc<Request>, RankPath),
-    /// A request has had its first byte, or has ended without one.
+    /// The first byte of a request's response has arrived, or the request has ended without one.
     Routed(Arc<Request>, Option<FirstPath>, Trace),
-    /// The same for a copy or a continuation of this request, with its own number.
+    /// Like `Routed`, but for a hedged copy or a continuation of the given request. The number is that of the copy or
+    /// continuation.
     Followed(Arc<Request>, u64, Trace),
-    /// What was known of the paths and the requests in flight is no longer valid.
+    /// Playback has stopped or restarted, so all earlier state about paths and requests in flight is invalid.
     Interrupted,
 }
 
 #[derive(Default)]
 pub(crate) struct Playback {
     router: Option<Box<Router>>,
-    /// Bounded like the router's own requests.
+    /// The client requests that are still being routed, by number, each with its first path. The router's own limit on
+    /// requests bounds this map.
     in_flight: BTreeMap<u64, (Arc<Request>, Option<FirstPath>)>,
-    /// The client's request for each request, copy and continuation that has not ended. It is bounded likewise.
+    /// Maps the number of each unfinished request, copy or continuation to the original client request. The router's
+    /// limit bounds this map too.
     origins: BTreeMap<u64, Arc<Request>>,
-    /// The clients' requests that the gateway has answered with an error of its own.
+    /// The number of client requests that the gateway itself rejected with an error.
     pub(crate) rejected: u64,
-    /// The requests that were lost to a decision that differs.
+    /// The number of requests that could not be replayed because a decision differed from the recording.
     pub(crate) not_reproduced: u64,
 }
 
 impl RankPath {
-    /// The path's name for people, which ends with the real connector.
+    /// The path's display name, which ends with the KV connector that the engines really use.
     pub(crate) fn label(&self) -> String {
         self.name.with_connector(&self.connector.name())
     }
 
-    /// The gateway's figures; `None` if the path is not measured.
+    /// The path's health as the gateway measured it; `None` if it has no measurements.
     pub(crate) fn health(&self, fleet: &Fleet) -> Option<PathHealth> {
         Some(fleet.path_health(self.from, self.to)).filter(|it| it.sample_count > 0 || it.state.is_degraded())
     }
 
-    /// The path of a step that sends a decode leg.
+    /// Returns the KV path that `step` uses, or `None` if the step does not send a decode leg.
     pub(super) fn of(step: &Step) -> Option<Self> {
         let (Step::Decode { prefill, decode, .. } | Step::Concurrent { prefill, decode, .. }) = step else {
             return None;
@@ -93,7 +96,8 @@ impl RankPath {
 }
 
 impl Request {
-    /// The decision records of a trace, whose class was `class`. `number` is that of this request, or of its copy.
+    /// Builds the decision records for `trace`, which was routed with the class `class`. `number` is the number of this
+    /// request, or of the copy that the trace belongs to.
     pub(crate) fn records(&self, router: &Router, class: &Workload, number: u64, trace: &Trace) -> Vec<DecisionRecord> {
         let id = |index| DecisionId::of_gateway(self.id.node.clone(), self.id.generation, number, index);
         let choices = trace.choices.iter().enumerate();
@@ -178,7 +182,7 @@ impl Playback {
 
 fn arrival(LogFile { header, .. }: LogFile<'_>, now: Now, input: &Input) -> Option<Request> {
     let Input::Begin { request, name, demand, class, workload, limits, .. } = input else { return None };
-    // Logs up to Seam 0.6 have only a class's priority.
+    // Logs written by Seam 0.6 or earlier record only a class's priority, so fall back to the default limits.
     let limits = limits.unwrap_or_else(|| class.default_limits());
     let kind = if limits.is_strict() { "strict" } else { "tolerant" };
     let class = class_with(workload.clone().or_else(|| kind.parse().ok())?, limits);
@@ -186,7 +190,7 @@ fn arrival(LogFile { header, .. }: LogFile<'_>, now: Now, input: &Input) -> Opti
     Some(Request { id, name: name.clone(), arrival: now, class, limits, demand: demand.clone() })
 }
 
-/// A class as far as a routing log describes it.
+/// Builds a class from the name and limits in a routing log. The fields that the log does not record get defaults.
 fn class_with(name: WorkloadName, limits: Limits) -> Workload {
     Workload {
         name,

@@ -6,10 +6,10 @@ use crate::cores::health::Thresholds;
 use crate::cores::routing::Rules;
 use crate::io::config::ConfigSource;
 
-/// Copies one key's value from the second rules to the first.
+/// A function that copies the value of one configuration key from its second argument to its first.
 type CopyKey = fn(&mut Rules, &Rules);
 
-/// The keys that a router reads.
+/// The configuration keys that affect a router, each with the function that copies its value.
 const KEYS: [(&str, CopyKey); 19] = [
     ("gateway.policy", |to, from| {
         to.policy = from.policy;
@@ -39,19 +39,19 @@ const KEYS: [(&str, CopyKey); 19] = [
     ("gateway.cost.session", |to, from| to.weights.session_us = from.weights.session_us),
 ];
 
-/// Other settings for a router.
+/// Overrides for a router's recorded settings.
 #[derive(Clone, Debug)]
 pub struct RuleChanges {
     /// A whole configuration, which replaces the recorded one.
     file: Option<(Rules, Thresholds)>,
-    /// The values of single keys, and the means to apply each.
+    /// The values of individually overridden keys. Each function in `keys` applies one of them.
     values: Rules,
     keys: Vec<CopyKey>,
 }
 
 impl RuleChanges {
-    /// Takes the `[gateway]` section of a configuration file, and then `settings` of the form `KEY=VALUE`. Returns
-    /// `None` if neither concerns a gateway.
+    /// Reads overrides from the `[gateway]` section of a configuration file, and then from `settings` of the form
+    /// `KEY=VALUE`. Returns `None` if neither has a gateway setting.
     ///
     /// # Errors
     /// A message that names the bad key or value.
@@ -68,7 +68,8 @@ impl RuleChanges {
             keys.push(*copy);
         }
         let values = source.load().map_err(|error| error.to_string())?.rules();
-        // A file with only a `[policy]` table is no whole configuration. The caller has reported any other fault.
+        // Ignore load errors here. A file with only a `[policy]` table does not load as a complete configuration, and
+        // the caller has already reported any other error.
         let config = file.and_then(|file| ConfigSource::file(file).load().ok());
         let config = config.filter(|config| config.gateway.is_some());
         let file = config.map(|config| (config.rules(), config.policy.thresholds.clone()));

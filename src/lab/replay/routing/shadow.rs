@@ -1,7 +1,8 @@
-//! A router with other rules that runs beside the recorded one, on the same fleet and the same requests.
+//! A shadow router, which runs with different rules alongside the recorded router, on the same fleet and requests.
 //!
-//! A request gets its recorded inputs for as long as both routers decide alike. Once they differ, those inputs describe
-//! calls that the shadow has not made. Its calls then succeed, at the times when the recorded request progressed.
+//! For each request, the shadow gets the recorded inputs for as long as both routers make the same decisions. Once they
+//! diverge, those inputs describe calls that the shadow did not make. From then on, the shadow's calls are assumed to
+//! succeed, at the times when the recorded request made progress.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,7 @@ use crate::cores::routing::{
 pub(super) struct Shadow<'a> {
     router: Box<Router>,
     changes: &'a RuleChanges,
-    /// The requests in flight for which the routers have differed, each with the step that it has not completed.
+    /// The requests in flight on which the two routers have diverged, each with its pending step in the shadow.
     diverged: BTreeMap<u64, Option<Step>>,
 }
 
@@ -61,7 +62,8 @@ impl<'a> Shadow<'a> {
                     run.step(input);
                 }
             }
-            // What the recorded engine had cached says nothing about the shadow's.
+            // Drop the count of cached tokens, because the shadow may have chosen an engine with different cache
+            // contents.
             Input::Usage(_, usage) => _ = run.step(Input::Usage(request, Usage { cached_tokens: None, ..usage })),
             Input::Stored(..) | Input::Generated(..) | Input::Invalid(_) => _ = run.step(input),
             Input::End(_) | Input::Cancel(_) => {
@@ -74,8 +76,9 @@ impl<'a> Shadow<'a> {
     }
 }
 
-/// Routes one request as if its prompt took no time. Returns its path if it is split, and its trace. Returns `None` if
-/// it would wait, because its path is then chosen in a later state of the fleet.
+/// Routes one request as if its prefill took no time. Returns the request's KV path (if it is split) and its routing
+/// trace. Returns `None` if the request would be queued, because its path would then depend on a later state of the
+/// fleet.
 pub(super) fn dry_run(mut router: Router, now: Now, begin: Input) -> Option<(Option<RankPath>, Trace)> {
     let request = begin.request()?;
     let mut run = Run { router: &mut router, now, decisions: Vec::new() };
@@ -89,7 +92,7 @@ pub(super) fn dry_run(mut router: Router, now: Now, begin: Input) -> Option<(Opt
     Some((RankPath::of(&step), trace))
 }
 
-/// The steps of the shadow at one instant.
+/// Drives the shadow router at one point in time, and collects its decisions.
 struct Run<'a> {
     router: &'a mut Router,
     now: Now,
@@ -107,7 +110,8 @@ impl Run<'_> {
         Some(step)
     }
 
-    /// Answers in the place of the agents until the request needs an engine or waits.
+    /// Answers the router's placement queries on behalf of the agents, until the request reaches another kind of step,
+    /// such as calling an engine or waiting.
     fn place(&mut self, request: u64, mut step: Option<Step>) -> Option<Step> {
         while let Some(Step::Place { query, .. }) = &step {
             step = self.step(Input::Result(request, StepResult::Placed(cheapest(query))));
@@ -140,7 +144,7 @@ impl Run<'_> {
     }
 }
 
-/// The choice of an agent whose paths are all healthy.
+/// Picks the decode host with the lowest cost, as an agent would if all of its paths were healthy.
 fn cheapest(query: &PlacementQuery) -> Result<Placement, NoPlacement> {
     let hosts = query.costs.iter().filter(|(host, _)| !query.exclude.contains(host));
     let (node, _) = hosts.min_by_key(|(_, cost)| *cost).ok_or_else(|| NoPlacement::Refused(String::new()))?;

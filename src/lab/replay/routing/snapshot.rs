@@ -11,16 +11,17 @@ use crate::io::journal::routing::RoutingEntry;
 use crate::io::journal::{Damage, Reader};
 use crate::lab::replay::journal::{Json, to_json};
 
-/// Where the router of Seam 0.3 kept its configuration.
+/// JSON pointers to the configuration within a router snapshot written by Seam 0.3.
 const RULES_OF_0_3: &str = "/rules";
 const THRESHOLDS_OF_0_3: &str = "/fleet/slowness/thresholds";
 
 /// The router's state at the start of a file.
 #[derive(Clone, Debug)]
 pub enum Snapshot {
-    /// This build wrote it.
+    /// A snapshot written by this build.
     Own(Box<Router>),
-    /// Another build wrote it, whose router may have other fields. It can be shown, but not restored.
+    /// A snapshot written by another build, whose router may have different fields. It can be displayed, but not
+    /// restored.
     Foreign(Value),
 }
 
@@ -36,8 +37,8 @@ impl Snapshot {
         }
     }
 
-    /// The router that a replay starts from. For another build's snapshot it has the recorded configuration, and learns
-    /// of the engines from the steps that follow.
+    /// Returns the router that a replay starts from. For another build's snapshot, this is an empty router with the
+    /// recorded configuration, which learns about the engines from the steps that follow.
     pub(super) fn into_router(self, config: Option<Box<(Rules, Thresholds)>>) -> Box<Router> {
         match self {
             Self::Own(router) => router,

@@ -12,7 +12,7 @@ use crate::cores::routing::Fleet;
 use crate::lab::replay::retrial::Chooser;
 use crate::lab::replay::summary::percent;
 
-/// The most rows. Further classes count only in the totals.
+/// The maximum number of rows. Classes beyond this limit are counted only in the totals.
 const MAX_ROWS: usize = 16_384;
 
 /// One policy's choice for one request.
@@ -20,26 +20,26 @@ const MAX_ROWS: usize = 16_384;
 pub struct ChosenPath {
     /// The policy.
     pub chooser: Chooser,
-    /// The path, unless it found none.
+    /// The chosen path; `None` if the policy found no path.
     pub path: Option<String>,
-    /// The same, with the real connector in place of the backend `nixl`.
+    /// The path's display name, which has the real KV connector in place of the backend `nixl`.
     pub name: Option<String>,
-    /// The gateway's figures for the path, if it had any.
+    /// The path's health as the gateway measured it; `None` if it had no measurements.
     pub health: Option<PathHealth>,
-    /// How those figures compare with the class's limits.
+    /// Whether the path's health meets the limits of the request's class.
     pub verdict: Option<Verdict>,
 }
 
-/// Requests by the state of their paths.
+/// Request counts, by the state of the chosen path.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct PathCounts {
-    /// On a path that was measured, and not gray.
+    /// Requests on a path that was measured and was not gray.
     pub healthy: u64,
-    /// On a gray path.
+    /// Requests on a gray path.
     pub degraded: u64,
-    /// On a path without recent transfers.
+    /// Requests on a path that had no recent transfers to measure.
     pub not_measured: u64,
-    /// Without a path.
+    /// Requests that got no path.
     pub no_path: u64,
 }
 
@@ -48,7 +48,7 @@ pub struct PathCounts {
 pub struct PathRow {
     /// The policy.
     pub chooser: Chooser,
-    /// The class; `None` for all.
+    /// The class that this row covers; `None` if the row covers all classes.
     pub workload: Option<WorkloadName>,
     /// The strict requests.
     pub strict: PathCounts,

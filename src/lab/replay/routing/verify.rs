@@ -1,4 +1,4 @@
-//! Gives a router its recorded inputs again, and compares each decision with the recorded one.
+//! Replays a router's recorded inputs, and compares each decision with the recorded one.
 
 use std::path::PathBuf;
 
@@ -14,9 +14,9 @@ use crate::io::journal::routing::RoutingEntry;
 /// The result of [`verify`].
 #[derive(Clone, Debug, Serialize)]
 pub struct Verification {
-    /// One for each incarnation of a gateway.
+    /// The result for each incarnation of each gateway.
     pub gateways: Vec<GatewayReport>,
-    /// One for each file.
+    /// The result of reading each log file.
     pub files: Vec<FileReport>,
 }
 
@@ -29,15 +29,17 @@ pub struct GatewayReport {
     pub generation: Generation,
     /// The build that wrote the log.
     pub build: String,
-    /// The client requests that began.
+    /// The number of client requests that began within the log.
     pub requests: u64,
-    /// The recorded outputs of the router, of which a request has one for each leg.
+    /// The number of recorded router outputs. A request has one output for each of its legs.
     pub decisions: u64,
-    /// The gateway's decision records, as far as the steps were replayed. `seamctl decisions` lists the same.
+    /// The number of decision records that the replayed steps produced. These are the records that `seamctl decisions`
+    /// lists.
     pub path_decisions: u64,
-    /// The recorded steps.
+    /// The number of recorded steps.
     pub steps: u64,
-    /// The steps that were replayed with the recorded result. Those after a difference in their file are not replayed.
+    /// The number of steps whose replay matched the recording. After a difference, the rest of that file is not
+    /// replayed.
     pub verified: u64,
     /// The entries that the gateway dropped instead of recording them.
     pub lost: u64,
@@ -50,18 +52,19 @@ pub struct GatewayReport {
 pub struct Difference {
     /// The file.
     pub file: PathBuf,
-    /// The byte at which the step's pack begins.
+    /// The byte offset of the pack (a batch of entries) that contains the step.
     pub at: u64,
     /// The step's time, in milliseconds since the Unix epoch.
     pub ts: u64,
-    /// The gateway's decision.
+    /// The decision that the gateway recorded.
     pub recorded: Option<Decision>,
-    /// The replay's.
+    /// The decision that the replay made.
     pub replayed: Option<Decision>,
 }
 
 impl Verification {
-    /// The differences in logs that this build wrote. Another build may have other rules.
+    /// The number of differences in logs that this build wrote. Differences in another build's logs are not errors,
+    /// because that build may have different rules.
     #[must_use]
     pub fn errors(&self) -> usize {
         self.gateways.iter().filter(|it| it.build == crate::BUILD).map(|it| it.differences.len()).sum()
@@ -97,7 +100,8 @@ pub fn verify(logs: &RoutingLogs) -> Verification {
         }
         let Some(report) = gateways.last_mut() else { return };
         match entry {
-            // The replay's own state is closer to the recorded one than an empty router is.
+            // Another build's snapshot would restore only an empty router. Keep the replayed state instead, which is
+            // closer to the recorded one.
             RoutingEntry::Snapshot { router: Snapshot::Foreign(_), lost: 0, .. }
                 if file.follows_previous && router.is_some() => {}
             RoutingEntry::Snapshot { router: snapshot, config, lost } => {
