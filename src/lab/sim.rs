@@ -12,9 +12,10 @@
 //! The cores are wired together by [`host`](crate::cores::host), as in an agent. One core's output becomes another's
 //! input after a mailbox delay on the same node, or after the network's delay on another.
 //!
-//! Simplifications: a process is a single thread that is running, stopped or dead; a rail shares its bandwidth fairly
-//! among its transfers; and membership is either the real protocol ([`Gossip::Cores`]) or direct, delayed delivery of
-//! records ([`Gossip::Direct`]), with no suspicion, refutation or lost rumours.
+//! The simulation makes three simplifications. A process is a single thread that is running, stopped or dead. A rail
+//! shares its bandwidth fairly among its transfers. Finally, the real membership protocol ([`Gossip::Cores`]) can be
+//! replaced by direct gossip ([`Gossip::Direct`]), which simply delivers records after a delay, with no suspicion,
+//! refutation or lost rumours.
 
 mod action;
 mod arrivals;

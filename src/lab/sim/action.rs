@@ -41,7 +41,7 @@ pub enum Action {
     Partition(Vec<usize>),
     /// Undoes all cuts.
     Heal,
-    /// Sets the datagram loss rate of an edge.
+    /// Sets the datagram loss rate from one host to another.
     Loss {
         /// The source host.
         from: usize,
@@ -50,7 +50,7 @@ pub enum Action {
         /// The loss rate, 0 to 1; `None` restores the network's default.
         loss: Option<f64>,
     },
-    /// Adds latency to an edge.
+    /// Adds latency to the traffic from one host to another.
     Slow {
         /// The source host.
         from: usize,

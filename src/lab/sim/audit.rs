@@ -1,4 +1,4 @@
-//! An omniscient log of a simulation: placements, transfers and invariant violations.
+//! The ground-truth log of a simulation: placements, transfers and invariant violations.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::cores::mesh::Refusal;
 use crate::cores::policy::record::DecisionRecord;
 use crate::cores::policy::{RouteProblem, TransferProblem};
 
-/// The most entries kept of each kind.
+/// The maximum number of entries kept of each kind.
 const MAX_ENTRIES: usize = 1_000_000;
 
 /// Everything recorded since the run began, oldest first. Times are in milliseconds.
@@ -23,12 +23,12 @@ pub struct Audit {
     pub decisions: Vec<Arc<DecisionRecord>>,
     /// Every decision that was given a lease.
     pub placed: Vec<Placed>,
-    /// Every path state change: time, path, from, to, and whether there was a real fault between its ends at that time
-    /// or in the ten seconds before.
+    /// Every change of a path's state. An entry holds the time, the path, the old state, the new state, and whether
+    /// there was a real fault between the path's ends at that time or in the ten seconds before.
     pub transitions: Vec<(u64, PathId, PathState, PathState, bool)>,
     /// Every ledger response to a lease request.
     pub asked: Vec<Asked>,
-    /// Every lease stage change: time, lease, from, to.
+    /// Every change of a lease's stage. An entry holds the time, the lease, the old stage and the new stage.
     pub stages: Vec<(u64, LeaseId, Option<Stage>, Option<Stage>)>,
     /// Every transfer that was announced to a decode engine, and when.
     pub announced: Vec<(u64, LeaseId)>,
@@ -38,9 +38,10 @@ pub struct Audit {
     pub requests: BTreeMap<RequestId, Fate>,
     /// Every canary, and when it was sent.
     pub canaries: Vec<(u64, Canary)>,
-    /// Every time that a host froze (its timers were mostly late) or recovered: time, host, frozen.
+    /// Every time that a host froze (meaning that most of its timers were late) or recovered. An entry holds the time,
+    /// the host, and whether the host is now frozen.
     pub frozen: Vec<(u64, usize, bool)>,
-    /// Transfers that their sources saw delivered.
+    /// The number of transfers whose sender learned that they were delivered.
     pub delivered: u64,
     /// Transfers that failed.
     pub failed: u64,
@@ -128,7 +129,7 @@ pub struct Fate {
     pub outcome: Option<Outcome>,
     /// The request's first lease.
     pub lease: Option<LeaseId>,
-    /// When its bytes were delivered, as its source saw it.
+    /// The time at which the prefill host learned that the request's KV cache was delivered.
     pub delivered_ms: Option<u64>,
     /// When its transfer failed for good.
     pub failed_ms: Option<u64>,

@@ -1,4 +1,4 @@
-//! Notices to a caller that supplies the clients and engines of a simulation.
+//! Event notifications for a driven world, which is a simulation whose caller supplies the clients and engines.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ pub enum Notice {
     Broke(PathId),
     /// A request's transfer has run out of attempts.
     Failed(RequestId),
-    /// A request's bytes reached a decode host, whose session lasts until
+    /// A request's KV cache reached a decode host. The request's session lasts until the caller invokes
     /// [`World::session_ends`](super::World::session_ends).
     Landed(RequestId, LeaseId),
     /// A write started by [`World::write`](super::World::write) has ended. The flag says

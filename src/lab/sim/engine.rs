@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::base::model::LeaseId;
 
-/// The true state of one host's engine, whatever its agent knows.
+/// The true state of one host's engine, which may differ from what its agent believes.
 #[derive(Default)]
 pub(super) struct Engine {
     /// The running sessions that have a lease.

@@ -49,7 +49,7 @@ pub enum Fault {
 pub(super) enum Drawn {
     /// Delayed by this long.
     Delay { ms: f64 },
-    /// Lost, which a write notices after this delay.
+    /// The operation is lost. For a write, the loss is detected after this delay.
     Lost { ms: f64 },
     /// Never completes.
     Stall,

@@ -10,7 +10,7 @@ use super::settings::Link;
 
 /// The retransmission delay for a lost datagram of a stream, in milliseconds.
 const RESEND_MS: f64 = 25.0;
-/// The most consecutive losses of one message.
+/// The maximum number of consecutive losses of one message.
 const MAX_LOSSES: u32 = 8;
 
 /// The network between hosts, with faults per directed edge.
@@ -36,7 +36,7 @@ impl Network {
         }
     }
 
-    /// Whether the edge from one host to the other is not cut.
+    /// Whether traffic can flow from host `from` to host `to`.
     #[must_use]
     pub fn connects(&self, from: usize, to: usize) -> bool {
         from == to || !self.cut.contains(&(from, to))
@@ -48,7 +48,7 @@ impl Network {
         self.connects(one, other) && self.connects(other, one)
     }
 
-    /// Whether neither edge between two hosts has a cut, a loss rate or a delay of its own.
+    /// Whether no cut, loss rate or extra delay has been injected between two hosts, in either direction.
     #[must_use]
     pub fn is_plain(&self, one: usize, other: usize) -> bool {
         [(one, other), (other, one)]
@@ -129,7 +129,7 @@ impl Network {
 
 /// Converts milliseconds to nanoseconds; negative values become 0.
 pub(super) fn nanos(ms: f64) -> u64 {
-    // Always below 2^53, so the cast is exact.
+    // The value is always below 2^53, so the cast is exact.
     libm::round(ms.max(0.0) * 1e6) as u64
 }
 

@@ -23,7 +23,7 @@ use crate::cores::mesh::{self, MeshCore};
 use crate::cores::policy::Policy;
 use crate::cores::policy::view::Own;
 
-/// The most messages queued for a stopped process; further ones are dropped.
+/// The maximum number of messages queued for a stopped process; further ones are dropped.
 const MAX_BACKLOG: usize = 65_536;
 
 /// The state of a host's process.
@@ -272,7 +272,7 @@ impl Node {
         }
     }
 
-    /// The time that the process was stopped since `start_ns`, in milliseconds.
+    /// How long the process has spent stopped since `start_ns`, in milliseconds.
     pub(super) fn late_ms(&self, start_ns: u64, now_ns: u64) -> f64 {
         self.stalls.late_ms(Mono(start_ns), Mono(now_ns), None)
     }

@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 
-/// The most events queued at once.
+/// The maximum number of events queued at once.
 const MAX_EVENTS: usize = 4_000_000;
 
 pub(crate) struct Queue<E> {

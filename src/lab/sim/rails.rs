@@ -8,7 +8,7 @@ use rand_chacha::ChaCha8Rng;
 use super::fault::{Drawn, Fault};
 use crate::base::model::{Extent, LeaseId, NodeName, PathId, PathSpec, RailName};
 
-/// The most bytes of bulk traffic that a small probe queues behind.
+/// The maximum number of bytes of bulk traffic that a small probe queues behind.
 const QUEUE_BYTES: f64 = 64.0 * 1024.0;
 
 /// The writes in flight on all rails, and the paths' faults.
@@ -31,7 +31,7 @@ pub(super) struct Write {
     pub(super) path: PathSpec,
     pub(super) transfer: LeaseId,
     pub(super) lease: LeaseId,
-    /// The destination's extents, once the write is admitted.
+    /// The memory ranges that the write fills on the destination. They are set when the write is admitted.
     pub(super) extents: Vec<Extent>,
     pub(super) bytes: u64,
     pub(super) deadline_ms: u64,

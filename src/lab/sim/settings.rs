@@ -48,7 +48,7 @@ pub struct Settings {
     pub arrivals: Option<Arrivals>,
     /// The time after which a receiver gives up on a stream whose sender died, in milliseconds.
     pub idle_ms: u64,
-    /// The node, such as `p0`, whose cores' inputs and outputs are recorded.
+    /// The name of a node to record, such as `p0`. All inputs and outputs of its cores are logged.
     pub taped: Option<String>,
 }
 
@@ -80,7 +80,7 @@ pub struct Probing {
 #[derive(Clone, Debug)]
 pub enum Gossip {
     /// Each record reaches every other node after a random delay. A node that is unreachable, even through one relay,
-    /// is removed after a fixed time. Cheap, and meant for policy scenarios.
+    /// is removed after a fixed time. This model is cheap to simulate, and is meant for scenarios that test the policy.
     Direct {
         /// The shortest and the longest delay of a record, in milliseconds.
         delay_ms: (u64, u64),

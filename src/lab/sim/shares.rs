@@ -1,7 +1,7 @@
 //! Max-min fair bandwidth sharing, which congestion control approximates in the long run.
 
-/// Each flow's max-min fair rate, by progressive filling. A flow lists its links with their capacities. A flow that is
-/// bottlenecked elsewhere leaves its unused share to the others.
+/// Computes each flow's max-min fair rate by progressive filling. A flow is given as the links that it crosses, with
+/// their capacities. A flow that is bottlenecked on one link leaves its unused share of other links to the other flows.
 pub(super) fn fair<L: Copy + PartialEq, const N: usize>(flows: &[[(L, f64); N]]) -> Vec<f64> {
     // Per link: the remaining capacity, and the number of flows that have no rate yet.
     let mut links: Vec<(L, f64, u32)> = Vec::new();

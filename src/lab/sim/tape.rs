@@ -4,7 +4,7 @@ use crate::base::core::Now;
 use crate::cores::host::Heard;
 use crate::cores::{health, ledger, mesh, policy};
 
-/// The most inputs kept for each core.
+/// The maximum number of inputs kept for each core.
 const MAX_INPUTS: usize = 1_000_000;
 
 /// Every input of one node's cores since the run began, and every output, in order.
@@ -29,7 +29,7 @@ pub struct Tape<I, O> {
     pub inputs: Vec<(Now, I)>,
     /// The outputs.
     pub outputs: Vec<O>,
-    /// Inputs beyond the limit.
+    /// The number of inputs that were dropped because the log was full.
     pub left_out: u64,
 }
 

@@ -1,7 +1,8 @@
 //! The simulated world: its hosts, its event queue and its virtual clock.
 //!
-//! The submodules hold the event handlers, one subject each; `dispatch` maps events to them. The models that they act
-//! on (hosts, network, rails, audit log) are this module's siblings, and know nothing of the world.
+//! Each submodule holds the event handlers for one subject, and `dispatch` maps events to those handlers. The handlers
+//! act on models of the hosts, the network, the rails and the audit log. Those models live in sibling modules, and do
+//! not depend on `World`.
 
 mod actions;
 mod bandwidth;
@@ -58,13 +59,14 @@ pub struct World {
     network: Network,
     direct: Option<Direct>,
     exchanges: Exchanges,
-    /// Hosts whose agents behave like the first release.
+    /// The hosts whose agents emulate Seam's first release, which does not support messages encoded with field names.
     first_release: BTreeSet<usize>,
     /// If set, receives every mesh core's outputs, each with its host's index.
     mesh_watch: Option<Sender<(usize, Output)>>,
     rails: Rails,
     probes: Probes,
-    /// One generator per purpose, so that draws for one do not shift those for another.
+    /// Each purpose has its own random generator, so that an extra draw for one purpose does not change the values
+    /// drawn for another.
     mailbox_rng: ChaCha8Rng,
     session_rng: ChaCha8Rng,
     arrival_rng: ChaCha8Rng,

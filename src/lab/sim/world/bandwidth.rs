@@ -53,7 +53,8 @@ impl World {
         writes.map(|write| if moves(&write) { rates.next().unwrap_or(0.0) } else { 0.0 }).collect()
     }
 
-    /// Completes a write whose last byte is due, unless its rate has changed since that was scheduled.
+    /// Completes a write whose last byte is due. Does nothing if the write's rate has changed since the completion was
+    /// scheduled.
     pub(super) fn finish_write(&mut self, id: u64, version: u64) {
         self.rails.update_progress(id, self.now_ns);
         let Some(write) = self.rails.writes.get_mut(&id) else { return };

@@ -9,7 +9,7 @@ use crate::lab::sim::node::Process;
 
 /// The retry interval for a message on a cut edge.
 const RESEND_NS: u64 = 200_000_000;
-/// The most retries of one message.
+/// The maximum number of retries of one message.
 const RESENDS: u32 = 25;
 /// The time that a resumed process takes for each message in its backlog.
 const BACKLOG_STEP_NS: u64 = 100_000;

@@ -18,7 +18,7 @@ use crate::lab::sim::settings::Gossip;
 
 const CHECK_INTERVAL_NS: u64 = 250_000_000;
 
-/// Identifies a record among those of its origin.
+/// Distinguishes the records that one node publishes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Kind {
     Load,
@@ -37,7 +37,7 @@ pub(super) struct Direct {
     hosts: BTreeMap<usize, (u64, HostRecord)>,
     /// The newest sequence number delivered, by observer, origin and kind.
     seen: BTreeMap<(usize, usize, Kind), u64>,
-    /// The known generation, by observer and subject.
+    /// For each (observer, subject) pair, the generation of the subject that the observer knows.
     known: BTreeMap<(usize, usize), Generation>,
     /// The (observer, subject) pairs with a node record in flight.
     joining: BTreeSet<(usize, usize)>,
@@ -177,7 +177,8 @@ impl World {
             }
             return;
         }
-        // Drop records of unknown or unreachable nodes: all their records are delivered when they join.
+        // Drop the record if its origin is unknown or unreachable. All of a node's records are delivered again when it
+        // joins.
         if direct.known.get(&(node, from)) != Some(&generation) || !reached || muted {
             return;
         }

@@ -13,8 +13,8 @@ fn overlap(one: &[Extent], other: &[Extent]) -> bool {
 
 impl World {
     /// Checks after a grant that the engine's real sessions, plus the undelivered leases, fit the configured capacity.
-    /// The ledger's own count and quote are not trusted. A session starts on delivery, so a delivered lease without a
-    /// running session has finished.
+    /// The check does not trust the ledger's own session count. Delivered leases are not added, because their sessions
+    /// start on delivery, and so are either counted already or finished.
     pub(super) fn audit_sessions(&mut self, node: usize) {
         let Some(host) = self.nodes.get(node) else { return };
         let Some(ledger) = host.cores.as_ref().and_then(|cores| cores.ledger.as_ref()) else { return };

@@ -7,8 +7,8 @@ use super::World;
 use crate::cores::host::Told;
 use crate::lab::sim::event::{CoreName, Event, Message};
 
-/// The range of mailbox delays, in nanoseconds: from an actor that is awake to one that waits for a thread on a busy
-/// host.
+/// The minimum and maximum mailbox delay, in nanoseconds. The minimum models an actor that is already awake, and the
+/// maximum an actor that has to wait for a thread on a busy host.
 const DELAY_NS: (u64, u64) = (2_000, 200_000);
 
 impl World {

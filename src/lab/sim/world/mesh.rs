@@ -25,9 +25,9 @@ const SEEDS: [usize; 2] = [0, 1];
 /// Sync exchanges in flight.
 #[derive(Default)]
 pub(super) struct Exchanges {
-    /// By the responder's exchange id: the initiator, its incarnation and its own exchange id.
+    /// Maps the responder's exchange id to the initiator's host index, incarnation and exchange id.
     initiators: BTreeMap<u64, (usize, u32, u64)>,
-    /// By initiator and its exchange id: the responder.
+    /// Maps the initiator's host index and exchange id to the responder's host index.
     responders: BTreeMap<(usize, u64), usize>,
 }
 
@@ -61,7 +61,8 @@ impl World {
         self.set_timer(node, wait_ms, LocalEvent::ContactSeeds { backoff_ms });
     }
 
-    /// Performs one output of a node's mesh core. Returns the signature, if one was requested, as its next input.
+    /// Carries out one output of a node's mesh core. If the output requests a signature, returns the input that
+    /// delivers the signature to the core.
     pub(super) fn handle_mesh_output(&mut self, node: usize, output: Output) -> Option<Input> {
         let from = self.nodes.get(node)?.name.clone();
         match output {
@@ -122,8 +123,8 @@ impl World {
         self.post(node, Told::Mesh(Input::SyncAsked { exchange, from: name, bytes: Blob(bytes) }));
     }
 
-    /// Whether a message uses the encoding with field names and one of the two hosts runs the first release, which does
-    /// not support that encoding.
+    /// Whether two hosts cannot exchange this message. That is the case if the message is encoded with field names and
+    /// either host runs Seam's first release, which does not support that encoding.
     fn is_incompatible(&self, one: usize, other: usize, bytes: &[u8]) -> bool {
         Form::of(bytes) == Form::Named && (self.first_release.contains(&one) || self.first_release.contains(&other))
     }

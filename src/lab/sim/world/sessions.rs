@@ -1,9 +1,10 @@
 //! Simulated decode engines. A session starts when its transfer is announced, lasts a random time, and then releases
 //! its lease.
 //!
-//! An engine that reports its status survives an agent restart, and so do its sessions. It has already copied their KV
-//! out of the agent's memory, so its report lists no leases of an earlier incarnation, but still counts those sessions.
-//! An engine that does not report restarts with the agent, as docs/design/failure-model.md requires of such hosts.
+//! An engine that reports its status survives an agent restart, and so do its sessions, because it has already copied
+//! their KV caches out of the agent's memory. Its reports still count those sessions, but do not list the leases of the
+//! agent's earlier incarnation. An engine that does not report its status restarts together with its agent, as
+//! docs/design/failure-model.md requires.
 
 use super::World;
 use crate::base::model::LeaseId;
@@ -68,7 +69,8 @@ impl World {
         self.set_timer(node, interval_ms, LocalEvent::EngineReport);
     }
 
-    /// Sets how many sessions a decode engine runs that have no lease, and reports that number to the ledger.
+    /// Sets the number of sessions without a lease that a decode engine is running, and reports that number to the
+    /// ledger.
     pub fn engine_runs(&mut self, node: usize, others: u32) {
         self.engine_runs_at(node, others, None);
     }

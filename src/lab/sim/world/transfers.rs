@@ -17,9 +17,9 @@ use crate::lab::sim::network::nanos;
 use crate::lab::sim::node::{LedgerRequest, PolicyRequest, Transfer};
 use crate::lab::sim::rails::Write;
 
-/// A receiver waits this much longer than its sender, in milliseconds.
+/// A receiver's timeout for a write is this much longer than the sender's, in milliseconds.
 const GRACE_MS: u64 = 500;
-/// The most writes in flight, over all hosts.
+/// The maximum number of writes in flight, over all hosts.
 const MAX_WRITES: usize = 65_536;
 
 impl World {

@@ -31,8 +31,8 @@ impl World {
         let now = self.now_of(node);
         let Some(cores) = self.cores_mut(node) else { return };
         if cores.ticks.get_mut(core as usize).and_then(|tick| tick.take_if(|at_ns| *at_ns <= now.mono.0)).is_none() {
-            // Ignore a tick that was replaced by an earlier one. Each handled tick schedules the next, so handling both
-            // would make ticks multiply.
+            // Ignore this tick, because a tick with an earlier deadline has replaced it. Each handled tick schedules
+            // the next, so handling both would make the ticks multiply.
             return;
         }
         match cores.deadline(core as usize) {
