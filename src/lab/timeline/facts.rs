@@ -11,11 +11,12 @@ use crate::cores::policy::overrides::OverrideTarget;
 use crate::io::journal::Header;
 use crate::lab::replay::journal::{Axis, utc};
 
-/// The most decisions and transfers kept. The rest are counted, and the picture says so.
+/// The maximum number of decisions and transfers that are kept. The picture notes how many more were omitted.
 pub const MAX_EVENTS: usize = 200_000;
-/// The most changes of paths, members, processes and overrides kept. The rest are counted, and the picture says so.
+/// The maximum number of state changes that are kept, over all paths, members, processes and overrides. The picture
+/// notes how many more were omitted.
 pub const MAX_CHANGES: usize = 200_000;
-/// The most leases remembered per incarnation. The oldest is evicted first.
+/// The maximum number of leases remembered per incarnation. The oldest is evicted first.
 const MAX_LEASES: usize = 65_536;
 
 /// A time range, in milliseconds since the Unix epoch; `from` is before `to`.
@@ -50,7 +51,7 @@ pub(super) struct Facts {
     pub(super) left_out: u64,
     /// Transfer events whose lease predates the journal or was evicted.
     pub(super) unknown_leases: u64,
-    /// What the source has to say about itself, for the notes below the picture.
+    /// Notes to print below the picture, such as the findings and caveats of a Dynamo trace.
     pub(super) notes: Vec<String>,
 }
 

@@ -1,4 +1,5 @@
-//! Assigns lanes: paths with trouble get their own, in order of first trouble, and healthy ones share one.
+//! Assigns paths to lanes. Each path that had trouble gets its own lane, ordered by when the trouble began. A node's
+//! healthy paths are folded into one shared lane.
 
 use std::collections::BTreeMap;
 
@@ -8,9 +9,9 @@ use super::options::Options;
 use super::spans::{Span, spans};
 use crate::base::model::{NodeName, PathState};
 
-/// The most paths that get their own lane.
+/// The maximum number of paths that get their own lane.
 pub const MAX_LANES: usize = 400;
-/// The most paths listed in the error when the filter matches none.
+/// The maximum number of paths listed in the error when the filter matches none.
 const NAMED: usize = 5;
 
 /// All paths, by observer.

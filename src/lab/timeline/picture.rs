@@ -19,11 +19,11 @@ pub struct Picture {
     pub folded: u64,
     /// Paths with trouble that got no lane because of [`MAX_LANES`](super::MAX_LANES).
     pub crowded_out: u64,
-    /// Decisions.
+    /// The number of decisions in the picture.
     pub decisions: u64,
     /// Decisions that found no admissible path.
     pub refused: u64,
-    /// Transfers.
+    /// The number of transfer attempts in the picture.
     pub transfers: u64,
     /// Transfer attempts that failed.
     pub failed: u64,
@@ -41,7 +41,7 @@ pub struct Picture {
 pub struct Example {
     /// The request that was decided.
     pub request: String,
-    /// The decision's time, which selects the right one if the request was decided several times.
+    /// The decision's time, which identifies the decision if the request was decided several times.
     pub at: String,
 }
 

@@ -7,7 +7,7 @@ use crate::lab::eval::chart::svg::tenth;
 
 /// Width of a column of decisions in pixels.
 pub(super) const COLUMN: f64 = 3.0;
-/// The most decisions named in a column's title.
+/// The maximum number of decisions named in a column's title.
 const NAMED: usize = 3;
 
 /// A period during which a path had one state.
@@ -17,7 +17,8 @@ pub(super) struct Span {
     pub(super) to: u64,
     /// `None` if the state is unknown.
     pub(super) state: Option<PathState>,
-    /// The number of states merged into it. If more than one, they were too short to draw and the worst is shown.
+    /// The number of states that were merged into this span because they were too short to draw. The span shows the
+    /// worst of them.
     pub(super) states: u32,
 }
 
@@ -67,8 +68,8 @@ pub(super) struct Drawn {
     pub(super) span: Span,
 }
 
-/// Lays out spans so that none is narrower than `min_width` pixels. A short span is widened at the expense of the next.
-/// One that has no space left is merged into the previous span, which shows the worse state.
+/// Lays out spans so that none is narrower than `min_width` pixels. A short span is widened at the expense of the next
+/// span. A span that has no space left is merged into the previous span, which then shows the worse of the two states.
 pub(super) fn legible(spans: &[Span], scale: &Scale, min_width: f64) -> Vec<Drawn> {
     let mut all: Vec<Drawn> = Vec::new();
     for span in spans {

@@ -4,7 +4,7 @@ use super::error::TimelineError;
 use crate::lab::replay::journal::utc;
 use crate::lab::replay::timestamp::{self, TimestampError};
 
-/// The last millisecond of the year 9999, the last that has a date.
+/// The last millisecond of the year 9999. Later times cannot be formatted as dates.
 pub(super) const LAST_MS: u64 = 253_402_300_799_999;
 
 /// Parses a time to milliseconds since the Unix epoch. Accepts a date that ends in `Z` or a UTC offset, such as

@@ -7,9 +7,9 @@ use crate::lab::timeline::facts::{Ended, Facts, Lane, MAX_CHANGES, MAX_EVENTS, W
 use crate::lab::timeline::fold::{Folded, Group, Shown};
 use crate::lab::timeline::time::{clock, length};
 
-/// The most nodes named in the title.
+/// The maximum number of nodes named in the title.
 const NODES: usize = 8;
-/// The most paths in the description, and the most states of each.
+/// The maximum number of paths in the description, and the maximum number of states listed per path.
 const DESCRIBED: usize = 12;
 const STATES: usize = 12;
 

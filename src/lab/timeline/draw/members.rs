@@ -8,9 +8,9 @@ use crate::lab::eval::chart::ink::{self, Ink};
 use crate::lab::timeline::facts::{Facts, Member, MemberEvent, MemberEventKind, Window};
 use crate::lab::timeline::time::{clock, length};
 
-/// The most members that get a lane.
+/// The maximum number of members that get a lane.
 const MAX_MEMBERS: usize = 60;
-/// The most overridden paths and hosts that get a lane.
+/// The maximum number of overridden paths and hosts that get a lane.
 const MAX_OVERRIDES: usize = 40;
 /// A member first seen this soon after an observer's start counts as already present, in milliseconds.
 const SETTLED_MS: u64 = 10_000;
@@ -92,7 +92,8 @@ fn draw_member(sheet: &mut Sheet, facts: &Facts, name: &NodeName, member: &Membe
     sheet.y += HEIGHT;
 }
 
-/// Splits the window into periods of (from, to, observers that see the member as live, observers that see it as gone).
+/// Splits the window into periods. Each period holds its start, its end, the number of observers that see the member as
+/// live, and the number that see it as gone.
 fn presence(facts: &Facts, member: &Member, window: Window) -> Vec<(u64, u64, usize, usize)> {
     let mut boundaries: Vec<u64> = vec![window.from, window.to];
     for seen in member.seen.values() {

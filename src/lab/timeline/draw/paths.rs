@@ -13,7 +13,7 @@ use crate::lab::timeline::spans::{COLUMN, Column, Drawn, columns, legible};
 use crate::lab::timeline::time::{clock, length};
 
 const HEIGHT: f64 = 42.0;
-/// The distance from the top of a lane to the line between strict and tolerant work.
+/// The distance from the top of a lane to the line that separates the ticks of strict and tolerant requests.
 const DIVIDE: f64 = 12.0;
 /// The maximum length of a decision's tick.
 const TICK: f64 = 8.0;
@@ -44,7 +44,8 @@ pub(super) fn draw(sheet: &mut Sheet, facts: &Facts, folded: &Folded<'_>) {
     }
 }
 
-/// The names of the lanes that stand for many paths.
+/// The labels of the two shared lanes: one for the troubled paths that got no lane of their own, and one for the
+/// healthy paths.
 pub(super) fn names(group: &Group<'_>) -> [String; 2] {
     let crowded_out = format!("{} with trouble", plural(group.crowded_out.len() as u64, "more path"));
     [crowded_out, format!("{} healthy throughout", plural(group.healthy.len() as u64, "path"))]
@@ -155,7 +156,7 @@ fn ticks<'a>(sheet: &mut Sheet, top: f64, decisions: impl Iterator<Item = &'a De
         return;
     }
     let peak = columns.iter().map(|column| column.strict.max(column.tolerant)).max().unwrap_or(1);
-    // A single decision stays visible, and the busiest column fills the height.
+    // Scale the tick length so that a single decision is still visible, and the busiest column gets the full height.
     let long = |count: u32| tenth(4.5 + (TICK - 4.5) * f64::from(count - 1) / f64::from(peak.max(2) - 1));
     let divide = tenth(top + DIVIDE);
     let detailed = columns.len() * 2 <= sheet.details();

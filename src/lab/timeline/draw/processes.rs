@@ -1,6 +1,7 @@
 //! Draws processes: their incarnations, their freezes, and the holes in their journals.
 //!
-//! A start is drawn only if the journal has it, so not for an incarnation whose oldest segments were deleted.
+//! A process's start is drawn only if the journal contains it. It is missing if the incarnation's oldest segments were
+//! deleted.
 
 use std::collections::BTreeMap;
 
@@ -10,14 +11,15 @@ use crate::lab::eval::chart::ink::{self, Ink};
 use crate::lab::timeline::facts::{End, Facts, Incarnation, Window};
 use crate::lab::timeline::time::{clock, length};
 
-/// Up to this many processes are all drawn; beyond that, only those with notable events.
+/// If there are more processes than this, only those with notable events are drawn.
 const ALL_UP_TO: usize = 8;
-/// The most processes drawn.
+/// The maximum number of processes drawn.
 const MAX_PROCESSES: usize = 60;
 const HEIGHT: f64 = 22.0;
 /// The minimum width of a freeze or a hole.
 const MIN_WIDTH: f64 = 2.0;
-/// The minimum width of a hole at the end of a journal, since nothing else marks that end.
+/// The minimum width of a hole at the end of a journal. It is wider than other holes, because nothing else marks where
+/// that journal ends.
 const END: f64 = 6.0;
 
 /// The processes that are drawn, and how many are not.

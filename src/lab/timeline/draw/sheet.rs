@@ -9,9 +9,9 @@ use crate::lab::eval::chart::text;
 use crate::lab::timeline::scale::Scale;
 use crate::lab::timeline::time;
 
-/// The most elements with their own tooltip title, to keep the file small.
+/// The maximum number of elements with their own tooltip title, to keep the file small.
 const MAX_DETAILS: usize = 4_000;
-/// The most marks named in one title.
+/// The maximum number of marks named in one title.
 const NAMED: usize = 4;
 /// Marks closer than this many pixels are merged.
 const MARKS_APART: f64 = 6.0;
@@ -117,10 +117,10 @@ impl Sheet {
         }
     }
 
-    /// Begins a lane of this height; `title` is the tooltip for any part of it that has none of its own.
+    /// Begins a lane of this height. `title` is the lane's default tooltip, shown wherever no element has its own.
     pub(super) fn begin(&mut self, class: &str, height: f64, title: &str) {
         self.line(format_args!("<g class=\"{class}\"><title>{}</title>", text::escape(title)));
-        // An invisible hover target between the marks.
+        // Add an invisible rectangle, so that the tooltip also appears when the pointer is between marks.
         let y = tenth(self.y);
         let width = tenth(self.width - 2.0 * PAD);
         self.line(format_args!(

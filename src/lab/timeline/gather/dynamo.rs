@@ -18,7 +18,7 @@ const OBSERVER: &str = "dynamo";
 /// Adds a trace to an empty timeline.
 ///
 /// # Errors
-/// A file cannot be read, or has a line that is no event of Dynamo's.
+/// A file cannot be read, or has a line that is not a Dynamo trace event.
 pub fn feed_timeline(timeline: &mut Timeline, trace: &DynamoTrace, names: &WorkerNames) -> Result<Report, TraceError> {
     let facts = &mut timeline.facts;
     let mut lanes = BTreeMap::new();
@@ -35,14 +35,16 @@ pub fn feed_timeline(timeline: &mut Timeline, trace: &DynamoTrace, names: &Worke
     Ok(report)
 }
 
-/// `None` at the limit.
+/// Creates the lane for a handover's path, and returns its index. Returns `None` if the timeline's size limit has been
+/// reached.
 fn new_lane(facts: &mut Facts, Judged { request, route, paths, .. }: &Judged<'_>) -> Option<usize> {
     let observer = NodeName::new(OBSERVER).ok()?;
     if facts.current.is_none() {
         facts.start_segment(&Header {
             node: observer.clone(),
             generation: 0,
-            // The frontends have started before their trace's first handover.
+            // Use a segment number above 0, so that no process start is drawn. The frontends were already running
+            // before the trace's first handover.
             segment: 1,
             build: String::new(),
             config_hash: String::new(),

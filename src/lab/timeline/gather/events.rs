@@ -5,7 +5,7 @@ use crate::cores::policy::overrides::{Override, OverrideTarget};
 use crate::cores::policy::record::DecisionRecord;
 use crate::lab::timeline::facts::{Decision, Ended, Facts, Leased, MemberEvent, MemberEventKind, Overridden, Transfer};
 
-/// The most characters kept of a free-form text.
+/// The maximum number of characters kept of a free-form text.
 const MAX_TEXT_CHARS: usize = 200;
 
 impl Facts {

@@ -11,8 +11,8 @@ use crate::lab::replay::routing::{FileReport, RoutingEntry, RoutingLogs};
 use crate::lab::timeline::Timeline;
 use crate::lab::timeline::facts::{Decision, Ended, Facts, Transfer};
 
-/// Adds routing logs to a timeline that already has all its journals. Returns a report on each file, and the number of
-/// requests that are left out because this build does not reproduce them.
+/// Adds routing logs to a timeline. Call this after all journals have been added. Returns a report on each file, and
+/// the number of requests that are left out because this build's router diverged from the recorded decisions.
 pub fn feed_timeline(timeline: &mut Timeline, logs: &RoutingLogs) -> (Vec<FileReport>, u64) {
     let facts = &mut timeline.facts;
     let agents = facts.lanes.iter().map(|lane| lane.observer.clone()).collect();
@@ -45,15 +45,16 @@ pub fn feed_timeline(timeline: &mut Timeline, logs: &RoutingLogs) -> (Vec<FileRe
     (files, playback.not_reproduced)
 }
 
-/// The lanes of one incarnation of a gateway. A path has one from its first request.
+/// The lanes of one incarnation of a gateway. A path gets a lane when the first request uses it.
 struct Lanes<'a> {
     facts: &'a mut Facts,
-    /// The nodes whose own journals show their choices.
+    /// The agents whose journals are already in the timeline, and so already show their decisions.
     agents: BTreeSet<NodeName>,
-    /// By lane.
+    /// The KV path of each lane, keyed by lane index.
     paths: BTreeMap<usize, RankPath>,
     incarnation: usize,
-    /// The time of the last step. The incarnation's own clock is already at the end of its journal.
+    /// The time of the latest step in the routing log. The incarnation's own clock cannot be used for this, because it
+    /// has already advanced to the end of the journal.
     at: u64,
 }
 
@@ -88,7 +89,8 @@ impl Lanes<'_> {
         records.iter().for_each(|record| self.facts.decided(self.incarnation, self.at, record));
     }
 
-    /// Adds the first transfer of a request whose response has just begun, or that has ended without one.
+    /// Adds a request's first KV transfer. This is called when the response begins, or when the request ends without a
+    /// response.
     fn add_transfer(&mut self, request: &Request, first: &FirstPath, has_arrived: bool) {
         let Some(lane) = self.facts.lane(&request.id.node, &first.path.name, self.incarnation) else { return };
         let from = self.time_of(first.at);
@@ -114,7 +116,8 @@ impl Lanes<'_> {
         };
         self.facts.change(lane, self.incarnation, self.at, state);
         self.paths.insert(lane, first.path);
-        // The lane stays, because an agent's own lanes show only its probes.
+        // Skip the decision if an agent made it and that agent's journal already shows it. Keep the gateway's lane
+        // anyway, because the path states in the agent's lanes come only from its probes.
         let is_in_journal = first.prefill.engine.agent.as_ref().is_some_and(|agent| self.agents.contains(agent));
         if first.is_placed && is_in_journal && records.is_empty() {
             return;
