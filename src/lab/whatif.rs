@@ -25,11 +25,11 @@ use crate::cores::health::{Thresholds, health_of};
 use crate::cores::policy::decide::{Candidate, MAX_EXCLUDED_FRACTION, Target, Terms, decide};
 use crate::cores::policy::record::{Context, DecisionRecord};
 
-/// The most bytes in a line.
+/// The maximum number of bytes in a line.
 pub const MAX_LINE_BYTES: usize = 16 * 1024 * 1024;
-/// The most pools in a line.
+/// The maximum number of pools in a line.
 pub const MAX_POOLS: usize = 4096;
-/// The most samples in a line, over all pools.
+/// The maximum number of samples in a line, over all pools.
 pub const MAX_SAMPLES: usize = 100_000;
 
 /// An error in a what-if line.
@@ -56,11 +56,12 @@ pub enum WhatIfError {
     },
 }
 
-/// Decides one line. `number` names the record: `what-if.0.NUMBER`.
+/// Makes the routing decision for one input line. The resulting record has the id `what-if.0.NUMBER`, where `NUMBER` is
+/// `number`.
 ///
-/// `thresholds` (any subset) and `workload` (a class name or its fields) describe the request, and `pools` the
-/// candidates. Each pool's samples are fed in order, then one route is decided. Fields that a line cannot supply (time,
-/// node, request, lease) are null in the record.
+/// In the line, `workload` gives the request's class (by name or by its fields), `pools` lists the candidates, and
+/// `thresholds` may override any of the thresholds. Each pool's samples are fed to the health model in order, and then
+/// one request is routed. Fields that a line cannot supply (time, node, request, lease) are null in the record.
 ///
 /// # Errors
 /// Names the field at fault, what was found and what is allowed.

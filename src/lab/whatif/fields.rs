@@ -66,7 +66,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// The allowed range of a number: up to `high`, never negative, and 0 only if `zero`.
+/// The allowed range of a number, from 0 to `high`. The value 0 itself is allowed only if `zero` is true.
 #[derive(Clone, Copy)]
 pub(super) struct Range {
     pub(super) zero: bool,
@@ -103,7 +103,7 @@ pub(super) fn invalid(field: impl Into<String>, error: &InvalidName) -> WhatIfEr
     field_error(field, format!("{:?}", error.found), error.allowed)
 }
 
-/// Formats a value for an error; lists and objects only by their size.
+/// Formats a value for an error message. Lists and objects are described only by their size.
 fn brief(value: &Value) -> String {
     match value {
         Value::Array(list) => format!("a list of {}", list.len()),
@@ -120,7 +120,7 @@ fn shown(text: &str) -> String {
 pub(super) fn one_of(found: &str, known: &[impl AsRef<str>]) -> String {
     let names: Vec<&str> = known.iter().map(AsRef::as_ref).collect();
     let all = names.join(", ");
-    // Edit distance is quadratic, and a name that long matches nothing.
+    // Skip the edit distance for a very long name. It takes quadratic time, and no known name would be close.
     let distance = |name: &str| if found.len() > 80 { usize::MAX } else { strsim::damerau_levenshtein(found, name) };
     let near = |name: &str| distance(name) <= 1 + name.len() / 4;
     let nearest = names.into_iter().filter(|name| near(name)).min_by_key(|name| distance(name));

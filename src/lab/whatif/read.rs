@@ -13,7 +13,8 @@ use crate::cores::health::score::ThresholdField;
 use crate::cores::health::window::Point;
 use crate::cores::policy::decide::Target;
 
-/// `case` and `effective_criticality` appear in published test vectors, and are ignored.
+/// The allowed top-level fields of a line. `case` and `effective_criticality` are accepted but ignored, because they
+/// appear in published test vectors.
 const LINE_FIELDS: &[&str] = &["thresholds", "workload", "pools", "case", "effective_criticality"];
 const WORKLOAD_FIELDS: &[&str] = &[
     "name",
