@@ -1,7 +1,8 @@
-//! How a response shows that its engine has aborted it.
+//! Detects from a response that the engine aborted the request.
 //!
 //! An engine that is paused, put to sleep or stopped ends its responses early, with status 200. Chats and completions
-//! say so in their finish reason. Messages and responses have no value for it, so each engine leaves other signs.
+//! report the abort in their finish reason. `/v1/messages` and `/v1/responses` have no such finish reason, so there the
+//! abort has to be inferred from signs that differ between engines.
 
 use std::ops::Range;
 use std::sync::LazyLock;
@@ -14,23 +15,25 @@ use super::signals::Scanner;
 
 /// The error text for an aborted request.
 pub(crate) const ABORTED: &str = "the engine aborted the request";
-/// The end of a response's raw text that is kept to be compared with its last token, in characters.
+/// How many characters at the end of a response's raw text are kept, for comparison with the text of its last token.
 const MAX_TOKEN_CHARS: usize = 256;
 
-/// The signs that one kind of engine leaves.
+/// How to recognize an aborted response from one kind of engine.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct AbortSigns {
     pub(crate) message: MessageSign,
-    /// The field of a request to `/v1/responses` that adds the raw tokens to its response, if only those tell.
+    /// The request field that makes `/v1/responses` return the raw tokens too. It is set for engines whose aborts can
+    /// be detected only from those tokens.
     pub(crate) raw_output_field: Option<&'static str>,
 }
 
-/// The sign on `/v1/messages`.
+/// How an abort appears in a response from `/v1/messages`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MessageSign {
     /// The message has no stop reason.
     NoStopReason,
-    /// Every abort ends as `end_turn`. That shows only after a tool call, since a whole one ends as `tool_use`.
+    /// An aborted message has the stop reason `end_turn`. This reveals the abort only if a tool call has begun, because
+    /// a complete tool call ends with `tool_use`.
     EndOfTurnInCall,
 }
 
@@ -39,7 +42,8 @@ pub(crate) enum MessageSign {
 pub(crate) enum End {
     Whole,
     Aborted,
-    /// It is aborted if its last token is ordinary text.
+    /// The result depends on the last token: the response was aborted if that token is ordinary text rather than a stop
+    /// token.
     At(LastToken),
 }
 
@@ -52,7 +56,8 @@ pub(crate) struct LastToken {
 }
 
 impl LastToken {
-    /// Whether a token with this text has not ended the response. The text of a token that has is left out of it.
+    /// Whether this token, which decodes to `text`, is ordinary output rather than a stop token. The engine leaves a
+    /// stop token's text out of the response.
     pub(crate) fn is_ordinary(&self, text: &str) -> bool {
         text.ends_with(char::REPLACEMENT_CHARACTER) || !text.is_empty() && self.tail.ends_with(text)
     }
@@ -99,8 +104,8 @@ struct Response<'a> {
     response: Option<Box<Response<'a>>>,
 }
 
-/// Reads the end of a response of `/v1/responses`, or of a stream's last event. If the gateway has asked for the raw
-/// tokens, `has_raw_output` is set, and the JSON is also returned without them.
+/// Checks a `/v1/responses` body, or the last event of its stream, for an abort. `has_raw_output` is set if the gateway
+/// requested the raw tokens. In that case, the function also returns the JSON with those tokens removed.
 pub(crate) fn read_response(json: &[u8], has_raw_output: bool) -> (End, Option<Vec<u8>>) {
     let mut response: Response<'_> = serde_json::from_slice(json).unwrap_or_default();
     let Response { status, input_messages, output_messages, .. } = response.response.take().map_or(response, |it| *it);
@@ -134,7 +139,7 @@ fn end_of(output_messages: &RawValue) -> End {
         message: String,
         tokens: Vec<u32>,
     }
-    // The messages of gpt-oss have another form, and its aborts a status of their own.
+    // Parsing fails for gpt-oss, whose messages have another format. Its aborts are detected by their status instead.
     let Ok(mut outputs) = serde_json::from_str::<Vec<Output>>(output_messages.get()) else { return End::Whole };
     match outputs.pop().and_then(|Output { message, tokens }| Some((message, *tokens.last()?))) {
         Some((mut text, id)) => {

@@ -30,8 +30,9 @@ pub enum EngineKind {
 }
 
 impl EngineKind {
-    /// All kinds, in the order of detection. A server gets a kind's requests only if it is none of the earlier kinds.
-    /// That keeps SGLang's `/server_info` from vLLM, which in development mode starts pip for each such request.
+    /// All kinds, in the order in which detection tries them. Detection stops at the first match, so vLLM never
+    /// receives a request for SGLang's `/server_info`. In development mode, vLLM would run pip for each request to that
+    /// route.
     pub(crate) const ALL: &[Self] = &[Self::Vllm, Self::Sglang, Self::FALLBACK];
     /// The kind of a server that no other kind recognizes.
     pub(crate) const FALLBACK: Self = Self::Openai;

@@ -1,4 +1,5 @@
-//! What the router needs beside an engine's state, in order to decide whether requests wait for it, use it, or leave it.
+//! Details that supplement an engine's state. The router needs them to decide whether requests should wait for the
+//! engine, use it or go elsewhere.
 
 use super::status::{EngineStatus, State};
 
@@ -8,13 +9,13 @@ const BALANCER: &str = "several processes answer at its URL, so its load is the 
 /// What the last poll has shown about an engine's server.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Condition {
-    /// The poll reached a server, and found nothing that rules it out as this engine.
+    /// The poll reached a server, and nothing suggests that the server is a different engine.
     pub is_reachable: bool,
     /// A status route returned 503.
     pub is_unavailable: bool,
-    /// The engine gave its kind's sign of a pause.
+    /// The engine signalled that it is paused, in the way that its adapter specifies.
     pub is_paused: bool,
-    /// Several processes answer at the URL.
+    /// The URL is a load balancer: several processes respond there.
     pub is_balancer: bool,
 }
 

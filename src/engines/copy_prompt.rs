@@ -24,32 +24,34 @@ use super::EngineKind;
 use crate::base::model::coded;
 use crate::base::sse;
 
-/// The start of the id of every request that Seam makes up.
+/// The id prefix of every request that Seam generates itself.
 pub(crate) const REQUEST_ID_PREFIX: &str = "seam-trial-";
 pub(super) const LIST: &str = "List: ";
 
 pub(crate) const OUTPUT_TOKENS: usize = 8;
 const EXAMPLE_WORDS: usize = 6;
 const LIST_WORDS: usize = 16;
-/// The prompt ends with at least this many of them. The number varies, and with it the position of the answer.
+/// The prompt ends with at least this many words from the start of the list. The actual number varies, so that the
+/// answer starts at different positions.
 const MIN_GIVEN_WORDS: usize = 3;
-/// The output passes with at least this many right words and at most that many others. Some tokenizers need two tokens
-/// for a word.
+/// To pass, the output needs at least `MIN_RIGHT_WORDS` correct words and at most `MAX_WRONG_WORDS` wrong ones. The
+/// limits allow for tokenizers that need two tokens per word.
 const MIN_RIGHT_WORDS: usize = 4;
 const MAX_WRONG_WORDS: usize = 2;
-/// A prompt without filler and its output have fewer tokens than this.
+/// An upper bound on the tokens of a prompt without filler, including its output.
 const SHORT_TOKENS: u64 = 64;
 const FILLER: &str = "The sky was grey, and it was getting late. We walked on, and then we came back. ";
 const FILLER_TOKENS: u64 = 21;
 const INSTRUCTION: &str = "Repeat the last list.";
-/// A cached prompt fills a block of up to this many tokens without padding. Hybrid models have blocks of hundreds.
+/// The largest KV block, in tokens, that a `Cached` prompt fills without padding. Hybrid models have blocks of hundreds
+/// of tokens.
 const SMALL_BLOCK_TOKENS: u64 = 32;
 const MAX_BLOCK_TOKENS: u64 = 8_192;
-/// Sparse attention selects among tokens only beyond this many, and only models with a long context have it.
+/// Sparse attention takes effect only in prompts longer than this many tokens. Only long-context models use it.
 const DENSE_TOKENS: u64 = 2_048;
 const LONG_CONTEXT_TOKENS: u64 = 100_000;
 
-/// Short and common, so that nearly every tokenizer has a token for each.
+/// The vocabulary of the lists. The words are short and common, so nearly every tokenizer encodes each as one token.
 const WORDS: &str = "\
     air ant arm art bag ball band bank bar bath beach bear bed bee bell belt bike bird boat body bone book boot \
     bowl box brain bread brick brush bus cake camp cap car card cat cave chair chain chest city class clock \
@@ -79,7 +81,7 @@ coded!(
 );
 
 impl PromptKind {
-    /// The tokens of such a prompt and its output, if the context is long enough.
+    /// The token budget for a prompt of this kind and its output, provided that the model's context is long enough.
     pub fn max_tokens(self) -> u64 {
         match self {
             Self::Short => SHORT_TOKENS,
@@ -88,7 +90,8 @@ impl PromptKind {
         }
     }
 
-    /// The further tokens that such a prompt needs in order to fill a block of the cache, or to reach sparse attention.
+    /// How many extra tokens a prompt of this kind needs in order to fill a cache block, or to trigger sparse
+    /// attention.
     pub(crate) fn padding_tokens(self, block_tokens: u64, context_tokens: Option<u64>) -> u64 {
         match self {
             Self::Cached if (SMALL_BLOCK_TOKENS + 1..=MAX_BLOCK_TOKENS).contains(&block_tokens) => block_tokens * 5 / 4,
@@ -101,7 +104,7 @@ impl PromptKind {
 /// One prompt, with its answer.
 #[derive(Clone, Debug)]
 pub struct CopyPrompt {
-    /// All but the last line.
+    /// The prompt's text without its last line.
     list: String,
     given: String,
     expected: Vec<&'static str>,
@@ -109,13 +112,15 @@ pub struct CopyPrompt {
 }
 
 impl CopyPrompt {
-    /// The prompt for this seed. It fits into `context_tokens`, even if a tokenizer needs twice the usual number.
+    /// Builds the prompt for this seed. It fits into `context_tokens`, even if a tokenizer needs twice the usual number
+    /// of tokens.
     #[must_use]
     pub fn new(kind: PromptKind, seed: u64, context_tokens: u64) -> Self {
         Self::padded(kind, seed, context_tokens, 0)
     }
 
-    /// Like [`new`](Self::new), with more filler: after the list of a cached prompt, and before that of a long one.
+    /// Like [`new`](Self::new), but with extra filler. The filler goes after the list in a cached prompt, and before
+    /// the list in a long prompt.
     pub(crate) fn padded(kind: PromptKind, seed: u64, context_tokens: u64, padding_tokens: u64) -> Self {
         let draw = |what: usize, below: usize| (FixedState::with_seed(seed).hash_one(what) % below as u64) as usize;
         let mut words: Vec<&'static str> = WORDS.split_whitespace().collect();
@@ -130,7 +135,8 @@ impl CopyPrompt {
         let sentences =
             (kind.max_tokens().min(context_tokens / 2).saturating_sub(SHORT_TOKENS) / FILLER_TOKENS) as usize;
         if sentences > 0 {
-            // The first line keeps the filler of earlier prompts from being a cached prefix.
+            // Start with a line of random words, so that the filler cannot match a prefix cached from an earlier
+            // prompt.
             let first = others.split_at(EXAMPLE_WORDS).0.join(" ");
             let before = draw(1, sentences);
             let padding = padding_tokens.min((context_tokens / 2).saturating_sub(kind.max_tokens())) / FILLER_TOKENS;
@@ -174,7 +180,7 @@ impl CopyPrompt {
         } else {
             fields.push(("prompt", json!(format!("{}{last_line}", self.list))));
         }
-        // An engine takes the options that a request omits from the model's defaults, which may penalize a repetition.
+        // Set the penalty explicitly. Otherwise the engine uses the model's default, which may penalize repetition.
         if engine.is_some_and(|kind| kind.adapter().takes_ignore_eos) {
             fields.extend([("ignore_eos", json!(true)), ("repetition_penalty", json!(1))]);
         }
@@ -212,7 +218,8 @@ pub(crate) fn output_text(response: &[u8], is_chat: bool) -> Option<String> {
     };
     let field = |name| events.iter().filter_map(move |event| event.pointer(name)?.as_str());
     let is_complete = field("/choices/0/finish_reason").any(|reason| matches!(reason, "length" | "stop"));
-    // A parser of reasoning may take the start of an answer for that.
+    // Read the reasoning fields too, because the engine's reasoning parser may mistake the start of the answer for
+    // reasoning.
     let of_chat = ["/choices/0/delta/content", "/choices/0/delta/reasoning", "/choices/0/delta/reasoning_content"];
     let places: &[&str] = if is_chat { &of_chat } else { &["/choices/0/text"] };
     let text = |event: &'_ Value| {

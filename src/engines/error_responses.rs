@@ -10,7 +10,7 @@ pub(crate) fn error_object(body: &Value) -> &Value {
     ["/error", "/response/error"].into_iter().find_map(|at| body.pointer(at).filter(|it| !it.is_null())).unwrap_or(body)
 }
 
-/// The HTTP status that an error stands for, where the engine had already sent 200.
+/// The HTTP status that corresponds to an error which arrived after the engine had already sent status 200.
 pub(crate) fn status_of(body: &Value) -> u16 {
     let error = error_object(body);
     let text = |name| error.get(name).and_then(Value::as_str);
@@ -44,14 +44,14 @@ pub(crate) fn wrapped_status(body: &Value) -> Option<u16> {
     status.parse().ok().filter(|status| (400..600).contains(status))
 }
 
-/// Whether an error says that the request is too long. Engines give that no code of its own.
+/// Whether an error says that the request is too long. Engines have no error code for this, so the text is matched.
 pub(crate) fn is_about_length(body: &[u8]) -> bool {
     const PHRASES: [&str; 4] = ["context length", "model length", "max_model_len", "maximum allowed length"];
-    // A schema error quotes the request.
+    // Exclude schema errors: they quote the request, which may contain one of the phrases.
     PHRASES.iter().any(|phrase| memchr::memmem::find(body, phrase.as_bytes()).is_some()) && !is_schema_error(body)
 }
 
-/// Whether an error's message begins with this text. Further on, it may quote the request.
+/// Whether an error's message begins with this text. Only the start is checked, because the rest may quote the request.
 pub(crate) fn begins_with(body: &[u8], text: &str) -> bool {
     let body: Value = serde_json::from_slice(body).unwrap_or_default();
     let error = error_object(&body);
@@ -69,14 +69,15 @@ pub(crate) fn is_schema_error(body: &[u8]) -> bool {
         .is_some_and(|(count, rest)| count.parse::<u32>().is_ok() && rest.starts_with("validation error"))
 }
 
-/// Whether an error has the name of this field as a word, in any case.
+/// Whether an error body contains the field's name as a whole word, ignoring case.
 pub(crate) fn names_field(body: &[u8], field: &str) -> bool {
     let mut words = body.split(|byte| !byte.is_ascii_alphanumeric() && *byte != b'_');
     words.any(|word| word.eq_ignore_ascii_case(field.as_bytes()))
 }
 
-/// The status and the start of an error's message, for operators. Engines quote the request after punctuation, and an
-/// error about a key may quote that, so it ends before any punctuation or digit.
+/// Summarizes an error for operators, as its status and the start of its message. Engines quote the request after
+/// punctuation, so the summary stops before special characters or digits. The message of an authentication error is
+/// left out, because it may quote the API key.
 pub(crate) fn summary(status: u16, body: &[u8]) -> String {
     let body: Value = serde_json::from_slice(body).unwrap_or_default();
     let error = error_object(&body);

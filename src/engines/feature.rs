@@ -1,4 +1,5 @@
-//! Request features that some engines serve wrongly when the request is split. Each adapter lists those of its kind.
+//! Request features that some engines serve wrongly when the request is split. Each adapter lists the features that
+//! affect its kind of engine.
 
 use serde::{Deserialize, Serialize};
 
@@ -71,7 +72,7 @@ pub struct Features(u16);
 impl Features {
     /// The features that stand for a route.
     pub(crate) const ROUTES: Self = Self::of(&[Feature::MessagesRoute, Feature::ResponsesRoute, Feature::NativeRoute]);
-    /// The features with which an engine may reject a request only because it is limited to one output token.
+    /// The features that can make an engine reject an otherwise valid request once it is limited to one output token.
     pub(crate) const NEED_OUTPUT: Self = Self::of(&[Feature::RequiredTool, Feature::ThinkingBudget]);
 
     pub(crate) const fn of(mut features: &[Feature]) -> Self {

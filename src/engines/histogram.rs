@@ -13,7 +13,8 @@ pub struct Histogram {
     pub(super) count: f64,
 }
 
-/// Fills a bucket for a simulated engine. A public method would become part of the released API.
+/// Fills a bucket for a simulated engine. This is a free function, because a public method would become part of the
+/// released API.
 pub fn add_to_bucket(histogram: &mut Histogram, bound: f64, count: f64) {
     histogram.add(bound, count);
 }
@@ -39,7 +40,7 @@ impl Histogram {
         other.buckets.iter().flatten().for_each(|(bound, count)| self.add(*bound, *count));
     }
 
-    /// The observations that were certainly above `value`.
+    /// The number of observations that are known to exceed `value`.
     pub(super) fn count_above(&self, value: f64) -> f64 {
         let higher = self.buckets.iter().flatten().filter(|(bound, _)| *bound >= value);
         higher.map(|(_, count)| self.count - count).fold(0.0, f64::max)

@@ -13,7 +13,8 @@ use super::{EngineKind, series};
 pub struct Incarnation {
     /// A digest of values that are fixed when the process starts, and differ between starts; 0 if it has none.
     pub start: u64,
-    /// If there is no `start`, the prompt tokens that the process has served. A successor counts from zero.
+    /// The number of prompt tokens that the process has served, used if there is no `start`. A new process counts from
+    /// zero again.
     pub tokens: u64,
 }
 

@@ -6,7 +6,8 @@ use serde_json::Value;
 const ROUTES: [&[&str]; 3] =
     [&["/server_info", "/get_server_info"], &["/model_info", "/get_model_info"], &["/version"]];
 
-/// An allowlist, because SGLang's server info has all of its launch flags, its API keys among them.
+/// The fields that clients may see. This is an allowlist, because SGLang's server info contains all of its launch
+/// flags, including its API keys.
 const PUBLIC_FIELDS: [&str; 38] = [
     "architectures",
     "attention_backend",

@@ -8,21 +8,21 @@ use super::Histogram;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Prefills {
-    /// Their number.
+    /// The number of finished requests.
     pub prompts: u64,
-    /// The prompt tokens that were computed for them.
+    /// The prompt tokens that the rank computed for those requests.
     pub tokens: u64,
-    /// The time from their first step to their first token, in milliseconds.
+    /// The sum of the times from each request's first step to its first token, in milliseconds.
     pub ms: u64,
 }
 
-/// The KV transfers that have gone wrong since an engine's start. No engine says with which peer.
+/// Counts of the KV transfers that have failed since an engine started. No engine reports which peer was involved.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TransferFailures {
-    /// The fetches that have failed, also those whose prompts the engine has then computed itself.
+    /// The number of failed fetches, including those after which the engine computed the prompt itself.
     pub failed: u64,
-    /// The KV caches that it has freed because no decode engine fetched them in time.
+    /// The number of KV caches that the engine freed because no decode engine fetched them in time.
     pub expired: u64,
 }
 
@@ -32,18 +32,18 @@ pub struct TransferFailures {
 pub struct Fetches {
     /// The successful reads. Each tensor-parallel worker counts its own.
     pub reads: u64,
-    /// Those that took longer than each of [`Self::SLOW_MS`].
+    /// For each threshold in [`Self::SLOW_MS`], the number of reads that took longer.
     pub slow_reads: [u64; 5],
-    /// The tokens that its own cache lacked.
+    /// The number of tokens that the rank fetched because its own cache lacked them.
     pub tokens: u64,
     /// See [`TransferFailures::failed`].
     pub failed: u64,
-    /// The fetches that it has declined because their KV caches had expired.
+    /// The number of fetches that the rank declined because the KV cache had expired.
     pub declined: u64,
 }
 
 impl Fetches {
-    /// Bounds of vLLM's histogram, in milliseconds.
+    /// The thresholds for `slow_reads`, in milliseconds. They are bucket bounds of vLLM's histogram.
     pub const SLOW_MS: [u64; 5] = [200, 300, 500, 1_000, 5_000];
 
     /// The increase since earlier totals. It is zero if the rank has restarted.
@@ -89,15 +89,18 @@ pub struct EngineMetrics {
     pub token_seconds: f64,
     /// The tokens that were generated in `token_seconds`.
     pub token_count: f64,
-    /// The part of `token_count` that was accepted from drafts, if `token_buckets` has one latency for each step.
+    /// The part of `token_count` that consists of accepted draft tokens. It is set for engines that record one latency
+    /// per step in `token_buckets`.
     pub accepted_tokens: f64,
-    /// The tokens that a step has lately given each request, if `token_buckets` has one latency for each token.
+    /// The recent number of tokens per request and decode step. It is set for engines that record one latency per token
+    /// in `token_buckets`.
     pub tokens_per_step: Option<f64>,
-    /// The buckets of those latencies, if the engine exports them.
+    /// The histogram of inter-token latencies, if the engine exports it.
     pub token_buckets: Histogram,
     /// The prompt tokens that the engine has begun to compute itself; 0 if it does not say.
     pub computed_tokens: f64,
-    /// See [`RankStatus::prefills`](super::RankStatus::prefills). Only for a rank, like the next two fields.
+    /// See [`RankStatus::prefills`](super::RankStatus::prefills). This field and the next two are set only for a rank,
+    /// not for a whole engine.
     pub prefills: Prefills,
     /// See [`RankStatus::offload_tokens`](super::RankStatus::offload_tokens).
     pub offload_tokens: Option<u64>,
@@ -113,7 +116,7 @@ pub struct EngineMetrics {
     pub fetching: Option<u32>,
     /// See [`Fetches::declined`].
     pub declined_fetches: u64,
-    /// `None` unless the engine counts the failures of its transfers.
+    /// The counts of failed KV transfers; `None` if the engine does not report them.
     pub transfer_failures: Option<TransferFailures>,
     /// The engine has no KV connector, so it can neither send nor receive a KV cache.
     pub keeps_kv: bool,
@@ -125,7 +128,7 @@ impl EngineMetrics {
         self.token_count - self.accepted_tokens
     }
 
-    /// `None` while the rank has counted no fetch.
+    /// The rank's KV fetch totals; `None` until it has counted a fetch.
     pub(super) fn fetches(&self) -> Option<Fetches> {
         let fetches = Fetches {
             reads: self.fetch_seconds.count as u64,
@@ -137,7 +140,7 @@ impl EngineMetrics {
         Some(fetches).filter(|it| *it != Fetches::default())
     }
 
-    /// The metrics of an engine with these ranks.
+    /// Combines the metrics of an engine's ranks into those of the whole engine.
     pub(crate) fn sum<'a>(ranks: impl IntoIterator<Item = &'a Self>) -> Self {
         let mut total = Self::default();
         for rank in ranks {

@@ -56,7 +56,7 @@ pub use rank::Counters;
 pub use request::{expected_text, expected_texts};
 pub use store::KvCounters;
 
-/// No critical section of the mock leaves its data inconsistent, so a poisoned lock is still usable.
+/// Locks a mutex and ignores poisoning, because no critical section of the mock leaves its data inconsistent.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -36,7 +36,8 @@ impl Model {
     }
 }
 
-/// The limit on the LoRA adapters in one batch. Requests for further ones wait, and other requests pass them.
+/// The limit on the LoRA adapters in one batch. A request for an adapter beyond the limit waits, and other requests
+/// overtake it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AdapterSlots {
@@ -45,7 +46,8 @@ pub struct AdapterSlots {
     /// Requests for the base model take a slot too.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub includes_base: bool,
-    /// The adapters that have running or waiting requests. Empty unless the engine has one rank, and names them.
+    /// The adapters that have running or waiting requests. Empty unless the engine has a single rank and reports its
+    /// adapters by name.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub in_use: Vec<String>,
 }

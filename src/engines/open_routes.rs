@@ -1,7 +1,8 @@
-//! The paths that `gateway.forward` opens to clients: exact ones, and all below a prefix.
+//! The paths that `gateway.forward` opens to clients. An entry is either an exact path, or a prefix that opens every
+//! path below it.
 //!
-//! A prefix never opens a route that administers an engine. Nor does it open a path that an engine, or a proxy in front
-//! of it, could read as another.
+//! A prefix never opens an engine's administrative routes. Nor does it open an ambiguous path, which the engine or a
+//! proxy in front of it could interpret as a different path.
 
 use serde::{Deserialize, Serialize};
 
@@ -55,7 +56,8 @@ pub(crate) fn is_open(entries: &[ForwardEntry], path: &str) -> bool {
 pub(crate) fn goes_to_all(entries: &[ForwardEntry], path: &str) -> bool {
     entries.iter().filter(|entry| entry.opens(path)).any(|entry| match entry {
         ForwardEntry::Table { all_engines, .. } => *all_engines,
-        // An engine that lacks a voice answers 400, so a later request could not search for it.
+        // Send voice changes to all engines. An engine that lacks a voice responds with 400, so the gateway could not
+        // search later for the engine that has it.
         ForwardEntry::Path(_) => path == "/v1/audio/voices" || path.starts_with("/v1/audio/voices/"),
     })
 }

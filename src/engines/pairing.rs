@@ -22,7 +22,7 @@ pub struct Pairing {
     pub bootstrap: Option<(String, u16)>,
     /// The ranks that the bootstrap server lists, with the id that decode engines know each by.
     pub ranks: Vec<(u32, String)>,
-    /// The longest prompt in tokens, if a longer one must not be sent.
+    /// The maximum prompt length in tokens, if the engine must not be sent longer prompts.
     pub max_prompt_tokens: Option<u64>,
 }
 

@@ -1,10 +1,11 @@
-//! Notices that a URL is a balancer, from the identities of the processes that answer there.
+//! Detects that a URL is a load balancer, from the identities of the processes that respond there.
 
 use super::Incarnation;
 use crate::base::core::Mono;
 
-/// Two changes of process within this many milliseconds, with no failed poll between them, are not restarts. The URL
-/// counts as one process again after as long without a change.
+/// If the process changes twice within this many milliseconds, with no failed poll in between, the URL is a load
+/// balancer rather than a restarting engine. After the same time without a change, the URL counts as a single process
+/// again.
 const WINDOW_MS: u64 = 60_000;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -39,7 +40,8 @@ impl Processes {
 mod tests {
     use super::*;
 
-    /// One poll every 20 s, each answered by the process with this letter, or failed.
+    /// Simulates one poll every 20 s. In `polls`, a letter names the process that responds, and `-` is a failed poll.
+    /// The result has a `B` for each poll after which the URL counts as a load balancer.
     fn verdicts(polls: &str) -> String {
         let mut processes = Processes::default();
         let verdict = |(at, poll): (u64, char)| {

@@ -1,9 +1,9 @@
 //! Recent rates from an engine's counters: the time per output token, and the duration of KV transfers.
 //!
 //! The token time is the one figure by which gateways and agents call an engine slow, so it must not rise when the
-//! engine is merely busy. A step that also computes a chunk of a prompt takes ten times as long or more, and a preempted
-//! request waits for seconds between two tokens. Both are taken out here, and so are the prompts of other ranks where
-//! all step together.
+//! engine is merely busy. A step that also computes a chunk of a prompt takes ten times as long or more, and a
+//! preempted request waits for seconds between two tokens. This module corrects for both effects. If an engine's ranks
+//! step together, it also corrects for the prompts of the other ranks.
 
 use std::collections::VecDeque;
 
@@ -17,20 +17,22 @@ const MAX_SAMPLES: usize = 10;
 const MIN_TOKENS: f64 = 6.0;
 const MIN_STEPS: f64 = 3.0;
 const MIN_SAMPLES: usize = 2;
-/// One sample is enough if it covers this many milliseconds, as it does on an engine whose metrics are costly.
+/// One sample is enough if it covers this many milliseconds, as it does on an engine that is polled less often because
+/// its metrics are costly.
 const LONG_SAMPLE_MS: u64 = 2_000;
-/// This many prompt tokens usually double the time of a step: about the ratio of a GPU's compute to its memory
-/// bandwidth. With more of them in the mean step, the engine's time per token cannot be told.
+/// The number of prompt tokens that usually doubles the time of a step. It is roughly the ratio of a GPU's compute to
+/// its memory bandwidth. If the average step has more prompt tokens than this, the time per output token cannot be
+/// estimated.
 const DOUBLING_TOKENS: f64 = 256.0;
-/// On no engine do fewer prompt tokens double it.
+/// A lower bound, over all engines, on the number of prompt tokens that doubles the time of a step.
 const MIN_DOUBLING_TOKENS: f64 = 64.0;
-/// A step time that has certainly grown by more than this factor is estimated again. Its lower bound would hide half of
-/// a slowdown.
+/// If the step time's lower bound exceeds the last estimate by more than this factor, the step time is estimated from
+/// scratch. Merely raising the estimate to the lower bound would hide half of a slowdown.
 const MAX_DRIFT: f64 = 1.25;
 /// A prompt is counted when it begins, and is assumed to be computed in chunks of this many tokens. Engines use larger
-/// ones, so it is certainly done when it is taken to be.
+/// chunks, so a prompt is never considered done too early.
 const CHUNK_TOKENS: f64 = 512.0;
-/// Bounds the time for which a long overload hides the token time afterwards.
+/// The cap on unfinished prompt tokens. It limits how long the token time stays unmeasurable after a long overload.
 const MAX_UNFINISHED_TOKENS: f64 = 262_144.0;
 /// The share of the tokens that is assumed to come from steps without a prompt.
 const CLEAN_SHARE: f64 = 0.25;
@@ -39,8 +41,9 @@ const CLEAN_SHARE: f64 = 0.25;
 pub const TOKEN_TIME_HOLDS_MS: u64 = 30_000;
 /// A step counts as longer than another if it takes this many times as long.
 const LONGER: f64 = 2.0;
-/// A rank steps by itself once its steps have been longer than a sibling's in this many polls in a row. In one poll, the
-/// sibling's requests may have ended before a stall began.
+/// A rank is considered to step independently once its steps have been longer than another rank's in this many
+/// consecutive polls. One poll is not enough, because the other rank's requests may have ended before a shared stall
+/// began.
 const POLLS_APART: u32 = 2;
 
 #[derive(Clone, Debug)]
@@ -59,9 +62,9 @@ struct Sample {
 #[derive(Clone, Copy, Default)]
 struct Interval {
     steps: f64,
-    /// `None` if it decoded nothing.
+    /// The mean step time in milliseconds; `None` if the rank decoded nothing.
     step_ms: Option<f64>,
-    /// The most that it may have computed.
+    /// An upper bound on the prompt tokens that the rank computed.
     prompt_tokens: f64,
 }
 
@@ -70,16 +73,16 @@ struct Interval {
 pub(super) struct RecentRates {
     /// Newest first.
     samples: VecDeque<Sample>,
-    /// The time of the last measurement, and the time of a step in milliseconds.
+    /// When the step time was last measured, and its value in milliseconds.
     step_time: Option<(Mono, f64)>,
-    /// The tokens that a step gave each request in the last window, if that is more than one.
+    /// The tokens per request and decode step in the last window; `None` unless it is more than one.
     tokens_per_step: Option<f64>,
-    /// The polls in a row in which its steps were longer than a sibling's.
+    /// The number of consecutive polls in which this rank's steps were longer than another rank's.
     polls_behind: u32,
 }
 
-/// Adds a sample to each rank of an engine. `steps_together` is updated by what the samples show: ranks step together if
-/// only a sibling's prompt explains a rank's long steps, and apart if a sibling's steps stay short meanwhile.
+/// Adds a sample to each rank of an engine, and updates `steps_together`. The flag is set if only another rank's prompt
+/// can explain a rank's long steps. It is cleared if one rank's steps are long while another's stay short.
 pub(super) fn add_to_ranks<'a>(
     now: Mono,
     ranks: impl Iterator<Item = (&'a mut RecentRates, &'a EngineMetrics)>,
@@ -103,7 +106,8 @@ pub(super) fn add_to_ranks<'a>(
     }
     *steps_together &= !is_apart;
     for (_, rates) in ranks.iter_mut().filter(|(interval, _)| interval.step_ms.is_some()) {
-        // Without an earlier measurement, a stall could not have shown that the ranks step together.
+        // For a rank's first measurement, assume that the ranks step together unless they are known not to. Detecting a
+        // shared stall needs an earlier step time as a baseline.
         rates.measure(now, *steps_together || rates.step_time.is_none() && !is_apart);
     }
 }
@@ -151,7 +155,7 @@ impl RecentRates {
         let start = self.samples.get(length)?;
         let mean = Some((end.metrics.token_seconds - start.metrics.token_seconds) / count_since(start));
         let mean = mean.filter(|mean| (0.0..f64::INFINITY).contains(mean))?;
-        // A request that runs alone stalls no other.
+        // Ignore the rank's own prompts if it runs at most one request, because they then stall no other request.
         let is_alone = self.samples.iter().all(|sample| sample.metrics.running <= 1);
         let own_tokens = start.unfinished_tokens + end.metrics.computed_tokens - start.metrics.computed_tokens;
         let mut prompt_tokens = if is_alone { 0.0 } else { own_tokens.max(0.0) };
@@ -163,7 +167,7 @@ impl RecentRates {
         let ms = |seconds: f64| round(seconds.min(bound.unwrap_or(f64::MAX)) * 1e3);
         let without_prompts = |doubling: f64| ms(mean / (1.0 + per_step / doubling));
         let tokens_per_step = round((end.metrics.token_count - start.metrics.token_count) / count_since(start));
-        // The effect of prompts is uncertain, so the last figure stands for as long as the window does not rule it out.
+        // The effect of prompts is uncertain, so keep the last estimate as long as it is consistent with this window.
         let least = without_prompts(MIN_DOUBLING_TOKENS);
         self.step_time = match (self.step_time, per_step <= DOUBLING_TOKENS) {
             (Some((_, last)), true) if least <= last * MAX_DRIFT => Some((now, last.max(least).min(ms(mean)))),
@@ -174,7 +178,7 @@ impl RecentRates {
         Some(())
     }
 
-    /// The tokens that a step has lately given each request; `None` without speculative decoding.
+    /// The recent number of tokens per request and decode step; `None` without speculative decoding.
     pub(super) fn tokens_per_step(&self) -> Option<f64> {
         self.tokens_per_step.or(self.samples.front()?.metrics.tokens_per_step)
     }
@@ -190,13 +194,14 @@ impl RecentRates {
         })
     }
 
-    /// The time of the newest output tokens, in milliseconds.
+    /// The recent time per output token, in milliseconds.
     pub(super) fn token_time_ms(&self, now: Mono) -> Option<f64> {
         let (_, step_ms) = self.step_time.filter(|(at, _)| now.ms_since(*at) < TOKEN_TIME_HOLDS_MS)?;
         Some(round(step_ms / self.tokens_per_step.unwrap_or(1.0)))
     }
 
-    /// Bounds on the KV transfers in the window, in milliseconds; `None` if there were none.
+    /// Lower and upper bounds on the durations of the KV transfers in the window, in milliseconds; `None` if there were
+    /// none.
     pub(super) fn fetch_ms(&self) -> Option<(f64, f64)> {
         let new = &self.samples.front()?.metrics;
         let old = &self.samples.back()?.metrics;

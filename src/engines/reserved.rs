@@ -95,7 +95,8 @@ pub(crate) fn is_reserved_field(name: &str) -> bool {
     connector::is_reserved_field(name) || FIELDS.contains(&name)
 }
 
-/// The JSON value of the field `name` without the reserved fields inside it; `None` if it has none.
+/// Returns the JSON value of the field `name` with any nested reserved fields removed; `None` if there is nothing to
+/// remove.
 pub(crate) fn without_reserved_members(name: &str, value: &str) -> Option<String> {
     filter_members(name, value, MAX_DEPTH)
 }
@@ -123,7 +124,7 @@ fn filter_members(name: &str, value: &str, depth: u8) -> Option<String> {
     is_changed.then(|| format!("{{{}}}", kept.join(",")))
 }
 
-/// The first reserved field that a multipart form has a part for.
+/// Returns the first reserved field name that appears as a part of a multipart form.
 pub(crate) fn reserved_form_field(body: &[u8]) -> Option<&str> {
     const NAME: &[u8] = b"name=";
     /// Longer than every reserved name.
@@ -133,7 +134,7 @@ pub(crate) fn reserved_form_field(body: &[u8]) -> Option<&str> {
         let rest = rest.strip_prefix(b"\"").unwrap_or(rest);
         let end = rest.iter().take(MAX_NAME_BYTES).position(|byte| b"\";[\r\n".contains(byte))?;
         let name = std::str::from_utf8(rest.get(..end)?).ok()?;
-        // `request_id` only names a request in the engine's log, since forms are never split.
+        // Allow `request_id`. Form requests are never split, so the field only names the request in the engine's log.
         (is_reserved_field(name) && name != "request_id" && !before.ends_with(b"filename=")).then_some(name)
     })
 }

@@ -1,7 +1,8 @@
-//! Finds an engine's own fields in its response: the token counts, the times, the id, and the finish reason of an abort.
+//! Finds an engine's own fields in its response: the token counts, the times, the id, and the finish reason of an
+//! abort.
 //!
-//! Engines repeat a client's metadata, tools and documents, which may have fields with the same names. So a field
-//! counts only at its place in the JSON. The scanner follows the nesting from frame to frame, and buffers nothing.
+//! Engines echo a client's metadata, tools and documents, which may have fields with the same names. So a field counts
+//! only at its expected path in the JSON. The scanner follows the nesting from frame to frame, and buffers nothing.
 
 mod cache_hits;
 mod transfer_time;
@@ -44,7 +45,7 @@ enum Count {
     CacheRead,
     CacheWritten,
     Output,
-    /// Whole milliseconds. The fraction is skipped.
+    /// The queue time in whole milliseconds. The fractional part is skipped.
     QueueMs,
 }
 
@@ -69,13 +70,13 @@ impl Word {
     }
 }
 
-/// The counts of the prompt in one `usage` object.
+/// The prompt token counts in one `usage` object.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PromptCounts {
     pub(crate) tokens: u32,
     /// OpenAI's count of cache hits, which are a part of `tokens`.
     pub(crate) cached: Option<u32>,
-    /// Anthropic's counts, which `tokens` leaves out.
+    /// Anthropic's counts of tokens read from and written to the cache. They are not included in `tokens`.
     pub(crate) cache_read: Option<u32>,
     pub(crate) cache_written: u32,
 }
@@ -216,7 +217,7 @@ impl Scanner {
                 self.state = State::AfterString(Word::of(word));
             }
             Some(b'\\') => {
-                // No word has an escape.
+                // None of the words of interest contains an escape, so make sure that this string matches none.
                 self.word_bytes = MAX_WORD_BYTES;
                 self.state = State::AfterBackslash;
             }
@@ -247,7 +248,8 @@ impl Scanner {
         };
     }
 
-    /// The keys from the response down to the current value. It is empty below [`MAX_DEPTH`].
+    /// The keys from the response down to the current value. The path is empty if the nesting is deeper than
+    /// [`MAX_DEPTH`].
     fn path(&self) -> &[Word] {
         match self.keys.get(..self.depth).unwrap_or_default() {
             [Word::Envelope, path @ ..] | path => path,

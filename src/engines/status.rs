@@ -28,7 +28,8 @@ pub struct EngineStatus {
     pub version: String,
     /// The engine's base URL for gateways, without a trailing slash.
     pub url: String,
-    /// If `url` is on a loopback interface, a number that tells that interface from those of other hosts; otherwise 0.
+    /// If `url` is a loopback address, this number identifies the host's loopback interface among those of all hosts.
+    /// Otherwise it is 0.
     #[serde(skip_serializing_if = "is_zero")]
     pub site: u64,
     /// Distinguishes this process from a later one at the same URL. Unknown if the engine has no metrics, or its agent
@@ -55,16 +56,18 @@ pub struct EngineStatus {
     /// The engine counts as dead, and its health check has returned 503 ever since its server started.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_loading: bool,
-    /// An operator has paused the engine. It counts as asleep, or as dead if its kind shows a pause like a stop.
+    /// An operator has paused the engine. It counts as asleep, or as dead if a pause of this kind of engine looks the
+    /// same as a stop.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_paused: bool,
-    /// Several processes answer at the URL, so that no poll describes all of them. The load is then not read.
+    /// The URL is a load balancer in front of several processes. A poll reaches only one of them, so the load is not
+    /// read.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_balancer: bool,
     /// `decode.max_sessions` is not set, so the session limit is the engine's own or Seam's default.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_default_limit: bool,
-    /// `engine.stuck_after` is not set, so it is no limit after which requests are given up.
+    /// `engine.stuck_after` is not set, so it does not act as a timeout that fails requests.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_default_timeout: bool,
     /// The engine's `engine.stuck_after` in milliseconds; `None` if its agent runs Seam 0.2.
@@ -79,16 +82,16 @@ pub struct EngineStatus {
     /// The engine reports that its prefix cache is off.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lacks_prefix_cache: bool,
-    /// The engine does not take token ids as the prompt of a chat, so it can continue one only as a completion.
+    /// The engine does not take token ids as the prompt of a chat, so it can resume a chat only as a completion.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub ignores_chat_ids: bool,
     /// The engine ends every stream with its usage, unless the request declines that.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub streams_usage: bool,
-    /// Where its base model was loaded from, if the model's `root` only repeats its name.
+    /// The path that the base model was loaded from. It is set if the model's `root` only repeats the model's name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub weights: Option<String>,
-    /// The engine's frontend would not start with the flag that makes it take those ids.
+    /// The engine's frontend would fail to start with the flag that enables token ids as the prompt of a chat.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub refuses_chat_ids_flag: bool,
     /// Requests select a rank by [`RankStatus::id`], and not by its position in `ranks`.
@@ -109,10 +112,11 @@ pub struct EngineStatus {
     pub draining: bool,
     /// The engine's models and LoRA adapters.
     pub models: Vec<Model>,
-    /// `None` if the engine does not say how many adapters it runs at once.
+    /// The limit on the LoRA adapters that the engine runs at once; `None` if the engine does not report it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub adapter_slots: Option<AdapterSlots>,
-    /// The engine lists its models only for a key that its watcher does not have. Clients may have one.
+    /// The model list requires an API key that the polling agent or gateway does not have. Clients may have a valid
+    /// key.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub hides_models: bool,
     /// The engine is healthy, but has no route that lists its models.
@@ -123,10 +127,12 @@ pub struct EngineStatus {
     /// The data-parallel ranks, in ascending order. Empty if the engine has no metrics, or its agent runs Seam 0.2.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ranks: Vec<RankStatus>,
-    /// `None` if the engine does not count them, or its agent runs Seam 0.5 or older.
+    /// The counts of failed KV transfers. `None` if the engine does not report them, or its agent runs Seam 0.5 or
+    /// older.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub transfer_failures: Option<TransferFailures>,
-    /// The engine's `engines.rack`. Transfers between two racks share a link that can be blamed.
+    /// The engine's rack, from `engines.rack`. Transfers between two racks share a link, to which a fault can be
+    /// attributed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rack: Option<String>,
     /// The NICs that carry each rank's KV caches, by position in `ranks`: `mlx5_3`, or `eth1, eth2`. Only an agent on
@@ -136,7 +142,7 @@ pub struct EngineStatus {
     /// The faults of the NICs that carry the engine's KV caches. Only an agent on its host knows them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub nic_faults: Vec<NicFault>,
-    /// The faults that its agent's probes have found on the way from this prefill engine to decode hosts.
+    /// The network faults between this prefill engine and decode hosts, as found by its agent's probes.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub link_faults: Vec<LinkFault>,
     /// The KV bytes that the engine has fetched since its start; 0 if it does not say. Only its own agent needs this.
@@ -154,18 +160,18 @@ fn is_zero(number: &u64) -> bool {
 pub struct NicFault {
     /// The port and what is wrong with it: `mlx5_3 runs at 100 of 400 Gb/s`.
     pub text: String,
-    /// The port carries nothing.
+    /// The port is down and carries no traffic.
     pub is_down: bool,
-    /// Positions in [`EngineStatus::ranks`]; 0 for an engine that reports no ranks.
+    /// The affected ranks, as positions in [`EngineStatus::ranks`]; 0 for an engine that reports no ranks.
     pub ranks: Vec<u16>,
 }
 
-/// A fault of the KV network that all transfers to one host meet.
+/// A fault of the KV network that affects all transfers to one host.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkFault {
     /// The decode host.
     pub to: NodeName,
-    /// What the network does: `loses 5.0 % of its packets`.
+    /// A description of the fault, such as `loses 5.0 % of its packets`.
     pub text: String,
     /// Transfers would hang or fail, and not only slow down.
     pub is_severe: bool,
@@ -177,7 +183,8 @@ impl EngineStatus {
         self.nic_faults.iter().filter(|fault| fault.ranks.contains(&rank)).min_by_key(|fault| !fault.is_down)
     }
 
-    /// What the engine has to be started with in order to take the token ids of a chat, if its kind may lack that.
+    /// The flag or frontend that the engine needs in order to accept token ids as a chat's prompt. `None` if this kind
+    /// of engine has no such flag.
     pub(crate) fn chat_ids_remedy(&self) -> Option<&'static str> {
         let (_, flag) = EngineKind::from_name(&self.kind)?.adapter().token_streams.chat_ids_flag?;
         Some(if self.refuses_chat_ids_flag { "the default frontend" } else { flag })
@@ -198,19 +205,19 @@ impl EngineStatus {
         self.stuck_after_ms.unwrap_or(DEFAULT_STUCK_AFTER_MS)
     }
 
-    /// Whether requests are given up after `patience_ms` although no other engine takes them. Only an operator's limit
-    /// does that, and never while the engine says that it is paused or asleep.
+    /// Whether requests fail after `patience_ms` even if no other engine can take them over. This requires a timeout
+    /// that the operator has set, and never applies while the engine reports that it is paused or asleep.
     pub(crate) fn gives_up_requests(&self) -> bool {
         !self.has_default_timeout && self.state != State::Asleep
     }
 
-    /// Whether the engine has a prefill engine free its KV cache after it has rejected a decode leg on this route.
+    /// Whether this engine tells the prefill engine to free the KV cache when it rejects a decode leg on this route.
     pub(crate) fn frees_rejected_kv(&self, route: &str) -> bool {
         let Some((since, routes)) = EngineKind::from_name(&self.kind).and_then(|it| it.adapter().frees_rejected_kv)
         else {
             return false;
         };
-        // Only the default frontend is known to.
+        // Only the default frontend is known to do this. `takes_global_ranks` identifies vLLM's Rust frontend.
         !self.takes_global_ranks && routes.contains(&route) && Version::parse(&self.version) >= Some(since)
     }
 
@@ -240,7 +247,7 @@ impl From<&EngineStatus> for EngineLine {
 pub struct RankStatus {
     /// The rank's number in the whole deployment.
     pub id: u32,
-    /// A rank can be stuck or asleep while its siblings are up.
+    /// The rank's health. A rank can be stuck or asleep while its siblings are up.
     pub state: State,
     /// The rank's own queue, KV cache and share of the engine's sessions.
     pub load: Load,
@@ -250,7 +257,7 @@ pub struct RankStatus {
     /// The rank has generated tokens since the previous poll.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_generating: bool,
-    /// The tokens that a step has lately given each request; `None` without speculative decoding.
+    /// The recent number of tokens per request and decode step; `None` without speculative decoding.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tokens_per_step: Option<f64>,
     /// The size of the cache that the rank offloads KV to, in tokens. 0 if it has one of unknown size.
@@ -259,16 +266,17 @@ pub struct RankStatus {
     /// Cache hits are multiples of this many tokens; `None` if the engine reports only its block size.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hit_alignment: Option<u64>,
-    /// The prompts that the rank has timed; `None` if it times none.
+    /// The totals of the rank's prefill timings; `None` if it reports none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prefills: Option<Prefills>,
     /// The tokens that the rank has generated since it started, without the first of each response.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub decoded_tokens: Option<u64>,
-    /// The requests whose KV caches are in flight; `None` if the engine does not tell them from others that wait.
+    /// The number of requests whose KV caches are in flight; `None` if the engine does not distinguish them from other
+    /// waiting requests.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fetching: Option<u32>,
-    /// `None` while the rank has counted no fetch, or if its agent runs Seam 0.6 or older.
+    /// The rank's KV fetch totals. `None` until the rank has counted a fetch, or if its agent runs Seam 0.6 or older.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fetches: Option<Fetches>,
 }

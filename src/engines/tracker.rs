@@ -19,7 +19,7 @@ const MAX_MISSED_METRICS: u32 = 3;
 const KV_EXPIRY_MS: u64 = 60_000;
 /// The KV size of a token is estimated once this many tokens have been transferred.
 const MIN_TRANSFERRED_TOKENS: f64 = 512.0;
-/// That estimate is replaced when it is off by more than this fraction.
+/// The estimated KV size of a token is replaced when it is off by more than this fraction.
 const ESTIMATE_TOLERANCE: f64 = 0.02;
 
 /// The configured limits of an engine.
@@ -40,7 +40,7 @@ pub struct Poll {
     pub health: Health,
     /// The metrics of each rank, by ascending global rank. Empty if the engine reported none.
     pub ranks: Vec<(u32, EngineMetrics)>,
-    /// `None` if the models were not listed in this poll.
+    /// The engine's models; `None` if this poll did not list them.
     pub models: Option<Vec<Model>>,
 }
 
@@ -105,7 +105,8 @@ impl StatusTracker {
         Some(rank)
     }
 
-    /// Ends a trial. If the request was served but the metrics did not change, they are ignored until they do.
+    /// Ends a trial. If the request was served but the metrics did not change, the metrics are stale, and are ignored
+    /// until they change.
     pub fn end_trial(&mut self, is_answered: bool) {
         if self.trial.take().is_some_and(|(_, work)| is_answered && work == self.work) {
             self.is_stale = true;
@@ -288,7 +289,7 @@ fn load(now: Mono, metrics: &EngineMetrics, rates: &RecentRates, bytes_per_token
 }
 
 impl RankTracker {
-    /// Records the rank's progress, and returns why it is not up, if it is not.
+    /// Records the rank's progress. If the rank is not up, returns its state and the reason.
     fn problem(&mut self, now: Mono, limits: Limits, metrics: &EngineMetrics) -> Option<(State, String)> {
         if metrics.asleep {
             self.progress = None;

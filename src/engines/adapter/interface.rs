@@ -10,15 +10,15 @@ use crate::engines::{
     AdapterSlots, Connector, EngineMetrics, Facts, Feature, Features, Health, Model, Priority, Version,
 };
 
-/// Advice about an engine's flags, by the sign that it is needed.
+/// Advice to change an engine's flags. The variant says under which condition the advice is given.
 pub(crate) enum WantedFlag {
     /// The engine reports no load.
     ForLoad(&'static str),
     /// The engine reports no time per token, although it has generated some.
     ForTokenTime(&'static str),
-    /// No status route shows whether the flag is set.
+    /// The advice is always given, because no status route shows whether the flag is set.
     Always(&'static str),
-    /// The same, for a flag that helps only on the decode engine of a split request.
+    /// Like `Always`, but for a flag that helps only on the decode engine of a split request.
     ForDecode(&'static str),
 }
 
@@ -27,50 +27,55 @@ pub(crate) struct Adapter {
     pub(super) name: &'static str,
     /// The oldest supported version. Older ones are served as far as possible, with a warning.
     pub(crate) oldest_version: Version,
-    /// The features that a pair would serve wrongly or not at all, each with the first version that can split it, if
-    /// any.
+    /// The features that are served wrongly, or not at all, when a request is split. Each comes with the engine version
+    /// that fixed the problem, if there is one.
     pub(super) split_limits: &'static [(Feature, Option<Version>)],
-    /// Whether an engine that lists these models may be sent a request for another. If so, the engine either loads that
-    /// model or responds with 404, and never serves another in its place.
+    /// Whether a request for the named model may be sent to an engine that lists only the given other models. This is
+    /// safe if the engine will either load the model or respond with 404, and never substitute a different model.
     pub(crate) may_have_model: fn(&str, &[Model]) -> bool,
     /// The message of the error that all requests get when the engine has crashed, if there is one.
     pub(crate) crash_message: Option<&'static str>,
-    /// The oldest version that is known to free the KV cache of a decode leg that it rejects, and the routes on which.
+    /// When a decode engine that rejects a request is known to have its KV cache freed: the oldest version that does
+    /// so, and the routes on which it does.
     pub(crate) frees_rejected_kv: Option<(Version, &'static [&'static str])>,
     /// The header with a request's priority, for routes whose bodies have no such field.
     pub(crate) priority_header: Option<&'static str>,
-    /// The field with the id that the engine logs, and the routes that have it; `None` if it reads `x-request-id`.
+    /// The body field from which the engine takes the request id for its logs, and the routes that support the field.
+    /// `None` if the engine reads the `x-request-id` header.
     pub(crate) request_id_field: Option<(&'static str, &'static [&'static str])>,
-    /// The changes to its flags that help a gateway.
+    /// Recommended changes to the engine's flags, which help the gateway.
     pub(crate) wanted_flags: &'static [WantedFlag],
     /// Whether requests may have `ignore_eos`, which is not part of OpenAI's API.
     pub(crate) takes_ignore_eos: bool,
-    /// Whether a chat may have `continue_final_message`, which is not part of it either.
+    /// Whether a chat may have `continue_final_message`, which is not part of OpenAI's API.
     pub(crate) continues_chats: bool,
-    /// The connector of a kind that has only one. Such a kind also reports its own priority order.
+    /// The connector, if this kind of engine supports only one. Engines with a fixed connector also report their own
+    /// priority order.
     pub(crate) fixed_connector: Option<Connector>,
-    /// The generation routes that the gateway forwards, and that not all kinds have.
+    /// The engine-specific generation routes that the gateway forwards.
     pub(crate) native_routes: &'static [&'static str],
     /// The route that empties the prefix cache.
     pub(crate) flush_route: &'static str,
     pub(crate) token_streams: TokenStreams,
-    /// `None` for a kind whose responses are not known well enough to be edited.
+    /// How to recognize an aborted response. `None` if Seam does not know this kind's responses well enough to edit
+    /// them.
     pub(crate) abort_signs: Option<AbortSigns>,
     pub(crate) rank_selector: RankSelector,
     /// The routes on which the engine obeys `rank_selector`.
     pub(crate) rank_aware_routes: &'static [&'static str],
-    /// Further routes on which it obeys [`RankSelector::HEADER`], each with the oldest version that is known to.
+    /// Further routes on which the engine obeys [`RankSelector::HEADER`], each with the oldest version known to support
+    /// it.
     pub(crate) rank_header_routes: &'static [(&'static str, Version)],
     /// The routes that `detect` reads.
     pub(crate) detect_routes: &'static [&'static str],
-    /// Returns `None` unless the server is of this kind.
+    /// Returns the server's disaggregation mode, or `None` if the server is not of this kind.
     pub(crate) detect: fn(&Responses) -> Option<Mode>,
-    /// Where an old version lacks this route or a proxy hides it, the model list is the health check.
+    /// The route of the health check. If an old version lacks it or a proxy hides it, the model list is used instead.
     pub(crate) health_route: &'static str,
     pub(crate) pause_signal: Option<PauseSignal>,
     /// The routes that every poll fetches beside the model list: `health_route`, and those that `read_load` reads.
     pub(crate) load_routes: &'static [&'static str],
-    /// Returns the metrics of each rank by ascending global rank; none if they could not be read.
+    /// Returns the metrics of each rank, ordered by global rank. The list is empty if they could not be read.
     pub(crate) read_load: fn(&Responses, &mut Settings) -> RankMetrics,
     /// A metric whose values are fixed when the process starts, and differ between starts.
     pub(crate) start_metric: &'static str,
@@ -98,13 +103,16 @@ impl Adapter {
 pub(crate) struct TokenStreams {
     /// The routes whose streams have token ids with `return_token_ids`, and that accept token ids as their prompt.
     pub(crate) routes: &'static [&'static str],
-    /// Set if its chats stream no token ids, but can go on from their text: the usual marks around reasoning.
+    /// Set if chat streams carry no token ids, but can be resumed from their text. Holds the usual opening and closing
+    /// tags around reasoning.
     pub(crate) continues_text: Option<[&'static str; 2]>,
-    /// The version from which a chat may need a flag of the engine to take token ids as its prompt, and that flag.
+    /// The engine flag that may be required before a chat accepts token ids as its prompt, with the first version that
+    /// requires it.
     pub(crate) chat_ids_flag: Option<(Version, &'static str)>,
-    /// Whether its text always lags behind its tokens by the length of the longest stop string, less one character.
+    /// Whether the streamed text always lags behind the tokens by the length of the longest stop string, minus one
+    /// character.
     pub(crate) lags_by_stop_length: bool,
-    /// Whether it may release the start of a token that ends in half a character.
+    /// Whether the engine may stream the first part of a token's text when the token ends in an incomplete character.
     pub(crate) releases_partial_tokens: bool,
     /// Whether `repetition_penalty` counts the tokens of the prompt like those of the output.
     pub(crate) penalizes_prompt_tokens: bool,
@@ -181,11 +189,11 @@ pub(crate) struct Settings {
     pub(crate) takes_global_ranks: bool,
     /// The engine says that its ranks take each step together.
     pub(crate) steps_together: bool,
-    /// The server does not start with [`TokenStreams::chat_ids_flag`].
+    /// The server would fail to start if it were given [`TokenStreams::chat_ids_flag`].
     pub(crate) refuses_chat_ids_flag: bool,
     /// The limit on concurrent requests over all ranks.
     pub(crate) max_sessions: Option<u32>,
-    /// The requests that a decode rank accepts beyond its batch, while their prompts are computed.
+    /// How many requests a decode rank accepts beyond its batch size, while their prompts are being computed.
     pub(crate) extra_sessions_per_rank: u32,
 }
 
@@ -195,7 +203,8 @@ impl Settings {
     }
 }
 
-/// The responses to an adapter's routes: for each, the body, or the health that its failure implies.
+/// The responses from an adapter's routes. Each route has either its body or, if the request failed, the health that
+/// the failure implies.
 #[derive(Default)]
 pub(crate) struct Responses {
     pub(crate) base_url: String,

@@ -1,7 +1,8 @@
 //! The adapter for any other server with OpenAI's routes, such as llama.cpp, Ollama or an engine behind an ingress.
 //!
-//! It reads only the model list. `/health` is only for a server without one, because LiteLLM's calls every model.
-//! The load of such an engine is the gateway's own count, and its requests get no added fields.
+//! The adapter reads only the model list. It calls `/health` only if the server has no model list, because LiteLLM's
+//! `/health` sends a request to every model. The gateway measures the engine's load by counting its own requests, and
+//! adds no fields to them.
 
 use super::{Adapter, MODELS_ROUTE, Mode, RankSelector, TokenStreams, vllm};
 use crate::engines::{Model, Version, parse_models};
@@ -19,7 +20,8 @@ pub(super) const ADAPTER: Adapter = Adapter {
     takes_ignore_eos: false,
     continues_chats: false,
     fixed_connector: None,
-    // The server may be an engine whose other routes are hidden. Any other responds with 404.
+    // Forward these routes, because the server may be vLLM or SGLang with its status routes hidden. Other servers
+    // respond with 404.
     native_routes: &["/generate", "/inference/v1/generate"],
     flush_route: "/flush_cache",
     // Never used, because the engine reports no ranks.
@@ -51,10 +53,11 @@ pub(super) const ADAPTER: Adapter = Adapter {
     normalize_model: |_| {},
 };
 
-/// The owner in Ollama's model list. Like vLLM, it rejects a name that it does not have.
+/// The `owned_by` value in Ollama's model list. Like vLLM, Ollama rejects unknown model names.
 const OLLAMA_OWNER: &str = "library";
 
-/// A server with several base models has to select one by its name. One with a single model may ignore the name.
+/// Whether a server that lists these models rejects unknown model names. A server with several base models has to check
+/// the name in order to select a model, whereas a server with a single model may ignore it.
 fn validates_names(listed: &[Model]) -> bool {
     listed.iter().filter(|model| model.parent.is_none()).count() > 1
         || listed.iter().any(|model| model.owned_by == OLLAMA_OWNER || vllm::OWNERS.contains(&model.owned_by.as_str()))

@@ -17,7 +17,8 @@ pub(super) const ADAPTER: Adapter = Adapter {
     oldest_version: Version(0, 5, 20),
     // Prompt logprobs can be split, because the connector merges them from the prefill leg.
     split_limits: &[(Feature::ManyLogprobs, None), (Feature::PromptOutputs, None)],
-    // SGLang serves its model under any name, so only the placeholder from its documentation is sure to mean it.
+    // SGLang serves its model whatever name a request gives. Of the unlisted names, only `default`, the placeholder in
+    // SGLang's documentation, is sure to refer to that model.
     may_have_model: |name, _| name == "default",
     crash_message: None,
     frees_rejected_kv: None,
@@ -35,11 +36,12 @@ pub(super) const ADAPTER: Adapter = Adapter {
     rank_aware_routes: &["/v1/chat/completions", "/v1/completions", "/generate"],
     rank_header_routes: &[("/v1/responses", Version(1, 0, 1)), ("/v1/messages", Version(1, 0, 1))],
     token_streams: TokenStreams {
-        // A streamed chat rejects `return_token_ids`, and has its ids only in a last event.
+        // Chats are not listed: a streamed chat rejects `return_token_ids`, and reports its token ids only in a final
+        // event.
         routes: &["/v1/completions"],
         continues_text: Some(["<think>", "</think>"]),
         chat_ids_flag: None,
-        // It withholds whole tokens instead, and only while they begin a stop string.
+        // SGLang holds back whole tokens instead, and only while they could be the start of a stop string.
         lags_by_stop_length: false,
         releases_partial_tokens: true,
         penalizes_prompt_tokens: false,
@@ -62,7 +64,7 @@ pub(super) const ADAPTER: Adapter = Adapter {
     normalize_model,
 };
 
-/// The limit on the path of the weights, which is sent with every status.
+/// The length limit for the path of the model's weights, which is sent with every engine status.
 const MAX_PATH_CHARS: usize = 1_024;
 /// The default of `--priority-scheduling-preemption-threshold`.
 const PREEMPTION_THRESHOLD: i64 = 10;
@@ -81,7 +83,8 @@ fn read_load(responses: &Responses, settings: &mut Settings) -> RankMetrics {
     let loads = responses.body("/v1/loads").ok().and_then(|loads| parse_loads(loads, &responses.text("/metrics")));
     let Some((mut ranks, max_sessions)) = loads else { return Vec::new() };
     if settings.steps_together {
-        // No rank decodes while another computes a prompt for speculative decoding, and none can hang alone.
+        // Count any rank's progress as progress for all running ranks. With speculative decoding, no rank decodes while
+        // another computes a prompt. This hides no fault, because ranks that step together cannot hang individually.
         let work = ranks.iter().map(|(_, rank)| rank.work).sum();
         ranks.iter_mut().filter(|(_, rank)| rank.running > 0).for_each(|(_, rank)| rank.work = work);
     }
@@ -113,7 +116,8 @@ pub(crate) fn parse_server_info(body: &[u8]) -> Option<Settings> {
         Some("decode") => Mode::Only(Role::Decode),
         _ => Mode::Aggregated,
     };
-    // A decode engine admits requests elsewhere in the scheduler, and a prefill engine has no running batch.
+    // Only an aggregated engine preempts. A decode engine admits requests in another part of SGLang's scheduler, and a
+    // prefill engine has no running batch.
     let preempts = mode == Mode::Aggregated
         && is_on("enable_priority_scheduling")
         && !is_on("disable_priority_preemption")
@@ -171,7 +175,8 @@ pub(crate) fn parse_loads(loads: &[u8], metrics: &str) -> Option<(RankMetrics, u
             waiting: waiting as u32,
             kv_tokens: capacity as u64,
             kv_tokens_free: (capacity - used) as u64,
-            // SGLang has no counters without --enable-metrics, but each new token uses KV cache.
+            // Use KV cache usage as a sign of progress, since each new token adds to it. SGLang has no counters without
+            // --enable-metrics.
             work: used + number(load, "/gen_throughput"),
             computed_tokens: number(load, "/total_prefill_uncached_tokens"),
             ..EngineMetrics::default()
@@ -202,12 +207,13 @@ fn add_counters(ranks: &mut RankMetrics, metrics: &str) {
                 TOKEN_SECONDS => rank.token_seconds += value,
                 TOKENS => rank.token_count += value,
                 BUCKETS => series.bound().into_iter().for_each(|bound| rank.token_buckets.add(bound, value)),
-                // Each tensor-parallel worker of a rank reports the same tokens.
+                // Do not sum these series: each tensor-parallel worker of a rank reports the same capacity.
                 HOST_CACHE if series.value > 0.0 => rank.offload_tokens = Some(series.value as u64),
                 TOKENS_PER_STEP if series.value > 1.0 => rank.tokens_per_step = Some(series.value),
                 _ => {}
             }
-            // The progress of other ranks must not hide that one rank is stuck.
+            // Count only series that belong to this rank alone, so that the progress of other ranks cannot hide a stuck
+            // rank.
             if [TOKENS, FIRST_TOKENS].contains(&series.name) && (only.is_some() || count == 1.0) {
                 rank.work += value;
             }

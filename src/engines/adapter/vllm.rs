@@ -21,7 +21,7 @@ pub(super) const ADAPTER: Adapter = Adapter {
         (Feature::PromptOutputs, None),
         (Feature::BestOf, None),
         (Feature::BeamSearch, None),
-        // The prefill leg's only token is parsed as the tool's arguments, or as a list of calls.
+        // vLLM would try to parse the prefill leg's single output token as the tool's arguments, or as a list of calls.
         (Feature::NamedTool, None),
         (Feature::RequiredTool, Some(Version(0, 19, 1))),
         (Feature::MessagesRoute, Some(Version(0, 19, 1))),
@@ -46,7 +46,8 @@ pub(super) const ADAPTER: Adapter = Adapter {
     native_routes: &["/inference/v1/generate"],
     // vLLM has this route only with VLLM_SERVER_DEV_MODE=1.
     flush_route: "/reset_prefix_cache",
-    // The Python frontend takes the position among the ranks behind its port, and the Rust frontend the global rank.
+    // In this header, the Python frontend expects the rank's index among the ranks behind its port. The Rust frontend
+    // expects the global rank.
     rank_selector: RankSelector::HEADER,
     rank_aware_routes: &["/v1/chat/completions", "/v1/completions", "/v1/messages", "/inference/v1/generate"],
     rank_header_routes: &[("/v1/responses", Version(0, 36, 0))],
@@ -60,7 +61,7 @@ pub(super) const ADAPTER: Adapter = Adapter {
     },
     abort_signs: Some(AbortSigns {
         message: MessageSign::NoStopReason,
-        // It calls an aborted response completed.
+        // vLLM gives an aborted response the status `completed`, so only the raw tokens reveal the abort.
         raw_output_field: Some("enable_response_messages"),
     }),
     detect_routes: &["/metrics", "/version", MODELS_ROUTE],
@@ -114,10 +115,12 @@ fn read_load(responses: &Responses, settings: &mut Settings) -> RankMetrics {
     ranks
 }
 
-/// vLLM keeps a series for each set of adapters that it has had, whose value is the time at which that was last true.
-/// All ranks write the same series, and both labels name the running and the waiting adapters alike.
+/// Reads the LoRA adapter slots from the metrics. vLLM keeps one series for each set of adapters that has ever been in
+/// use, and the series' value is the time at which that set was last in use. All ranks write to the same series. The
+/// labels for running and for waiting adapters each list both kinds.
 fn parse_adapter_slots(text: &str, ranks: &RankMetrics) -> Option<AdapterSlots> {
-    // Several API servers add their times up, and no sum shows which set is the newest. No time before 2077 is so large.
+    // With several API servers, a value is the sum of their timestamps, which does not show which set is the newest. A
+    // value this large must be a sum, since a single timestamp does not reach it until 2077.
     const MIN_SUM_OF_TIMES: f64 = 3.4e9;
     let all = series::select(text, "vllm:", |name| name == "lora_requests_info");
     let newest = all.max_by(|one, other| one.value.total_cmp(&other.value))?;
@@ -138,7 +141,7 @@ fn read_settings(responses: &Responses, settings: &mut Settings) -> Result<(), H
             settings.takes_global_ranks = is_rust;
             settings.refuses_chat_ids_flag = is_rust;
         }
-        // The version seldom changes, and an engine can be served without it.
+        // After a timeout, keep the last known version. It seldom changes, and the engine is usable without it.
         Err(Health::Late(_)) => {}
         // A proxy in front of the engine may not forward this route.
         Err(_) => _ = settings.facts.remove("version"),
@@ -159,7 +162,7 @@ struct Rank {
     /// This vLLM version exports the external prefix cache metrics, so it would also export a connector's metrics if it
     /// had one.
     would_show_connector: bool,
-    /// Prompts have been looked up in a connector.
+    /// The rank has looked up prompts in a KV connector.
     asks_connector: bool,
     has_nixl: bool,
     /// The prompt tokens that were looked up in the prefix cache, which happens as a request starts to run.
@@ -196,7 +199,7 @@ fn reader(name: &str) -> Option<fn(&mut Rank, &Series<'_>)> {
             rank.metrics.kv_tokens = number("kv_cache_size_tokens").or_else(from_blocks).unwrap_or(0.0) as u64;
             rank.metrics.hit_alignment = number("cache_hit_alignment_tokens").map(|tokens| tokens as u64);
         },
-        // With several tiers, a prefix is a hit while the largest has it.
+        // With several offload tiers, use the largest: a prefix is a cache hit for as long as that tier holds it.
         "kv_offload_config_info" => |rank, series| {
             let tokens = series.label("cpu_kv_cache_size_tokens").and_then(|text| text.parse().ok());
             rank.metrics.offload_tokens = rank.metrics.offload_tokens.max(tokens.or(Some(0)));
@@ -221,7 +224,8 @@ fn reader(name: &str) -> Option<fn(&mut Rank, &Series<'_>)> {
             series.bound().into_iter().for_each(|bound| rank.metrics.token_buckets.add(bound, series.value));
         },
         "inter_token_latency_seconds_count" => |rank, series| rank.metrics.token_count += series.value,
-        // With speculative decoding the latency is that of a step, which yields the accepted tokens too.
+        // With speculative decoding, vLLM records one latency per step. Add the accepted draft tokens, which those
+        // steps also produced.
         "spec_decode_num_accepted_tokens_total" => |rank, series| {
             rank.metrics.token_count += series.value;
             rank.metrics.accepted_tokens += series.value;
@@ -243,7 +247,8 @@ fn reader(name: &str) -> Option<fn(&mut Rank, &Series<'_>)> {
             }
         },
         "nixl_num_declined_expired_reads_total" => |rank, series| rank.metrics.declined_fetches = series.value as u64,
-        // Mooncake's times are those of the sender's calls, of which a request may have many, so they are not read.
+        // Only failures are read for Mooncake. Its timings measure the sender's individual calls, and one request may
+        // need many calls.
         "nixl_num_failed_transfers_total" | "mooncake_num_failed_recvs_total" => {
             |rank, series| rank.metrics.transfer_failures.get_or_insert_default().failed = series.value as u64
         }
@@ -285,11 +290,13 @@ pub(crate) fn parse_metrics(text: &str) -> (RankMetrics, Facts, bool) {
             let begun = queried_tokens.map_or(0.0, |queried| if queried > 0.0 { queried } else { prompt_tokens });
             let computed_tokens = (begun - cached_tokens - metrics.fetched_tokens).max(0.0);
             let kv_tokens_free = (metrics.kv_tokens as f64 * (1.0 - kv_usage)) as u64;
-            // A connector that is not for transfers is a cache.
+            // If the rank uses a connector but has no NIXL metrics, treat the connector as an offload cache of unknown
+            // size.
             let offload_tokens = metrics.offload_tokens.or((keeps_kv && asks_connector).then_some(0));
             (id, EngineMetrics { kv_tokens_free, keeps_kv, computed_tokens, offload_tokens, ..metrics })
         };
-    // A rank is selected by its position, so one that has some series but no request count yet must keep its place.
+    // Keep either all ranks or none. Requests select a rank by its position, so dropping a rank that has no request
+    // count yet would shift the others.
     let has_counts = ranks.values().any(|rank| rank.has_request_count);
     if !has_counts {
         ranks.clear();

@@ -16,5 +16,6 @@ pub(super) const PROTOCOL: Protocol = Protocol {
     rank_directory: None,
 };
 
-/// vLLM 0.32 matches the legs by their request id, and 0.36 by a `transfer_id` that the prefill response does not repeat.
+/// The protocol of NixlPushConnector. vLLM 0.32 matches the two legs by their request id. vLLM 0.36 matches them by a
+/// `transfer_id`, which the prefill response does not echo.
 pub(super) const PUSH_PROTOCOL: Protocol = Protocol { pushes_by_id: true, ..PROTOCOL };

@@ -83,9 +83,9 @@ pub(crate) struct ConcurrentLegs {
 /// Members of a JSON object, without its braces.
 #[derive(Debug, PartialEq, Eq)]
 pub enum LegFields {
-    /// Added to the request as it is.
+    /// The fields are added to the otherwise unchanged request.
     Unlimited(String),
-    /// Added to the request after limiting it to one output token.
+    /// The fields are added, and the request is limited to one output token.
     OneToken(String),
 }
 

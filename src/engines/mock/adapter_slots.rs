@@ -22,7 +22,7 @@ pub(super) struct SlotGuard {
 }
 
 impl AdapterSlots {
-    /// Waits until the adapter runs, or fewer than `limit` do.
+    /// Waits for a slot: until this adapter is already running, or fewer than `limit` adapters are.
     pub(super) async fn acquire(&self, adapter: &str, limit: usize) -> SlotGuard {
         let mut changes = self.0.subscribe();
         self.0.send_modify(|all| all.entry(adapter.to_owned()).or_default().waiting += 1);

@@ -36,7 +36,7 @@ pub(super) enum Plan {
     NixlPrefill,
     /// Mooncake's prefill leg: holds the KV under the caller's transfer id.
     MooncakePrefill { key: u64 },
-    /// SGLang's prefill leg: starts when its decode leg has arrived, and responds when that has the KV.
+    /// SGLang's prefill leg: starts when its decode leg has arrived, and responds when the decode leg has the KV.
     SglangPrefill { room: u64 },
     /// A decode leg.
     Fetch(Source),
@@ -58,7 +58,8 @@ impl Plan {
             (_, _, Leg::Aggregated) | (Kind::Vllm, None, _) => Ok(Self::Aggregated),
             (Kind::Vllm, Some(Connector::Nixl), Leg::Prefill) => Ok(Self::NixlPrefill),
             (Kind::Vllm, Some(Connector::Nixl), Leg::Decode) => Ok(nixl_decode(request, params, options)),
-            // In the real engines the sequences would share one transfer, and hang or get each other's KV.
+            // Reject several sequences. In the real engines, the sequences would share one transfer, and hang or get
+            // each other's KV.
             _ if request.sequence_count() > 1 => Err(ApiError::bad_request(
                 "a KV transfer serves one prompt and one choice; send a pair of legs for each",
             )),

@@ -12,7 +12,7 @@ use super::{Counters, Faults, KvCounters, Leg, Options, Seen, StartError, lock, 
 /// A running mock engine. Dropping it stops the engine.
 pub struct Engine {
     shared: Arc<Shared>,
-    /// Bound but not listening, which reserves the port while the engine is down.
+    /// A socket that is bound but not listening. It reserves the port while the engine is down.
     _port: TcpSocket,
 }
 

@@ -36,17 +36,17 @@ pub struct Faults {
     pub slow_fetch_ms: BTreeMap<String, u64>,
     /// KV fetches from the engines with these names take this many times as long, and queue for the link.
     pub slow_link: BTreeMap<String, f64>,
-    /// Faults of all KV transfers from or to the rank, as from a bad NIC.
+    /// Faults that affect all KV transfers from or to the rank, as a bad NIC would.
     pub transfers: TransferFaults,
     /// A decode leg does not wait for its KV, and responds with wrong text and status 200.
     pub skip_fetch: bool,
-    /// Every output token is `!!!!`, with status 200, as from weights that hold a NaN.
+    /// Every output token is `!!!!`, with status 200, as if the weights contained a NaN.
     pub garble: bool,
     /// The KV from the engines with these names arrives corrupted, which gives wrong text and status 200.
     pub corrupt_fetch: BTreeSet<String>,
-    /// Reported as running in addition to the real requests, as if another gateway had sent them.
+    /// Extra requests that the rank reports as running, as if another gateway had sent them.
     pub extra_running: u32,
-    /// Reported as waiting in addition to the real requests.
+    /// Extra requests that the rank reports as waiting.
     pub extra_waiting: u32,
 }
 
@@ -62,7 +62,7 @@ pub struct TransferFaults {
     pub stall_ms: u64,
     /// The share of transfers that fail.
     pub fail_share: f64,
-    /// Decides which of the rank's transfers stall or fail.
+    /// The random seed that decides which of the rank's transfers stall or fail.
     pub seed: u64,
 }
 

@@ -18,7 +18,7 @@ use super::store::{Kv, KvStore, TransferError};
 use super::transfer::{ReleaseGuard, Source};
 use super::{Faults, lock};
 
-/// Prompt tokens that share a step with the decode batch, which waits for them (chunked prefill).
+/// The maximum number of prompt tokens in one step (chunked prefill). They delay the decode batch that shares the step.
 const PREFILL_CHUNK_TOKENS: usize = 1_024;
 /// After a late timer, decoding catches up by at most this much, so that its average rate stays right.
 const MAX_CATCH_UP: Duration = Duration::from_millis(5);
@@ -34,11 +34,11 @@ pub(super) struct Generation {
     pub(super) connection: Arc<Connection>,
     pub(super) rank: Arc<Rank>,
     pub(super) request: Request,
-    /// One for each choice of each prompt; empty until [`start`](Self::start) returns.
+    /// One sequence for each choice of each prompt; empty until [`start`](Self::start) returns.
     pub(super) sequences: Vec<Sequence>,
     /// Tokens generated for each sequence.
     pub(super) generated: usize,
-    /// For each prompt, the tokens that the engine which prefilled it found in its cache.
+    /// For each prompt, the number of tokens that were prefix cache hits on the engine that prefilled it.
     pub(super) cached_tokens: Vec<usize>,
     /// The name of the engine whose KV the request fetched.
     pub(super) prefilled_by: Option<String>,
@@ -158,7 +158,7 @@ impl Generation {
                 for index in 0..self.request.sequence_count() {
                     let Some(kv) = self.take_kv(index / self.request.choices) else { continue };
                     let request_id = format!("{response_id}-{index}-{:08x}", connection.process.next_number());
-                    // The response names only the first sequence's KV. That of the others expires.
+                    // The response names only the first sequence's KV. The KV of the other sequences is left to expire.
                     params.get_or_insert_with(|| self.nixl_params(&request_id, &kv));
                     store.hold(hash_text(&request_id), kv)?;
                 }
@@ -192,7 +192,7 @@ impl Generation {
         let blocks = prompt.tokens.len().div_ceil(self.connection.shared.options.block_tokens);
         Some(Kv {
             rank: Arc::clone(&self.rank),
-            // The KV of an engine that garbles is garbage too.
+            // With the `garble` fault, the engine's KV is corrupt too, so change its hash.
             prompt_hash: prompt.hash ^ u64::from(self.connection.shared.faults_of(&self.rank).garble),
             cached_tokens: *self.cached_tokens.get(index)?,
             _blocks: self.blocks.as_mut()?.split(blocks),
@@ -314,8 +314,8 @@ impl Generation {
     /// Sleeps for `count` decode steps. A single step's length is fixed when it begins. Over several steps, the length
     /// follows changes in the batch and the prefills, so the stream interval does not affect how long a response takes.
     ///
-    /// Records every step but the last in the metrics while it waits. Returns how many steps it has recorded, and until
-    /// when.
+    /// Records every step but the last in the metrics while it waits. Returns how many steps it has recorded, and the
+    /// time up to which it has recorded them.
     async fn decode_steps(&mut self, count: usize) -> (usize, Instant) {
         let mut recorded = 0;
         let mut since = Instant::now();

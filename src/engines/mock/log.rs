@@ -37,7 +37,7 @@ impl Seen {
     }
 }
 
-/// Whether Seam has made this request up, as an output check or a trial.
+/// Whether Seam generated this request itself, as an output check or a trial.
 pub(super) fn is_trial(head: &Parts) -> bool {
     head.headers.get("x-request-id").is_some_and(|id| id.as_bytes().starts_with(REQUEST_ID_PREFIX.as_bytes()))
 }
@@ -72,7 +72,7 @@ impl RequestLog {
         if self.newest.len() == MAX_REQUESTS {
             self.newest.pop_front();
         }
-        // A slice would keep all of a larger body alive.
+        // Copy the truncated body, because a slice would keep the whole allocation alive.
         let body = body.get(..MAX_BODY_BYTES).map_or_else(|| body.clone(), Bytes::copy_from_slice);
         self.newest.push_back(Seen {
             path: head.uri.path().to_owned(),

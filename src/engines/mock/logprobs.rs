@@ -6,7 +6,7 @@ use super::prompt::text_of;
 
 /// vLLM's default limit on logprobs per token.
 pub(super) const VLLM_MAX: usize = 20;
-/// The logprobs per token that fit into SGLang's transfer buffer. More crash a prefill engine.
+/// The logprobs per token that fit into SGLang's transfer buffer. A request for more crashes a prefill engine.
 pub(super) const SGLANG_TRANSFER_MAX: usize = 128;
 
 /// The logprobs that a request asks for.
@@ -14,12 +14,12 @@ pub(super) const SGLANG_TRANSFER_MAX: usize = 128;
 pub(super) struct Logprobs {
     /// Alternatives for each token. The mock lists at most one: the token itself.
     pub(super) top: usize,
-    /// The first token of the prompt that is listed, if any is.
+    /// The index of the first prompt token whose logprob is returned; `None` if no prompt logprobs are returned.
     pub(super) prompt_from: Option<usize>,
 }
 
 impl Logprobs {
-    /// The part of a prompt that is listed.
+    /// The prompt tokens whose logprobs are returned.
     fn listed(self, prompt: &[u32]) -> &[u32] {
         self.prompt_from.and_then(|first| prompt.get(first..)).unwrap_or_default()
     }

@@ -9,7 +9,8 @@ use super::{Connector, Kind, Options, Role, lock};
 
 pub(super) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// vLLM's families that the mock does not model. They stay at zero, and give a scrape about its real size.
+/// vLLM's metric families that the mock does not model. They stay at zero, and make a scrape about as large as a real
+/// one.
 const IDLE_COUNTERS: &str = "num_preemptions corrupted_requests mm_cache_queries mm_cache_hits \
     estimated_flops_per_gpu estimated_read_bytes_per_gpu estimated_write_bytes_per_gpu";
 const IDLE_HISTOGRAMS: &str = "iteration_tokens_total request_prompt_tokens request_generation_tokens \
@@ -77,7 +78,8 @@ pub(super) fn text(connection: &Connection) -> String {
     }
 }
 
-/// vLLM has one series for all ranks, and puts the running and the waiting adapters into both labels.
+/// Formats the LoRA metric. vLLM has one series for all ranks, and puts the running and the waiting adapters into both
+/// labels.
 fn adapters(connection: &Connection) -> String {
     let Some((limit, rank)) = connection.shared.options.max_loras.zip(connection.process.ranks.last()) else {
         return String::new();
@@ -191,7 +193,7 @@ struct Page<'a> {
 }
 
 impl Page<'_> {
-    /// The histograms that both engines name alike.
+    /// Writes the latency histograms, which have the same names in vLLM and SGLang.
     fn latencies(&mut self) {
         self.histogram("time_to_first_token_seconds", |all| all.first_token);
         self.histogram("inter_token_latency_seconds", |all| all.inter_token);

@@ -53,7 +53,7 @@ pub struct Options {
     pub kind: Kind,
     /// The engine's role in disaggregation.
     pub role: Role,
-    /// Used only by vLLM in the roles `Prefill` and `Decode`.
+    /// The KV connector. It is used only by vLLM in the roles `Prefill` and `Decode`.
     pub connector: Connector,
     /// Data-parallel ranks behind this address.
     pub ranks: usize,
@@ -61,13 +61,14 @@ pub struct Options {
     pub first_rank: usize,
     /// The ranks take each step together, so a prompt on one slows the decode steps of all.
     pub lockstep: bool,
-    /// Imitates vLLM's Rust frontend, which takes global ranks and never the token ids of a chat.
+    /// Imitates vLLM's Rust frontend, which selects ranks by their global number and does not accept token ids as a
+    /// chat's prompt.
     pub rust_frontend: bool,
     /// Served model names. The first is the default, and labels the metrics.
     pub models: Vec<String>,
     /// LoRA adapters of the first model.
     pub adapters: Vec<String>,
-    /// The adapters that a rank of vLLM runs at once; `None` means all.
+    /// How many LoRA adapters a vLLM rank can run at once; `None` means no limit.
     pub max_loras: Option<std::num::NonZeroUsize>,
     /// The reported version; by default that of the real engine which the mock imitates.
     pub version: Option<String>,
@@ -77,7 +78,7 @@ pub struct Options {
     pub kv_tokens: usize,
     /// Tokens in a KV block.
     pub block_tokens: usize,
-    /// The limit of prompt plus output; `kv_tokens` if absent.
+    /// The limit on prompt and output tokens together; `kv_tokens` if absent.
     pub max_model_len: Option<usize>,
     /// Sequences that a rank runs at once. Further ones wait.
     pub max_seqs: usize,
@@ -95,7 +96,8 @@ pub struct Options {
     pub fetch_latency: Duration,
     /// Time to fetch the KV of 1,000 uncached tokens.
     pub fetch_time: Duration,
-    /// The timeout for unfetched KV, and for a concurrent leg that waits for the other; the real default if absent.
+    /// How long unfetched KV is kept, and how long one concurrent leg waits for the other. If absent, the real engine's
+    /// default applies.
     pub kv_timeout: Option<Duration>,
     /// Output tokens in each event of a stream after the first.
     pub stream_interval: usize,
@@ -211,7 +213,7 @@ impl Options {
         self.max_model_len.unwrap_or(self.blocks() * self.block_tokens)
     }
 
-    /// `None` for SGLang, and for vLLM without a connector.
+    /// The vLLM connector in use; `None` for SGLang, and for vLLM without a connector.
     pub(super) fn vllm_connector(&self) -> Option<Connector> {
         (self.kind == Kind::Vllm && self.role != Role::Both).then_some(self.connector)
     }

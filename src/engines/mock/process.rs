@@ -31,7 +31,7 @@ pub(super) struct Shared {
     pub(super) slow_link: tokio::sync::Mutex<()>,
     /// Whether the engine is down with no restart pending.
     pub(super) exited: watch::Sender<bool>,
-    /// The parent of every incarnation's `exit`.
+    /// Cancelled when the engine is dropped. It is the parent of every incarnation's `exit` token.
     pub(super) dropped: CancellationToken,
     process: Mutex<Arc<Process>>,
 }
@@ -72,7 +72,8 @@ impl Shared {
         self.faults.borrow().iter().any(has_fault)
     }
 
-    /// Waits for as long as `rank` has a fault, or every rank if none is given. Returns whether it had to wait.
+    /// Waits while `rank` has the fault or, if no rank is given, while every rank has it. Returns whether it had to
+    /// wait.
     pub(super) async fn wait_while(&self, rank: Option<&Rank>, has_fault: fn(&Faults) -> bool) -> bool {
         let is_blocked = |ranks: &[Faults]| match rank {
             Some(rank) => ranks.get(rank.index).is_some_and(has_fault),
@@ -138,7 +139,7 @@ impl Process {
         }
     }
 
-    /// Exits, and waits until all of its tasks have ended.
+    /// Makes the process exit, and waits until all of its tasks have ended.
     pub(super) async fn stop(&self) {
         self.exit.cancel();
         self.tasks.close();
@@ -153,7 +154,8 @@ impl Process {
         self.ranks.iter().map(|rank| lock(&rank.stats).counters).collect()
     }
 
-    /// The rank that a request names, or else the engine's choice: round robin, in vLLM among the least loaded.
+    /// Returns the rank that the request names. If it names none, SGLang picks by round robin, and vLLM by round robin
+    /// among the least loaded ranks.
     pub(super) fn pick_rank(&self, named: Option<i64>, kind: Kind) -> Result<Arc<Rank>, ApiError> {
         let count = self.ranks.len();
         let rank = match named {

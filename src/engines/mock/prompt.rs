@@ -18,7 +18,7 @@ pub(super) struct Prompt {
     pub(super) tokens: Vec<u32>,
     /// Identifies the prompt's KV: a hash of the model name and all tokens.
     pub(super) hash: u64,
-    /// The same hash up to the end of each full block.
+    /// For each full block, the hash of the prompt up to the end of that block.
     pub(super) blocks: Vec<u64>,
 }
 
@@ -29,7 +29,7 @@ pub(super) struct Tokenizer<'a> {
 }
 
 impl Tokenizer<'_> {
-    /// A text, a list of token ids, or a list of either.
+    /// Tokenizes a text, a list of token ids, or a list of either.
     pub(super) fn batch(&self, prompts: &Value) -> Option<Vec<Prompt>> {
         match prompts {
             Value::String(text) => Some(vec![self.text(text)?]),
@@ -53,7 +53,8 @@ impl Tokenizer<'_> {
         for name in ["instructions", "tools", "chat_template_kwargs"] {
             push_json(&mut text, field(body, name));
         }
-        // The start of the assistant's turn is tokenized by itself, as the model has generated it.
+        // Tokenize the start of the assistant's turn separately, so that it gets the same tokens as when the model
+        // generated it.
         let (last, earlier) = messages.split_last()?;
         let is_continued = field(body, "continue_final_message") == true;
         if is_continued
@@ -173,7 +174,7 @@ impl Sequence {
     }
 }
 
-/// The tokens that continue the copy at the end of a prompt of the output check; `None` for other prompts.
+/// For an output check prompt, returns the tokens that complete the copied list. Returns `None` for other prompts.
 fn rest_of_list(prompt: &[u32]) -> Option<Vec<[u8; TOKEN_BYTES]>> {
     let start = text_of(prompt.get(..4)?);
     start.strip_prefix("<|user|>").unwrap_or(&start).starts_with(LIST).then_some(())?;
@@ -212,7 +213,8 @@ pub(super) fn hash_text(text: &str) -> u64 {
     text.bytes().fold(FNV_OFFSET, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(FNV_PRIME))
 }
 
-/// Skips the padding of a short last token, so the hash of a text does not depend on where its tokens begin.
+/// Adds a token to a hash. It skips the padding of a short last token, so the hash of a text does not depend on where
+/// its tokens begin.
 fn hash_token(mut hash: u64, mut token: u32) -> u64 {
     loop {
         hash = (hash ^ u64::from(token & 0xff)).wrapping_mul(FNV_PRIME);

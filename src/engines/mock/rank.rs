@@ -38,7 +38,8 @@ pub struct Counters {
 #[derive(Clone, Copy, Default)]
 pub(super) struct Stats {
     pub(super) counters: Counters,
-    /// The prompt tokens that were looked up in the prefix cache, and its hits. Both count as a prompt begins.
+    /// The number of prompt tokens looked up in the prefix cache, and the number of hits. Both are updated when a
+    /// prompt starts.
     pub(super) lookups: (u64, u64),
     pub(super) histograms: Histograms,
 }
@@ -70,7 +71,7 @@ pub(super) struct Rank {
     pub(super) running: Gauge,
     /// Uncached tokens of the prefill in progress.
     pub(super) prefilling: Gauge,
-    /// The transfers that have met the fault `transfers`.
+    /// The number of transfers made while the `transfers` fault was active.
     pub(super) fault_draws: AtomicU64,
     pub(super) stats: Mutex<Stats>,
     cache: Mutex<PrefixCache>,

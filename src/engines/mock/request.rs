@@ -111,7 +111,7 @@ impl Route {
             }
             Self::Chat if flag(body, "logprobs")? => (count(body, "top_logprobs", 0)?, None),
             Self::SglangGenerate if flag(body, "return_logprob")? => {
-                // A negative start means none of the prompt.
+                // A negative start means that no prompt logprobs are requested.
                 let start = count(body, "logprob_start_len", 0).unwrap_or_default();
                 (count(body, "top_logprobs_num", 0)?.or(Some(0)), start)
             }
@@ -180,7 +180,8 @@ impl Request {
         }
         let max_tokens = route.max_tokens(body)?;
         let choices = count(route.sampling(body), "n", 1)?.unwrap_or(1);
-        // The model ends at the same point if the start of its output comes back as part of the prompt.
+        // If the prompt ends with the model's own earlier output, generate only the remainder, so that a resumed
+        // response ends at the same point.
         let own_length = || {
             let generated =
                 if is_rendered { prompts.first().map_or(0, |it| tokenizer.generated_tokens(it)) } else { 0 };
@@ -285,7 +286,7 @@ impl Request {
     }
 }
 
-/// Both engines parse with pydantic, which takes `"8"` and `8.0` for 8.
+/// Reads a number leniently. Both engines parse with pydantic, which accepts `"8"` and `8.0` as 8.
 fn number(value: &Value) -> Option<f64> {
     value.as_f64().or_else(|| value.as_str()?.trim().parse().ok())
 }

@@ -20,7 +20,7 @@ const MAX_OPEN: usize = 65_536;
 /// The number of ended transfers whose keys are remembered.
 const MAX_ENDED: usize = 65_536;
 
-/// The outcomes of the KV that an engine computed for others, counted in prompts.
+/// Counts of what happened to the KV caches that an engine computed for other engines. The unit is one prompt's KV.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct KvCounters {
     /// Waiting to be fetched now.
@@ -72,7 +72,7 @@ pub(super) enum TransferError {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Outcome {
     Fetched,
-    /// Holds the id of the decode leg that released it.
+    /// A decode leg released the KV. Holds the id of that leg.
     Released(u64),
     /// Expired, or aborted by the prefill leg.
     Dropped,
@@ -87,9 +87,9 @@ struct Transfer {
 #[derive(Default)]
 struct State {
     open: HashMap<u64, Transfer>,
-    /// No open transfer has an earlier deadline.
+    /// A lower bound on the deadlines of all open transfers.
     next_expiry: Option<Instant>,
-    /// The outcome of each ended transfer. One that never had KV counts as dropped.
+    /// The outcome of each ended transfer. A transfer that never had KV counts as dropped.
     ended: HashMap<u64, Outcome>,
     ended_order: VecDeque<u64>,
     counters: KvCounters,
@@ -166,7 +166,8 @@ impl KvStore {
         let Some(found) = state.open.get(&key).and_then(|open| open.kv.as_ref()).map(|kv| kv.rank.index) else {
             let is_second_use = match state.ended.get(&key) {
                 Some(Outcome::Fetched) => true,
-                // A cancelled leg's release travels on another connection than its fetch, and may overtake it.
+                // A fetch after the same leg's release is not a second use. A cancelled leg sends its release on a
+                // separate connection, so the release may overtake the fetch.
                 Some(Outcome::Released(releaser)) => *releaser != leg,
                 Some(Outcome::Dropped) | None => false,
             };

@@ -29,7 +29,7 @@ pub(super) fn handle(options: &Options, head: &Parts, body: &[u8]) -> Option<Res
     })
 }
 
-/// The response body of the render route of `rendered`, or else of `/tokenize`.
+/// Builds the response body for the render variant of the route `rendered`, or for `/tokenize` if `rendered` is `None`.
 fn tokens(options: &Options, rendered: Option<Route>, body: &Value) -> Result<String, ApiError> {
     let model = field(body, "model").as_str().unwrap_or(options.model());
     if !options.models.iter().chain(&options.adapters).any(|known| known == model) {

@@ -62,7 +62,8 @@ pub(super) struct Query {
 /// The response body of a fetch.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Fetched {
-    /// `None` if the blocks no longer hold the requested KV, which NIXL does not notice.
+    /// The hash of the prompt whose KV was fetched. `None` if the blocks no longer hold the requested KV, which NIXL
+    /// does not notice.
     pub(super) prompt_hash: Option<u64>,
     pub(super) cached_tokens: usize,
     /// The prefill engine's name.

@@ -11,7 +11,7 @@ use super::{Count, PromptCounts, Scanner, State};
 pub(crate) struct CacheHitEditor {
     scanner: Scanner,
     prefill: PromptCounts,
-    /// The prompt's count leaves out the cache hits, as in Anthropic's API, so it changes too.
+    /// Whether the prompt token count excludes cache hits, as in Anthropic's API. If so, that count is rewritten too.
     excludes_hits: bool,
 }
 
@@ -45,7 +45,8 @@ impl CacheHitEditor {
         edited.into()
     }
 
-    /// Engines leave out a count of cache hits that is 0.
+    /// The prefill engine's value for a count; `None` if the count needs no change. A missing count of cache hits means
+    /// 0, because engines omit it in that case.
     fn true_value(&self, count: Count) -> Option<u32> {
         match count {
             Count::Cached => Some(self.prefill.cached.unwrap_or(0)),

@@ -13,10 +13,10 @@ struct Response {
     choices: Vec<Response>,
 }
 
-/// All are in seconds.
+/// SGLang's timing fields, all in seconds.
 #[derive(Deserialize)]
 struct MetaInfo {
-    /// SGLang 1.0 gives the duration, and earlier releases its two ends.
+    /// SGLang 1.0 reports this duration. Earlier releases report its start and end in the next two fields.
     after_prefill: Option<f64>,
     prefill_finished_time: Option<f64>,
     request_finished_ts: Option<f64>,

@@ -88,8 +88,8 @@ fn earlier_tokens_do_not_hide_a_slowdown() {
     assert_eq!(tracker.status().load.token_time_ms, Some(250.0));
 }
 
-/// Polls an engine with ten running requests, once a second. Each of `polls` is the number of steps since the last,
-/// and the prompt tokens that were begun. Returns the token time after each.
+/// Polls an engine with ten running requests, once a second. Each entry of `polls` holds the steps taken and the prompt
+/// tokens begun since the previous poll. Returns the token time after each poll.
 fn token_times(polls: &[(f64, f64)]) -> Vec<Option<f64>> {
     let mut tracker = StatusTracker::new(EngineStatus::default());
     let mut metrics = EngineMetrics { running: 10, ..EngineMetrics::default() };
@@ -122,7 +122,7 @@ fn steps_that_compute_prompts_do_not_change_the_token_time() {
 fn one_poll_after_a_long_interval_shows_a_whole_slowdown_beside_prompts() {
     let mut tracker = StatusTracker::new(EngineStatus::default());
     let mut metrics = EngineMetrics { running: 10, ..EngineMetrics::default() };
-    // The last steps would take 80 ms, and 64 prompt tokens in each add a quarter.
+    // Without prompts, the last steps would take 80 ms each. Their 64 prompt tokens per step add a quarter to that.
     for (second, steps, prompt_tokens) in [(0, 200.0, 0.0), (4, 200.0, 0.0), (8, 200.0, 0.0), (12, 40.0, 2_560.0)] {
         metrics.token_seconds += 40.0;
         metrics.token_count += steps * 10.0;
@@ -234,7 +234,7 @@ fn metrics_that_a_trial_shows_to_be_stale_are_ignored_until_they_change() {
 }
 
 /// Polls two ranks with ten requests each, once a second. After three polls with steps of 20 ms, the second rank begins
-/// a long prompt, and from then on the ranks' steps take these milliseconds.
+/// a long prompt, and from then on the ranks' steps take the times in `step_ms`.
 fn beside_a_long_prompt(step_ms: [f64; 2]) -> EngineStatus {
     let mut tracker = StatusTracker::new(EngineStatus::default());
     let mut both = [EngineMetrics { running: 10, ..EngineMetrics::default() }; 2];
