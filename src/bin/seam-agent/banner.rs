@@ -116,7 +116,7 @@ fn engine_lines(engines: &[EngineView]) -> impl Iterator<Item = String> {
         let state = engine.state.as_str();
         let line =
             format!("  {name:names$}  {:urls$}  {role:roles$}  {state:states$}  {}", engine.url, describe(engine));
-        // Model names and error details come from the engine.
+        // Replace control characters, because model names and error details come from the engine.
         line.trim_end().replace(char::is_control, " ")
     })
 }

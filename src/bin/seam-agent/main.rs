@@ -112,7 +112,7 @@ fn run(config: AgentConfig, banner: &Banner) -> anyhow::Result<()> {
 
 /// Builds a runtime with one worker per CPU, less one CPU for the mesh, unless `TOKIO_WORKER_THREADS` is set. A single
 /// worker avoids handoffs between threads, which are a quarter of a request's cost. If Seam moves KV bytes itself there
-/// are at least two: a transfer on the only worker would delay probes too much to measure any path.
+/// are at least two workers, because a transfer on the only worker would delay probes too much to measure any path.
 fn runtime(moves_bytes: bool) -> std::io::Result<Runtime> {
     let least = if moves_bytes { NonZero::<usize>::MIN.saturating_add(1) } else { NonZero::<usize>::MIN };
     let threads = match std::env::var("TOKIO_WORKER_THREADS") {

@@ -41,7 +41,7 @@ impl ServiceManager {
 
     /// Reports that shutdown has begun and may take up to `timeout`, regardless of the unit's `TimeoutStopSec`.
     pub(crate) fn stopping(&self, timeout: Duration) {
-        // Sent once, so that a shutdown that hangs is still killed.
+        // The timeout is extended only once, so that systemd still kills a shutdown that hangs.
         self.notify(&format!("STOPPING=1\nEXTEND_TIMEOUT_USEC={}", timeout.as_micros()));
     }
 

@@ -84,7 +84,7 @@ impl Check {
     }
 }
 
-/// The report once no check is pending, or at the timeout.
+/// Polls the report until no check is pending or the timeout expires, and returns it.
 pub(crate) async fn settled(client: &Client, path: &str) -> Result<CheckReport, ClientError> {
     let deadline = Instant::now() + TIMEOUT;
     loop {
@@ -96,13 +96,14 @@ pub(crate) async fn settled(client: &Client, path: &str) -> Result<CheckReport, 
     }
 }
 
-/// The evidence of the wrong output that still holds, for other commands; empty if there is none or no gateway.
+/// Formats the active findings of wrong output, for other commands to print. The text is empty if there are no findings
+/// or no gateway.
 pub(crate) async fn evidence(client: &Client) -> String {
     let findings = client.get::<CheckReport>(PATH).await.map(|report| report.findings).unwrap_or_default();
     findings.iter().filter(|finding| finding.ended_ms.is_none()).map(finding_text).collect()
 }
 
-/// A warning if this request was served by something that was then found wrong.
+/// Returns a warning if the endpoint or pair that served this request was later found to give wrong output.
 pub(crate) async fn warning(client: &Client, request_id: &str) -> String {
     let report = client.get::<CheckReport>(&format!("{PATH}?requests=true")).await;
     let findings = report.map(|report| report.findings).unwrap_or_default();
@@ -166,7 +167,7 @@ fn name(LastResult { engine, rank, decode, .. }: &LastResult) -> String {
     }
 }
 
-/// Prints each id once and alone on its line, for scripts. The rest goes to standard error.
+/// Prints each affected request id once, one per line, for use by scripts. All other text goes to standard error.
 fn print_requests(CheckReport { mode, findings, .. }: &CheckReport, engine: Option<&str>) -> Result<(), Failure> {
     match engine {
         _ if !findings.is_empty() => {}

@@ -103,7 +103,8 @@ fn outcome(text: &str) -> Result<Outcome, String> {
         .ok_or_else(|| format!("allowed: {}", allowed()))
 }
 
-/// Rejects a class that neither the agent nor any decision has, so that a typo does not look like an idle class.
+/// Rejects a class that is unknown to the agent and appears in no decision, so that a typo does not look like an idle
+/// class.
 async fn check_class(client: &Client, class: &WorkloadName) -> Result<(), Failure> {
     // Agents before 0.8 do not list their classes.
     let Ok(known) = client.get::<Vec<String>>("/v1/classes").await else { return Ok(()) };

@@ -144,7 +144,8 @@ fn clear_progress_line() {
     }
 }
 
-/// By default, the counters appear only where the next line overwrites them.
+/// Prints a progress event. Unless `verbose` is set, the periodic counters are shown only on a terminal, where the next
+/// line overwrites them.
 fn print_progress(step: &Progress, verbose: bool) {
     if verbose || !step.is_passing() || paint::can_overwrite_line() {
         progress(step, step.is_passing());

@@ -23,7 +23,8 @@ pub(crate) struct Files {
     out: Option<PathBuf>,
 }
 
-/// The chart is not a [`Bundle`]: that enum is released API, and a chart cannot be printed as one file.
+/// The files to write. The Helm chart is not a [`Bundle`], because that enum is released API, and a chart cannot be
+/// printed as one file.
 #[derive(Clone, Copy)]
 enum What {
     Bundle(Bundle),

@@ -9,12 +9,12 @@ use serde::Deserialize;
 
 use crate::paint::one_line;
 
-/// `GET /v1/mesh`.
+/// The response of `GET /v1/mesh`.
 #[derive(Deserialize)]
 pub(crate) struct Diagnosed {
     #[serde(flatten)]
     pub(crate) mesh: Overview,
-    /// One for each finding. Agents up to Seam 0.5 send none.
+    /// One diagnosis for each finding. Agents up to Seam 0.5 send none.
     #[serde(default)]
     diagnoses: Vec<Diagnosis>,
     #[serde(default)]
@@ -31,7 +31,7 @@ pub(crate) struct Shown {
 }
 
 impl Diagnosed {
-    /// The finding of the headline, if it has one, and the text of all others.
+    /// Returns the finding that the headline reports, if any, and the formatted text of all other findings.
     pub(crate) fn findings(&self) -> (Option<Shown>, String) {
         let mut first = None;
         let mut others = String::new();

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use clap::Command;
 
-/// Every command, in the order of the help: daily ones first.
+/// Every command, in the order in which the help lists them. Everyday commands come first.
 const GROUPS: [(&str, &str); 3] = [
     (
         "Operate",

@@ -71,7 +71,8 @@ fn overview(diagnosed: &Diagnosed, traffic: &str) -> String {
     let mut text = first.map_or_else(|| format!("{}\n", mesh.headline), |it| format!("{}\n{}", it.line, it.details));
     text.push('\n');
     text.push_str(traffic);
-    // Without agents there are no hosts or paths to ask about, so only the last question is left: what has changed.
+    // The overview is a list of questions and answers. Without agents, those about hosts and paths do not apply, so
+    // show only the last, which says what has changed.
     let has_agents = !mesh.rows.is_empty() || mesh.hosts.iter().any(|host| host.pool.is_some());
     let answers = mesh.answers.iter().skip(if has_agents { 0 } else { mesh.answers.len().saturating_sub(1) });
     text.extend(
@@ -105,7 +106,7 @@ fn overview(diagnosed: &Diagnosed, traffic: &str) -> String {
     format!("{text}\n{hosts}\n{network}{shown}{all}, as {} saw them at {} UTC.\n", mesh.by, clock(mesh.now_ms))
 }
 
-/// Hosts that say the same about their KV network share a line.
+/// Formats the state of each host's KV network. Hosts with identical reports share a line.
 fn kv_network(lines: &BTreeMap<NodeName, String>) -> String {
     let mut hosts = BTreeMap::<&str, Vec<&NodeName>>::new();
     for (host, line) in lines {
@@ -135,7 +136,7 @@ pub(crate) async fn top(agent: Agent) -> Result<(), Failure> {
         };
         let diagnosed: Diagnosed = event.json().map_err(Failure::failed)?;
         let mesh = &diagnosed.mesh;
-        // An agent of 0.2 has no such route.
+        // Agents of Seam 0.2 lack this route, so ignore a failure.
         let traffic = with_timeout(client.get("/v1/mesh/traffic?minutes=1")).await.ok();
         let traffic = traffic.as_ref().map(traffic::text).unwrap_or_default();
         event_timeout = REQUEST_TIMEOUT.saturating_add(Duration::from_millis(mesh.next_in_ms));
@@ -181,7 +182,7 @@ pub(crate) async fn paths(flags: QueryFlags) -> Result<(), Failure> {
         let is_assumed = detail.gbps == 0.0
             || assumed.get(&path.source).and_then(|rails| rails.get(&path.rail)) == Some(&detail.gbps);
         let bandwidth = match (detail.health.bandwidth_ratio.map(|ratio| ratio * 100.0), is_assumed) {
-            // A good bandwidth on a bad path may predate the fault.
+            // Hide a good bandwidth on a degraded path, because the measurement may predate the fault.
             (Some(80.0..), _) if state.is_degraded() => "-".to_owned(),
             (None, true) => "unknown".to_owned(),
             (None, false) => format!("{} Gb/s", detail.gbps),

@@ -73,7 +73,7 @@ fn print_order(outcome: &OrderOutcome) -> Result<(), Failure> {
     }
 }
 
-/// Names the other orders that an order has changed, and prints the agent's warnings.
+/// Prints the earlier orders that a new order has changed, and the agent's warnings.
 fn print_side_effects(OrderOutcome { ordered, replaced, warnings }: &OrderOutcome) -> Result<(), Failure> {
     let new = &ordered.order;
     for old in replaced {
@@ -359,7 +359,7 @@ impl Undrain {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         let client = self.flags.agent.client()?;
         let Some(host) = self.host else {
-            // An agent of 0.1 has no overview, and can be undrained all the same.
+            // Agents of Seam 0.1 have no overview, so a failure here must not prevent the undrain.
             let before = with_timeout(client.get::<Diagnosed>("/v1/mesh")).await;
             let done: Done = client.delete("/v1/drain").await?;
             if let Ok(before) = before {

@@ -15,7 +15,7 @@ use leftovers::Leftovers;
 /// The output files of a command. They have temporary names until all of them are complete.
 pub(crate) struct Output {
     out: PathBuf,
-    /// The directory in which they are renamed.
+    /// The directory in which the temporary files are created and renamed.
     dir: PathBuf,
     targets: Vec<PathBuf>,
     left: Leftovers,

@@ -55,8 +55,8 @@ impl Access {
     }
 }
 
-/// Moves the flags that select an agent from before the command to after it, so that an alias can hold them. They are
-/// not clap's global flags, because the offline commands do not take them.
+/// Moves the flags that select an agent from before the command to after it, so that a shell alias for `seamctl` can
+/// include them. They are not clap's global flags, because the offline commands do not take them.
 pub(crate) fn with_agent_flags_last(mut arguments: Vec<OsString>) -> Vec<OsString> {
     let mut command = 1;
     while let Some(argument) = arguments.get(command).and_then(|argument| argument.to_str()) {
@@ -181,7 +181,7 @@ pub(crate) async fn paths(flags: QueryFlags) -> Result<(), Failure> {
         return print_json(&client.get::<Value>("/v1/paths").await?);
     }
     let paths: Vec<PathLine> = client.get("/v1/paths").await?;
-    // Only a path between agents has a pool.
+    // If a gateway has no paths between agents, show those of the whole mesh. Only paths between agents have a pool.
     if paths.iter().all(|line| line.pool.is_none()) && crate::mesh::is_gateway_of_mesh(&client).await {
         return crate::mesh::paths(flags).await;
     }

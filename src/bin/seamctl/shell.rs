@@ -23,7 +23,7 @@ pub(crate) fn journals(given: &[PathBuf], segments: &[PathBuf]) -> String {
     }
 }
 
-/// The common parent, or else grandparent, directory of all segments.
+/// The parent directory that all segments share or, failing that, the grandparent directory.
 fn shared(segments: &[PathBuf]) -> Option<&Path> {
     let folders: Vec<&Path> = segments.iter().filter_map(|segment| segment.parent()).collect();
     let above: Vec<&Path> = folders.iter().filter_map(|folder| folder.parent()).collect();

@@ -1,4 +1,4 @@
-//! `seamctl status`: the state of one agent or gateway, which begins with the worst finding of its mesh.
+//! `seamctl status`: shows the state of one agent or gateway, starting with the worst finding in its mesh.
 
 use anyhow::anyhow;
 use clap::Args;
@@ -87,7 +87,8 @@ async fn show(flags: QueryFlags) -> Result<(), Failure> {
     if !problems.is_empty() {
         problems.push('\n');
     }
-    // The mesh's findings cover all notes of a member that is only a gateway, unless its own report was late.
+    // If this member is only a gateway, the mesh's findings already cover all of its notes, unless its report came too
+    // late for the overview.
     let own = mesh.as_ref().and_then(|it| it.mesh.host(&status.node));
     let is_covered = !is_host && own.is_some_and(|host| host.condition != Condition::Unanswered);
     let is_news = |note: &&String| mesh.as_ref().is_none_or(|mesh| !is_covered && !mesh.is_repeated_by(note));
@@ -125,7 +126,7 @@ fn note_line(note: &str) -> String {
     format!("{}\n", paragraph(&printable(note), 0))
 }
 
-/// Whether the gateway can serve, the worst problem, and the states of all engines.
+/// Formats the headline: whether the gateway can serve, the worst problem, and the states of all engines.
 fn headline(engines: &[EngineView], findings: &[Finding], is_watching: bool, cause: &str) -> String {
     if engines.is_empty() {
         return "Not serving: the gateway has no engines.".to_owned();
@@ -144,7 +145,7 @@ fn headline(engines: &[EngineView], findings: &[Finding], is_watching: bool, cau
     format!("{state}.{cause} {}.", engines::summary(engines))
 }
 
-/// The last minute of all gateways of the mesh.
+/// Formats the last minute of traffic through all gateways of the mesh.
 async fn traffic(client: &Client) -> String {
     match with_timeout(client.get::<MeshTraffic>("/v1/mesh/traffic?minutes=1")).await {
         Ok(traffic) if traffic.models.is_empty() => "No requests in the last minute.\n\n".to_owned(),
@@ -187,7 +188,7 @@ fn agent_rows(status: &Status) -> Rows {
     ]
 }
 
-/// What only a prefill or decode host has.
+/// The status rows that apply only to a prefill or decode host.
 fn host_rows(status: &Status) -> Rows {
     let paths: Vec<_> = status.paths.iter().map(|(state, count)| format!("{count} {state}")).collect();
     vec![

@@ -19,7 +19,7 @@ use crate::replay::{self, open_beside, routing};
 use crate::shell;
 use crate::table::count;
 
-/// What `--request` shows before and after its request, in milliseconds.
+/// How much time `--request` shows before and after the request, in milliseconds.
 const AROUND_REQUEST_MS: u64 = 30_000;
 
 /// The flags of `seamctl timeline`.

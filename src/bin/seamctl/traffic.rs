@@ -7,7 +7,7 @@ use crate::table::{numbers, or_dash};
 /// Maximum models to list, the busiest first.
 const MAX_MODELS: usize = 10;
 
-/// A table of each model's last minute; empty if there was no traffic.
+/// A table of each model's traffic in the last minute; empty if there was none.
 pub(crate) fn text(traffic: &MeshTraffic) -> String {
     let mut models: Vec<_> = traffic.models.iter().collect();
     if models.is_empty() {

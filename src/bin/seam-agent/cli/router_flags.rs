@@ -101,7 +101,7 @@ impl RouterFlags {
         settings
     }
 
-    /// The setting that the flags about ranks stand for.
+    /// The setting that `--dp-aware` or `--intra-node-data-parallel-size` stands for.
     pub(super) fn ranks_setting(&self) -> Option<String> {
         let size = self.intra_node_data_parallel_size.as_ref().and_then(|size| size.parse::<u32>().ok());
         (self.dp_aware || size > Some(1)).then(|| "gateway.list_ranks=true".to_owned())
@@ -113,7 +113,8 @@ impl RouterFlags {
         Some(format!("gateway.wait={}s", seconds.min(MAX_WAIT_SECS).ceil()))
     }
 
-    /// A timeout of zero turns off another router's own queue. In Seam it would refuse what the engines would queue.
+    /// Returns a warning if `--queue-timeout-secs` is ignored. In other routers, a timeout of zero only turns off the
+    /// router's own queue. In Seam, it would reject requests that the engines could have queued.
     pub(super) fn wait_warning(&self) -> Option<String> {
         if self.wait_setting().is_some() {
             return None;
@@ -141,7 +142,8 @@ impl RouterFlags {
         (!flags.is_empty()).then(|| format!("ignoring {}: {instead}", flags.join(", ")))
     }
 
-    /// Says what a policy turns off that may only have been copied from another router's command line.
+    /// Returns a warning that lists what `round_robin` or `random` turns off. The user may simply have copied the
+    /// policy from another router's command line.
     pub(super) fn blind_policy_warning(&self) -> Option<String> {
         let blind = self.policies().filter(|(_, policy)| OWN_POLICIES.contains(policy) && *policy != "seam");
         let flags: Vec<_> = blind.map(|(name, policy)| format!("--{name} {policy}")).collect();

@@ -28,7 +28,8 @@ use crate::table::count;
 use discovery::DiscoveryFlags;
 
 const SELECTORS: [&str; 3] = ["selector", "prefill_selector", "decode_selector"];
-/// The arguments for a running gateway, each with what to say if engines are listed too.
+/// The arguments that apply only to a running gateway, each with the error to show if it is combined with a list of
+/// engines.
 const GATEWAY_ARGUMENTS: [(&str, &str); 6] = [
     ("engine", "ENGINE is for a running gateway; put its URL after --worker-urls"),
     ("agent", "--agent is for a running gateway; leave out either it or the engines"),
@@ -120,7 +121,8 @@ impl Fleet {
             engines::Flag::new("--prefill", EngineRole::Prefill, &self.prefill, matches.indices_of("prefill")),
             engines::Flag::new("--decode", EngineRole::Decode, &self.decode, matches.indices_of("decode")),
         ]);
-        // A gateway skips a malformed entry, but a fleet must not pass without one of its engines.
+        // A gateway skips a malformed entry. Here it is an error, because the check must not pass with an engine left
+        // out.
         if !listed.problems.is_empty() {
             return Err(listed.problems.join("\n"));
         }
@@ -157,8 +159,8 @@ fn time_limit(text: &str) -> Result<Duration, &'static str> {
     limit.ok_or("allowed 10s to 1h, with its unit")
 }
 
-/// The command that starts a gateway for the listed engines that are not at fault, or for all if none has passed. It
-/// leaves out their key.
+/// Builds the command that starts a gateway for the listed engines. Faulty engines are left out, unless no engine has
+/// passed. The command never contains the engines' API key.
 fn gateway_command(matches: &ArgMatches, examination: &Examination) -> String {
     let (faulty, sound): (Vec<_>, Vec<_>) = examination.engines.iter().partition(|engine| engine.is_at_fault);
     let faulty: Vec<EngineUrl> = faulty.iter().filter_map(|engine| engine.url.parse().ok()).collect();
@@ -186,7 +188,7 @@ fn gateway_command(matches: &ArgMatches, examination: &Examination) -> String {
     words.join(" ")
 }
 
-/// The values of a flag that lists engines, without these engines and their bootstrap ports.
+/// Removes the `faulty` engines and their bootstrap ports from the values of a flag that lists engines.
 fn without(values: &[String], faulty: &[EngineUrl]) -> Vec<String> {
     let mut kept = Vec::new();
     let mut is_faulty = false;

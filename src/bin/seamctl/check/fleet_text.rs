@@ -9,7 +9,7 @@ use seam::unstable::examine::{EngineResult, Examination, Output, PairResult, Spe
 use crate::paint::one_line;
 use crate::table::{count, grid, or_dash, paragraph, unwrapped};
 
-/// A matrix with more prefill engines than this continues below.
+/// The maximum number of prefill engines side by side in the matrix. Further ones go into another table below.
 const MAX_COLUMNS: usize = 3;
 
 pub(super) fn text(examination: &Examination, seconds: u64, gateway_command: &str) -> String {
@@ -70,7 +70,7 @@ fn speed(Speed { ms, ratio, is_slow, .. }: &Speed) -> String {
     format!("{ms:.*} ms{ratio}{}", usize::from(*ms < 10.0), if *is_slow { " SLOW" } else { "" })
 }
 
-/// Decode engines are the rows, because fleets have more of them.
+/// Formats the results of all pairs as a matrix. Decode engines are the rows, because fleets have more of them.
 fn matrix(pairs: &[PairResult]) -> String {
     let cell = |pair: &PairResult| match &pair.transfer {
         Some(transfer) if pair.output == Output::Right => {

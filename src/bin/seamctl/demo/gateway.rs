@@ -1,7 +1,7 @@
-//! `seamctl demo --gateway`: the same conversations and faults with Seam's policy and with round robin.
+//! `seamctl demo --gateway`: runs the same conversations and faults under Seam's policy and under round robin.
 //!
-//! Each policy has its own `deployment` of mock engines and a gateway. Both get the `workload` at the same time
-//! through `client`, phase by phase, and `report` compares what the clients measured.
+//! Each policy has its own `deployment` of mock engines and a gateway. Both get the `workload` at the same time through
+//! `client`, phase by phase, and `report` compares what the clients measured.
 
 mod client;
 mod deployment;
@@ -102,7 +102,7 @@ async fn compare(seam: &Deployment, baseline: &Deployment, seed: u64) -> Report 
             killed_ids = with_seam.outcomes.into_iter().map(|outcome| outcome.id).collect();
         }
     }
-    // On a busy machine, the verdict may still be to come.
+    // Wait for the output check, which may not have finished yet on a busy machine.
     let _ = crate::check::settled(&seam.api, crate::check::PATH).await;
     let evidence = crate::check::evidence(&seam.api).await;
     Report { seed, phases, evidence, explain: explain(seam, &killed_ids).await, endpoints: None }
@@ -150,7 +150,8 @@ async fn explain(seam: &Deployment, ids: &[String]) -> Option<Explained> {
     for id in ids {
         let Ok(found) = seam.api.get::<TimedFound>(&format!("/v1/requests/{id}")).await else { continue };
         let Ok(why) = Explanation::of(id, &found) else { continue };
-        // An attempt also has `failed` set if its stream has moved off the slow engine.
+        // Check which engine failed, because `failed` is also set on an attempt whose stream was moved off the slow
+        // engine.
         let failed = found.requests.iter().flat_map(|request| &request.tries).filter(|it| it.failed.is_some());
         let retried = failed.filter_map(|it| it.decode.as_ref()).any(|engine| engine.as_str() == KILLED_ENGINE);
         let explained = Explained { request_id: id.clone(), retried, text: why.answer };

@@ -11,7 +11,8 @@ use crate::table::{count, or_dash, unwrapped};
 /// A longer model name is truncated in the table; `--json` has all of it.
 const MAX_MODEL_CHARS: usize = 48;
 
-/// The output of `seamctl engines`. `evidence` is that of wrong output, and `discovery_notes` say why pods are missing.
+/// The output of `seamctl engines`. `evidence` describes any wrong output, and `discovery_notes` say why pods are
+/// missing.
 pub(super) fn with_notes<'a>(
     engines: &[EngineView],
     evidence: &str,
@@ -55,7 +56,8 @@ pub(crate) fn summary(engines: &[EngineView]) -> String {
     format!("{}: {}", count(engines.len(), "engine"), counts.join(", "))
 }
 
-/// One word for how routing treats the engine. It is `degraded` if that differs between its ranks.
+/// One word for how routing treats the engine. It is `degraded` if the engine's ranks are not all in the same
+/// condition.
 pub(crate) fn condition(engine: &EngineView) -> &'static str {
     let mut ranks = engine.ranks.iter().map(RankView::condition);
     match ranks.next() {

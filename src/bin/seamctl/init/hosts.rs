@@ -128,8 +128,9 @@ fn cluster_in(dir: &Path, requested: Option<&str>) -> Result<String, Failure> {
     }
 }
 
-/// Chooses this agent's certificate in `dir`: the one for `requested` (`--name`) if given; otherwise the one for a
-/// `usual` (default) name, or the only one.
+/// Chooses this agent's certificate in `dir`, and returns its name. If `requested` (`--name`) is given, the certificate
+/// must have that name. Otherwise this picks the only certificate in `dir`, or else the one with a default name from
+/// `usual`.
 fn own_name(dir: &Path, requested: Option<&NodeName>, usual: &[String; 2]) -> Result<NodeName, Failure> {
     let there = names_in(dir);
     let own = usual.iter().filter_map(|name| name.parse().ok()).find(|name| there.contains(name));

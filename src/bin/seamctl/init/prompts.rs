@@ -114,7 +114,8 @@ fn certificates(text: &str) -> Result<Option<PathBuf>, String> {
 mod tests {
     use super::*;
 
-    /// Uses an engine URL on an unused port, so that the test does not probe real services on this machine.
+    /// Runs the prompts with `typed` as their input. It uses an engine URL on an unused port, so that the test does not
+    /// probe real services on this machine.
     async fn answer(typed: &str) -> (Option<Init>, String) {
         let unused = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let mut init = Init { engine: Some(engine(&unused.to_string()).unwrap()), ..Init::default() };

@@ -70,7 +70,8 @@ impl Init {
         let measures_rdma = engine.is_some() && !self.no_rdma && !address.is_loopback();
         let (mut rdma, other_ports) =
             if measures_rdma { found::rdma_ports(Path::new("/")) } else { Default::default() };
-        // A pod's sysfs also lists the ports of its host, whose addresses it cannot use.
+        // Keep only ports whose address can be bound. A pod's sysfs also lists its host's ports, which the pod cannot
+        // use.
         rdma.retain(|port| UdpSocket::bind((port.ip, 0)).is_ok());
         // Without `--certs`, use certificates that an earlier run or the user put in the output directory.
         let certs = self.certs.clone().or_else(|| dir.join(CA_CERT).exists().then(|| self.out.clone()));

@@ -23,7 +23,8 @@ use crate::table::role_name;
 
 /// The directories in which packages install the unit.
 const PACKAGED_UNITS: [&str; 2] = ["/usr/lib/systemd/system", "/lib/systemd/system"];
-/// The install location for a binary that is in a home directory, which the unit hides from the service.
+/// Where to install the binary if it is currently in a home directory, because the systemd unit hides home directories
+/// from the service.
 const LOCAL_BIN: &str = "/usr/local/bin";
 
 /// Writes the files to `out`. Returns a report of what was detected, what was written, and the next steps.

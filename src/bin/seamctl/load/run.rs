@@ -70,7 +70,7 @@ pub(super) async fn run(
     let mut tally = Tally::default();
     let begun = Instant::now();
     let permits = Arc::new(Semaphore::new(schedule.concurrency));
-    // Cancelling this stops sending and ends sessions early.
+    // Cancelling this token stops the sending of requests, and ends sessions early.
     let over = stop.child_token();
     let mut tasks: JoinSet<(Arrival, RequestResult)> = JoinSet::new();
     let mut prefill = hosts.prefill.iter().cycle();

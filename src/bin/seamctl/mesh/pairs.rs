@@ -1,4 +1,4 @@
-//! The notes below a table of paths, with what its columns cannot say about the engines' KV transfers.
+//! The notes below a table of paths. They give details of the engines' KV transfers that the table has no columns for.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ const MAX_TIMED: usize = 20;
 
 /// What the gateways report about the pairs of their engines.
 pub(crate) struct EnginePairs {
-    /// `None` if the agent has not responded.
+    /// The reported pairs; `None` if the agent has not responded.
     pairs: Option<Pairs>,
     names: BTreeMap<PathId, String>,
 }
@@ -35,7 +35,7 @@ impl EnginePairs {
         Self { pairs, names }
     }
 
-    /// The name of a path, which for a pair of engines ends with their connector.
+    /// The display name of a path. For a pair of engines, the name ends with their connector.
     pub(crate) fn name(&self, path: &PathId) -> String {
         self.names.get(path).cloned().unwrap_or_else(|| path.to_string())
     }

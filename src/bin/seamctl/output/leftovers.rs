@@ -15,7 +15,7 @@ pub(super) struct Leftovers(Arc<Mutex<Paths>>);
 #[derive(Default)]
 pub(super) struct Paths {
     files: Vec<PathBuf>,
-    /// The deepest first.
+    /// The directories that were created, deepest first.
     folders: Vec<PathBuf>,
 }
 

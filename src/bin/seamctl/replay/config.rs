@@ -15,7 +15,7 @@ use crate::exit::Failure;
 
 /// The `policy` table of a configuration.
 pub(super) struct Rules {
-    /// `--profile` if given, otherwise the file's.
+    /// The profile from `--profile` if given, otherwise from the file.
     pub(super) profile: Profile,
     pub(super) policy: PolicyConfig,
     /// The keys that the file sets explicitly, if it contains only this table.

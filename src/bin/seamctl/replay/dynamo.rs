@@ -9,14 +9,14 @@ use crate::exit::{Failure, print, print_json};
 use crate::paint::one_line;
 use crate::table::{count, numbers, paragraph};
 
-/// The most pairs in the table. `--json` has all.
+/// The maximum number of pairs in the table. `--json` lists all of them.
 const MAX_ROWS: usize = 40;
 
 pub(crate) fn worker_names(file: Option<&Path>) -> Result<WorkerNames, Failure> {
     file.map_or_else(|| Ok(WorkerNames::default()), WorkerNames::read).map_err(Failure::usage)
 }
 
-/// The error for `--workers` with other input.
+/// The error for using `--workers` with input that is not a Dynamo trace.
 pub(crate) fn workers_without_trace() -> Failure {
     Failure::usage(anyhow::anyhow!("--workers applies only to Dynamo's request trace, but no file is one"))
 }
@@ -60,7 +60,7 @@ pub(super) fn run(
     print(&Vec::from_iter(parts.into_iter().filter(|part| !part.is_empty())).join("\n"))
 }
 
-/// The findings, or what their absence means.
+/// Formats the findings. If there are none, says whether the trace could have revealed a gray path.
 pub(crate) fn verdict(report: &Report) -> String {
     let counts = &report.counts;
     let handovers = count(counts.handovers as usize, "handover");

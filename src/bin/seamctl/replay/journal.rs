@@ -48,7 +48,7 @@ fn is_journal(path: &Path) -> Result<bool, Failure> {
     Ok(head == MAGIC || path.extension().is_some_and(|extension| extension == "journal") || RoutingLogs::is_file(path))
 }
 
-/// Finds the segments among `paths`. A path need not have any if there are routing logs.
+/// Finds the journal segments in `paths`. A path without segments is an error only if there are no routing logs.
 pub(crate) fn find_segments(paths: &[PathBuf], logs: &RoutingLogs) -> Result<History, Failure> {
     let mut paths: Vec<_> = paths.iter().filter(|path| !RoutingLogs::is_file(path)).collect();
     loop {

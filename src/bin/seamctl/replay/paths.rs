@@ -1,4 +1,5 @@
-//! The gateways' KV paths in `seamctl replay`: compares them with those of other policies, and formats the results.
+//! The part of `seamctl replay` that compares the KV paths that gateways chose with those that other policies would
+//! choose, and formats the results.
 
 use seam::model::RequestId;
 use seam::policy::explain::explain;
@@ -14,11 +15,12 @@ use super::{Replay, classes, routing};
 use crate::paint::printable;
 use crate::table::{count, numbers, or_dash, paragraph};
 
-/// The limits of every replay of a journal.
+/// The caveat that applies to every replay of a journal.
 pub(super) const CANNOT_KNOW: &str = "A replay cannot know how long a request would have taken on another path, or \
      how that would have changed the load, the caches and the measurements. A fault counts only from its detection.";
 
-/// Returns `None` if no flag concerns a gateway's paths.
+/// Compares the gateways' recorded KV paths with the alternatives that the flags ask for. Returns `None` if no flag
+/// applies to a gateway's paths.
 pub(super) fn compare(
     replay: &Replay,
     logs: &RoutingLogs,
@@ -122,7 +124,8 @@ fn warnings(replay: &Replay, comparison: &Comparison) -> String {
     text
 }
 
-/// Compares the gateway with the changed limits, and with the baseline that did best.
+/// Summarises how the gateway's recorded choices compare with its choices under the changed limits, and with the best
+/// baseline.
 fn result(comparison: &Comparison, recorded: &PathRow) -> String {
     let on_gray = |row: &PathRow| row.strict.degraded + row.tolerant.degraded;
     let no_path = |row: &PathRow| row.strict.no_path + row.tolerant.no_path;

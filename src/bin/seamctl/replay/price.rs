@@ -1,5 +1,5 @@
-//! Describes the benefit and the latency cost of Seam's choices in a replay. Each sentence counts more requests than
-//! the related column of the policy comparison table does, so it also gives that column's count.
+//! Describes the benefit and the latency cost of Seam's choices in a replay. Each sentence covers a wider set of
+//! requests than the related column of the policy comparison table. It therefore quotes that column's count too.
 
 use seam::replay::Summary;
 use seam::rivals::Policy;

@@ -42,7 +42,7 @@ pub(crate) fn check(files: &[FileReport]) -> Result<(), Failure> {
     if has(FileState::OtherFormat) { Err(Failure::usage(anyhow::anyhow!(OTHER_FORMATS))) } else { Ok(()) }
 }
 
-/// A line for each gap and each file that could not be read to its end, which starts with `prefix`.
+/// Formats a line for each gap, and for each file that could not be read to its end. Every line starts with `prefix`.
 pub(crate) fn problems(prefix: &str, files: &[FileReport]) -> String {
     let lines = files.iter().flat_map(|FileReport { file, lost, detail, .. }| {
         let gap =
@@ -52,7 +52,7 @@ pub(crate) fn problems(prefix: &str, files: &[FileReport]) -> String {
     lines.collect()
 }
 
-/// Decides the gateways' requests again; `None` if no flag concerns a gateway.
+/// Replays the gateways' requests under the changed rules or policies; `None` if no flag applies to a gateway.
 pub(super) fn what_if(replay: &Replay, logs: &RoutingLogs) -> Result<Option<Alternatives>, Failure> {
     if logs.is_empty() {
         let message = "--set changes a gateway's rules, but the inputs have no routing log (*.routing)";
@@ -76,7 +76,7 @@ pub(super) fn what_if(replay: &Replay, logs: &RoutingLogs) -> Result<Option<Alte
 fn headline(report: &GatewayReport) -> String {
     let GatewayReport { node, generation, requests, path_decisions, .. } = report;
     let mut text = format!("Gateway {node}, incarnation {generation}: {}", count(*requests as usize, "request"));
-    // Only a replay shows the decisions on paths, so their number is known only if that is complete.
+    // Path decisions can be counted only by replaying the log, so print their number only if every step was verified.
     if report.verified == report.steps {
         text += &format!(", {} of its own on KV paths", count(*path_decisions as usize, "decision"));
     }
@@ -137,7 +137,7 @@ pub(super) fn alternatives_text(Alternatives { requests, outcomes, files }: &Alt
         "busiest\nendpoint %",
     ];
     let mut text = String::new();
-    // The first row is the recording itself.
+    // Skip the first row, which holds the recorded outcomes.
     if let Some(Outcomes { rules, differ, .. }) = outcomes.iter().skip(1).max_by_key(|it| it.differ) {
         let requests = count(*requests as usize, "request");
         let headline = format!(

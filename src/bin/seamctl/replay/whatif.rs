@@ -28,7 +28,8 @@ use crate::table::{count, numbers, or_dash, paragraph};
 /// Maximum changes to print; `--json` has all that were kept.
 const PRINTED_CHANGES: usize = 20;
 
-/// `routed` is the result for the gateways' `logs`, which is printed too.
+/// Runs the what-if analysis and prints its report. `routed` is the what-if result for the gateways' `logs`, which is
+/// printed too.
 pub(super) fn run(
     replay: &Replay,
     history: &History,
@@ -386,7 +387,8 @@ fn text(report: &Report, asked: &Parameters, seen: &Seen) -> String {
     text
 }
 
-/// Compares Seam with the changed rules, and with the baseline that did best. A refusal counts like a gray path.
+/// Summarises how Seam's choices compare with those under the changed rules, and with the best baseline. When baselines
+/// are ranked, a refusal counts the same as choosing a gray path.
 fn result(rows: &[Row]) -> Option<String> {
     let seam = rows.iter().find(|row| row.chooser == Chooser::Seam)?;
     let mut text = format!(

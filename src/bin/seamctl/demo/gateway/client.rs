@@ -24,7 +24,7 @@ pub(super) struct Outcome {
     pub(super) id: String,
     pub(super) sent: Instant,
     pub(super) result: Result<Response, String>,
-    /// The client has got text that is not the expected one, whether or not the response was complete.
+    /// The client received text that differs from the expected text, whether or not the response was complete.
     pub(super) is_wrong: bool,
 }
 

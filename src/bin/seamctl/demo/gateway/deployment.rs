@@ -37,7 +37,7 @@ pub(super) struct Deployment {
 
 /// The measurements of one phase.
 pub(super) struct Measured {
-    /// In the order in which the requests were sent.
+    /// The outcome of each request, in the order in which the requests were sent.
     pub(super) outcomes: Vec<Outcome>,
     /// This and `cached_tokens` come from the engines' counters.
     pub(super) prompt_tokens: u64,

@@ -41,7 +41,7 @@ pub(super) struct PhaseReport {
     round_robin: Summary,
 }
 
-/// What the clients of one gateway saw in one phase. Times are of the requests that succeeded.
+/// What the clients of one gateway saw in one phase. The times cover only the requests that succeeded.
 #[derive(Serialize)]
 pub(super) struct Summary {
     requests: usize,
@@ -104,7 +104,7 @@ impl PhaseReport {
         Self { phase, seam: Summary::of(seam), round_robin: Summary::of(round_robin) }
     }
 
-    /// Seam's requests that failed, or got garbage while no engine gave any.
+    /// The number of requests through Seam that failed, or that got wrong output outside the `Garbled` phase.
     pub(super) fn unexpected_failures(&self) -> usize {
         self.seam.failed + if self.phase == Phase::Garbled { 0 } else { self.seam.wrong }
     }

@@ -43,7 +43,7 @@ impl Phase {
         })
     }
 
-    /// The phase at this time of the schedule, and how far into it that is; `None` after the end.
+    /// Returns the phase that is active at `time`, and the time since that phase began; `None` after the last phase.
     fn at(mut time: Duration) -> Option<(Self, Duration)> {
         for phase in Self::ALL {
             match time.checked_sub(phase.duration()) {

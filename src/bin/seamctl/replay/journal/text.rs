@@ -133,7 +133,8 @@ fn name(incarnation: &Overview) -> String {
     format!("{}, incarnation {}", incarnation.node, incarnation.generation)
 }
 
-/// The `gateways` have routing logs, which count their decisions.
+/// Formats the heading of an incarnation. `gateways` lists the nodes whose decisions are counted in their routing logs
+/// instead.
 fn heading(incarnation: &Overview, gateways: &[&NodeName]) -> String {
     let tally = &incarnation.tally;
     let segments = match (tally.first_segment, tally.last_segment) {
