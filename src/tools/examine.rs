@@ -23,7 +23,8 @@ use crate::engines::{EngineStatus, State};
 use crate::io::config::AgentConfig;
 pub use report::{Answers, EngineResult, Examination, Output, PairResult, Speed};
 
-/// Fewer wrong answers of an engine, or right ones of its peers, may be chance.
+/// The minimum number of wrong answers from an engine, and of right answers from its peers, for the engine to stand
+/// out. A difference based on fewer answers may be chance.
 const MIN_ANSWERS: usize = 5;
 
 /// Examines the engines of `config` within `limit`. `progress` gets the current step and the prompts sent so far. The
@@ -62,7 +63,8 @@ fn engine(survey: &Survey, view: &EngineView, status: &EngineStatus) -> EngineRe
         Part::Model => model.is_some_and(|model| model.id == finding.model),
         Part::Sending | Part::Receiving | Part::Pair => false,
     });
-    // An engine is as bad as its worst rank. If it serves only in pairs, a failure may be its partner's.
+    // Judge an engine by its worst rank. If it serves only split requests, judge it by its best pair, because the
+    // partner may have caused a failure.
     let worst_rank = aggregated.iter().map(|(_, probes)| output_of(&[probes])).max();
     let best_pair = split.iter().map(|(_, probes)| output_of(&[probes])).min();
     let fails_cache_hits = model.is_some_and(|it| survey.failing_kinds.contains(&(it.id.clone(), PromptKind::Cached)));
@@ -91,7 +93,8 @@ fn engine(survey: &Survey, view: &EngineView, status: &EngineStatus) -> EngineRe
     }
 }
 
-/// The output check finds only engines that fail every prompt.
+/// Marks an engine as doubtful if it fails far more prompts than its peers. The output check alone finds only engines
+/// that fail every prompt.
 fn doubt_frequent_failures(engines: &mut [EngineResult]) {
     let is_right = |engine: &EngineResult| engine.output == Output::Right;
     let mut totals = BTreeMap::<_, Answers>::new();
@@ -107,7 +110,8 @@ fn doubt_frequent_failures(engines: &mut [EngineResult]) {
     }
 }
 
-/// Whether most of an engine's answers are wrong, and at most a tenth of its peers'. `total` includes its own.
+/// Whether most of an engine's answers are wrong, while at most a tenth of its peers' answers are. `total` includes the
+/// engine's own answers.
 fn stands_out(own: Answers, total: Answers) -> bool {
     let peers = Answers { right: total.right - own.right, wrong: total.wrong - own.wrong };
     own.wrong > own.right && own.wrong.min(peers.right) >= MIN_ANSWERS && 9 * peers.wrong <= peers.right
@@ -143,7 +147,8 @@ fn pairs(survey: &Survey) -> Vec<PairResult> {
     probes.into_iter().map(pair).collect()
 }
 
-/// Sums up prompts that led to no finding. Healthy models fail some, and busy engines shed some, so a pass outweighs both.
+/// Combines the grades of prompts that led to no finding into one result. A right answer outweighs wrong answers and
+/// rejections, because healthy models fail some prompts and busy engines shed some.
 fn output_of(probes: &[&Probes]) -> Output {
     let by_priority = [
         (Some(Grade::Timeout), Output::Timeout),

@@ -35,7 +35,7 @@ pub struct Setup {
     pub roles: Vec<Role>,
     /// The address at which other hosts reach this one.
     pub address: Advertised,
-    /// The mesh port. The API uses this port minus 1, a gateway plus 4, and probes plus 1,000.
+    /// The mesh port. The API uses `port - 1`, a gateway uses `port + 4`, and probes use `port + 1000`.
     pub port: u16,
     /// Members to join through, `host` or `host:port`.
     pub seeds: Vec<String>,

@@ -23,7 +23,7 @@ use crate::tools::client::Client;
 const READY_WITHIN: Duration = Duration::from_secs(30);
 /// Time to wait for all paths to become healthy; on a busy machine some never do.
 const CALM_WITHIN: Duration = Duration::from_secs(5);
-/// The polling interval during those waits.
+/// The polling interval while waiting for the agents and their paths.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Samples that a path needs before traffic starts: a full window.
 const SAMPLES: u32 = 10;

@@ -87,8 +87,8 @@ impl AuditLog {
         }
     }
 
-    /// Records the `hash` that a decode engine read from its arena for a request, and checks it and the hash that Seam
-    /// `claimed` against what was written.
+    /// Records the `hash` of the bytes that a decode engine read from its arena for a request. Both `hash` and
+    /// `claimed`, the hash that Seam reported, must match the hash of the bytes that were written.
     pub(crate) fn arrived(&self, index: usize, hash: Hash, claimed: &str) {
         let mut entries = self.entries();
         let same = entries.written.get(&index) == Some(&hash) && claimed == hex(&hash);

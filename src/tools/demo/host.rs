@@ -79,7 +79,7 @@ fn write(
     writeln!(out, "[tls]\ndev = true\ndev_dir = {}", quoted(&dir.join("ca")))?;
     writeln!(out, "[api]\nbind = \"127.0.0.1:0\"")?;
     writeln!(out, "[probe]\ninterval = \"{PROBE_INTERVAL_MS}ms\"")?;
-    // Enough for every path at its interval, and for the probes that confirm a slow one.
+    // This budget is enough to probe every path at its interval, and to send the extra probes that confirm a slow path.
     writeln!(out, "budget_per_s = {}", 4 * decode_hosts * 1_000 / PROBE_INTERVAL_MS)?;
     // All agents share this process, so one host's bulk probe would take the CPU from all the others.
     writeln!(out, "bulk = \"0B\"")?;

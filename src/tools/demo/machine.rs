@@ -13,7 +13,7 @@ use super::report::{GrayReport, MachineReport, Report};
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(5);
 /// A scheduling delay of at least this long counts as a wait for a CPU.
 const HARMFUL_DELAY: Duration = Duration::from_millis(5);
-/// The share of the stream's duration above which such delays may hide a fault.
+/// If scheduling delays add up to more than this share of the stream's duration, they may hide a fault.
 const MAX_DELAYED_SHARE: f64 = 0.1;
 
 /// The scheduling delay of an idle task on the agents' runtime.
@@ -41,8 +41,8 @@ impl Lateness {
         }
     }
 
-    /// Judges whether scheduling delays spoiled a run. They did not if the injected fault, and nothing else, was
-    /// detected.
+    /// Judges whether scheduling delays spoiled a run. A run is not spoiled if the injected fault was detected, the
+    /// path recovered, and there was no false alarm.
     pub(crate) fn judge(&self, report: &Report) -> MachineReport {
         let ms = |us: &AtomicU64| us.load(Ordering::Relaxed) as f64 / 1_000.0;
         let held_up_ms = ms(&self.held_up_us);

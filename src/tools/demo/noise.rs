@@ -1,4 +1,4 @@
-//! Fits the demo's pace to the CPU time that its machine has left.
+//! Adapts the demo's playback speed to the machine's spare CPU time.
 
 use std::time::{Duration, Instant};
 
@@ -9,12 +9,12 @@ use super::Options;
 const MEASURE_FOR: Duration = Duration::from_millis(400);
 /// The agents keep about this many CPUs busy at their peaks.
 const THREADS: usize = 2;
-/// At this speed a debug build takes about half of two CPUs.
+/// The playback speed on an idle machine. At this speed, a debug build uses about half the capacity of two CPUs.
 const IDLE_SPEEDUP: f64 = if cfg!(dev_profile) { 7.0 } else { 20.0 };
 const MIN_SPEEDUP: f64 = 2.0;
 /// The built-in stream has this many requests in 20 s.
 const REQUESTS_PER_SPEEDUP: f64 = 64.0;
-/// A shorter gap between two readings of the clock is an interrupt.
+/// The shortest gap between two clock readings that counts as a wait for a CPU. Shorter gaps are caused by interrupts.
 const MIN_WAIT: Duration = Duration::from_micros(200);
 
 /// The share of its time that a thread waits for a CPU on this machine.
@@ -24,7 +24,7 @@ pub struct Noise {
 }
 
 impl Noise {
-    /// Keeps two threads busy for 0.4 s.
+    /// Measures CPU contention by keeping two threads busy for 0.4 s.
     pub async fn measure() -> Self {
         let threads = join_all((0..THREADS).map(|_| tokio::task::spawn_blocking(waits))).await;
         let waited: Duration = threads.into_iter().flatten().flatten().sum();
@@ -37,14 +37,14 @@ impl Noise {
         (IDLE_SPEEDUP * (1.0 - self.waiting_share)).round().max(MIN_SPEEDUP)
     }
 
-    /// The requests of a run that is short at [that speed](Self::speedup).
+    /// The number of requests that keeps a run short at [this machine's playback speed](Self::speedup).
     #[must_use]
     pub fn requests(self) -> usize {
         Options::default().requests.min((REQUESTS_PER_SPEEDUP * self.speedup()) as usize)
     }
 }
 
-/// Reads the clock without a pause, and returns the gaps in which this thread did not run.
+/// Reads the clock in a busy loop, and returns the gaps in which this thread did not run.
 fn waits() -> Vec<Duration> {
     let start = Instant::now();
     let mut last = Duration::ZERO;

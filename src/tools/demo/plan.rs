@@ -140,7 +140,7 @@ impl Plan {
 fn mean_sessions(requests: &[Planned]) -> f64 {
     let Some(last) = requests.last() else { return 0.0 };
     let held_ms: f64 = requests.iter().map(|request| request.session.as_secs_f64() * 1_000.0 + OVERHEAD_MS).sum();
-    // A stream that is shorter than one request has no meaningful rate.
+    // Use at least the mean duration of one request as the span. A shorter stream has no meaningful rate.
     let span_ms = (last.at.as_secs_f64() * 1_000.0).max(held_ms / requests.len() as f64);
     held_ms / span_ms
 }

@@ -23,7 +23,7 @@ pub enum Progress {
     },
     /// The request counters, reported once a second while requests are served.
     Stream {
-        /// Since the stream's start, in milliseconds.
+        /// The time since the stream's start, in milliseconds.
         elapsed_ms: f64,
         /// Total requests.
         requests: usize,
@@ -40,14 +40,14 @@ pub enum Progress {
     Gray {
         /// The path's ID.
         path: String,
-        /// Since the stream's start, in milliseconds.
+        /// The time since the stream's start, in milliseconds.
         at_ms: f64,
     },
     /// The path's fault was cleared, and the demo is waiting for it to recover.
     Cleared {
         /// The path's ID.
         path: String,
-        /// Since the stream's start, in milliseconds.
+        /// The time since the stream's start, in milliseconds.
         at_ms: f64,
     },
 }

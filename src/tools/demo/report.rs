@@ -31,7 +31,7 @@ pub struct Report {
     pub machine: MachineReport,
     /// The scaling that fitted the trace to this machine.
     pub scale: ScaleReport,
-    /// From the first request to the last response, in milliseconds.
+    /// The time from the first request to the last response, in milliseconds.
     pub stream_ms: f64,
     /// The first few error messages.
     pub errors: Vec<String>,
@@ -72,7 +72,7 @@ pub struct ClassReport {
     /// Of the placed requests of a tolerant class that had a degraded candidate, the percentage on
     /// a degraded path.
     pub tolerant_on_degraded_pct: Option<f64>,
-    /// The numerator and denominator of that percentage.
+    /// The numerator and denominator of `strict_on_healthy_pct` or `tolerant_on_degraded_pct`, whichever applies.
     pub placement: Share,
     /// Delivered transfers.
     pub ok: u64,
@@ -130,14 +130,15 @@ pub struct GrayReport {
     pub timeline: Vec<StateAt>,
     /// By class, the share of the source's placed requests that used the path before the fault was detected.
     pub before: BTreeMap<String, Share>,
-    /// The same share after detection. If the fault was never detected, its start divides the two shares.
+    /// Like `before`, but after the fault was detected. If it was never detected, the fault's start separates `before`
+    /// from `after`.
     pub after: BTreeMap<String, Share>,
 }
 
 /// A path state and the time at which it began.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct StateAt {
-    /// In milliseconds from the stream's start; 0 for the first state.
+    /// When the state began, in milliseconds from the stream's start; 0 for the first state.
     pub at_ms: f64,
     /// The state.
     pub state: String,
@@ -159,7 +160,8 @@ pub struct MachineReport {
     pub longest_wait_ms: f64,
     /// The sum of all waits of 5 ms or more, in milliseconds.
     pub held_up_ms: f64,
-    /// Whether there were such waits, and the path states differ from what the fault alone would cause.
+    /// Whether the machine was too slow: the agents had to wait for a CPU, and the path states differ from what the
+    /// fault alone would cause.
     pub too_slow: bool,
 }
 
@@ -170,7 +172,7 @@ pub struct ScaleReport {
     pub source: String,
     /// The model that determined the KV bytes per token.
     pub model: String,
-    /// True KV bytes for each byte moved.
+    /// The factor by which KV sizes were scaled down: real KV bytes per byte moved.
     pub shrink: f64,
     /// The largest request's true KV bytes.
     pub largest_true_bytes: u64,

@@ -80,16 +80,15 @@ impl Run {
 /// The receivers of a run's events.
 #[derive(Clone, Copy)]
 pub struct Audience<'a> {
-    /// Gets the phases and the counters.
+    /// Receives the progress events: phase changes and request counters.
     pub on_progress: &'a (dyn Fn(&Progress) + Sync),
-    /// Gets a line for each thing that happens to the gray path.
+    /// Receives one line of narration for each event on the gray path.
     pub on_story: &'a (dyn Fn(&str) + Sync),
 }
 
-/// As [`Run::start`], with an audience that also gets the story.
+/// As [`Run::start`], but also narrates the events on the gray path to `audience`.
 ///
-/// # Errors
-/// As for [`Run::start`].
+/// # Errors As for [`Run::start`].
 pub async fn start(options: &Options, stop: &CancellationToken, audience: Audience<'_>) -> Result<Run, DemoError> {
     let on_progress = audience.on_progress;
     options.check()?;
@@ -126,8 +125,8 @@ pub async fn start(options: &Options, stop: &CancellationToken, audience: Audien
     }
 }
 
-/// As [`Report::to_text`], with one decision in words and a comparison with round robin. The tables are left out
-/// unless `verbose` is set.
+/// As [`Report::to_text`], but adds an explanation of one decision and a comparison with round robin. The tables are
+/// left out unless `verbose` is set.
 #[must_use]
 pub fn summary(run: &Run, verbose: bool, colour: bool, kept: bool, journals: Option<&str>) -> String {
     if verbose {
@@ -241,7 +240,7 @@ impl Stage<'_> {
         Ok((report, ending))
     }
 
-    /// The record of the report's example. After a long run, its agent no longer has it.
+    /// Fetches the record of the report's example decision. After a long run, the agent may no longer have it.
     async fn example(&self, report: &Report) -> Option<DecisionRecord> {
         let Interesting { decision, api, .. } = report.interesting.as_ref()?;
         let host = self.mesh.hosts.iter().find(|host| host.url == *api)?;
@@ -252,7 +251,7 @@ impl Stage<'_> {
         (self.audience.on_story)(&format!("{:6.1} s  {text}", self.gateway.audit_log.now_ms() / 1_000.0));
     }
 
-    /// Tells how the first prefill host sees `path` now.
+    /// Narrates the current health of `path`, as the first prefill host sees it.
     async fn tell_health(&self, path: &PathId) {
         let Some(host) = self.mesh.prefill().next() else { return };
         let lines: Vec<PathLine> = host.client.get("/v1/paths").await.unwrap_or_default();

@@ -51,7 +51,7 @@ impl Report {
         text
     }
 
-    /// As [`to_text_with`](Self::to_text_with), but only the result, and whatever casts doubt on it.
+    /// As [`to_text_with`](Self::to_text_with), but shows only the result and any anomalies that cast doubt on it.
     pub(super) fn to_brief_text(&self, ending: &[String], colour: bool, kept: bool, journals: Option<&str>) -> String {
         let paint = Paint(colour);
         let mut text = String::new();
@@ -63,7 +63,8 @@ impl Report {
         text
     }
 
-    /// Writes nothing if only the gray path was degraded, and it was detected and has recovered.
+    /// Writes the path states if anything unexpected happened. In the expected case, only the gray path was degraded,
+    /// its fault was detected, and it recovered.
     fn write_surprises(&self, out: &mut String, paint: Paint) -> std::fmt::Result {
         let has_recovered =
             self.gray.as_ref().is_some_and(|gray| gray.detected_after_ms.is_some() && gray.healthy_after_ms.is_some());

@@ -1,4 +1,4 @@
-//! Puts the course of a run into sentences.
+//! Narrates the events of a run.
 
 use super::plan::Class;
 use super::report::{GrayReport, Share};
@@ -7,7 +7,7 @@ use crate::base::model::PathId;
 use crate::cores::policy::explain::{conclusion, explain_candidate};
 use crate::cores::policy::record::DecisionRecord;
 
-/// What the path has carried since its fault was detected.
+/// Describes the requests that the gray path has carried since its fault was detected.
 pub(super) fn placement(gray: &GrayReport) -> Option<String> {
     gray.detected_after_ms?;
     let [strict, batch] = [true, false].map(|is_strict| {
@@ -25,7 +25,7 @@ pub(super) fn decision(record: &DecisionRecord, gray: &PathId) -> String {
     text
 }
 
-/// Compares Seam's choices from the start of the fault with those of a source that takes `destinations` in turn.
+/// Compares Seam's choices since the start of the fault with round robin over `destinations`.
 pub(super) fn round_robin(
     observations: &[Observation],
     fault: &Fault,
@@ -48,7 +48,7 @@ pub(super) fn round_robin(
             refused += u64::from(routed.chosen.is_none());
         }
     }
-    // The line about the detection counts only the later requests.
+    // Mention the requests before detection separately, because the line from `placement` counts only those after it.
     let early =
         if before_detection > 0 { format!(" ({before_detection} before the detection)") } else { String::new() };
     format!(

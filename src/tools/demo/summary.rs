@@ -32,7 +32,8 @@ pub(crate) struct Routed {
     pub(crate) chosen: Option<(PathId, PathState)>,
     /// Whether any candidate was in a degraded state.
     pub(crate) degraded_candidate: bool,
-    /// Whether any candidate was refused for its capacity, which hides what its health would have caused.
+    /// Whether any candidate was rejected for lack of capacity. The record then does not show whether its health would
+    /// have ruled it out too.
     pub(crate) full_candidate: bool,
     /// The prefill host that made the decision.
     pub(crate) source: String,
@@ -46,7 +47,7 @@ pub(crate) struct TransferOutcome {
     pub(crate) delivered: bool,
     pub(crate) verified: bool,
     pub(crate) bytes: u64,
-    /// From the route request to the delivery.
+    /// The time from the route request to the delivery.
     pub(crate) elapsed_ms: f64,
 }
 
@@ -92,8 +93,8 @@ pub(crate) fn summarise(observations: &[Observation], seen: &[StateChange], faul
     report
 }
 
-/// Selects the most instructive decision, with the reason: a strict request that avoided a degraded path, else a
-/// tolerant one that used it, else the last decision.
+/// Selects the most instructive decision, and says why. It prefers a strict request that avoided a degraded path, then
+/// a tolerant request that used a degraded path, and falls back to the last decision.
 pub(crate) fn interesting<'a>(
     observations: &'a [Observation],
     fault: Option<&Fault>,

@@ -142,7 +142,7 @@ fn slowness(engine: &EngineResult) -> Option<String> {
     })
 }
 
-/// The problems of pairs that no engine's fault explains, with one sentence for each kind.
+/// Describes the problems of pairs in which neither engine is at fault, with one sentence for each kind of problem.
 fn pair_problems(engines: &[EngineResult], pairs: &[PairResult]) -> Vec<String> {
     let faulty = BTreeSet::from_iter(engines.iter().filter(|it| it.is_at_fault).map(|it| &it.name));
     let mut by_problem: BTreeMap<&str, Vec<String>> = BTreeMap::new();

@@ -7,105 +7,110 @@ use serde::{Deserialize, Serialize};
 use crate::base::model::{NodeName, coded};
 use crate::cores::routing::{EngineRole, Sample};
 
-/// What was found in a fleet.
+/// The results of examining a fleet.
 #[derive(Debug, Serialize)]
 pub struct Examination {
     /// The engines, in the order in which they were given or found.
     pub engines: Vec<EngineResult>,
-    /// The prefill and decode engines that fit each other.
+    /// The results for the compatible pairs of prefill and decode engines.
     pub pairs: Vec<PairResult>,
-    /// What is at fault or could not be examined, each with what to do. Empty if the fleet has passed.
+    /// The faults, and the parts that could not be examined, each with a suggested action. Empty if the fleet has
+    /// passed.
     pub problems: Vec<String>,
-    /// What is worth knowing, and is no fault.
+    /// Observations that are worth knowing, but are not faults.
     pub notes: Vec<String>,
-    /// Changes to the engines' flags that would help a gateway, each with its engines.
+    /// Changes to the engines' flags that would help a gateway, each with the engines that it applies to.
     pub flags: BTreeMap<String, Vec<NodeName>>,
-    /// The prompts that were sent. A split one counts once.
+    /// The number of prompts sent. A split request counts once.
     pub prompts: usize,
 }
 
-/// One engine.
+/// The results for one engine.
 #[derive(Debug, Serialize)]
 pub struct EngineResult {
-    /// The name that a gateway would give it.
+    /// The name that a gateway would give the engine.
     pub name: NodeName,
-    /// Its base URL.
+    /// The engine's base URL.
     pub url: String,
-    /// The legs that it serves.
+    /// The legs that the engine serves.
     pub role: EngineRole,
-    /// Its base model; `None` if it lists none.
+    /// The engine's base model; `None` if it lists none.
     pub model: Option<String>,
-    /// Its state, as `seamctl engines` shows it.
+    /// The engine's state, as `seamctl engines` shows it.
     pub state: &'static str,
-    /// It served other clients meanwhile.
+    /// Whether the engine served other clients during the examination.
     pub is_busy: bool,
     /// The result of the output check.
     pub output: Output,
-    /// Its answers without a KV transfer.
+    /// The counts of the engine's answers to aggregated requests, which need no KV transfer.
     pub answers: Answers,
-    /// The texts of an answer, if its output is wrong or doubtful.
+    /// The expected and the received text of one answer, if the engine's output is wrong or doubtful.
     pub sample: Option<Sample>,
-    /// The time per output token of its slowest rank.
+    /// The time per output token on the engine's slowest rank.
     pub token: Option<Speed>,
-    /// The time of its slowest rank until the first token of a long prompt.
+    /// The time to first token for a long prompt, on the engine's slowest rank.
     pub prefill: Option<Speed>,
-    /// The settings that it reports, such as `version`.
+    /// The settings that the engine reports, such as `version`.
     pub settings: BTreeMap<String, String>,
-    /// The settings in which it differs from its peers, with both values.
+    /// The settings in which the engine differs from its peers, each with the engine's value and the peers' value.
     pub differences: Vec<String>,
-    /// One of the problems is this engine's.
+    /// Whether one of the examination's problems is attributed to this engine.
     pub is_at_fault: bool,
 }
 
 /// Counts of graded answers.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct Answers {
-    /// Those that have passed.
+    /// The number of answers that passed.
     pub right: usize,
-    /// Those that have not.
+    /// The number of answers that failed.
     pub wrong: usize,
 }
 
-/// A prefill and a decode engine.
+/// The results for one pair of a prefill and a decode engine.
 #[derive(Debug, Serialize)]
 pub struct PairResult {
     /// The engine that sends the KV cache.
     pub prefill: NodeName,
-    /// The engine that receives it.
+    /// The engine that receives the KV cache.
     pub decode: NodeName,
     /// The result of the output check.
     pub output: Output,
-    /// The decode engine's time until the first token of a long prompt, less the time of one token.
+    /// The estimated KV transfer time: the decode engine's time to first token for a long prompt, minus the time of one
+    /// token.
     pub transfer: Option<Speed>,
-    /// The size of that prompt's KV cache divided by `transfer`; `None` if the size of a token is unknown.
+    /// The transfer rate: the size of the long prompt's KV cache divided by `transfer`. `None` if the KV size of a
+    /// token is unknown.
     pub gigabytes_per_s: Option<f64>,
-    /// `transfer` divided by the time in which the decode engine computes such a prompt, if that is clearly shorter.
+    /// The ratio of `transfer` to the time that the decode engine needs to compute the prompt itself. It is set only if
+    /// computing is clearly faster.
     pub times_computing: Option<f64>,
     /// The connector starts both legs at once, so `transfer` includes the prefill.
     pub includes_prefill: bool,
 }
 
 coded!(
-    /// What an engine or pair has answered, from best to worst.
+    /// The result of the output check for an engine or pair, ordered from best to worst.
     Output {
-        /// It has passed.
+        /// The engine or pair passed.
         Right = "right",
-        /// No prompt has ended.
+        /// No prompt finished.
         Unchecked = "unchecked",
-        /// It has rejected every prompt.
+        /// Every prompt was rejected.
         Rejected = "rejected",
-        /// It fails most prompts, unlike its peers; or all, and no peer proves that its model can pass.
+        /// The output may be wrong. Either the engine fails most prompts while its peers pass, or it fails all prompts
+        /// and no peer proves that the model can pass them.
         Doubtful = "doubtful",
         /// A prompt ended with an error.
         Error = "error",
         /// A prompt got no response in time.
         Timeout = "timeout",
-        /// It fails prompts that a peer passes.
+        /// The engine or pair fails prompts that a peer passes.
         Wrong = "wrong",
     }
 );
 
-/// A time, and how it compares.
+/// A measured time, and how it compares with the times of peers.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Speed {
     /// The median, in milliseconds.
@@ -116,14 +121,14 @@ pub struct Speed {
     pub samples: usize,
     /// The rank that was timed, if the engine has several.
     pub rank: Option<u32>,
-    /// `ms` divided by the median of its peers and itself; `None` without peers.
+    /// `ms` divided by the median of the peer group, which includes this measurement; `None` without peers.
     pub ratio: Option<f64>,
-    /// Neither chance nor other clients explain the difference.
+    /// Whether the time exceeds the peers' by more than chance or the load from other clients can explain.
     pub is_slow: bool,
 }
 
 impl EngineResult {
-    /// Equal among peers.
+    /// The key that groups an engine with its peers: its model and its role.
     pub(super) fn group(&self) -> (Option<String>, EngineRole) {
         (self.model.clone(), self.role)
     }

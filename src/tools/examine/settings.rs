@@ -6,7 +6,8 @@ use super::report::EngineResult;
 use crate::engines::{EngineStatus, Model};
 
 const KV_TOKENS: &str = "kv_tokens";
-/// Engines size their KV cache by the memory that is free at their start, so equal ones differ by up to this share.
+/// The relative difference up to which two KV cache sizes count as equal. Identical engines differ slightly, because
+/// each sizes its cache by the memory that is free at its start.
 const KV_TOLERANCE: f64 = 0.05;
 
 /// The settings that an engine reports.
@@ -40,7 +41,8 @@ pub(super) fn compare(engines: &mut [EngineResult]) {
     }
 }
 
-/// The commonest other value, unless `own` has the majority. In a tie, both sides differ.
+/// Returns the most common value other than `own`, or `None` if most engines have `own`. In a tie, the engines on both
+/// sides are reported as different.
 fn usual_instead<'a>(name: &str, own: &str, counts: &'a BTreeMap<String, usize>) -> Option<&'a String> {
     let is_alike = |other: &str| match (own.parse::<f64>(), other.parse::<f64>()) {
         (Ok(own), Ok(other)) if name == KV_TOKENS => (own - other).abs() <= KV_TOLERANCE * own.max(other),

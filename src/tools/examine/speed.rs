@@ -1,7 +1,8 @@
 //! Compares the times of ranks and pairs with those of their peers.
 //!
-//! The prompts' own times judge only what is idle. Other clients slow down a healthy engine too, so a busy one is slow
-//! only if the router says so, which reads the engine's metrics and allows for its load.
+//! The times of the test prompts are used only to judge idle engines, because other clients slow down even a healthy
+//! engine. A busy engine counts as slow only if the router says so. The router reads the engine's metrics and allows
+//! for its load.
 
 use std::collections::BTreeMap;
 
@@ -11,11 +12,12 @@ use crate::agent::survey::Survey;
 use crate::base::model::NodeName;
 use crate::base::stats::quantile;
 
-/// A slow token, and a slow first token, exceed the median by this many milliseconds. Less is the noise of timers and of
-/// the way to the engine.
+/// To count as slow, the time per token and the time to first token must exceed the median by these margins, in
+/// milliseconds. Smaller differences are noise from timers and from the network path to the engine.
 const MIN_TOKEN_EXCESS_MS: f64 = 5.0;
 const MIN_FIRST_TOKEN_EXCESS_MS: f64 = 50.0;
-/// A transfer is slower than computing if it takes this many milliseconds more. Less may be the connector's fixed cost.
+/// A transfer counts as slower than computing the prompt if it takes this many milliseconds longer. A smaller
+/// difference may be the connector's fixed cost.
 const MIN_TRANSFER_EXCESS_MS: f64 = 100.0;
 const MIN_SAMPLES: usize = 3;
 /// Shorter times are rounded up to this, so that ratios stay finite.
@@ -34,7 +36,8 @@ fn summarize(mut samples: Vec<f64>) -> Option<Speed> {
     })
 }
 
-/// Compares each time with the lower median of its group. It is slow if even its fastest sample stands out.
+/// Compares each time with the lower median of its group. A time counts as slow only if even its fastest sample is well
+/// above that median.
 fn compare<'a, G: Ord>(all: impl Iterator<Item = (G, &'a mut Speed)>, slow_ratio: f64, min_excess_ms: f64) {
     let mut groups: BTreeMap<G, Vec<&mut Speed>> = BTreeMap::new();
     all.for_each(|(group, speed)| groups.entry(group).or_default().push(speed));
@@ -71,7 +74,8 @@ pub(super) fn compare_engines(survey: &Survey, slow_ratio: f64, engines: &mut [E
             let mut token = tokens.remove(&id);
             let mut prefill = prefills.remove(&id);
             token.iter_mut().chain(&mut prefill).for_each(|speed| speed.is_slow &= !engine.is_busy);
-            // The slower a rank is, the fewer prompts it finishes within the time limit.
+            // Fall back on the router's verdict if the samples are inconclusive. A very slow rank may finish too few
+            // prompts within the time limit.
             let is_inconclusive = |speed: &Speed| engine.is_busy || speed.samples < MIN_SAMPLES;
             if token.as_ref().is_none_or(|speed| is_inconclusive(speed) && rank.slow.is_some()) {
                 let reported_ms = if rank.state.is_down() { None } else { rank.token_time_ms };
@@ -94,7 +98,7 @@ pub(super) fn of_transfers(probes: &[&Probes]) -> Option<Speed> {
     summarize(timings.map(|it| it.first_token_ms - it.token_ms.unwrap_or(0.0)).collect())
 }
 
-/// About how many tokens the prompts had with which a pair was timed.
+/// The approximate length, in tokens, of the prompts that were used to time a pair.
 pub(super) fn timed_tokens(probes: &[&Probes]) -> Option<u64> {
     let check = probes.iter().find(|it| it.repeats_long_prompt())?.repeatable.as_ref()?;
     Some(check.kind.max_tokens().min(check.context_tokens / 2))
