@@ -124,7 +124,7 @@ pub struct Agent {
     watch: AbortHandle,
     config: watch::Sender<Arc<AgentConfig>>,
     reloads: Arc<AtomicU64>,
-    /// Locked until the agent is dropped.
+    /// The data directory, which stays locked until the agent is dropped.
     _data_dir: Option<Folder>,
     _arena: Option<HeldFile>,
 }
@@ -239,7 +239,7 @@ impl Agent {
             node: node.clone(),
             generation,
         });
-        // The stored orders apply before peers learn that this host takes work.
+        // Apply the stored orders before peers learn that this host accepts work.
         order_applier.apply().await;
         let order_sync = Arc::new(OrderSync::new(order_applier.clone(), order_file));
         let address_publisher = address_publisher(parts.clone(), config.clone());

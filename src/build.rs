@@ -1,8 +1,8 @@
 //! The build script, which records the commit (`seam::BUILD`) and the Cargo profile.
 //!
 //! If the sources are not known to match a commit, the build is named by their hash instead, so that two builds with
-//! one name always make the same decisions. A development build does not ask git, so a commit does not recompile it.
-//! Neither does an edit to the two programs, which make no decisions.
+//! one name always make the same decisions. A development build does not query git, so committing does not trigger a
+//! rebuild. It also ignores the two programs, which make no decisions, so editing them does not rebuild the library.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -62,7 +62,7 @@ fn git(arguments: &[&str]) -> Option<String> {
     Some(String::from_utf8(output.stdout).ok()?.trim().to_owned())
 }
 
-/// The sources, with `src` replaced by all that it contains besides the programs.
+/// The library's source paths: the Cargo files, and every entry of `src` except the programs' directory.
 fn library_sources() -> Vec<PathBuf> {
     let [src, others @ ..] = SOURCES;
     let inside = fs::read_dir(src).into_iter().flatten().flatten().map(|entry| entry.path());

@@ -1,6 +1,6 @@
-//! Keeps what 0.2 released working: module paths, log filters and types. Each type converts to the current one and
-//! delegates to it, assuming one engine of one rank per node. The crate uses such a type only where a released type has
-//! it as a field.
+//! Backward compatibility for the module paths, log filters and types that Seam 0.2 released. Each legacy type converts
+//! to its current equivalent and delegates to it, assuming that each node has one engine with one rank. The crate
+//! itself uses a legacy type only where it is a field of a released type.
 #![allow(deprecated, reason = "deprecated items are built from each other")]
 #![allow(missing_docs, clippy::missing_errors_doc, reason = "members mean what the documentation of 0.2 says")]
 

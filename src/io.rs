@@ -1,4 +1,4 @@
-//! Sockets, memory and files: what an agent is built from, apart from its decisions.
+//! The I/O building blocks of an agent: sockets, memory and files. Decisions are made elsewhere.
 
 pub mod arena;
 pub mod config;
