@@ -177,7 +177,16 @@ impl Measured {
             let took = duration(took);
             let usual = duration(usual);
             let limit = duration(limit);
-            Outcome::Late(Late { symptom, tokens, took, limit, usual, reference, is_confirmed: true })
+            Outcome::Late(Late {
+                symptom,
+                tokens,
+                took,
+                limit,
+                widest_limit: limit,
+                usual,
+                reference,
+                is_confirmed: true,
+            })
         };
         match self {
             Self::Timely { tokens } => Outcome::Timely { tokens },

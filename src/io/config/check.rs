@@ -208,7 +208,7 @@ fn decode(checks: &mut Checks, config: &Config) {
     match decode.engine.kind {
         EngineKind::Static | EngineKind::Api => {
             checks.require(decode.engine.url.is_none(), "decode.engine.url", || {
-                "applies only to the kinds vllm and sglang, which are polled over HTTP; remove it".to_owned()
+                "has no effect; remove it, and give the URL of an engine as engine.url".to_owned()
             });
         }
         EngineKind::Vllm | EngineKind::Sglang => {

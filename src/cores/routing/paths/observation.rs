@@ -84,6 +84,9 @@ pub(crate) struct Late {
     pub(crate) tokens: u64,
     pub(crate) took: Duration,
     pub(crate) limit: Duration,
+    /// The limit that it would have had in a noisy fleet. Gateways of Seam 0.7 have only one limit, and omit this one.
+    #[serde(default)]
+    pub(crate) widest_limit: Duration,
     /// The time that `reference` gives for it.
     pub(crate) usual: Duration,
     pub(crate) reference: Reference,
@@ -92,10 +95,12 @@ pub(crate) struct Late {
 }
 
 impl Late {
+    /// A fleet that is usually quiet may still have rare long stalls, so its narrow margin makes none more severe.
     pub(crate) fn severity(&self) -> Severity {
-        if self.is_lost() || self.took / 8 >= self.limit {
+        let limit = self.limit.max(self.widest_limit);
+        if self.is_lost() || self.took / 8 >= limit {
             Severity::Extreme
-        } else if self.took / 2 >= self.limit {
+        } else if self.took / 2 >= limit {
             Severity::Clear
         } else {
             Severity::Slight
@@ -124,7 +129,8 @@ impl Late {
             return self.tokens.min(LARGE_TOKENS / 4);
         }
         let took = self.took.saturating_mul(if self.symptom == Symptom::Overdue { 2 } else { 1 });
+        let least_tokens = if self.tokens < LARGE_TOKENS { LARGE_TOKENS / 4 } else { LARGE_TOKENS };
         let tokens = self.tokens as f64 * self.limit.div_duration_f64(took);
-        (tokens as u64).max(LARGE_TOKENS).min(self.tokens)
+        (tokens as u64).max(least_tokens).min(self.tokens)
     }
 }

@@ -206,7 +206,9 @@ impl RequestState {
         if !is_wanted || !is_first || !self.can_be_copied() || !fleet.queue.is_empty() {
             return None;
         }
-        if overdue.handshake.is_some() && fleet.paths.estimates.condition(overdue.path) != PathCondition::Gray {
+        // A handshake or a busy engine is a likelier cause than a path that is not known to be gray.
+        let may_be_healthy = overdue.handshake.is_some() || overdue.is_brief(fleet.now);
+        if may_be_healthy && fleet.paths.estimates.condition(overdue.path) != PathCondition::Gray {
             return None;
         }
         let detour = self.detour(fleet, (prefill.endpoint, decode.endpoint), &self.failed_prefill)?;

@@ -67,9 +67,12 @@ impl Paths {
             (CLASS_WEIGHT * token_delay_us, refused_us)
         } else if is_refused && (is_gray || is_acute) {
             (0.0, CLASS_WEIGHT * delay_us + refused_us)
+        } else if is_refused && part.side() == Some(Side::Prefill) {
+            // At worst the sender stalls now and then, which is not worth a long queue at another prefill engine.
+            (0.0, delay_us.min(REFUSED_US as f64) / CLASS_WEIGHT)
         } else if is_refused {
-            // At worst it stalls now and then, which is not worth a long queue elsewhere.
-            (0.0, refused_us / CLASS_WEIGHT)
+            // Another decode engine only has a slightly larger batch, so a weak suspicion is reason enough to use it.
+            (0.0, delay_us.min(REFUSED_US as f64 / CLASS_WEIGHT))
         } else if is_strict && is_slow {
             (token_delay_us, 0.0)
         } else if is_strict {

@@ -33,7 +33,7 @@ pub(crate) struct Suspect {
     pub(crate) paths: Vec<Path>,
     /// Those on which the time was certainly lost. A finding names only these.
     pub(crate) confirmed_paths: Vec<Path>,
-    /// A typical recent one of them. It is only shown, and decides nothing.
+    /// A typical recent one of them.
     pub(crate) example: Late,
     /// See [`Late::revealing_tokens`].
     pub(crate) revealing_tokens: u64,

@@ -88,6 +88,11 @@ impl Suspect {
         }
     }
 
+    /// A single brief delay that no engine has confirmed is usually the engine's own, as its next poll will show.
+    fn is_worth_testing(&self) -> bool {
+        self.paths.len() > 1 || self.example.is_confirmed || self.example.took >= self.example.widest_limit
+    }
+
     /// The budget and the interval of its tests.
     fn test_plan(&self) -> (TestReason, Duration) {
         let is_last_late = self.timely_since == 0;
@@ -99,7 +104,9 @@ impl Suspect {
                 (TestReason::Fault, UNSURE_INTERVAL)
             }
             _ if is_last_late => (TestReason::Doubt, UNSURE_INTERVAL),
-            _ if self.probability > 0.99 => (TestReason::Routine, UNSURE_INTERVAL),
+            // Strict requests avoid a likely fault, so only tests may be left to prove it.
+            _ if self.probability > 0.9 => (TestReason::Routine, UNSURE_INTERVAL),
+            _ if self.probability > 0.5 || self.test_tokens() < LARGE_TOKENS => (TestReason::Doubt, UNSURE_INTERVAL),
             _ => (TestReason::Doubt, GRAY_INTERVAL),
         }
     }
@@ -258,7 +265,7 @@ impl<'a> Planner<'a> {
             // The parts of engines that are down would stay the most urgent, and crowd out all others.
             let is_up =
                 part.side().is_none_or(|side| self.engines.by_id(last.end(side).engine).is_some_and(Engine::is_up));
-            if is_up && !is_covered && self.now.since(traffic.sampled_at) >= interval {
+            if is_up && !is_covered && suspect.is_worth_testing() && self.now.since(traffic.sampled_at) >= interval {
                 let is_fading = suspect.condition != PathCondition::Gray && suspect.timely_since > 0;
                 let order = (reason != TestReason::Fault, is_fading, traffic.sampled_at);
                 let aim = Aim::Part(*part, suspect);

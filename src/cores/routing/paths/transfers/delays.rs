@@ -12,10 +12,11 @@ use crate::base::core::Mono;
 use crate::cores::routing::engines::EndpointId;
 use crate::cores::routing::paths::scales::MEMORY;
 
-/// The number of delays that are kept for a model. Ranking begins when there are a quarter as many.
-const KEPT: usize = 256;
+/// The number of delays that are kept for a model. Ranking begins when there are an eighth as many.
+const KEPT: usize = 512;
 /// The kept delays are too few to show a rare quantile, so the margin is extrapolated. It lies this many times as far
 /// from the median as the 90th percentile does. With an exponential tail, one healthy transfer in 250 exceeds it.
+/// For a heavier tail, it also lies at least half this many times as far from the median as the 99th percentile does.
 const TAIL_FACTOR: f64 = 3.0;
 /// The smallest margin, in milliseconds. A host's scheduler can delay any process for about this long.
 const LEAST_MARGIN_MS: u64 = 20;
@@ -34,6 +35,10 @@ pub(super) struct Delay {
 }
 
 impl Delay {
+    fn is_within_widest_margin(&self) -> bool {
+        self.took_ms.saturating_sub(self.expected_ms) <= Margin::default().ms(self.expected_ms)
+    }
+
     fn share(&self) -> f64 {
         self.took_ms as f64 / self.expected_ms.max(1) as f64 - 1.0
     }
@@ -106,7 +111,7 @@ impl Delays {
     pub(super) fn refresh(&mut self, now: Mono) {
         if now.since(self.added_at) >= MEMORY {
             *self = Self::default();
-        } else if self.recent.len() >= KEPT / 4 && self.unranked >= KEPT / 32 {
+        } else if self.recent.len() >= KEPT / 8 && self.unranked >= KEPT / 32 {
             self.ranking = self.rank();
             self.unranked = 0;
         }
@@ -121,7 +126,8 @@ impl Delays {
         let middle = delays.len() / 2;
         let (median, _) = *delays.get(middle)?;
         let (high, _) = *delays.get(delays.len() * 9 / 10)?;
-        let share = median + TAIL_FACTOR * (high - median);
+        let rare = rare_share(&delays).unwrap_or(median);
+        let share = median + TAIL_FACTOR * (high - median).max((rare - median) / 2.0);
         let (_, usual) = *delays.select_nth_unstable_by_key(middle, |(_, delay)| delay.took_ms).1;
         let margin = Margin { share: Some(share), steps_ms: usual.steps_ms };
         let least_stall_ms = margin.ms(usual.took_ms.saturating_sub(usual.steps_ms));
@@ -137,6 +143,19 @@ impl Delays {
     pub(super) fn resolution(&self) -> Option<Resolution> {
         Some(self.ranking?.resolution)
     }
+}
+
+/// The 99th percentile of `delays`, whose longest is last. The first stalls of a new fault must not raise it. It
+/// therefore leaves out the delays that are late under any margin, and those of the one rank that would raise it most.
+fn rare_share(delays: &[(f64, &Delay)]) -> Option<f64> {
+    let longest_first = delays.iter().rev().filter(|(_, delay)| delay.is_within_widest_margin());
+    let position = delays.len().div_ceil(100);
+    let share_without = |rank: EndpointId| {
+        let others = longest_first.clone().filter(|(_, delay)| !delay.ends.contains(&rank));
+        others.map(|(share, _)| *share).nth(position - 1)
+    };
+    let ranks = longest_first.clone().take(position).flat_map(|(_, delay)| delay.ends);
+    ranks.filter_map(share_without).min_by(f64::total_cmp)
 }
 
 /// Finds a rank that has nine in ten of the longest delays, but at most two thirds of all. If it has stalled from the
@@ -190,14 +209,22 @@ mod tests {
     }
 
     #[test]
+    fn rare_brief_stalls_widen_the_margin_only_if_several_receivers_have_them() {
+        let mut times_ms = [100; 21];
+        times_ms[0] = 150;
+        assert_eq!(least_stall_ms(&times_ms), 75);
+        assert_eq!(least_stall_ms(&times_ms[..20]), LEAST_MARGIN_MS);
+    }
+
+    #[test]
     fn the_stalls_of_one_receiver_do_not_widen_the_margin() {
         assert_eq!(least_stall_ms(&[100, 100, 100, 180]), LEAST_MARGIN_MS);
     }
 
     #[test]
     fn too_few_or_stale_delays_claim_no_resolution() {
-        assert_eq!(ranked(&[100], KEPT / 4 - 1).resolution(), None);
-        let mut delays = ranked(&[100], KEPT / 4);
+        assert_eq!(ranked(&[100], KEPT / 8 - 1).resolution(), None);
+        let mut delays = ranked(&[100], KEPT / 8);
         assert_eq!(delays.resolution(), Some(Resolution { usual_ms: 100, least_stall_ms: LEAST_MARGIN_MS }));
         delays.refresh(Mono(0).plus(MEMORY));
         assert_eq!(delays.resolution(), None);

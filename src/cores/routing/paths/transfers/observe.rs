@@ -124,7 +124,9 @@ fn judge_by_clock(transfer: &Transfer, ended_at: Mono, bounds: Option<Bounds>) -
     let limit_ms = transfer.limit_ms();
     // The other prompts may have taken less time than expected, which would hide a slow path.
     let work_ms = transfer.steps_ms.saturating_add(transfer.prompts_ms() / WORK_FACTOR);
-    if took_ms <= transfer.own_part_ms(transfer.timely_ms).saturating_add(work_ms) {
+    // A result that is close to the limit is no evidence either way.
+    let close_ms = (transfer.limit.ms.saturating_sub(transfer.limit.usual_ms) / 4).min(SERVER_NOISE_MS / 2);
+    if took_ms <= transfer.own_part_ms(transfer.timely_ms).saturating_add(work_ms).saturating_sub(close_ms) {
         return Reading::Timely { ms: took_ms };
     }
     if took_ms <= limit_ms {
@@ -137,7 +139,7 @@ fn judge_by_clock(transfer: &Transfer, ended_at: Mono, bounds: Option<Bounds>) -
             Reading::Late(transfer.late_at(ended_at, true))
         };
     };
-    let is_long = most_ms > limit_ms;
+    let is_long = most_ms > transfer.widest_limit_ms();
     let delay_ms = took_ms.saturating_sub(transfer.expected_ms());
     // A read explains a delay only by the time that it took beyond the usual. A prefill leg's usual time is mostly
     // that of computing the prompt, so it says nothing about the read.

@@ -213,7 +213,7 @@ impl Transfer {
     }
 
     /// Whether its delay so far is short enough for a busy engine to have caused it.
-    pub(super) fn is_brief(&self, now: Mono) -> bool {
+    pub(crate) fn is_brief(&self, now: Mono) -> bool {
         self.is_timed() && self.elapsed_ms(now) < self.widest_limit_ms()
     }
 
@@ -227,12 +227,19 @@ impl Transfer {
 
     /// Whether it is far later than a slow path explains.
     pub(crate) fn hangs(&self, now: Mono) -> bool {
-        now >= self.due().plus_ms(self.limit_ms()).plus_ms(HANGS_AFTER_MS)
+        now >= self.since.plus_ms(self.hanging_ms()).plus_ms(self.handshake_ms())
     }
 
     /// The same, on a path whose transfers are known to hang, where a handshake is no likely explanation.
     pub(crate) fn hangs_like_others(&self, now: Mono) -> bool {
-        self.elapsed_ms(now) >= self.limit_ms().saturating_mul(2).saturating_add(HANGS_AFTER_MS)
+        self.elapsed_ms(now) >= self.hanging_ms()
+    }
+
+    /// Leaving a hanging transfer costs a retry, so a quiet fleet's narrow margin does not make that happen sooner.
+    fn hanging_ms(&self) -> u64 {
+        // A concurrent leg keeps its decode slot after it is given up, so even a short one gets a second.
+        let least_ms = if self.signal == Signal::PrefillEnd { HANGS_AFTER_MS / 4 } else { 0 };
+        self.widest_limit_ms().max(least_ms).saturating_mul(2).saturating_add(HANGS_AFTER_MS)
     }
 
     /// Whether it would still be running if its path were healthy. Only then can other transfers delay it.
@@ -261,6 +268,7 @@ impl Transfer {
             tokens: self.new_tokens.max(1),
             took: at.since(self.since),
             limit: Duration::from_millis(self.limit_ms()),
+            widest_limit: Duration::from_millis(self.widest_limit_ms()),
             usual: Duration::from_millis(self.expected_ms()),
             reference: self.limit.reference,
             is_confirmed: is_fetching && is_clear && is_only_transfer && self.handshake.is_none_or(|it| at >= it.until),

@@ -15,7 +15,16 @@ const LIMIT_MS: u64 = 300;
 
 fn late(ms: u64) -> Late {
     let [took, limit, usual] = [ms, LIMIT_MS, 100].map(Duration::from_millis);
-    Late { symptom: Symptom::Slow, tokens: 2_048, took, limit, usual, reference: Reference::Past, is_confirmed: true }
+    Late {
+        symptom: Symptom::Slow,
+        tokens: 2_048,
+        took,
+        limit,
+        widest_limit: limit,
+        usual,
+        reference: Reference::Past,
+        is_confirmed: true,
+    }
 }
 
 fn decode_nic(engine: u32, rank: u16) -> Part {
