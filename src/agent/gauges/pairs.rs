@@ -41,15 +41,16 @@ pub(super) fn update(parts: &Parts, previous: &mut Previous) {
             history.record_shared(engine, Kind::Other, text);
         }
     };
-    for new in findings.iter().filter(|new| {
-        !previous.findings.iter().any(|old| old.scope == new.scope && (new.is_harmless || !old.is_harmless))
-    }) {
-        if new.is_harmless {
-            tracing::info!("{new}");
-        } else {
+    for new in &findings {
+        let old = previous.findings.iter().find(|old| old.scope == new.scope);
+        if !new.is_harmless && old.is_none_or(|old| old.is_harmless) {
             tracing::warn!("{new}");
+        } else if old.is_none() {
+            tracing::info!("{new}");
         }
-        record(new, new.headline());
+        if old.is_none() {
+            record(new, new.headline());
+        }
     }
     // Match findings by overlap, because a finding about a pair may have turned into one about its host, or the
     // reverse.

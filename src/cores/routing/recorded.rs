@@ -182,7 +182,7 @@ impl Measured {
                 tokens,
                 took,
                 limit,
-                widest_limit: limit,
+                ranked_limit: None,
                 usual,
                 reference,
                 is_confirmed: true,

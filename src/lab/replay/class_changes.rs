@@ -70,7 +70,7 @@ impl ClassChanges {
         let malformed = || {
             format!(
                 "found {setting:?}, allowed {KEY_PREFIX}CLASS.LIMIT=VALUE, where LIMIT is transfer_sla, jitter_limit \
-                 or jitter_tolerance"
+                 or jitter_tolerance; --config can change the other keys of a class"
             )
         };
         let (key, value) = setting.split_once('=').ok_or_else(malformed)?;
@@ -81,7 +81,7 @@ impl ClassChanges {
             Ok(duration) if (Duration::from_millis(1)..=MAX_LIMIT).contains(&duration) => {
                 Ok(duration.as_secs_f64() * 1e3)
             }
-            Ok(_) | Err(_) => Err(format!("{key}: found {value:?}, allowed a duration from 1ms to 24h")),
+            Ok(_) | Err(_) => Err(format!("{key}: found {value:?}, allowed a duration with its unit, from 1ms to 24h")),
         };
         let change = self.0.entry(class.parse().map_err(|error| format!("{key}: {error}"))?).or_default();
         match limit {

@@ -10,6 +10,8 @@ P99_FACTOR = 2
 INTERMITTENT_HIT_SHARE = 0.01
 INTERMITTENT_P99_FACTOR = 1.25
 INTERMITTENT_CLEARED_S = 120
+STALLS_P95_FACTOR = 1.1
+STALLS_NAMED_S = 20
 BETWEEN_TOKENS_FACTOR = 1.2
 NAMED_S = 5
 BACK_S = 10
@@ -69,6 +71,9 @@ def _with_intermittent_fault(row: Row, rows: list[Row]) -> Iterator[Goal]:
     if not math.isnan(row.between_tokens_ms()):
         yield "between tokens", _is_within(row, BETWEEN_TOKENS_FACTOR, own, Row.between_tokens_ms)
     yield "batch on the path", row.on_path("batch") > 0
+    if row.case.fault.startswith("stalls-"):
+        yield "p95", _is_within(row, STALLS_P95_FACTOR, own, lambda it: it.first_token_s("interactive", 0.95))
+        yield "named", all((heat.named_s() or 0) <= STALLS_NAMED_S for heat in row.heats)
     yield "finding stands", all(heat.gaps() == 0 for heat in row.heats)
     late = [heat for heat in row.heats if heat.cleared_s() > INTERMITTENT_CLEARED_S]
     yield "cleared", None if late and all(heat.after_s < INTERMITTENT_CLEARED_S for heat in late) else not late

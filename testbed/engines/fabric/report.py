@@ -62,15 +62,17 @@ def cleared(heat: Heat) -> str:
 
 
 def clients_columns(rows: list[Row]) -> Columns:
-    def p99_ratio(row: Row) -> str:
+    def ratio(row: Row, quantile: float, digits: int) -> str:
         healthy = goals.healthy(row, rows)
         if not healthy or not row.has_fault:
             return ""
-        return number(row.first_token_s("interactive", 0.99) / healthy.first_token_s("interactive", 0.99), 1)
+        usual_s = healthy.first_token_s("interactive", quantile)
+        return number(row.first_token_s("interactive", quantile) / usual_s, digits)
 
     return {
         "interactive p50 / p99, s": lambda row: quantiles(row, "interactive"),
-        "p99 over none": p99_ratio,
+        "p95 over none": lambda row: ratio(row, 0.95, 2),
+        "p99 over none": lambda row: ratio(row, 0.99, 1),
         "batch p50 / p99, s": lambda row: quantiles(row, "batch"),
         "interactive / batch mean, s": means,
         "release mean / p99, s": release,

@@ -88,10 +88,12 @@ pub(super) fn run(
         };
         let compared =
             compared.filter(|it| it.with_changed_limits > 0 || routed.is_none() || !replay.policies.is_empty());
-        let next = if report.requests > 0 || compared.is_some_and(|it| it.requests > 0) {
+        let next = if replay.class_settings().next().is_some() {
+            "with the same limits in a file, --config FILE --explain REQUEST shows why a request stays or moves"
+        } else if report.requests > 0 || compared.is_some_and(|it| it.requests > 0) {
             "--explain REQUEST shows one request as it was and as it would be; --json has everything"
         } else {
-            "seamctl journal export writes these requests as a trace, for seamctl compare and the race"
+            "seamctl journal export writes these requests as a trace, for seamctl compare"
         };
         let parts = [compared.map(|it| paths::text(replay, it)), agents, routed.map(routing::alternatives_text)];
         print(&format!("{}Next: {next}\n", paragraphs(parts)))?;

@@ -169,7 +169,9 @@ fn cause(request: &TimedRequest, decisions: &[&DecisionRecord]) -> Option<String
             } else if request.faults.accepted.is_empty() {
                 text += "; no fault of that path was known then";
                 text.extend(
-                    measured.and_then(|it| it.predicted_ms).map(|ms| format!(", and {ms:.0} ms were expected")),
+                    measured
+                        .and_then(|it| it.predicted_ms)
+                        .map(|ms| format!(", and moving the KV cache alone was expected to take {ms:.0} ms")),
                 );
             }
         }

@@ -83,10 +83,12 @@ pub(crate) struct Late {
     /// The tokens that it had to move.
     pub(crate) tokens: u64,
     pub(crate) took: Duration,
+    /// The time limit with the widest margin. Severity is relative to it, because a fleet that is usually quiet may
+    /// still have rare long stalls.
     pub(crate) limit: Duration,
-    /// The limit that it would have had in a noisy fleet. Gateways of Seam 0.7 have only one limit, and omit this one.
+    /// The limit with the fleet's measured margin, which is at most `limit`. Gateways of Seam 0.7 omit it.
     #[serde(default)]
-    pub(crate) widest_limit: Duration,
+    pub(crate) ranked_limit: Option<Duration>,
     /// The time that `reference` gives for it.
     pub(crate) usual: Duration,
     pub(crate) reference: Reference,
@@ -95,12 +97,10 @@ pub(crate) struct Late {
 }
 
 impl Late {
-    /// A fleet that is usually quiet may still have rare long stalls, so its narrow margin makes none more severe.
     pub(crate) fn severity(&self) -> Severity {
-        let limit = self.limit.max(self.widest_limit);
-        if self.is_lost() || self.took / 8 >= limit {
+        if self.is_lost() || self.took / 8 >= self.limit {
             Severity::Extreme
-        } else if self.took / 2 >= limit {
+        } else if self.took / 2 >= self.limit {
             Severity::Clear
         } else {
             Severity::Slight
@@ -130,7 +130,7 @@ impl Late {
         }
         let took = self.took.saturating_mul(if self.symptom == Symptom::Overdue { 2 } else { 1 });
         let least_tokens = if self.tokens < LARGE_TOKENS { LARGE_TOKENS / 4 } else { LARGE_TOKENS };
-        let tokens = self.tokens as f64 * self.limit.div_duration_f64(took);
+        let tokens = self.tokens as f64 * self.ranked_limit.unwrap_or(self.limit).div_duration_f64(took);
         (tokens as u64).max(least_tokens).min(self.tokens)
     }
 }

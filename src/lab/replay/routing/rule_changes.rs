@@ -63,7 +63,10 @@ impl RuleChanges {
             source.set(setting)?;
             let key = setting.split('=').next().unwrap_or_default().trim();
             let (_, copy) = KEYS.iter().find(|(name, _)| *name == key).ok_or_else(|| {
-                format!("found the key {key:?}, allowed one of {}", KEYS.map(|(name, _)| name).join(", "))
+                format!(
+                    "found the key {key:?}, allowed one of {}, policy.workloads.CLASS.LIMIT",
+                    KEYS.map(|(name, _)| name).join(", ")
+                )
             })?;
             keys.push(*copy);
         }

@@ -36,7 +36,6 @@ fn prefill_awaits_transfer(prefill: &Target) -> bool {
 impl RequestState {
     /// Begins to time the request's handover if `step` starts it.
     pub(crate) fn time_step(&self, fleet: &mut Dispatcher<'_>, step: &Step) {
-        fleet.record_class(self.limits());
         match step {
             Step::Decode { prefill, decode, .. } => {
                 fleet.begin_handover(self.number, &self.demand, (prefill, decode), self.needs().permit)
@@ -46,6 +45,7 @@ impl RequestState {
             }
             _ => {}
         }
+        fleet.record_class(self.limits());
     }
 
     /// The end of a concurrent prefill leg is the end of the handover or its start, depending on the connector.

@@ -77,20 +77,21 @@ impl Engine {
 
 impl Suspect {
     /// The size of the part's tests. A stall shows at any size and takes many tests to find, so those tests are small.
-    /// A part that is steadily late may lack bandwidth, which only a large test shows.
+    /// A part that is steadily late may lack bandwidth, so its tests are larger than the size that reveals its fault.
     fn test_tokens(&self) -> u64 {
         let tokens = self.revealing_tokens.clamp(1, TEST_TOKENS.1);
-        let may_lack_bandwidth = self.is_steady() && (tokens >= LARGE_TOKENS || self.paths.len() >= MIN_SAMPLES);
-        if tokens <= LARGE_TOKENS && !may_lack_bandwidth && !self.harm.is_losing {
-            tokens.next_multiple_of(LARGE_TOKENS / 4)
-        } else {
+        if self.harm.is_losing || tokens > LARGE_TOKENS || tokens == LARGE_TOKENS && self.is_steady() {
             (tokens * 3 / 2 / LARGE_TOKENS * LARGE_TOKENS).clamp(TEST_TOKENS.0, TEST_TOKENS.1)
+        } else if self.is_steady() {
+            (tokens * 3 / 2).next_multiple_of(HANDSHAKE_TOKENS)
+        } else {
+            tokens.next_multiple_of(HANDSHAKE_TOKENS)
         }
     }
 
     /// A single brief delay that no engine has confirmed is usually the engine's own, as its next poll will show.
     fn is_worth_testing(&self) -> bool {
-        self.paths.len() > 1 || self.example.is_confirmed || self.example.took >= self.example.widest_limit
+        self.paths.len() > 1 || self.example.is_confirmed || self.example.took >= self.example.limit
     }
 
     /// The budget and the interval of its tests.

@@ -210,13 +210,13 @@ mod tests {
     fn the_lowest_limit_applies() {
         for (own, peers, compute, expected, why) in [
             (Some(100), Some(100), Some(1_000), (200, Reference::Past), "it is like its peers"),
-            (Some(900), Some(100), Some(400), (320, Reference::Peers), "it has been slow from the start"),
-            (Some(900), Some(100), Some(10_000), (1_800, Reference::Past), "it is only farther away"),
+            (Some(900), Some(100), Some(400), (350, Reference::Peers), "it has been slow from the start"),
+            (Some(900), Some(100), Some(10_000), (1_400, Reference::Past), "it is only farther away"),
             (Some(900), Some(900), Some(50), (600, Reference::Compute), "all pairs are slow"),
             (Some(10), Some(100), Some(1_000), (200, Reference::Past), "its peers contradict its past"),
             (None, None, None, (4_000, Reference::None), "nothing is known"),
         ] {
-            let Limit { ms, reference, .. } = Limit::of(own, peers, compute, Margin { share: Some(1.0), steps_ms: 0 });
+            let Limit { ms, reference, .. } = Limit::of(own, peers, compute, Margin { share: Some(0.5), steps_ms: 0 });
             assert_eq!((ms, reference), expected, "{why}");
         }
     }

@@ -1,8 +1,8 @@
 //! Measures how much longer than expected the healthy transfers of a model take.
 //!
 //! A transfer is late only if its delay would be rare among those delays. A quiet fleet therefore reveals stalls of a
-//! few engine steps, and a noisy fleet reveals only long stalls. Noise grows with the time that a transfer takes, so
-//! each delay is ranked as a share of its transfer's expected time.
+//! few engine steps, and a noisy fleet reveals only long stalls. Noise has a fixed part and a part that grows with
+//! a transfer's time. The widest margin has both parts too, so each delay is ranked as a share of that margin.
 
 use std::collections::VecDeque;
 
@@ -15,9 +15,8 @@ use crate::cores::routing::paths::scales::MEMORY;
 /// The number of delays that are kept for a model. Ranking begins when there are an eighth as many.
 const KEPT: usize = 512;
 /// The kept delays are too few to show a rare quantile, so the margin is extrapolated. It lies this many times as far
-/// from the median as the 90th percentile does. With an exponential tail, one healthy transfer in 250 exceeds it.
-/// For a heavier tail, it also lies at least half this many times as far from the median as the 99th percentile does.
-const TAIL_FACTOR: f64 = 3.0;
+/// from the median as the 99th percentile does. With an exponential tail, one healthy transfer in 700 exceeds it.
+const TAIL_FACTOR: f64 = 1.5;
 /// The smallest margin, in milliseconds. A host's scheduler can delay any process for about this long.
 const LEAST_MARGIN_MS: u64 = 20;
 /// The most noise that is attributed to an engine's HTTP server and to the network in front of it, in milliseconds.
@@ -35,19 +34,16 @@ pub(super) struct Delay {
 }
 
 impl Delay {
-    fn is_within_widest_margin(&self) -> bool {
-        self.took_ms.saturating_sub(self.expected_ms) <= Margin::default().ms(self.expected_ms)
-    }
-
+    /// The delay as a share of the widest margin. It is negative for a transfer that was faster than expected.
     fn share(&self) -> f64 {
-        self.took_ms as f64 / self.expected_ms.max(1) as f64 - 1.0
+        (self.took_ms as f64 - self.expected_ms as f64) / Margin::default().ms(self.expected_ms) as f64
     }
 }
 
 /// How much longer than usual a transfer may take before it is late.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Margin {
-    /// The longest delay that is still noise, as a share of the expected time; `None` if that is not measured.
+    /// The longest delay that is still noise, as a share of the widest margin; `None` if that is not measured.
     pub(super) share: Option<f64>,
     /// The time of the decode engine's own steps within the handover, in milliseconds.
     pub(super) steps_ms: u64,
@@ -60,7 +56,7 @@ impl Margin {
         // Without an upper bound, a fault that delays many paths at once would be learned as noise.
         let widest_ms = expected_ms.saturating_add(SERVER_NOISE_MS);
         let Some(share) = self.share else { return widest_ms };
-        let ranked_ms = (share * expected_ms as f64) as u64;
+        let ranked_ms = (share * widest_ms as f64) as u64;
         // An engine notices a KV cache only between two steps, so a shorter delay cannot be observed.
         ranked_ms.max(self.steps_ms).max(LEAST_MARGIN_MS).min(widest_ms)
     }
@@ -120,14 +116,9 @@ impl Delays {
     fn rank(&self) -> Option<Ranking> {
         let mut delays = Vec::from_iter(self.recent.iter().map(|delay| (delay.share(), delay)));
         delays.sort_by(|(one, _), (other, _)| one.total_cmp(other));
-        if let Some(outlier) = outlier(&delays) {
-            delays.retain(|(_, delay)| !delay.ends.contains(&outlier));
-        }
         let middle = delays.len() / 2;
         let (median, _) = *delays.get(middle)?;
-        let (high, _) = *delays.get(delays.len() * 9 / 10)?;
-        let rare = rare_share(&delays).unwrap_or(median);
-        let share = median + TAIL_FACTOR * (high - median).max((rare - median) / 2.0);
+        let share = rare_share(&delays).map_or(1.0, |rare| median + TAIL_FACTOR * (rare - median));
         let (_, usual) = *delays.select_nth_unstable_by_key(middle, |(_, delay)| delay.took_ms).1;
         let margin = Margin { share: Some(share), steps_ms: usual.steps_ms };
         let least_stall_ms = margin.ms(usual.took_ms.saturating_sub(usual.steps_ms));
@@ -145,26 +136,20 @@ impl Delays {
     }
 }
 
-/// The 99th percentile of `delays`, whose longest is last. The first stalls of a new fault must not raise it. It
-/// therefore leaves out the delays that are late under any margin, and those of the one rank that would raise it most.
+/// The 99th percentile of `delays`, whose longest is last. A fault must not hide behind its own stalls, so this leaves
+/// out the delays that are late under any margin, and those of the one rank or engine that would raise the result most.
 fn rare_share(delays: &[(f64, &Delay)]) -> Option<f64> {
-    let longest_first = delays.iter().rev().filter(|(_, delay)| delay.is_within_widest_margin());
-    let position = delays.len().div_ceil(100);
-    let share_without = |rank: EndpointId| {
-        let others = longest_first.clone().filter(|(_, delay)| !delay.ends.contains(&rank));
-        others.map(|(share, _)| *share).nth(position - 1)
+    let brief = delays.get(..delays.partition_point(|(share, _)| *share <= 1.0))?;
+    let percentile_without = |is_left_out: &dyn Fn(&EndpointId) -> bool| {
+        let mut others = brief.iter().rev().filter(|(_, delay)| !delay.ends.iter().any(is_left_out));
+        let count = others.clone().count();
+        // A small remainder says too little about the fleet.
+        if 4 * count < delays.len() { None } else { others.nth(count / 100).map(|(share, _)| *share) }
     };
-    let ranks = longest_first.clone().take(position).flat_map(|(_, delay)| delay.ends);
-    ranks.filter_map(share_without).min_by(f64::total_cmp)
-}
-
-/// Finds a rank that has nine in ten of the longest delays, but at most two thirds of all. If it has stalled from the
-/// start, it would otherwise widen the margin enough to hide its own stalls. The longest of `delays` is last.
-fn outlier(delays: &[(f64, &Delay)]) -> Option<EndpointId> {
-    let longest = delays.get(delays.len() * 9 / 10..)?;
-    let count = |among: &[(f64, &Delay)], rank| among.iter().filter(|(_, delay)| delay.ends.contains(&rank)).count();
-    let mut ranks = longest.iter().flat_map(|(_, delay)| delay.ends);
-    ranks.find(|&rank| 10 * count(longest, rank) >= 9 * longest.len() && 3 * count(delays, rank) <= 2 * delays.len())
+    let ranks = brief.iter().rev().take(1 + brief.len() / 100).flat_map(|(_, delay)| delay.ends);
+    let without_one = ranks
+        .flat_map(|rank| [percentile_without(&|it| *it == rank), percentile_without(&|it| it.engine == rank.engine)]);
+    without_one.chain([percentile_without(&|_| false)]).flatten().min_by(f64::total_cmp)
 }
 
 #[cfg(test)]
@@ -172,11 +157,12 @@ mod tests {
     use super::*;
     use crate::cores::routing::engines::EngineId;
 
-    /// Ranks transfers that were expected to take 100 ms, and took these times in turn. Two receivers take turns too.
+    /// Ranks transfers that were expected to take 100 ms, and took these times in turn. Two decode engines take
+    /// turns too, and each has three ranks.
     fn ranked(times_ms: &[u64], count: usize) -> Delays {
         let mut delays = Delays::default();
         for (number, &took_ms) in (0..).zip(times_ms.iter().cycle().take(count)) {
-            let ends = [2, number % 2].map(|id| EngineId(id).first_rank());
+            let ends = [2, number % 2].map(|id| EndpointId { engine: EngineId(id), rank: number as u16 % 3 });
             delays.add(Mono(0), Delay { ends, took_ms, expected_ms: 100, steps_ms: 0 });
         }
         delays.refresh(Mono(0));
@@ -190,34 +176,33 @@ mod tests {
     #[test]
     fn a_quiet_fleet_resolves_shorter_stalls_than_a_noisy_one() {
         assert_eq!(least_stall_ms(&[100]), LEAST_MARGIN_MS);
-        assert_eq!(least_stall_ms(&[80, 100, 100, 100, 125]), 75);
-        assert_eq!(least_stall_ms(&[50, 100, 100, 100, 150]), 150);
+        assert_eq!(least_stall_ms(&[80, 100, 100, 100, 125]), 37);
+        assert_eq!(least_stall_ms(&[50, 100, 100, 100, 150]), 75);
     }
 
     #[test]
     fn the_margin_grows_with_the_expected_time_and_covers_the_engines_steps() {
-        assert_eq!(Margin { share: Some(0.5), steps_ms: 0 }.ms(1_000), 500);
-        assert_eq!(Margin { share: Some(0.5), steps_ms: 80 }.ms(20), 80);
+        assert_eq!(Margin { share: Some(0.5), steps_ms: 0 }.ms(1_000), 550);
+        assert_eq!(Margin { share: Some(0.1), steps_ms: 80 }.ms(20), 80);
     }
 
     #[test]
-    fn rare_stalls_do_not_widen_the_margin_and_frequent_ones_do_so_only_up_to_a_bound() {
-        let mut rare = [100; 21];
-        rare[0] = 5_000;
-        assert_eq!(least_stall_ms(&rare), LEAST_MARGIN_MS);
-        assert_eq!(least_stall_ms(&[100, 100, 5_000]), 100 + SERVER_NOISE_MS);
+    fn long_stalls_do_not_widen_the_margin_and_brief_ones_do_so_only_up_to_a_bound() {
+        assert_eq!(least_stall_ms(&[100, 100, 100, 100, 5_000]), LEAST_MARGIN_MS);
+        assert_eq!(least_stall_ms(&[100, 100, 100, 100, 290]), 100 + SERVER_NOISE_MS);
     }
 
     #[test]
     fn rare_brief_stalls_widen_the_margin_only_if_several_receivers_have_them() {
-        let mut times_ms = [100; 21];
+        let mut times_ms = [100; 23];
         times_ms[0] = 150;
         assert_eq!(least_stall_ms(&times_ms), 75);
         assert_eq!(least_stall_ms(&times_ms[..20]), LEAST_MARGIN_MS);
     }
 
     #[test]
-    fn the_stalls_of_one_receiver_do_not_widen_the_margin() {
+    fn the_stalls_of_one_rank_or_engine_do_not_widen_the_margin() {
+        assert_eq!(least_stall_ms(&[100, 100, 180]), LEAST_MARGIN_MS);
         assert_eq!(least_stall_ms(&[100, 100, 100, 180]), LEAST_MARGIN_MS);
     }
 

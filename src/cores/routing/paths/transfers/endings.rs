@@ -108,7 +108,10 @@ impl Transfers {
             Reading::Failed => self.report_failure(cx.now, transfer),
             Reading::Excused => {
                 // An engine that has become a little slower must get a new baseline, or all its transfers stay overdue.
-                if transfer.late().is_some() && transfer.is_brief(cx.now) && transfer.engine_report.counted.failed == 0
+                let was_briefly_late = transfer.late().is_some() && transfer.is_brief(cx.now);
+                if was_briefly_late
+                    && estimates.condition(transfer.path) != PathCondition::Gray
+                    && transfer.engine_report.counted.failed == 0
                 {
                     self.add_to_baselines(cx, transfer, transfer.elapsed_ms(cx.now));
                 }

@@ -97,10 +97,12 @@ fn judge_time(transfer: &Transfer, ended_at: Mono, report: &EngineReport) -> Rea
         let reading = judge_by_clock(transfer, ended_at, bounds);
         // The slow reads of a gray sender confirm nothing about the transfers beside them.
         let is_proven = report.own_ms.is_some() || bounds.is_some_and(|it| it.least_ms > transfer.limit_ms());
+        // Reads that are just as long on other ranks may be those of large, healthy transfers.
+        let is_like_peers = bounds.is_some_and(|it| it.most_ms <= report.peers_read_ms);
+        let is_ambiguous = report.is_beside_fault && report.has_company
+            || is_like_peers && transfer.is_brief(ended_at) && !transfer.is_test();
         return match reading {
-            Reading::Late(late) if report.is_beside_fault && report.has_company && !is_proven => {
-                Reading::Late(Late { is_confirmed: false, ..late })
-            }
+            Reading::Late(late) if is_ambiguous && !is_proven => Reading::Late(Late { is_confirmed: false, ..late }),
             reading => reading,
         };
     }
@@ -144,7 +146,8 @@ fn judge_by_clock(transfer: &Transfer, ended_at: Mono, bounds: Option<Bounds>) -
     // A read explains a delay only by the time that it took beyond the usual. A prefill leg's usual time is mostly
     // that of computing the prompt, so it says nothing about the read.
     let usual_read_ms = if transfer.signal == Signal::FirstToken { transfer.limit.usual_ms } else { 0 };
-    let is_main_cause = most_ms.saturating_sub(usual_read_ms) >= delay_ms / 2;
+    // The usual time also includes the engine's server, so a read that is as long as the whole delay always counts.
+    let is_main_cause = most_ms >= delay_ms.min(usual_read_ms.saturating_add(delay_ms / 2));
     // All the legs that have waited for one handshake then read at once, and slow each other.
     let is_of_path = if transfer.handshake.is_some() { is_long && is_main_cause } else { is_long || is_main_cause };
     if is_of_path {

@@ -196,6 +196,9 @@ impl Transfers {
             return self.unsettled.entry(engine.id).or_default().push(transfer);
         };
         let load = if transfer.path.to.rank.is_some() { &rank.load } else { &engine.status.load };
+        if transfer.late().is_some() {
+            transfer.engine_report.peers_read_ms = peers_read_ms(cx.engines, &transfer).unwrap_or(0);
+        }
         let report = &mut transfer.engine_report;
         report.is_beside_fault =
             estimates.has_gray_path_to(transfer.path) && estimates.condition(transfer.path) != PathCondition::Gray;
@@ -226,6 +229,15 @@ impl Transfers {
         self.groups.expire(cx.now);
         self.inquiries.expire(cx.now);
     }
+}
+
+/// The median, among the model's other decode ranks, of the upper bound on their recent reads, in milliseconds.
+fn peers_read_ms(engines: &Engines, transfer: &Transfer) -> Option<u64> {
+    let decodes = engines.iter().filter(|it| it.has_role(Role::Decode) && it.model_key() == transfer.path.model);
+    let peers = decodes.flat_map(Engine::ranks).filter(|(id, _)| *id != transfer.decode).take(MAX_BESIDE);
+    let mut times = Vec::from_iter(peers.filter_map(|(_, rank)| rank.load.fetch_ms).map(|(_, most)| most as u64));
+    let middle = times.len().checked_sub(1)? / 2;
+    Some(*times.select_nth_unstable(middle).1)
 }
 
 impl Transfer {

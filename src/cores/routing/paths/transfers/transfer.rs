@@ -97,6 +97,10 @@ pub(super) struct EngineReport {
     pub(super) has_all_reads: bool,
     /// Bounds on the times of the rank's recent reads, in milliseconds.
     pub(super) read_ms: Option<(u64, u64)>,
+    /// The upper bound on recent reads at a typical other decode rank, in milliseconds. It is set only for a late
+    /// transfer, and is otherwise 0.
+    #[serde(default)]
+    pub(super) peers_read_ms: u64,
     /// The rank has counted failures in the last minutes.
     pub(super) has_recent_failures: bool,
 }
@@ -267,8 +271,8 @@ impl Transfer {
             symptom,
             tokens: self.new_tokens.max(1),
             took: at.since(self.since),
-            limit: Duration::from_millis(self.limit_ms()),
-            widest_limit: Duration::from_millis(self.widest_limit_ms()),
+            ranked_limit: Some(Duration::from_millis(self.limit_ms())),
+            limit: Duration::from_millis(self.widest_limit_ms()),
             usual: Duration::from_millis(self.expected_ms()),
             reference: self.limit.reference,
             is_confirmed: is_fetching && is_clear && is_only_transfer && self.handshake.is_none_or(|it| at >= it.until),

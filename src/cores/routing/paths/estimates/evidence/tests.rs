@@ -20,7 +20,7 @@ fn late(ms: u64) -> Late {
         tokens: 2_048,
         took,
         limit,
-        widest_limit: limit,
+        ranked_limit: None,
         usual,
         reference: Reference::Past,
         is_confirmed: true,

@@ -119,8 +119,11 @@ fn a_brief_delay_is_confirmed_only_by_the_engine_or_by_a_test() {
     let brief = Transfer { limit, timely_ms: limit.ms, ..transfer(Signal::FirstToken, Ending::Arrived, 180) };
     let timed = |own_ms| EngineReport { own_ms, ..EngineReport::default() };
     assert!(matches!(observe(&brief, &timed(None)), Reading::Late(late) if !late.is_confirmed));
-    assert_eq!(observe(&brief, &timed(Some(USUAL_MS))), Reading::Excused);
-    assert!(confirmed_after(observe(&brief, &timed(Some(175)))).is_some());
+    assert_eq!(observe(&brief, &timed(Some(40))), Reading::Excused);
+    let beside = |peers_read_ms| EngineReport { peers_read_ms, ..group(8, 0, 0) };
+    assert!(confirmed_after(observe(&brief, &beside(50))).is_some());
+    assert!(matches!(observe(&brief, &beside(200)), Reading::Late(late) if !late.is_confirmed));
+    assert!(confirmed_after(observe(&brief, &timed(Some(85)))).is_some());
     assert!(confirmed_after(observe(&Transfer { owner: Owner::Test(1), ..brief }, &timed(None))).is_some());
 }
 
