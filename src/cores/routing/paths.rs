@@ -1,5 +1,5 @@
-//! The KV paths between prefill and decode ranks. This component takes what happens to transfers, and gives an
-//! [`Assessment`] of a path for a class. The data flows one way:
+//! Tracks the health of the KV paths between prefill and decode ranks. This component receives events about transfers,
+//! and produces an [`Assessment`] of a path for a request class. The data flows one way:
 //!
 //! ```text
 //! legs, tests, polls ─▶ events.rs ─▶ transfers/ ── Observation ──▶ estimates/ ─▶ assessment.rs ─▶ placement, agents,
@@ -11,8 +11,8 @@
 //! `placement/path_terms.rs` turns assessments into costs, and `lifecycle/state/choices.rs` writes them into the
 //! decision record.
 //!
-//! Only `estimates/` holds health. The component reads the list of engines, and changes nothing outside itself: what
-//! other components have to know is returned as a [`SignOfLife`].
+//! All health state is in `estimates/`. The component reads the list of engines, but changes nothing outside itself.
+//! Anything that other components need to know is returned as a [`SignOfLife`].
 
 mod assessment;
 mod ends;
@@ -66,10 +66,12 @@ pub(crate) struct Paths {
     refreshed_at: Mono,
 }
 
-/// What transfers show about a rank itself. A rank that only waits for a bad path must not count as silent.
+/// Evidence from a transfer that a rank is alive. It keeps a rank that is only waiting on a bad path from being treated
+/// as silent (unresponsive).
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) enum SignOfLife {
-    /// The leg of the choice with this sequence number waits for its KV cache.
+    /// A leg on this rank is waiting for its KV transfer. The number is the sequence number of the routing choice that
+    /// placed the leg.
     Waits(EndpointId, u64),
     /// The rank has answered a test in time.
     Answered(EndpointId),

@@ -1,5 +1,5 @@
-//! The way out of the component: one assessment of a path for a request. Placement, the agents, the decision record and
-//! the findings all show this same value.
+//! The component's output: the assessment of one path for one request. Placement, the agents, the decision record and
+//! the findings all use the same assessment.
 
 mod costs;
 mod words;
@@ -18,12 +18,12 @@ use costs::{AMBIGUITY_US, penalty_of_link};
 use crate::base::model::{Blame, PathHealth};
 use crate::engines::LinkFault;
 
-/// What a request asks of its path.
+/// A request's requirements for its path.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Needs {
     /// The limits of its class.
     pub(crate) limits: Limits,
-    /// The gray part that it may cross without a penalty, because it holds that part's half-open permit.
+    /// The gray part whose half-open permit the request holds. The request may cross that part without a penalty.
     pub(crate) permit: Option<Part>,
 }
 
@@ -41,10 +41,11 @@ pub(crate) struct Assessment<'a> {
     pub(crate) condition: PathCondition,
     /// The path is within the limits of the request's class.
     pub(crate) is_admissible: bool,
-    /// The path risk score by which that was decided, for a class of criticality 1. `None` if no part is gray.
+    /// The propagation risk score (PRS) behind `is_admissible`, for a class of criticality 1. `None` if no part is
+    /// gray.
     pub(crate) risk: Option<f64>,
     pub(crate) penalty: Penalty,
-    /// The request is to try a gray part of the path, because no test can.
+    /// The request holds or could take the permit to try a gray part of the path that test transfers cannot check.
     pub(crate) has_permit: bool,
 }
 
@@ -53,8 +54,8 @@ impl Paths {
         self.assess_parts(path, needs, |_| true)
     }
 
-    /// Assesses a path as an example of all that its prefill engine has. A fault of the fabric that spares some pairs
-    /// probably spares one of those, so it does not count.
+    /// Assesses a path as a representative of all paths from its prefill engine. A fabric fault that affects only some
+    /// pairs is ignored, because the engine probably has an unaffected path.
     pub(crate) fn assess_as_example(&self, path: Path, needs: Needs) -> Assessment<'_> {
         self.assess_parts(path, needs, |it| !(it.part.is_fabric() && it.suspect.is_partial))
     }
@@ -66,7 +67,8 @@ impl Paths {
 
     fn assess_parts(&self, path: Path, needs: Needs, counts: impl Fn(&Exposure<'_>) -> bool) -> Assessment<'_> {
         let mut assessment = self.assess_alone(path, needs, counts);
-        // The path whose turn it is must be the cheapest way to its receiver, however suspect it is.
+        // An inquiry at this receiver is testing another sender. That sender's path must be the cheapest one to the
+        // receiver, however suspect it is, so make this path cost more.
         if let Some(turn) = self.transfers.inquiries.other_turn(path) {
             assessment.penalty = assessment.penalty.max(self.assess_alone(turn, needs, |_| true).penalty);
             assessment.penalty.fixed_us += SUSPICION_US;
@@ -105,7 +107,8 @@ impl Paths {
                 assessment.is_admissible &= self.remedies.tolerates(part, suspect, needs.limits);
                 assessment.risk = Some(assessment.risk.unwrap_or(0.0).max(self.remedies.risk(part)));
             }
-            // A suspect whose late transfers all crossed the permitted part is only another explanation of them.
+            // If all late transfers of a suspect also crossed the permitted part, the suspect is only an alternative
+            // explanation of the same fault, and adds no penalty.
             let is_covered = permitted.is_some_and(|it| suspect.paths.iter().all(|late| late.crosses(it.part)));
             if is_covered && condition != PathCondition::Gray {
                 continue;
@@ -119,7 +122,8 @@ impl Paths {
             is_sender_late |= part.side() == Some(Side::Prefill) && suspect.was_late_on(path);
             is_receiver_late |= part.side() == Some(Side::Decode) && suspect.was_late_on(path);
         }
-        // The cost of one end is the same for all its partners, and must not hide their differences.
+        // Add the fixed costs instead of taking their maximum. One end's cost is the same with every partner, so the
+        // maximum could hide the differences between the partners.
         let mut fixed_us = of_sender.fixed_us + of_gray_link.fixed_us + of_rest.fixed_us;
         if assessment.condition == PathCondition::Suspect && is_sender_late && is_receiver_late {
             fixed_us += AMBIGUITY_US;
@@ -139,7 +143,7 @@ impl Paths {
     }
 
     fn verdicts_on_gray(&self, limits: Limits) -> impl Iterator<Item = bool> {
-        // A few links stand for all, so that the work for a request does not grow with the pairs.
+        // Check only a sample of the link faults, so that the work per request does not grow with the number of pairs.
         let of_links = self.estimates.link_faults().values().take(MAX_BESIDE).map(move |fault| fault.admits(limits));
         of_links.chain(self.estimates.gray_parts().map(move |(part, it)| self.remedies.tolerates(part, it, limits)))
     }
@@ -151,7 +155,8 @@ impl<'a> Assessment<'a> {
         self.paths.estimates.is_late(self.path)
     }
 
-    /// Whether the path's transfers hang or fail, by a finding or by its own last transfers.
+    /// Whether the path crosses a part whose transfers hang or fail. A part that is only suspect counts if one of its
+    /// late transfers was on this path.
     pub(crate) fn is_failing(&self) -> bool {
         self.exposures().any(|it| {
             it.suspect.harm.is_losing && (it.condition == PathCondition::Gray || it.suspect.was_late_on(self.path))
@@ -184,8 +189,8 @@ impl<'a> Assessment<'a> {
         (suspect.harm.late_share * delay_s * 1e6) as u64
     }
 
-    /// Whether a transfer of this many tokens would lose more than `limit_us`. The fault of one rank among several does
-    /// not count, because a transfer between others needs no remedy.
+    /// Whether a steady fault would make a transfer of this many tokens fail, hang or lose more than `limit_us`. A
+    /// fault of only some of an engine's ranks does not count, because the request can use the other ranks.
     pub(crate) fn is_worse_than(&self, tokens: u64, limit_us: u64) -> bool {
         let is_worse = |Exposure { part, suspect, condition, .. }: Exposure<'_>| {
             let is_of_some_ranks = part.side().is_some_and(|side| {
@@ -203,7 +208,8 @@ impl<'a> Assessment<'a> {
         self.paths.estimates.link_faults().get(&self.path.pair())
     }
 
-    /// The suspect that accounts for the path's condition, unless only probes do.
+    /// The suspect that accounts for the path's condition; `None` if the path is clear or only probes have found a
+    /// fault.
     pub(crate) fn worst(&self) -> Option<Exposure<'a>> {
         self.paths.estimates.worst(self.path)
     }

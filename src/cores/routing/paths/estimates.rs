@@ -1,4 +1,5 @@
-//! The health of the parts of KV paths. It takes observations from any source, and knows nothing of requests.
+//! Estimates the health of each part of the KV paths. This module accepts observations from any source, and knows
+//! nothing about requests.
 //!
 //! `evidence.rs` keeps the late transfers, `blame.rs` decides which part explains each, and `cusum.rs` estimates how
 //! likely that part's fault is. The result is a [`Suspect`] for each part that is not clear. `links.rs` adds what the
@@ -27,35 +28,36 @@ pub(crate) use suspect::{PathCondition, Suspect};
 use crate::base::core::Mono;
 use crate::engines::LinkFault;
 
-/// A suspect whose last transfer was late may have a steady fault, and is treated so for this long.
+/// A suspect whose last transfer was late may have a steady fault. It is treated as if it had one for this long.
 const ACUTE_FOR: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Estimates {
     evidence: Evidence,
     judged_at: Mono,
-    /// The evidence has changed since then.
+    /// The evidence has changed since `judged_at`.
     is_stale: bool,
-    /// What the agents' probes have found. Only they clear it, and they clear no gray part.
+    /// The network faults that the agents' probes have found. Only probes can clear these faults, and probes never
+    /// clear a part that transfers have shown to be gray.
     link_faults: BTreeMap<Pair, LinkFault>,
     dropped_link_faults: u64,
 }
 
-/// A suspect on a path.
+/// The effect of one suspect part on one path.
 #[derive(Clone, Copy)]
 pub(crate) struct Exposure<'a> {
     pub(crate) part: Part,
     pub(crate) suspect: &'a Suspect,
-    /// The suspect's own condition, unless it is not known whether its fault reaches this path.
+    /// The part's condition. It is lowered to `Suspect` if it is unknown whether the fault affects this path.
     pub(crate) condition: PathCondition,
     /// The probability that its fault affects the path.
     pub(crate) weight: f64,
-    /// Its last transfer was late, and was recent.
+    /// The part's last transfer was both late and recent.
     pub(crate) is_acute: bool,
 }
 
 impl Estimates {
-    /// Returns whether the observation may change a part's condition at once.
+    /// Adds an observation to the evidence. Returns whether it may change a part's condition immediately.
     pub(crate) fn observe(&mut self, Observation { transfer, path, began, outcome }: Observation) -> bool {
         match outcome {
             Outcome::Timely { tokens } => {
@@ -70,7 +72,8 @@ impl Estimates {
                 return is_urgent;
             }
             Outcome::Late(late) => self.evidence.add_late(transfer, path, began, late),
-            // A group may prove a failure only after the transfer's own reading has withdrawn its delay.
+            // A group test may prove that a transfer failed after its late observation has been withdrawn, so the
+            // transfer may have to be added again.
             Outcome::Revised(late) if late.symptom == Symptom::Failed => {
                 self.evidence.add_late(transfer, path, began, late)
             }
@@ -87,12 +90,12 @@ impl Estimates {
         self.is_stale = false;
     }
 
-    /// Whether judging now takes no noticeable share of the time since it was last done.
+    /// Whether the work of judging all parts is negligible compared with the time since they were last judged.
     pub(crate) fn can_afford_judging(&self, now: Mono) -> bool {
         self.evidence.len() <= 8 + 2 * now.ms_since(self.judged_at) as usize
     }
 
-    /// Whether the evidence has changed, or has aged by a second.
+    /// Whether the evidence has changed, or was last judged at least a second ago.
     pub(crate) fn needs_judging(&self, now: Mono) -> bool {
         self.is_stale || self.has_evidence() && now.ms_since(self.judged_at) >= 1_000
     }
@@ -110,7 +113,7 @@ impl Estimates {
         self.evidence.dropped + self.dropped_link_faults
     }
 
-    /// Whether any late transfer is kept.
+    /// Whether the evidence contains any late transfer.
     pub(crate) fn has_evidence(&self) -> bool {
         self.evidence.len() > 0
     }
@@ -120,7 +123,7 @@ impl Estimates {
         self.evidence.late_after(at)
     }
 
-    /// The start of the pair's latest late transfer that is kept.
+    /// The start time of the pair's most recent late transfer in the evidence.
     pub(crate) fn last_late(&self, pair: Pair) -> Option<Mono> {
         self.evidence.last_late(pair)
     }
@@ -159,7 +162,7 @@ impl Estimates {
         losing.any(|(_, suspect)| suspect.paths.iter().any(|path| path.from == sender))
     }
 
-    /// Whether any sender's path to the receiver of this one is gray.
+    /// Whether any sender has a gray path to the receiver of `path`.
     pub(crate) fn has_gray_path_to(&self, path: Path) -> bool {
         self.gray_parts().any(|(part, suspect)| suspect.reaches_receiver(part, path))
     }
@@ -178,7 +181,7 @@ impl Estimates {
         })
     }
 
-    /// All suspects that a path crosses, also those that spare it.
+    /// All suspects that a path crosses, including those whose fault is known not to affect it.
     pub(crate) fn suspects_on(&self, path: Path) -> impl Iterator<Item = (Part, &Suspect)> {
         let suspects = &self.evidence.suspects;
         path.parts().take_while(|_| !suspects.is_empty()).filter_map(|part| Some((part, suspects.get(&part)?)))
@@ -196,12 +199,13 @@ impl Estimates {
         parts.filter_map(move |part| self.exposure(part, self.evidence.suspects.get(&part)?, nic))
     }
 
-    /// `section` is the pair or rank by which a path crosses the part, if the part consists of several.
+    /// Returns the suspect's effect on a path, or `None` if it has none. `section` is the pair through which the path
+    /// crosses the fabric, or the rank through which it crosses an engine.
     fn exposure<'a>(&self, part: Part, suspect: &'a Suspect, section: Option<Part>) -> Option<Exposure<'a>> {
         let is_acute = suspect.timely_since == 0 && self.judged_at.since(suspect.late_at) < ACUTE_FOR;
         let weight = match suspect.condition {
             PathCondition::Gray => 1.0,
-            // The evidence lags behind a fault that has just begun.
+            // Double the weight, because the probability lags behind a fault that has just begun.
             _ if is_acute => (2.0 * suspect.probability).min(1.0),
             _ => suspect.probability,
         };
@@ -209,7 +213,8 @@ impl Estimates {
         if !suspect.is_partial {
             return Some(whole);
         }
-        // A path to any rank of the engine can take one that the fault spares.
+        // Without a section, the path's rank is not chosen yet. It can still get an unaffected rank, so it has no
+        // exposure.
         match self.evidence.is_section_late(part, section?) {
             Some(true) => Some(whole),
             Some(false) => None,
@@ -217,7 +222,8 @@ impl Estimates {
         }
     }
 
-    /// Whether a transfer on this path has shown how far the fault of a suspect reaches.
+    /// Whether it is known if the fault of `part` affects this path. For a part with sections, that takes a transfer
+    /// over the path's section.
     pub(crate) fn knows_reach(&self, part: Part, path: Path) -> bool {
         part.section_on(path).is_none_or(|section| self.evidence.is_section_late(part, section).is_some())
     }
@@ -248,8 +254,8 @@ impl Estimates {
         self.exposures(path).any(|it| it.condition == PathCondition::Gray && it.suspect.harm.is_losing)
     }
 
-    /// Whether a finding accounts for failures on this path. A NIC that has failed with only one partner may be a bad
-    /// pair, so failures with a second partner are news.
+    /// Whether an existing finding accounts for failures on this path. If a NIC has failed with only one partner, the
+    /// fault may lie in that pair, so failures with a second partner are new evidence.
     pub(crate) fn explains_failures_on(&self, path: Path) -> bool {
         let mut losing =
             self.exposures(path).filter(|it| it.condition == PathCondition::Gray && it.suspect.harm.is_losing);
@@ -262,7 +268,7 @@ impl Estimates {
         self.exposures(path).any(|it| it.suspect.probability > 0.5)
     }
 
-    /// The same, for a part that not all paths share.
+    /// Like `is_likely_faulty`, but ignores the fabric, which all paths share.
     pub(crate) fn has_likely_fault_of_its_own(&self, path: Path) -> bool {
         self.exposures(path).any(|it| it.suspect.probability > 0.5 && !it.part.is_fabric())
     }

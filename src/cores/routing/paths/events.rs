@@ -1,4 +1,5 @@
-//! The way into the component. Each event goes to the transfers, and the observations that result go to the estimates.
+//! The component's inputs. Each event is passed to `Transfers`, and the resulting observations are passed to
+//! `Estimates`.
 
 use std::time::Duration;
 
@@ -24,15 +25,16 @@ pub enum TestEvent {
     Sent(CheckTarget, u64, TestReason),
     /// A test has been answered in full.
     Answered(CheckTarget),
-    /// A test has broken as it would if an engine had crashed. Each leg has its engine's `Contact::process`.
+    /// A test has failed in a way that suggests an engine crash. Each leg carries its engine's `Contact::process`.
     Broken(CheckTarget<(EngineId, u64)>),
     /// The transfer begins between these endpoints, with this many tokens.
     Began(CheckTarget, u64),
-    /// A short output check has been sent. It is not timed, but its fetch may be one that the rank counts as failed.
+    /// A short output check has been sent. It is not timed, but its fetch may show up in the rank's failure counter.
     Untimed(CheckTarget),
     /// The KV cache has arrived.
     Arrived,
-    /// It has arrived, but the time includes computing the prompt, which the prefill engine's cache lacked.
+    /// The KV cache has arrived, but the measured time includes the prefill, because the prompt missed the prefill
+    /// engine's cache.
     ArrivedUncached,
     /// An engine's response says that the transfer took this many milliseconds.
     Timed(u64),
@@ -63,26 +65,26 @@ impl Paths {
         }
     }
 
-    /// Looks at a transfer in flight, which may have become late or later.
+    /// Checks a transfer in flight, and reports it if it has become late or its delay has grown.
     pub(crate) fn review_transfer(&mut self, cx: Context<'_>, owner: Owner) {
         self.transfers.review(cx.now, owner);
         self.take_outputs(cx);
     }
 
-    /// Takes the time that an engine's response gives for a transfer, in milliseconds. The transfer's decode
-    /// engine shortens the search for it.
+    /// Records the transfer time that an engine has reported in its response, in milliseconds. Passing the decode
+    /// engine's id speeds up the lookup of the transfer.
     pub(crate) fn record_engine_time(&mut self, cx: Context<'_>, transfer: (Owner, Option<EngineId>), ms: u64) {
         self.transfers.record_engine_time(cx, &self.estimates, transfer, ms);
         self.take_outputs(cx);
     }
 
-    /// Takes the status that an engine has just reported.
+    /// Processes the status that an engine has just reported.
     pub(crate) fn read_poll(&mut self, cx: Context<'_>, engine: EngineId) {
         self.transfers.read_poll(cx, &self.estimates, engine);
         self.take_outputs(cx);
     }
 
-    /// Takes a pause of the gateway's process that has just ended.
+    /// Records that the gateway's process has just resumed after a pause.
     pub(crate) fn record_pause(&mut self, cx: Context<'_>, pause: Duration) {
         self.transfers.record_pause(cx, &self.estimates, pause);
         self.take_outputs(cx);
@@ -157,7 +159,8 @@ impl Paths {
 
     fn record_passed_test(&mut self, cx: Context<'_>, path: Path, ends: [EndpointId; 2], tokens: u64) {
         self.signs_of_life.extend(ends.map(SignOfLife::Answered));
-        // The few tests that end a steady fault are free, or many gray pairs would return one by one.
+        // Refund the few tests that confirm the repair of a steady fault. Otherwise, if many pairs were gray, the
+        // budget would let them recover only one at a time.
         let is_ending = |it: Exposure<'_>| it.condition == PathCondition::Gray && it.suspect.is_steady();
         if self.estimates.exposures(path).any(is_ending)
             && let Some(engine) = cx.engines.by_id(path.from.engine)
@@ -166,8 +169,8 @@ impl Paths {
         }
     }
 
-    /// Takes an observation of this gateway or another. Returns whether it may change a part's condition at once. The
-    /// interval until the next tests of its parts counts from `at`.
+    /// Records an observation made by this gateway or another one. Returns whether it may change a part's condition
+    /// immediately. The wait until the next test of the path's parts starts at `at`.
     pub(super) fn observe(&mut self, observation: Observation, at: Mono) -> bool {
         self.transfers.record_observation(observation);
         self.remedies.record_observation(&self.estimates, observation, at);

@@ -1,4 +1,4 @@
-//! The news that wait to be sent to other gateways, and their form on the wire.
+//! The outbox of observations and group members for other gateways, and their wire format.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,7 +11,7 @@ use crate::base::model::NodeName;
 
 use crate::base::core::Mono;
 
-/// The most news that wait to be sent, and the most gateways whose observations are taken.
+/// The capacity of the outbox, and also the maximum number of gateways from which observations are accepted.
 pub(super) const MAX_SHARED: usize = 1_024;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,23 +22,25 @@ pub(super) struct SharedEnd {
     pub(super) rank: Option<u16>,
 }
 
-/// An [`Observation`] as it travels.
+/// The wire format of an [`Observation`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SharedSample {
-    /// Its position among all news of its gateway's process, from 1.
+    /// The sequence number in the outbox of the sending gateway's process, starting at 1.
     pub(super) sequence: u64,
     pub(super) transfer: TransferId,
     pub(super) from: SharedEnd,
     pub(super) to: SharedEnd,
-    /// The time since the transfer began, because each gateway has its own clock.
+    /// The time since the transfer began. An age is sent instead of a timestamp, because each gateway has its own
+    /// clock.
     pub(super) age_ms: u64,
     pub(super) outcome: Outcome,
-    /// Its gateway attributes failures by group tests. One of Seam 0.7 guesses, and lacks this field.
+    /// The sending gateway attributes failures by group tests. A Seam 0.7 gateway guesses instead, and omits this
+    /// field.
     #[serde(default)]
     pub(super) tests_groups: bool,
 }
 
-/// A [`Member`] as it travels.
+/// The wire format of a [`Member`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SharedMember {
     pub(super) from: SharedEnd,
@@ -58,16 +60,16 @@ pub(super) enum News {
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Exchange {
-    /// This gateway's latest news with their sequence numbers, oldest first.
+    /// This gateway's most recent items with their sequence numbers, oldest first.
     pub(super) outbox: VecDeque<(u64, News)>,
-    /// For each other gateway's process, the last sequence number that was taken, and its time.
+    /// For each other gateway's process, the last sequence number that was accepted, and when it arrived.
     taken: BTreeMap<u64, (u64, Mono)>,
     pub(super) dropped: u64,
 }
 
 impl Exchange {
     pub(super) fn push(&mut self, news: News) {
-        // A transfer that hangs is prolonged several times a second, which tells the others nothing new.
+        // A hanging transfer produces `Prolonged` several times a second, which tells other gateways nothing new.
         if matches!(news, News::Observation(Observation { outcome: Outcome::Prolonged(_), .. })) {
             return;
         }
@@ -77,7 +79,8 @@ impl Exchange {
         }
     }
 
-    /// Returns whether another gateway's observation is new.
+    /// Records the sequence number of another gateway's observation. Returns false for a duplicate, or if too many
+    /// gateways are tracked already.
     pub(super) fn take(&mut self, now: Mono, shared: &SharedSample) -> bool {
         match self.taken.get(&shared.transfer.gateway) {
             Some((last, _)) if shared.sequence <= *last => false,

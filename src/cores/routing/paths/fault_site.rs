@@ -1,4 +1,5 @@
-//! Where a fault lies, as far as its late transfers show. Findings, records and lists of paths all take it from here.
+//! Locates a fault as precisely as its late transfers allow. Findings, decision records and path listings all use this
+//! location.
 
 use super::assessment::Assessment;
 use super::estimates::{PathCondition, Suspect};
@@ -7,13 +8,13 @@ use super::part::{End, Part, Path, Side};
 use crate::base::model::Blame;
 
 impl Suspect {
-    /// The value that all its confirmed late transfers have in common, if they have one.
+    /// Applies `of` to the path of each confirmed late transfer, and returns the result if it is the same for all.
     pub(crate) fn common<T: PartialEq>(&self, of: impl Fn(&Path) -> T) -> Option<T> {
         self.confirmed_paths.first().map(&of).filter(|first| self.confirmed_paths.iter().all(|path| of(path) == *first))
     }
 
-    /// The end that is involved in the fault of `part`. If all its late transfers had one partner, either may be at
-    /// fault, so both ends are.
+    /// The end on `side` that is involved in the fault of `part`. If all late transfers were between the same two ends,
+    /// either may be at fault, so both count as involved.
     pub(crate) fn involved_end(&self, part: Part, side: Side) -> Option<End> {
         match part {
             Part::Nic(..) => self.common(|path| path.end(side)),

@@ -18,7 +18,7 @@ pub(crate) struct Observation {
     pub(crate) outcome: Outcome,
 }
 
-/// Names a transfer among those of all gateways, so that none counts twice.
+/// Identifies a transfer uniquely across all gateways, so that no transfer is counted twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TransferId {
     pub(crate) gateway: u64,
@@ -34,13 +34,14 @@ pub(crate) enum Outcome {
     Late(Late),
     /// A late transfer has turned out to be of another [kind](Late::kind).
     Revised(Late),
-    /// A late transfer has only taken longer. This is not sent to other gateways.
+    /// A late transfer's delay has grown, but its kind is unchanged. This is not sent to other gateways.
     Prolonged(Late),
-    /// The delay of a late transfer was not its path's.
+    /// An earlier late observation is retracted, because the path did not cause the delay.
     Withdrawn,
 }
 
-/// What a transfer is compared with.
+/// The baseline with which a transfer's time is compared: the pair's own past, other pairs, or the time to compute the
+/// prompt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Reference {
@@ -64,12 +65,12 @@ pub(crate) enum Symptom {
     Failed,
     /// A guess that only gateways of Seam 0.7 send. It has no effect.
     PossiblyFailed,
-    /// It is late, and its whole time is not known.
+    /// It is late, but its final duration is not known.
     #[serde(other)]
     Overdue,
 }
 
-/// How far a transfer was beyond its limit. Noise is rarer in each further class.
+/// How far a transfer exceeded its limit. The higher the severity, the less likely it is that noise was the cause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Severity {
     Slight,
@@ -92,7 +93,8 @@ pub(crate) struct Late {
     /// The time that `reference` gives for it.
     pub(crate) usual: Duration,
     pub(crate) reference: Reference,
-    /// The time was certainly spent on the path. Other observations move traffic, but are not enough for a finding.
+    /// The path is known to have caused the delay. Unconfirmed observations affect routing, but are not enough for a
+    /// finding.
     pub(crate) is_confirmed: bool,
 }
 
@@ -107,7 +109,7 @@ impl Late {
         }
     }
 
-    /// The figures that can change the condition of a part at once.
+    /// The properties in which a change can immediately change a part's condition.
     pub(crate) fn kind(&self) -> (Symptom, Severity, bool) {
         (self.symptom, self.severity(), self.is_confirmed)
     }
@@ -117,13 +119,14 @@ impl Late {
         matches!(self.symptom, Symptom::Hanging | Symptom::Failed)
     }
 
-    /// The time beyond the usual. A failure counts like a hang, however quick it was.
+    /// How much longer than usual the transfer took. A failure counts as much as a hang, however quickly it happened.
     pub(crate) fn delay(&self) -> Duration {
         let least = Duration::from_millis(if self.is_lost() { HANGS_AFTER_MS } else { 0 });
         self.took.saturating_sub(self.usual).max(least)
     }
 
-    /// The size from which a transfer at its speed is late. One that is overdue is taken to be half done.
+    /// The smallest size, in tokens, at which a transfer this slow would be late and so reveal the fault. An overdue
+    /// transfer is assumed to be half done.
     pub(crate) fn revealing_tokens(&self) -> u64 {
         if self.symptom == Symptom::Failed {
             return self.tokens.min(LARGE_TOKENS / 4);

@@ -1,4 +1,4 @@
-//! The path of a KV transfer, and the parts of it that can break by themselves.
+//! The path of a KV transfer, and the parts of a path that can fail independently.
 
 use std::ops::RangeInclusive;
 
@@ -27,7 +27,7 @@ pub(crate) enum Side {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct End {
     pub(crate) engine: EngineId,
-    /// The rank's position; `None` stands for any of several.
+    /// The rank's index in its engine; `None` stands for any rank of a multi-rank engine.
     pub(crate) rank: Option<u16>,
     pub(crate) has_siblings: bool,
     /// The hash of the engine's rack.
@@ -42,21 +42,21 @@ pub(crate) struct Path {
     pub(crate) to: End,
 }
 
-/// Models and racks are named by their hashes.
+/// A component of a path that can fail independently. Models and racks are identified by the hashes of their names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Part {
     /// The NIC of a rank, which may be its engine's only one.
     Nic(Side, EndpointId),
-    /// What the ranks of an engine share.
+    /// Everything that the ranks of a multi-rank engine share.
     Engine(Side, EngineId),
-    /// What all transfers into and out of a rack cross.
+    /// A rack's uplink, which all transfers into and out of the rack cross.
     Uplink {
         rack: u64,
     },
-    /// The link between two racks, of which the lower is first.
+    /// The link between two racks. The rack with the lower hash comes first.
     Racks(u64, u64),
     Pair(Pair),
-    /// Something unknown that many of a model's pairs cross.
+    /// An unidentified part of the network that many of a model's pairs cross.
     Fabric {
         model: u64,
     },
@@ -69,7 +69,7 @@ impl Side {
 }
 
 impl End {
-    /// Its rank, or the engine's first if it stands for any.
+    /// The endpoint of this end's rank, or of the engine's first rank if the end names no rank.
     pub(crate) fn endpoint(self) -> EndpointId {
         EndpointId { engine: self.engine, rank: self.rank.unwrap_or(0) }
     }
@@ -127,7 +127,7 @@ impl Path {
 }
 
 impl Part {
-    /// The end that it belongs to; `None` if it lies between the engines.
+    /// The side of the path that this part belongs to; `None` if the part lies between the engines.
     pub(crate) fn side(self) -> Option<Side> {
         if let Self::Nic(side, _) | Self::Engine(side, _) = self { Some(side) } else { None }
     }

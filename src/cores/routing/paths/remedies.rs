@@ -33,33 +33,34 @@ use crate::base::core::Mono;
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Traffic {
     pub(crate) tokens_in_flight: u64,
-    /// The start of the latest client's transfer, and of the latest transfer that was a test or gave an observation.
+    /// The start time of the most recent client transfer.
     used_at: Mono,
+    /// The time of the most recent test or observation, from which the next test is scheduled.
     sampled_at: Mono,
-    /// The tests in a row that have ended with an error, and without an observation.
+    /// The number of consecutive tests that ended with an error and produced no observation.
     refused_tests: u8,
     permit: Permit,
-    /// Its path risk score (PRS) for a class of criticality 1.
+    /// The part's propagation risk score (PRS), for a class of criticality 1.
     risk: f64,
 }
 
-/// Who may try a gray part in place of a test, as in a half-open circuit breaker.
+/// Which requests may try a gray part in place of a test, as in a half-open circuit breaker.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 enum Permit {
     #[default]
     Closed,
     ForTolerant,
     ForAny,
-    /// A request has held it since this time.
+    /// A request has held the permit since this time.
     Taken(Mono),
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Remedies {
     traffic: BTreeMap<Part, Traffic>,
-    /// By the hash of the base model.
+    /// Each model's budget, keyed by the hash of the base model.
     budgets: BTreeMap<u64, Budget>,
-    /// The start of each pair's latest test. After an error it is set ahead, which delays the next one.
+    /// The start time of each pair's most recent test. After an error, it is set to a future time as a backoff.
     tested_at: BTreeMap<Pair, Mono>,
     /// The models whose last test has ended with an error.
     refusing_models: BTreeSet<u64>,
@@ -67,10 +68,11 @@ pub(crate) struct Remedies {
     #[serde(default)]
     pub(crate) classes: ClassesInUse,
     pub(crate) are_tests_off: bool,
-    /// Some part's permit was open or taken at the last upkeep. That is rare, and only the upkeep opens one.
+    /// Some part's permit was on offer or taken at the last upkeep. Permits are rare and only the upkeep offers them,
+    /// so this flag lets most requests skip the lookup.
     #[serde(default)]
     pub(super) has_permits: bool,
-    /// A copy of the configured limit.
+    /// A copy of the configured `prs_reject_threshold`.
     prs_limit: f64,
 }
 
@@ -104,7 +106,8 @@ impl Remedies {
     pub(crate) fn record_handover(&mut self, now: Mono, estimates: &Estimates, path: Path, tokens: u64) {
         self.hedges.record_handover();
         self.budget_mut(path.model).record_handover(tokens);
-        // A transfer of a rank or a pair that a fault spares does not try that fault.
+        // Update only the parts whose fault may affect this path. A transfer on an unaffected rank or pair does not
+        // exercise the fault.
         for Exposure { part, .. } in estimates.exposures(path) {
             if let Some(traffic) = self.traffic.get_mut(&part) {
                 traffic.used_at = now;
@@ -134,7 +137,8 @@ impl Remedies {
         self.update_traffic(path, |traffic| traffic.refused_tests = traffic.refused_tests.saturating_add(1));
     }
 
-    /// An observation makes the next test of its parts unnecessary for a while, counted from `at`.
+    /// Postpones the next test of the observed path's parts, because the observation serves as a sample. The wait
+    /// starts at `at`.
     pub(crate) fn record_observation(&mut self, estimates: &Estimates, observation: Observation, at: Mono) {
         let Observation { path, began, outcome, .. } = observation;
         match outcome {
@@ -147,7 +151,7 @@ impl Remedies {
                 return;
             }
             Outcome::Prolonged(_) => return,
-            // If a test was refused, this is the reason.
+            // The failed fetch explains why a test ended with an error, so undo the backoff for refused tests.
             Outcome::Late(late) | Outcome::Revised(late) if late.symptom == Symptom::Failed => {
                 self.update_traffic(path, |traffic| traffic.refused_tests = 0);
                 self.tested_at.entry(path.pair()).and_modify(|tested_at| *tested_at = began.min(*tested_at));
@@ -157,7 +161,7 @@ impl Remedies {
         self.update_traffic(path, |traffic| traffic.sampled_at = traffic.sampled_at.max(at));
     }
 
-    /// Keeps the traffic of exactly those parts that are suspect or gray.
+    /// Updates `traffic` to cover exactly the parts that are suspect or gray, and recounts their tokens in flight.
     pub(crate) fn follow_suspects(
         &mut self,
         now: Mono,
@@ -187,7 +191,7 @@ impl Remedies {
         self.traffic.get(&part).map_or(0.0, |it| it.risk)
     }
 
-    /// Whether the class tolerates the part's fault, if that is real.
+    /// Whether the class tolerates the part's fault, assuming that the fault is real.
     pub(crate) fn tolerates(&self, part: Part, suspect: &Suspect, limits: Limits) -> bool {
         limits.verdict(&suspect.if_gray, self.risk(part) * limits.criticality, self.prs_limit).admits()
     }

@@ -1,5 +1,6 @@
-//! Gateways send each other their observations, and each judges for itself. A gateway sends only its own and numbers
-//! them, so none counts twice. They also send the members of their groups.
+//! Shares observations between gateways, each of which reaches its own verdicts. A gateway sends only its own
+//! observations and numbers them, so none is counted twice. Gateways also share the members of their failure groups
+//! (see `transfers/groups.rs`).
 
 use super::Paths;
 use super::exchange::{MAX_SHARED, News, SharedEnd, SharedMember, SharedSample};
@@ -12,8 +13,8 @@ use crate::cores::routing::engines::Engines;
 use crate::base::core::Mono;
 
 impl Paths {
-    /// The news that follow `cursor`, and the number of those that the peer has missed. `cursor` starts as 0, so a
-    /// gateway that joins gets the recent past.
+    /// Returns the outbox items after `cursor`, and the number of items that were dropped before the peer could get
+    /// them. `cursor` starts at 0, so a gateway that joins receives the recent history.
     pub(crate) fn share(
         &self,
         now: Mono,
@@ -26,7 +27,8 @@ impl Paths {
         let Some(((first, _), (last, _))) = outbox.front().zip(outbox.back()) else { return (samples, members, 0) };
         let known = std::mem::replace(cursor, *last);
         if known == 0 && self.is_all_clear() && !self.transfers.has_open_groups() {
-            // The observations that ended a fault may be those of a third gateway.
+            // Send no history while all is clear. It could show the start of a fault but not its end, which a third
+            // gateway may have observed.
             return (samples, members, 0);
         }
         for &(sequence, news) in outbox.iter().skip((known + 1).saturating_sub(*first) as usize) {
@@ -53,7 +55,7 @@ impl Paths {
         (samples, members, if known == 0 { 0 } else { first.saturating_sub(known + 1) as usize })
     }
 
-    /// Takes another gateway's news.
+    /// Applies the observations and group members that another gateway has sent.
     pub(crate) fn adopt(&mut self, cx: Context<'_>, samples: &[SharedSample], members: &[SharedMember]) {
         for shared in members.iter().take(MAX_SHARED) {
             let &SharedMember { ref from, ref to, failures, gateway, tokens, is_new, explains_failure } = shared;
@@ -90,7 +92,8 @@ impl Paths {
         if !self.transfers.admit_shared(cx.now, path, outcome) {
             return false;
         }
-        // The other gateway's next test is then due first, so that one gateway's tests serve all.
+        // Start the test interval now, rather than when the transfer began. The other gateway's next test is then due
+        // before this gateway's, so one gateway does the testing for all.
         self.observe(Observation { transfer, path, began: cx.now.minus_ms(age_ms), outcome }, cx.now)
     }
 }
@@ -103,7 +106,8 @@ fn name_ends(engines: &Engines, path: Path) -> Option<(SharedEnd, SharedEnd)> {
     name(path.from).zip(name(path.to))
 }
 
-/// Returns `None` if an end is not known here, or is another process.
+/// Resolves two shared ends to a local path. Returns `None` if an engine or rank is unknown here, or if the two
+/// gateways know different incarnations of an engine.
 fn find_path(engines: &Engines, from: &SharedEnd, to: &SharedEnd) -> Option<Path> {
     let find = |end: &SharedEnd| {
         let engine = engines.named(&end.engine).filter(|engine| engine.contact.process == end.process)?;

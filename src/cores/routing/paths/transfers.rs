@@ -1,4 +1,4 @@
-//! Follows each KV transfer from its start until nothing more can be learned about it, and makes observations of it.
+//! Tracks each KV transfer from its start until nothing more can be learned about it, and turns it into observations.
 //!
 //! ```text
 //! timing.rs ─▶ in flight ─▶ endings.rs ─▶ waits for a poll ─▶ polls.rs ─▶ observe.rs ─▶ Observation
@@ -7,7 +7,8 @@
 //!             Observation                             groups.rs ─▶ inquiries.rs: one sender at a time
 //! ```
 //!
-//! A limit consists of the usual time (`baseline.rs`) and of the delay that healthy transfers have too (`delays.rs`).
+//! A transfer's time limit is its usual time (`baseline.rs`) plus a margin for the delays that healthy transfers also
+//! have (`delays.rs`).
 
 mod baseline;
 mod delays;
@@ -42,7 +43,7 @@ pub(crate) use transfer::{Ending, Owner, Reported, Transfer};
 
 use crate::base::core::Mono;
 
-/// What the component reads of the gateway around it.
+/// The gateway state that this component reads.
 #[derive(Clone, Copy)]
 pub(crate) struct Context<'a> {
     pub(crate) now: Mono,
@@ -62,13 +63,14 @@ impl Context<'_> {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) enum TransferOutput {
     Observed(Observation),
-    /// A transfer belongs to a group in which a fetch has failed. The other gateways have to know that.
+    /// A transfer has joined a group in which a fetch failed. This must be shared with the other gateways.
     Joined(Member),
     Ended {
         path: Path,
         tokens: u64,
     },
-    /// The leg of the choice with this sequence number waits for its KV cache.
+    /// A leg on this rank is waiting for its KV cache. The number is the sequence number of the routing choice that
+    /// placed the leg.
     Waits(EndpointId, u64),
     TestPassed {
         path: Path,
@@ -79,26 +81,27 @@ pub(crate) enum TransferOutput {
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Transfers {
-    /// The transfers since startup.
+    /// The number of transfers since startup.
     count: u64,
     in_flight: BTreeMap<Owner, Transfer>,
-    /// The transfers that have ended, until a poll of their decode engine has shown what happened there.
+    /// The transfers that have ended but still await a poll of their decode engine, keyed by that engine.
     unsettled: BTreeMap<EngineId, Vec<Transfer>>,
-    /// The transfers that were judged without the engine's own time, which may still come at the end of the response.
+    /// The transfers that were judged without an engine-reported time. That time may still arrive at the end of the
+    /// response.
     untimed: BTreeMap<Owner, Transfer>,
     pairs: BTreeMap<Pair, PairRecord>,
     ranks: BTreeMap<EndpointId, RankRecord>,
-    /// By the hash of the base model.
+    /// Each model's record, keyed by the hash of the base model.
     models: BTreeMap<u64, ModelRecord>,
-    /// How much longer than its peers a pair takes for a token, in microseconds, if that is clearly more.
+    /// The pairs that are clearly slower than other pairs, each with its extra time per token in microseconds.
     distant: BTreeMap<Pair, u64>,
-    /// For each prefill engine, its count of KV caches that nobody has fetched, and the time at which that last rose.
+    /// For each prefill engine, its count of KV caches that expired unfetched, and when the count last increased.
     expired: BTreeMap<EngineId, (u64, Option<Mono>)>,
     /// The last time that any rank has counted a failed fetch.
     failed_at: Option<Mono>,
     groups: Groups,
     pub(crate) inquiries: Inquiries,
-    /// The recent pauses of the gateway itself in seconds, each faded by its age.
+    /// An exponentially decaying sum of the gateway's own pauses, in seconds.
     paused_s: f64,
     outputs: Vec<TransferOutput>,
     pub(crate) dropped: u64,
@@ -118,17 +121,17 @@ impl Transfers {
         self.in_flight.get(&owner)
     }
 
-    /// The tests come last.
+    /// All transfers in flight, with the tests last.
     pub(crate) fn all_in_flight(&self) -> impl DoubleEndedIterator<Item = &Transfer> {
         self.in_flight.values()
     }
 
-    /// The paths and sizes of a bounded number of them.
+    /// The paths and token counts of the newest transfers in flight, up to a fixed limit.
     pub(crate) fn newest_in_flight(&self) -> impl Iterator<Item = (Path, u64)> {
         self.in_flight.values().rev().take(4 * MAX_BESIDE).map(|it| (it.path, it.new_tokens))
     }
 
-    /// The tests that have ended, and that the next poll may still show to have failed.
+    /// The tests that have ended, but whose failure the next poll could still reveal.
     pub(crate) fn unsettled_tests(&self, now: Mono) -> impl Iterator<Item = &Transfer> {
         self.unsettled.values().flatten().filter(move |it| it.is_test() && self.may_have_failed(now, it.decode))
     }
@@ -155,7 +158,7 @@ impl Transfers {
         }
     }
 
-    /// Notes that a request's response has ended, so that no time of its transfer will come any more.
+    /// Records that a request's response has ended, so the engine can no longer report a time for its transfer.
     pub(crate) fn end_response(&mut self, request: u64) {
         self.untimed.remove(&Owner::Request(request));
     }
@@ -187,8 +190,9 @@ impl Transfers {
         self.ranks.get(&rank).is_some_and(|it| it.timely_at > other.since)
     }
 
-    /// Whether a transfer to this rank that seems good may have failed quickly, which only the next poll shows. A sender
-    /// that has failed at one rank may be failing at all.
+    /// Whether an apparently successful transfer to this rank may in fact have failed quickly, which only the next poll
+    /// can show. Recent failures at any rank count, because a sender that fails at one rank may be failing at all of
+    /// them.
     fn may_have_failed(&self, now: Mono, rank: EndpointId) -> bool {
         self.has_recent_failures(now, rank) || self.failed_at.is_some_and(|at| now.ms_since(at) < RECENT_MS)
     }
@@ -206,13 +210,15 @@ impl Transfers {
         self.ranks.get(&rank).and_then(|it| it.meter).is_some_and(|it| it.counts_reads)
     }
 
-    /// How much longer than its peers a pair that is farther away takes for a token, in microseconds.
+    /// The extra time per token that a distant pair takes compared with other pairs, in microseconds; 0 for any other
+    /// pair.
     #[inline]
     pub(crate) fn extra_us(&self, pair: Pair) -> u64 {
         self.distant.get(&pair).copied().unwrap_or(0)
     }
 
-    /// Whether all pairs of this prefill engine may be farther away than their peers. One that is not says no.
+    /// Whether all pairs of this prefill engine may be distant. Only the first pair is checked, because one pair that
+    /// is not distant rules it out.
     #[inline]
     pub(crate) fn may_be_distant(&self, prefill: EngineId) -> bool {
         !self.distant.is_empty()

@@ -9,7 +9,7 @@ use crate::cores::routing::engines::{EngineId, Engines};
 use crate::base::core::Mono;
 
 impl Paths {
-    /// `prs_limit` is the configured limit on a path's risk score.
+    /// Runs the periodic upkeep. `prs_limit` is the configured limit on a path's propagation risk score (PRS).
     pub(crate) fn refresh(&mut self, cx: Context<'_>, prs_limit: f64) {
         self.estimates.read_link_faults(cx.engines);
         self.transfers.refresh_groups(cx, &self.estimates);
@@ -31,8 +31,9 @@ impl Paths {
         self.remedies.refresh_risks(cx.engines, &self.estimates, prs_limit);
     }
 
-    /// Keeps the legs on bad paths from making their ranks silent, if those serve other transfers or the fault is known
-    /// to lie elsewhere. A leg may be overdue for its rank before its transfer is.
+    /// Keeps a rank from counting as silent just because one of its legs is waiting on a bad path. The rank is excused
+    /// if it has completed a later transfer, or if the fault is known to lie elsewhere. This also covers transfers that
+    /// are not late yet, because the rank's silence timeout may expire first.
     fn excuse_waiting_legs(&mut self) {
         for transfer in self.transfers.all_in_flight() {
             if transfer.reported == Reported::Nothing && !self.estimates.is_late(transfer.path) {
@@ -51,7 +52,7 @@ impl Paths {
         }
     }
 
-    /// Notes that an engine has restarted. Its ranks connect again, and its gray parts stay so.
+    /// Records that an engine has restarted. Its ranks have to reconnect, and its gray parts stay gray.
     pub(crate) fn record_restart(&mut self, id: EngineId) {
         self.transfers.record_restart(&self.estimates, id);
     }

@@ -1,4 +1,4 @@
-//! What a suspect or gray part costs a request.
+//! Computes the penalty that a request pays for crossing a suspect or gray part.
 
 use super::Needs;
 use crate::cores::routing::engines::{EngineId, MAX_QUEUE_US};
@@ -11,17 +11,18 @@ use crate::cores::routing::placement::SUSPICION_US;
 use crate::cores::policy::limits::Limits;
 use crate::engines::LinkFault;
 
-/// A delay counts this many times if it is beyond the class's limits. Within those of a tolerant class it is divided by
-/// this, because that leaves the healthy paths to others.
+/// A delay that exceeds the class's limits is multiplied by this weight. A delay within a tolerant class's limits is
+/// divided by it, because a request that accepts the delay leaves the healthy paths to others.
 const CLASS_WEIGHT: f64 = 3.0;
-/// A part that exceeds the class's limits also costs this multiple of its delay, up to `REFUSED_US` microseconds. A
-/// request therefore does not queue for seconds to avoid a stall of milliseconds.
+/// A part that exceeds the class's limits also costs this multiple of its delay, up to `REFUSED_US` microseconds. The
+/// cost scales with the delay, so that a request does not queue for seconds to avoid a stall of milliseconds.
 const REFUSED_WEIGHT: f64 = 10.0;
 const REFUSED_US: u64 = 2 * SUSPICION_US;
-/// The cost of repeating a late transfer between two suspects, which cannot tell them apart, in microseconds.
+/// The extra cost, in microseconds, of a path that has been late and whose two ends are both suspect. Another transfer
+/// on that path could not show which end is at fault.
 pub(super) const AMBIGUITY_US: u64 = SUSPICION_US / 10;
 
-/// What a path costs beyond the usual, in microseconds.
+/// The extra cost of a path compared with a healthy one, in microseconds. It has a per-token and a fixed component.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Penalty {
     pub(crate) token_us: u64,
@@ -33,7 +34,8 @@ impl Penalty {
         self.token_us.saturating_mul(tokens).saturating_add(self.fixed_us).min(MAX_QUEUE_US)
     }
 
-    /// Suspects on one path usually explain the same transfers, so their costs do not add up.
+    /// Combines two penalties by taking the larger of each component. They are not added, because suspects on one path
+    /// usually explain the same late transfers.
     pub(super) fn max(self, other: Self) -> Self {
         Self { token_us: self.token_us.max(other.token_us), fixed_us: self.fixed_us.max(other.fixed_us) }
     }
@@ -52,7 +54,7 @@ pub(super) fn penalty_of_link(fault: &LinkFault, limits: Limits) -> u64 {
 impl Paths {
     pub(super) fn penalty_of(&self, exposure: Exposure<'_>, needs: Needs) -> Penalty {
         let Exposure { part, suspect, condition, weight, is_acute } = exposure;
-        // A permit waives only its own part. Any other fault of the path would spoil the try.
+        // A permit waives the penalty of its own part only. Any other fault on the path would spoil the trial transfer.
         if self.remedies.permits(part, suspect, needs) {
             return Penalty::default();
         }
@@ -71,7 +73,8 @@ impl Paths {
             // At worst the sender stalls now and then, which is not worth a long queue at another prefill engine.
             (0.0, delay_us.min(REFUSED_US as f64) / CLASS_WEIGHT)
         } else if is_refused {
-            // Another decode engine only has a slightly larger batch, so a weak suspicion is reason enough to use it.
+            // Moving to another decode engine costs only a slightly larger batch, so even a weak suspicion justifies
+            // it.
             (0.0, delay_us.min(REFUSED_US as f64 / CLASS_WEIGHT))
         } else if is_strict && is_slow {
             (token_delay_us, 0.0)
@@ -80,10 +83,13 @@ impl Paths {
         } else if is_slow && is_gray {
             (token_delay_us / CLASS_WEIGHT, 0.0)
         } else {
-            // Most transfers are timely, or may be. Tolerant requests find out.
+            // Most transfers over the part may well be timely. Tolerant requests pay nothing, so their transfers
+            // provide more evidence.
             (0.0, 0.0)
         };
-        // Transfers do not queue on a part that is known to only stall, and the sections of a wide part have own queues.
+        // Add the wait behind the transfers in flight, if the part may lack bandwidth. No queue builds up on a part
+        // that only stalls now and then, and each pair of the fabric or rank of a partly faulty engine has its own
+        // queue.
         if (is_slow || is_acute && !is_gray) && !part.is_fabric() && !suspect.is_partial {
             // On average, half of each transfer in flight is left.
             fixed_us += self.remedies.tokens_in_flight(part) as f64 * token_delay_us / 2.0;
@@ -91,7 +97,7 @@ impl Paths {
         Penalty { token_us: (weight * token_us) as u64, fixed_us: ((weight * fixed_us) as u64).min(MAX_QUEUE_US) }
     }
 
-    /// The penalty of all paths of one end.
+    /// The penalty that applies to every path of this sender or receiver.
     pub(crate) fn penalty_of_end(&self, side: Side, end: End, needs: Needs) -> Penalty {
         let exposures = self.estimates.exposures_of_end(side, end);
         exposures.map(|it| self.penalty_of(it, needs)).fold(Penalty::default(), Penalty::max)
@@ -103,7 +109,8 @@ impl Paths {
         exposures.filter(|it| matches!(it.part, Part::Nic(..)) || it.suspect.is_partial)
     }
 
-    /// What one rank among several adds to the penalty of its engine. `from` is the sender of a decode rank.
+    /// The penalty of one rank of a multi-rank engine, on top of the engine's penalty. For a decode rank, `from` is the
+    /// path from its sender. For a prefill rank, it is `None`.
     pub(crate) fn penalty_of_rank(&self, end: End, from: Option<Path>, needs: Needs) -> Penalty {
         let side = if from.is_some() { Side::Decode } else { Side::Prefill };
         let penalties = self.exposures_of_rank(side, end).map(|it| self.penalty_of(it, needs));
@@ -114,13 +121,14 @@ impl Paths {
         penalty
     }
 
-    /// Whether all pairs of this prefill engine may cost more than their peers.
+    /// Whether even the best path from this prefill engine may have a penalty.
     #[inline]
     pub(crate) fn may_cost_more(&self, prefill: EngineId) -> bool {
         !self.is_all_clear() || self.transfers.may_be_distant(prefill)
     }
 
-    /// The microseconds for which each token that is queued on a prefill rank will hold its NIC, if that is slow.
+    /// The extra time for which each token queued on a prefill rank will occupy the rank's NIC, in microseconds. It is
+    /// 0 unless the NIC is steadily slow.
     pub(crate) fn queued_token_us(&self, sender: End) -> u64 {
         let mut exposures = self.estimates.exposures_of_end(Side::Prefill, sender);
         let nic = exposures.find(|it| matches!(it.part, Part::Nic(..)));

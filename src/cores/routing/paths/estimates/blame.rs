@@ -1,7 +1,9 @@
-//! Decides which part explains each late transfer, so that it counts little against the other parts that it crossed.
+//! Decides which part explains each late transfer. The transfer then counts only weakly against the other parts that it
+//! crossed.
 //!
-//! This is the greedy algorithm for weighted set cover. The part whose fault explains its transfers best, for their
-//! number, takes them first. So two bad NICs are two faults, and not one fault of all that contains them.
+//! This is the greedy algorithm for weighted set cover. The part whose fault has the best fit per transfer claims its
+//! late transfers first. Two bad NICs are therefore reported as two faults, rather than as one fault of the engine or
+//! fabric that contains both.
 
 use std::collections::{BTreeMap, BinaryHeap};
 
@@ -11,21 +13,23 @@ use crate::cores::routing::paths::part::Part;
 /// A part that late transfers have crossed.
 pub(super) struct Candidate {
     pub(super) part: Part,
-    /// Each late transfer with its position among all, oldest first.
+    /// The part's late transfers, oldest first, each with its index in the list of all late transfers.
     pub(super) events: Vec<(usize, Event)>,
     pub(super) timely: u64,
     /// The share of healthy transfers that are late.
     pub(super) noise: f64,
-    /// It keeps its transfers against an explanation that is only a little better.
+    /// The part is already gray. As hysteresis, it keeps its transfers if another part explains them only slightly
+    /// better.
     pub(super) is_gray: bool,
 }
 
-/// A candidate's likeliest fault, with the transfers that this has made late.
+/// A candidate's most likely fault, and the late transfers that the fault would explain.
 #[derive(Clone)]
 pub(super) struct Claim {
     pub(super) estimate: Estimate,
     pub(super) events: Vec<(usize, Event)>,
-    /// The share of the transfers' surprise that the fault explains. It is negative if noise is likelier.
+    /// The log odds of the fault, divided by the surprisal (negative log probability) of its transfers without a fault.
+    /// It is negative if noise is the more likely cause.
     fit: f64,
 }
 
@@ -41,7 +45,7 @@ pub(super) struct Attribution {
 type Explanation = Option<(Part, Estimate)>;
 
 impl Candidate {
-    /// The claim on the transfers that no other part explains.
+    /// Computes this part's claim, using only the transfers that no other part explains yet.
     fn claim(&self, owners: &[Explanation]) -> Option<Claim> {
         let mut events = self.events.clone();
         events.retain(|(at, _)| owner(owners, *at).is_none_or(|(part, _)| part == self.part));
@@ -54,7 +58,7 @@ impl Candidate {
 }
 
 impl Claim {
-    /// The log odds that the present owners of its transfers would lose with them.
+    /// The total log odds that the parts which now explain this claim's transfers would lose by giving them up.
     fn explained(&self, owners: &[Explanation]) -> f64 {
         let mut losses = BTreeMap::<Part, f64>::new();
         for (at, event) in &self.events {
@@ -74,7 +78,8 @@ impl Claim {
         }
     }
 
-    /// Orders the claims that beat noise. Positive floats have the order of their bits.
+    /// The claim's key in the priority queue; `None` if noise is more likely than the fault. Positive floats sort in
+    /// the same order as their bit patterns.
     fn priority(&self) -> Option<u64> {
         if self.fit > 0.0 { Some(self.fit.to_bits()) } else { None }
     }
@@ -84,7 +89,8 @@ fn owner(owners: &[Explanation], at: usize) -> Explanation {
     *owners.get(at)?
 }
 
-/// The result for each candidate. There are `transfers` late transfers in all.
+/// Distributes the late transfers among the candidates, and returns each candidate's result. `transfers` is the total
+/// number of late transfers.
 pub(super) fn apportion(candidates: &[Candidate], transfers: usize) -> Vec<(Part, Attribution)> {
     let mut owners = vec![None; transfers];
     let whole = Vec::from_iter(candidates.iter().filter_map(|it| Some((it, it.claim(&owners)?))));
@@ -98,7 +104,8 @@ pub(super) fn apportion(candidates: &[Candidate], transfers: usize) -> Vec<(Part
             None => {}
         }
     }
-    // By chance, a few of a fault's transfers may fit a smaller part. One fault is then likelier than two.
+    // By chance, a few of a fault's transfers may have fitted a smaller part better. Give them back if one fault is
+    // more likely than two.
     for (candidate, claim) in &whole {
         if claim.estimate.log_odds + f64::from(candidate.is_gray) > claim.explained(&owners) + 1.0 {
             claim.grant(candidate.part, &mut owners);

@@ -1,18 +1,20 @@
-//! The estimate of one part: how often it makes transfers late, and how sure that is.
+//! Estimates how likely it is that a part has a fault, and what share of transfers the fault makes late.
 //!
-//! This is Page's CUSUM test, run for a few shares of late transfers at once. Each late transfer multiplies the odds of
-//! a fault by how much likelier that fault makes it than the fleet's noise does. Each timely one lowers them. A steady
-//! fault is the share near one, so it is found and cleared in a few samples. A rare fault takes more, both ways.
+//! This is Page's CUSUM test, run in parallel for several assumed shares of late transfers. Each late transfer
+//! multiplies the odds of a fault by the likelihood ratio between that fault and the fleet's noise. Each timely
+//! transfer lowers the odds. A steady fault has a share near 1, so a few samples are enough to detect it or clear it.
+//! An intermittent fault needs more samples for both.
 
 use crate::cores::routing::paths::part::Part;
 
-/// The shares of late transfers that a fault may have.
+/// The hypotheses that are tested. Each is the share of transfers that a fault makes late.
 const SHARES: [f64; 5] = [0.05, 0.1, 0.2, 0.5, 0.98];
-/// A fault makes at least this many times as many transfers late as the fleet's noise does.
+/// A fault's share of late transfers must be at least this multiple of the share that the fleet's noise causes.
 const ABOVE_NOISE: f64 = 3.0;
-/// The prior odds that a NIC's fault with one of those shares begins. They are generous, since ranking is free.
+/// The prior odds that a NIC develops a fault with one of the `SHARES`. They are set high, because wrongly ranking a
+/// path lower costs almost nothing.
 const ONSET_ODDS: f64 = 5e-4;
-/// The prior odds that a late transfer is the last of its fault.
+/// The prior odds that a fault is repaired right after a given late transfer.
 const REPAIR_ODDS: f64 = 0.01;
 
 /// A late transfer over the part.
@@ -20,7 +22,7 @@ const REPAIR_ODDS: f64 = 0.01;
 pub(super) struct Event {
     /// The part's count of timely transfers at that time.
     pub(super) timely: u64,
-    /// The probability of such a transfer without a fault.
+    /// The probability that a transfer is this late if the part has no fault.
     pub(super) chance: f64,
 }
 
@@ -35,7 +37,7 @@ impl Event {
 pub(super) struct Estimate {
     /// The natural logarithm of the odds that the latest events come from a fault of the part, and not from noise.
     pub(super) log_odds: f64,
-    /// The probability that such a fault has not been repaired since.
+    /// The probability that the fault, if it was real, still persists.
     pub(super) lasts: f64,
     /// The likeliest share of late transfers.
     pub(super) share: f64,
@@ -43,8 +45,8 @@ pub(super) struct Estimate {
     pub(super) onset: usize,
 }
 
-/// The prior odds of a fault with this share. A part that carries much of the traffic has no rare faults, because those
-/// are the fleet's noise.
+/// The prior odds that the part has a fault with this share; `None` if the share is too low to count as a fault. Parts
+/// that carry more traffic need a higher share, because their occasional delays count as the fleet's noise.
 fn prior(part: Part, share: f64, noise: f64) -> Option<f64> {
     let (least_share, rarity) = match part {
         Part::Nic(..) => (0.0, 1.0),
@@ -56,7 +58,8 @@ fn prior(part: Part, share: f64, noise: f64) -> Option<f64> {
 }
 
 impl Estimate {
-    /// `events` are oldest first, and `timely` is the part's present count. Returns `None` without events.
+    /// Estimates the part's fault from its `events`, oldest first, and its current count of `timely` transfers. Returns
+    /// `None` if there are no events.
     pub(super) fn of(part: Part, noise: f64, events: &[Event], timely: u64) -> Option<Self> {
         let timely_since = timely.saturating_sub(events.last()?.timely) as f64;
         let runs = SHARES.map(|share| Some(Run::of(share, prior(part, share, noise)?, events)));
@@ -71,24 +74,27 @@ impl Estimate {
         Some(Self { log_odds: best.peak + total.ln(), share: best.share, lasts: lasting / total, onset: best.onset })
     }
 
-    /// The probability that the part has a fault now, if another explanation of its events has these log odds.
+    /// The probability that the part has a fault now. `alternative` is the log odds of a competing explanation of its
+    /// events.
     pub(super) fn probability(self, alternative: f64) -> f64 {
         self.lasts / (1.0 + (alternative - self.log_odds).exp())
     }
 }
 
-/// The likeliest fault with one share, at the time of the last event.
+/// The state of the CUSUM test for one assumed share, as of the last event.
 pub(crate) struct Run {
     share: f64,
     log_odds: f64,
-    /// The highest log odds since the onset. The fault may have been repaired there, and the later events be noise.
+    /// The highest log odds since the onset. The fault may have been repaired at that point, in which case the later
+    /// events are noise.
     peak: f64,
     onset: usize,
 }
 
 impl Run {
     fn of(share: f64, prior: f64, events: &[Event]) -> Self {
-        // A rare fault may have begun at any of the many timely transfers before its first late one.
+        // Divide by the share, because an intermittent fault may have begun at any of the many timely transfers before
+        // its first late one.
         let of_new_fault = (prior / share).ln();
         let of_timely = (1.0 - share).ln();
         let mut run = Self { share, log_odds: f64::NEG_INFINITY, peak: 0.0, onset: 0 };

@@ -7,8 +7,8 @@
 //!   └──────────────────────── timely transfers bring the probability below 5 % ───────────────────────┘
 //! ```
 //!
-//! A timely transfer only raises a counter, and only for the parts that a late one has crossed. So state and work are
-//! bounded by the late transfers, however many pairs there are.
+//! A timely transfer only increments counters, and only for parts that a late transfer has crossed. Memory and work are
+//! therefore bounded by the number of late transfers, however many pairs there are.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -30,18 +30,20 @@ use crate::base::core::Mono;
 mod tests;
 
 const SUSPECT_PROBABILITY: f64 = 0.05;
-/// The odds that make a steady fault a finding.
+/// The odds at which a steady fault makes its part gray, and is reported as a finding.
 const FINDING_ODDS: f64 = 1_000.0;
-/// Traffic avoids a suspect, so no evidence may ever clear it. It is cleared this long after its last late transfer.
+/// A suspect is cleared this long after its last late transfer. Traffic avoids suspects, so the evidence to clear one
+/// might otherwise never arrive.
 const SUSPECT_FOR: Duration = Duration::from_secs(60);
 /// The longest stall that counts as one event, however many transfers it delays.
 const ONE_STALL: Duration = Duration::from_secs(2);
 /// The fleet's noise is measured over this many transfers.
 const NOISE_WINDOW: u64 = 1_000;
-/// The most late transfers that are kept for one gray part, and for all parts.
+/// The maximum number of late transfers that are kept for one gray part.
 const MAX_OF_PART: usize = 32;
+/// The maximum number of late transfers that are kept in total.
 const MAX_LATE: usize = 512;
-/// A fault of the fabric has spared no pair if this many transfers in a row were late.
+/// A fabric fault is assumed to affect all pairs once this many transfers in a row have been late.
 const LATE_EVERYWHERE: usize = 12;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,7 +54,8 @@ enum Cause {
     Repaired(Part),
 }
 
-/// What the transfers of one rank among several have shown since a fault began, the least promising first.
+/// How the transfers of one rank of a multi-rank engine have fared since a fault began. The variants are ordered from
+/// worst to best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum RankOutlook {
     Late,
@@ -67,38 +70,40 @@ struct Entry {
     began: Mono,
     late: Late,
     cause: Cause,
-    /// The earlier transfers that the same stall may have delayed.
+    /// The number of earlier transfers that the same stall may have delayed.
     stalled_with: u32,
-    /// The start of its stall. It is later than `began` if the transfer has outlasted that of another.
+    /// The start of the stall that delayed this transfer. It is later than `began` if the transfer was still blocked
+    /// after an earlier transfer's stall had ended.
     stalled_at: Mono,
-    /// The counts at its time: of all transfers, and of the timely ones of each of its parts.
+    /// The total number of transfers when this entry was added.
     transfers: u64,
+    /// For each part of the path, the number of timely transfers when this entry was added.
     timely: Vec<u64>,
-    /// The engines whose faults seemed to spare its ranks. Those faults do not explain it, which tells bad senders from
-    /// bad receivers.
+    /// The partly faulty engines in which this transfer used a rank that seemed unaffected. Their faults cannot explain
+    /// the transfer, so the blame moves to the other end. This distinguishes bad senders from bad receivers.
     spared_by: Vec<Part>,
 }
 
-/// The timely transfers of a part that could have shown its fault.
+/// Counts a part's timely transfers. Only those that could have revealed the part's fault are counted.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Tally {
     timely: u64,
     /// See [`Late::revealing_tokens`].
     revealing_tokens: u64,
     last_late: Mono,
-    /// Empty unless the part has sections.
+    /// Which sections the fault affects. Empty unless the part is the fabric or an engine.
     reach: Reach,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Evidence {
-    /// Oldest first.
+    /// The late transfers, oldest first.
     entries: Vec<Entry>,
     tallies: BTreeMap<Part, Tally>,
     transfers: u64,
     /// The result of the last `update`.
     pub(super) suspects: BTreeMap<Part, Suspect>,
-    /// The late transfers that were dropped early, for lack of space.
+    /// The number of late transfers that were dropped early for lack of space.
     pub(super) dropped: u64,
 }
 
@@ -107,8 +112,9 @@ impl Entry {
         self.began.plus(self.late.took)
     }
 
-    /// The section of a wide part that it shows to be late. Failed fetches make engines compute prompts, which delays
-    /// good transfers too, so only a confirmed delay counts against a rank that seemed spared.
+    /// The section (pair or rank) of `part` that this transfer shows to be late. Only a confirmed delay counts against
+    /// a rank that seemed unaffected, because an engine recomputes the prompt after a failed fetch, which delays
+    /// healthy transfers too.
     fn late_section(&self, part: Part) -> Option<Part> {
         if self.late.is_confirmed || !self.spared_by.contains(&part) { part.section_on(self.path) } else { None }
     }
@@ -139,7 +145,8 @@ impl Evidence {
         for part in path.parts() {
             let Some(tally) = self.tallies.get_mut(&part) else { continue };
             let is_large = tokens >= tally.revealing_tokens.min(TEST_TOKENS.1) * 3 / 4;
-            // If no large transfer comes for long, small ones are all the evidence that there is.
+            // Small transfers count only once the last late transfer is old. Without large transfers, they are the only
+            // evidence available.
             let counts_from = if is_large { tally.last_late } else { tally.last_late.plus(SUSPECT_FOR) };
             let mut counts = began >= counts_from;
             if let Some(section) = part.section_on(path) {
@@ -152,7 +159,8 @@ impl Evidence {
         }
     }
 
-    /// Whether a section's latest transfer since the fault of its part began was late; `None` if it has had none.
+    /// Whether the section's most recent transfer was late; `None` if it has had no transfer since the part's fault
+    /// began.
     pub(super) fn is_section_late(&self, part: Part, section: Part) -> Option<bool> {
         self.tallies.get(&part)?.reach.is_late(section, self.suspects.get(&part)?.since)
     }
@@ -162,12 +170,13 @@ impl Evidence {
         let Some(timely_at) = reach.timely_since(rank, since) else {
             return if reach.is_late(rank, since) == Some(true) { RankOutlook::Late } else { RankOutlook::Unknown };
         };
-        // One late transfer may have been its partner's fault, or noise.
+        // Require two late transfers, because a single one may be noise or the fault of the other end.
         let late = self.entries.iter().filter(|it| it.began >= timely_at && it.path.crosses(rank));
         if late.count() > 1 { RankOutlook::Late } else { RankOutlook::Timely }
     }
 
-    /// Whether the suspected fault of an engine has let the latest transfer of this path's rank pass.
+    /// Whether `part` is a partly faulty engine in which this path's rank seems unaffected, because the rank's most
+    /// recent transfer was timely.
     fn has_spared(&self, part: Part, path: Path) -> bool {
         let is_partial = !part.is_fabric() && self.suspects.get(&part).is_some_and(|it| it.is_partial);
         is_partial && part.section_on(path).is_some_and(|rank| self.is_section_late(part, rank) == Some(false))
@@ -178,7 +187,7 @@ impl Evidence {
     }
 
     pub(super) fn add_late(&mut self, id: TransferId, path: Path, began: Mono, late: Late) {
-        // A transfer's own polls and its group may both show that it has failed.
+        // A failure may be reported twice: once from the transfer's own polls, and once by the group test.
         if self.entries.iter().any(|it| it.id == id) {
             return self.revise(id, late);
         }
@@ -211,7 +220,8 @@ impl Evidence {
         self.entries.push(entry);
     }
 
-    /// Whether the stall of `first` may delay a transfer at this time. A NIC that has been timely has not stalled.
+    /// Whether the stall that delayed `first` could also delay a transfer on `path` at time `at`. A shared NIC that has
+    /// since carried a timely transfer is not stalled.
     fn may_have_stalled(&self, first: &Entry, path: Path, at: Mono) -> bool {
         let has_ended =
             first.late.symptom != Symptom::Overdue && first.late.symptom != Symptom::Hanging && first.seen_at() <= at;
@@ -228,7 +238,7 @@ impl Evidence {
     /// Replaces the figures of a late transfer, if it is still kept.
     pub(super) fn revise(&mut self, id: TransferId, late: Late) {
         let Some(known) = self.entries.iter().rfind(|it| it.id == id) else { return };
-        // If its path had been free at this time, it would have ended by now.
+        // The path must still have been blocked at this time, or the transfer would have ended by now.
         let blocked_at = known.began.plus(late.took.saturating_sub(late.limit));
         let has_outlasted =
             known.stalled_with > 0 && !self.entries.iter().any(|it| self.may_have_stalled(it, known.path, blocked_at));
@@ -275,7 +285,8 @@ impl Evidence {
         }
         let judged =
             Vec::from_iter(attributions.into_iter().map(|(part, it)| (part, self.suspect(now, part, &it), it)));
-        // The timely transfers of a spared rank look like a repair of its pairs, but repair none of its siblings.
+        // Timely transfers on an unaffected rank make its engine's pairs look repaired. They say nothing about the
+        // faulty ranks, so do not mark those ranks' late transfers as repaired.
         let of_other_ranks =
             judged.iter().filter(|(part, it, _)| !part.is_fabric() && it.as_ref().is_some_and(|it| it.is_partial));
         let unrepaired = BTreeSet::from_iter(of_other_ranks.flat_map(|(.., it)| &it.claim.events).map(|(at, _)| *at));
@@ -306,7 +317,7 @@ impl Evidence {
         self.suspects = suspects;
     }
 
-    /// The likeliest suspect, if enough traffic avoids it to measure the noise without it.
+    /// The most likely suspect, provided that enough traffic bypasses it to measure the noise from that traffic alone.
     fn main_suspect(&self) -> Option<Part> {
         let suspects = self.suspects.iter().filter(|(_, it)| it.condition == PathCondition::Suspect);
         let (part, suspect) = suspects.max_by(|(_, a), (_, b)| a.probability.total_cmp(&b.probability))?;
@@ -325,7 +336,8 @@ impl Evidence {
     /// The probability that noise makes a transfer this late, relative to the chance that a fault does.
     fn noise(&self, severity: Severity, main_suspect: Option<Part>) -> f64 {
         let recent = self.recent_noise().filter(|it| it.late.severity() == severity);
-        // A new fault must not hide behind its own transfers. They may be any three, or those of the main suspect.
+        // A new fault's own transfers must not raise the noise estimate and so hide the fault. Discount any three late
+        // transfers, and cap the count by the late transfers that did not cross the main suspect.
         let elsewhere = recent.clone().filter(|it| main_suspect.is_none_or(|part| !it.path.crosses(part)));
         let count = recent.count().saturating_sub(3).min(3 * elsewhere.count());
         let prior = match severity {
@@ -338,7 +350,8 @@ impl Evidence {
         (2.0 * rate).min(0.5)
     }
 
-    /// Also drops the tallies that no late transfer needs any more.
+    /// Returns the parts that may explain the late transfers. Also drops the tallies that no late transfer needs any
+    /// more.
     fn candidates(&mut self) -> Vec<Candidate> {
         let main_suspect = self.main_suspect();
         let [slight, clear, extreme] =
@@ -349,7 +362,7 @@ impl Evidence {
                 (0, Severity::Slight) => slight,
                 (0, Severity::Clear) => clear,
                 (0, Severity::Extreme) => extreme,
-                // Each further transfer that one stall delays is less of a surprise.
+                // Each additional transfer that the same stall delays is weaker evidence.
                 (earlier, _) => f64::from(earlier) / f64::from(earlier + 3),
             };
             let is_repaired = matches!(entry.cause, Cause::Repaired(_));
@@ -377,14 +390,16 @@ impl Evidence {
         let Tally { timely, reach, .. } = self.tallies.get(&part)?;
         let timely_after = |(_, event): &(usize, Event)| timely - event.timely;
         let timely_since = timely_after(claim.events.last()?);
-        // Tests of its two ends say nothing about a pair, so it gets one of its own on less evidence.
+        // Testing each end with other partners says nothing about the pair itself. An untested pair therefore becomes
+        // suspect at a lower probability, so that it gets its own test.
         let is_untested_pair = matches!(part, Part::Pair(_)) && timely_since == 0 && !is_runner_up;
         if probability < SUSPECT_PROBABILITY / if is_untested_pair { 4.0 } else { 1.0 } {
             return None;
         }
         let entries = Vec::from_iter(claim.events.iter().filter_map(|(at, _)| self.entries.get(*at)));
         let late_at = entries.iter().map(|it| it.seen_at()).max()?;
-        // A rare fault may be a cluster of noise, so it needs higher odds if other transfers are late too.
+        // What looks like an intermittent fault may be a cluster of noise, so require higher odds if unrelated
+        // transfers are late too.
         let others = self.recent_noise().filter(|it| entries.iter().all(|own| own.id != it.id)).take(6).count();
         let needed_odds = FINDING_ODDS / claim.estimate.share.powf(others as f64 / 2.0);
         let is_found = claim.estimate.log_odds >= needed_odds.ln() && probability > 0.5 && is_confirmed(&entries);
@@ -414,7 +429,8 @@ impl Evidence {
             timely_since,
             paths: entries.iter().map(|it| it.path).collect(),
             confirmed_paths,
-            // A fetch that hangs and then fails is called a failure, so that the finding does not change with each one.
+            // Prefer a failure to a hang as the example. If fetches hang and then fail, the finding would otherwise
+            // flip between the two symptoms.
             example: *late.max_by_key(|it| {
                 let is_typical = it.is_lost() == harm.is_losing;
                 (is_typical, it.is_confirmed, it.symptom == Symptom::Failed, it.symptom != Symptom::Overdue)

@@ -1,4 +1,4 @@
-//! The figures of a part: what its fault has done to its transfers.
+//! Summarises the delays and losses that a part's fault has caused.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::cores::policy::limits::HALF_SCALE_MS;
 use crate::cores::routing::paths::observation::{Late, Symptom};
 use crate::cores::routing::paths::scales::LARGE_TOKENS;
 
-/// What a part has done to its transfers since its fault began. A timely transfer counts as no delay.
+/// Statistics of a part's transfers since its fault began. A timely transfer counts as a delay of zero.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Harm {
     pub(crate) transfers: u64,
@@ -20,11 +20,13 @@ pub(crate) struct Harm {
     pub(crate) lost_share: f64,
     /// At least half of the late transfers whose outcome is known have hung or failed.
     pub(crate) is_losing: bool,
-    /// The mean delay of the late transfers, and that for each of their tokens.
+    /// The mean delay of the late transfers.
     pub(crate) delay: Duration,
+    /// The mean delay per token of the late transfers.
     pub(crate) token_delay: Duration,
     pub(crate) p99_delay: Duration,
-    /// The root mean square of all delays. The GFS takes it for the jitter, so that it rises with the share too.
+    /// The root mean square of all delays. The GFS uses it as the jitter, so that the score also rises with the share
+    /// of late transfers.
     rms_delay: Duration,
 }
 
@@ -51,14 +53,15 @@ impl Harm {
         }
     }
 
-    /// The published formula, with scales that suit transfers. They saturate softly, so a longer delay always counts.
+    /// Computes the GFS by the published formula, with scales that suit KV transfers. The delay terms saturate
+    /// gradually, so a longer delay always raises the score.
     pub(crate) fn gfs(&self) -> f64 {
         let half_scale = Duration::from_millis(HALF_SCALE_MS as u64);
         let scaled = |delay: Duration| delay.div_duration_f64(delay + half_scale);
         weigh_signals(&Thresholds::default(), scaled(self.p99_delay), scaled(self.rms_delay), self.lost_share)
     }
 
-    /// The GFS of a part that is gray, and so at least degraded.
+    /// The GFS to report for a gray part. It is always high enough to count as degraded.
     pub(crate) fn gray_gfs(&self) -> f64 {
         (self.gfs().max(BAD_ABOVE + 0.01) * 100.0).round() / 100.0
     }
@@ -68,8 +71,8 @@ impl Harm {
         (self.rms_delay.as_secs_f64().powi(2) - (self.late_share * self.delay.as_secs_f64()).powi(2)).max(0.0).sqrt()
     }
 
-    /// These figures with a GFS, and the state of that GFS. Whether a delay is too long is up to each class, so only
-    /// losses make a path unusable.
+    /// Converts the statistics to a `PathHealth` whose state follows from `gfs`. Only losses make a path unusable,
+    /// because each class decides for itself whether a delay is too long.
     pub(crate) fn health(&self, gfs: f64) -> PathHealth {
         let state = match gfs {
             _ if gfs > QUARANTINE_ABOVE && self.lost_share > 0.0 => PathState::QuarantineCandidate,

@@ -1,7 +1,7 @@
-//! Takes what the agents' probes have found on the network between each pair.
+//! Imports the faults that the agents' probes have found on the network between each pair of engines.
 //!
-//! Probes are estimates, so they only rank. A fault that all pairs with agents share, as when a firewall begins to drop
-//! the probes, ranks nothing and is left to the handovers.
+//! Probes are indirect evidence, so they affect only the ranking of paths. A fault that all pairs with agents share, as
+//! when a firewall starts to drop the probes, is ignored. If it is real, the handovers will reveal it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ use crate::base::model::{NodeName, PathHealth, PathState, Role};
 use crate::engines::LinkFault;
 
 impl LinkFault {
-    /// Probes measure no delay of a transfer, so the fault has only a state.
+    /// The health of a path with this fault. It has a state but no delays, because probes do not measure transfers.
     pub(crate) fn health(&self) -> PathHealth {
         let state = if self.is_severe { PathState::QuarantineCandidate } else { PathState::DegradedRestricted };
         PathHealth { state, gfs: gfs_of_state(state), sample_count: 1, ..PathHealth::UNKNOWN }
@@ -28,7 +28,8 @@ impl LinkFault {
 }
 
 impl Estimates {
-    /// The work grows with the engines and the faults, and not with the pairs.
+    /// Rebuilds the link faults from the engines' status. The work grows with the number of engines and faults, rather
+    /// than with the number of pairs.
     pub(crate) fn read_link_faults(&mut self, engines: &Engines) {
         self.link_faults.clear();
         let reporting = engines.iter().filter(|it| !it.status.link_faults.is_empty());
@@ -47,8 +48,8 @@ impl Estimates {
     }
 }
 
-/// The faults between a model's engines, and the number of its pairs with agents. A fault ends with the agent that
-/// measures it, because nothing else could clear it.
+/// Returns the link faults between a model's engines, and the number of the model's pairs that have agents. A fault is
+/// dropped when the agent that measures it is gone, because nothing else could clear it.
 fn faults_of_model(engines: &Engines, model: u64) -> (BTreeMap<Pair, &LinkFault>, usize) {
     let mut prefills = Vec::new();
     let mut decodes = BTreeMap::<&NodeName, Vec<EngineId>>::new();

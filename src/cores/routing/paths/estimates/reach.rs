@@ -1,7 +1,9 @@
-//! How far the fault of a wide part reaches. The fabric consists of pairs, and an engine of ranks; these are its *sections*.
+//! Tracks which *sections* of a part are affected by the part's fault. The sections of the fabric are its pairs, and
+//! the sections of an engine are its ranks.
 //!
-//! A switch may spare some pairs, and several bad NICs may spare one rank. Traffic then moves to those sections. Their
-//! timely transfers must not pass for a repair of the others, or requests would keep returning to them.
+//! A bad switch may leave some pairs unaffected, and an engine with several bad NICs may still have a good rank.
+//! Traffic then moves to the unaffected sections. Their timely transfers must not be mistaken for a repair, or requests
+//! would keep returning to the faulty sections.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +16,8 @@ use crate::cores::routing::paths::scales::MAX_PAIRS;
 
 use crate::base::core::Mono;
 
-/// A section's latest late transfer, and the start of its latest timely one that was large enough to show the fault.
+/// A section's most recent late transfer, and the start time of its most recent timely transfer. A timely transfer
+/// counts only if it was large enough to reveal the fault.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 struct Latest {
     late: Option<(Mono, TransferId)>,
@@ -24,7 +27,7 @@ struct Latest {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Reach {
     sections: BTreeMap<Part, Latest>,
-    /// The start of the latest such timely transfer of any section.
+    /// The most recent `timely_at` of any section.
     pub(super) timely_at: Option<Mono>,
 }
 
@@ -55,7 +58,7 @@ impl Reach {
         }
     }
 
-    /// Whether the section's latest transfer since this time was late; `None` if it has had none.
+    /// Whether the section's most recent transfer was late; `None` if it has had no transfer from `since` on.
     pub(super) fn is_late(&self, section: Part, since: Mono) -> Option<bool> {
         let Latest { late, timely_at } = self.sections.get(&section)?;
         let late_at = late.map(|(at, _)| at);
@@ -67,7 +70,8 @@ impl Reach {
         self.sections.get(&section)?.timely_at.filter(|at| *at >= since)
     }
 
-    /// Whether the fault spares this section, while most of its late transfers were on sections that are still late.
+    /// Whether this section is unaffected by a fault that persists elsewhere. The fault persists if most of its late
+    /// transfers were on sections that are still late.
     pub(super) fn spares(&self, part: Part, suspect: &Suspect, section: Part) -> bool {
         let is_late = |section: Part| self.is_late(section, suspect.since) == Some(true);
         let is_wide = match part {
@@ -81,7 +85,8 @@ impl Reach {
         2 * still_late > suspect.paths.len()
     }
 
-    /// A few bad ranks are faults of their own NICs, and not of their engine.
+    /// Whether most of the measured sections are late. If only a few ranks are bad, their NICs are to blame rather than
+    /// their engine.
     fn has_mostly_late_sections(&self, since: Mono) -> bool {
         let known = self.sections.keys().filter_map(|section| self.is_late(*section, since));
         2 * known.clone().filter(|is_late| *is_late).count() > known.count()

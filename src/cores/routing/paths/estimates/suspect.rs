@@ -23,21 +23,23 @@ pub(crate) struct Suspect {
     pub(crate) condition: PathCondition,
     pub(crate) probability: f64,
     pub(crate) harm: Harm,
-    /// The figures that it has if its fault is real.
+    /// The health that the part has if its fault is real.
     pub(crate) if_gray: PathHealth,
-    /// The start of the first late transfer, and the last time that one was seen.
+    /// The start time of the first late transfer.
     pub(crate) since: Mono,
+    /// The last time that a transfer was seen to be late.
     pub(crate) late_at: Mono,
+    /// The number of timely transfers since the last late one.
     pub(crate) timely_since: u64,
     /// The paths of its late transfers, oldest first.
     pub(crate) paths: Vec<Path>,
-    /// Those on which the time was certainly lost. A finding names only these.
+    /// The paths of the late transfers whose delay is confirmed to be the path's fault. A finding names only these.
     pub(crate) confirmed_paths: Vec<Path>,
-    /// A typical recent one of them.
+    /// A typical recent late transfer.
     pub(crate) example: Late,
     /// See [`Late::revealing_tokens`].
     pub(crate) revealing_tokens: u64,
-    /// Its fault may spare some pairs of the fabric, or some ranks of the engine.
+    /// The fault may affect only some pairs of the fabric, or only some ranks of the engine.
     pub(crate) is_partial: bool,
 }
 
@@ -50,12 +52,13 @@ impl Suspect {
         self.confirmed_paths.windows(2).any(|two| matches!(two, [one, next] if one.pair() != next.pair()))
     }
 
-    /// Whether most of its transfers were late, up to the last late one.
+    /// Whether at least two thirds of the part's transfers were late, ignoring those after the last late one.
     pub(crate) fn is_steady(&self) -> bool {
         3 * self.paths.len() as u64 >= 2 * self.harm.transfers.saturating_sub(self.timely_since)
     }
 
-    /// Whether a timely transfer of this size speaks against its fault. One pair cannot speak for the fabric.
+    /// Whether a timely transfer of this size is evidence against the part's fault. This is never true for the fabric,
+    /// because one pair does not represent all of it.
     pub(crate) fn is_revealed_by(&self, part: Part, tokens: u64) -> bool {
         !part.is_fabric() && tokens >= self.revealing_tokens
     }
@@ -65,7 +68,8 @@ impl Suspect {
         self.paths.iter().any(|late| late.model == path.model && Path { to: path.to, ..*late }.crosses(part))
     }
 
-    /// A part is degraded exactly if it is gray. Weaker evidence still shows, as a score within the healthy range.
+    /// The health to report for the part. It is degraded if and only if `condition` is gray. A mere suspicion raises
+    /// the score, but keeps it within the healthy range.
     pub(crate) fn health(&self, condition: PathCondition) -> PathHealth {
         let round = |value: f64| (value.min(1.0) * 100.0).round() / 100.0;
         if condition != PathCondition::Gray {

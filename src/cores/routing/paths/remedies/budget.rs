@@ -1,53 +1,57 @@
-//! The budgets of the remedies for bad KV paths, for one model. A wrong verdict multiplies remedies, so each budget also
-//! holds while paths are gray.
+//! One model's budgets for the remedies against bad KV paths. The budgets apply even while paths are gray, because a
+//! wrong verdict could otherwise trigger any number of remedies.
 //!
-//! Each is a leaky bucket: a remedy adds its cost to a debt, clients' traffic repays that, and a remedy may begin only
-//! while the debt is below a limit.
+//! Each budget is a leaky bucket. A remedy adds its cost to a debt, client traffic pays the debt off, and a remedy may
+//! start only while the debt is below a limit.
 
 use serde::{Deserialize, Serialize};
 
 use crate::cores::routing::paths::scales::RATE_WINDOW_S;
 
-/// Tests may move these shares of the tokens that clients' handovers move.
+/// The tokens that `Doubt` and `Fault` tests may transfer, as shares of the tokens in client handovers.
 const DOUBT_SHARE: f64 = 0.01;
 const FAULT_SHARE: f64 = 0.09;
-/// They may always move this many tokens a second, or a verdict that has stopped all handovers could never end.
+/// The minimum rates of those tests, in tokens per second. Without a minimum, a verdict that has stopped all handovers
+/// could never be cleared.
 const MIN_DOUBT_RATE: f64 = 32.0;
 const MIN_FAULT_RATE: f64 = 512.0;
-/// The limits on their debts, in tokens: 5, 16 and 2 of the smallest tests.
+/// The debt limit for each test reason, in tokens. They equal 5, 16 and 2 tests of the smallest regular size.
 const DOUBT_BURST: f64 = 10_240.0;
 const FAULT_BURST: f64 = 32_768.0;
 const ROUTINE_BURST: f64 = 4_096.0;
-/// A test that has to be computed each time counts this many times, since GPU time is scarcer than bandwidth.
+/// The cost multiplier for a test whose prompt cannot be cached and must be computed each time. GPU time is scarcer
+/// than bandwidth.
 pub(crate) const FULL_PREFILL_WEIGHT: u64 = 3;
-/// Unsplit prompts may stall the model's streams for this share of their time, after a burst of this many seconds.
+/// The share of time for which unsplit prompts may stall the model's streams.
 const STALL_SHARE: f64 = 0.11;
+/// The burst of stall time that is allowed on top of that share, in seconds.
 const STALL_BURST_S: f64 = 0.75;
 
 /// Why a test transfer is sent. It decides which budget pays.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TestReason {
-    /// A transfer was late, as some are in any fleet.
+    /// A transfer was late, which may be just the noise that every fleet has.
     Doubt,
     /// A fault is evident, and the test shows how far it reaches or confirms its repair.
     Fault,
-    /// A gray path is tested again. Such tests share the rate of `Fault`, but not its debt: the burst that found a
-    /// fault would keep its repair unnoticed for a minute.
+    /// A gray path is retested. These tests share their rate with `Fault`, but have a separate debt. Otherwise the
+    /// burst of tests that found a fault would block retests, and a repair could go unnoticed for a minute.
     Routine,
 }
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Budget {
-    /// The tokens that clients' handovers have moved, each faded by its age.
+    /// An exponentially decaying sum of the tokens in client handovers.
     recent_tokens: f64,
-    /// In tokens.
+    /// The debts for the three test reasons, in tokens.
     doubt_debt: f64,
     fault_debt: f64,
     #[serde(default)]
     routine_debt: f64,
-    /// In seconds for which all streams of the model stand still.
+    /// The debt for unsplit prompts, expressed as seconds for which all of the model's streams are stalled.
     stall_debt_s: f64,
-    /// The gateways share their tests' results, so they also share what a fault may cost.
+    /// The number of other gateways. Gateways share their test results, so they also divide the budget for a fault
+    /// among themselves.
     pub(super) other_gateways: u32,
 }
 
@@ -79,7 +83,8 @@ impl Budget {
     pub(crate) fn allows_test(&self, reason: TestReason) -> bool {
         match reason {
             TestReason::Doubt => self.doubt_debt < DOUBT_BURST,
-            // Gateways that find a fault at the same time repeat each other's first tests.
+            // Each gateway keeps at least half of the burst, because gateways that find a fault at the same time
+            // duplicate each other's first tests.
             TestReason::Fault => self.fault_debt < FAULT_BURST * self.own_share().max(0.5),
             TestReason::Routine => self.routine_debt < ROUTINE_BURST * self.own_share(),
         }
@@ -113,7 +118,7 @@ mod tests {
     use super::*;
     use crate::cores::routing::paths::scales::TEST_TOKENS;
 
-    /// The tokens a second of tests that are always due, over an hour.
+    /// Sends tests for an hour as fast as the budget allows, and returns their mean rate in tokens per second.
     fn test_rate(reason: TestReason, client_rate: u64) -> u64 {
         let mut budget = Budget::default();
         let mut tokens = 0;

@@ -1,4 +1,5 @@
-//! The limits of the classes that clients have lately used. A part that is within all of them alerts nobody.
+//! Tracks the limits of the classes that clients have recently used. A gray part that is within all these limits raises
+//! no alert.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,7 +13,8 @@ use crate::base::core::Mono;
 pub(crate) struct ClassesInUse(Vec<(Limits, Mono)>);
 
 impl ClassesInUse {
-    /// The classes for which there is no space count as the tightest, so that no alert is lost.
+    /// Records a request with these limits. If the list is full, new limits are recorded as the tightest possible ones,
+    /// so that no alert is missed.
     pub(crate) fn record(&mut self, now: Mono, limits: Limits) {
         let is_known = |limits: Limits| self.0.iter().position(|(known, _)| *known == limits);
         let limits = if self.0.len() >= MAX_BESIDE && is_known(limits).is_none() { Limits::TIGHTEST } else { limits };
@@ -30,7 +32,8 @@ impl ClassesInUse {
         self.0.iter().any(|(known, _)| *known == limits)
     }
 
-    /// False if no class is in use, because then nothing is known about what clients need.
+    /// Whether `tolerates` is true for every class in use. Returns false if no class is in use, because the clients'
+    /// needs are then unknown.
     pub(super) fn all(&self, tolerates: impl Fn(Limits) -> bool) -> bool {
         !self.0.is_empty() && self.0.iter().all(|(limits, _)| tolerates(*limits))
     }

@@ -10,16 +10,16 @@ struct Rate {
     burst: u32,
 }
 
-/// Noise and overload make suspects too, so requests on paths that are not gray have a much smaller budget.
+/// The rate for paths that are not gray. It is much lower, because noise and overload can also make a path suspect.
 const OF_SUSPECT: Rate = Rate { handovers: 125, burst: 5 };
 const OF_GRAY: Rate = Rate { handovers: 10, burst: 50 };
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct HedgeBudget {
-    /// The handovers that must begin before each budget is full again.
+    /// Each debt is the number of handovers that must begin before its budget is full again.
     suspect_debt: u32,
     gray_debt: u32,
-    /// The hedged copies since startup.
+    /// The number of hedged copies since startup.
     pub(crate) count: u64,
 }
 
@@ -43,7 +43,7 @@ impl HedgeBudget {
         self.gray_debt = self.gray_debt.saturating_sub(1);
     }
 
-    /// A gray path's fault may have stopped all handovers, so each upkeep counts as one.
+    /// Repays the gray budget by one handover. Otherwise it would never refill if a fault has stopped all handovers.
     pub(super) fn record_upkeep(&mut self) {
         self.gray_debt = self.gray_debt.saturating_sub(1);
     }

@@ -1,7 +1,7 @@
 //! Lets one request at a time try a gray part that cannot be tested, as a half-open circuit breaker does.
 //!
-//! A request takes the permit when its prefill endpoint is chosen, and not only when its transfer begins. Otherwise all
-//! requests that arrive while its prompt is computed would find the part free too.
+//! A request takes the permit as soon as its prefill endpoint is chosen. If it waited until its transfer began, every
+//! request that arrived during its prefill would also find the permit available.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,7 +15,8 @@ use crate::cores::routing::paths::scales::RECENT_MS;
 
 use crate::base::core::Mono;
 
-/// A tolerant request may try a gray part this long after its last transfer. A strict one waits for `RECENT_MS`.
+/// A tolerant request may try a gray part once the part has been unused for this long. For a strict request, the time
+/// is `RECENT_MS`.
 const TOLERANT_AFTER: Duration = Duration::from_secs(10);
 
 impl Remedies {
@@ -26,7 +27,8 @@ impl Remedies {
         }
         match self.traffic.get(&part).map_or(Permit::Closed, |it| it.permit) {
             Permit::Closed => false,
-            // No class tolerates losses, so the tolerant ones still go first there.
+            // No class tolerates lost transfers, but some request has to try such a part, so tolerant requests still go
+            // first.
             Permit::ForTolerant => {
                 !limits.is_strict() && (suspect.harm.is_losing || self.tolerates(part, suspect, limits))
             }
@@ -35,7 +37,8 @@ impl Remedies {
         }
     }
 
-    /// Gives a request that is sent to this prefill rank the permit of a part that its transfer can cross.
+    /// Takes a permit for a request that is sent to the prefill rank `sender`. Returns the permit's part, which is one
+    /// that a transfer from that rank can cross.
     pub(crate) fn take_permit(
         &mut self,
         now: Mono,
@@ -51,7 +54,7 @@ impl Remedies {
         Some(part)
     }
 
-    /// Takes back a permit whose request has begun its transfer, over that part or another.
+    /// Releases a permit once its request has begun its transfer, whether or not the transfer crosses the part.
     pub(crate) fn return_permit(&mut self, part: Part) {
         if let Some(traffic) = self.traffic.get_mut(&part) {
             traffic.permit = Permit::Closed;
@@ -64,7 +67,7 @@ impl Remedies {
             let suspect = if untestable.contains(part) { estimates.suspects().get(part) } else { None };
             let quiet = suspect.map_or(Duration::ZERO, |suspect| traffic.quiet_for(now, suspect));
             traffic.permit = match traffic.permit {
-                // Its request may have ended without a transfer.
+                // A taken permit expires, because its request may have ended without a transfer.
                 Permit::Taken(at) if now.since(at) < TOLERANT_AFTER => Permit::Taken(at),
                 _ if quiet < TOLERANT_AFTER => Permit::Closed,
                 _ if quiet < Duration::from_millis(RECENT_MS) => Permit::ForTolerant,
@@ -74,14 +77,15 @@ impl Remedies {
         self.has_permits = self.traffic.values().any(|traffic| !matches!(traffic.permit, Permit::Closed));
     }
 
-    /// Whether a gray part has had no transfer for so long that a request should try it, unless a test can.
+    /// Whether a gray part has been unused for so long that a request should try it if no test can.
     pub(super) fn is_due_for_permit(&self, now: Mono, part: Part, suspect: &Suspect) -> bool {
         self.traffic.get(&part).is_some_and(|traffic| traffic.quiet_for(now, suspect) >= TOLERANT_AFTER)
     }
 }
 
 impl Traffic {
-    /// The time since its last transfer. Each timely one makes a repair likelier, and so makes that time count for more.
+    /// The time since the part's last client transfer, scaled up for each timely transfer since the last late one.
+    /// Timely transfers suggest a repair, so they bring the next permit forward.
     fn quiet_for(&self, now: Mono, suspect: &Suspect) -> Duration {
         let timely = u32::try_from(suspect.timely_since).unwrap_or(u32::MAX);
         let speedup = timely.saturating_mul(if suspect.is_steady() { 30 } else { 1 }).saturating_add(1);

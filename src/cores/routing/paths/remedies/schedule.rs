@@ -1,8 +1,9 @@
-//! Decides which test transfers are due: those over a suspect or gray part that clients' transfers do not sample, and
-//! those that an inquiry needs.
+//! Decides which test transfers are due. Tests cover the suspect and gray parts that client transfers do not sample,
+//! and the paths that an inquiry needs to check.
 //!
-//! The prefill engine usually has a test's prompt cached, and a new `cache_salt` makes the decode engine fetch all of
-//! it. A test evicts its size from the decode engine's cache, and takes the link from clients, so it has a budget.
+//! The prefill engine usually has a test's prompt cached, and a new `cache_salt` makes the decode engine fetch the
+//! whole KV cache. Tests have a budget, because each one evicts other prompts from the decode engine's cache and takes
+//! bandwidth from clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,13 +21,14 @@ use crate::cores::routing::request::{RequestProfile, Route};
 
 use crate::base::core::Mono;
 
-/// A part is tested this long after its last sample: while its state is in question, and while it is steadily gray.
+/// The time from a part's last sample to its next test, while the part's state is uncertain.
 const UNSURE_INTERVAL: Duration = Duration::from_millis(500);
+/// The same interval for a part that is steadily gray, or only weakly suspect.
 const GRAY_INTERVAL: Duration = Duration::from_secs(2);
-/// The limit on a gateway's tests in flight, and on the parts that are considered for one at a time.
+/// The maximum number of tests that a gateway has in flight, and of parts that it considers in one round of planning.
 const MAX_TESTS: usize = 32;
-/// The size of a test that only connects two ranks. Any test leaves half as many tokens of the context to special tokens
-/// and to its output.
+/// The size of a test whose only purpose is to connect two ranks. Every test also leaves half this many tokens of the
+/// context window free for special tokens and output.
 const HANDSHAKE_TOKENS: u64 = 64;
 
 /// A test transfer that is due.
@@ -59,12 +61,12 @@ struct Wanted<'a> {
     reason: TestReason,
 }
 
-/// All that the schedule of tests reads.
+/// Plans test transfers from a read-only view of the gateway's state.
 pub(crate) struct Planner<'a> {
     pub(crate) now: Mono,
     pub(crate) paths: &'a Paths,
     pub(crate) engines: &'a Engines,
-    /// The output check knows which engines may get the gateway's own prompts.
+    /// The output checker, which knows the engines to which the gateway may send its own prompts.
     pub(crate) checker: Checker<'a, &'a Checks>,
 }
 
@@ -89,12 +91,13 @@ impl Suspect {
         }
     }
 
-    /// A single brief delay that no engine has confirmed is usually the engine's own, as its next poll will show.
+    /// Whether the suspicion justifies a test. A single brief, unconfirmed delay does not, because the next poll
+    /// usually shows that the engine caused it.
     fn is_worth_testing(&self) -> bool {
         self.paths.len() > 1 || self.example.is_confirmed || self.example.took >= self.example.limit
     }
 
-    /// The budget and the interval of its tests.
+    /// Returns the budget that pays for this part's tests, and the interval between them.
     fn test_plan(&self) -> (TestReason, Duration) {
         let is_last_late = self.timely_since == 0;
         match self.condition {
@@ -105,7 +108,8 @@ impl Suspect {
                 (TestReason::Fault, UNSURE_INTERVAL)
             }
             _ if is_last_late => (TestReason::Doubt, UNSURE_INTERVAL),
-            // Strict requests avoid a likely fault, so only tests may be left to prove it.
+            // Strict requests avoid a part that is probably faulty, so tests may be the only remaining source of
+            // evidence.
             _ if self.probability > 0.9 => (TestReason::Routine, UNSURE_INTERVAL),
             _ if self.probability > 0.5 || self.test_tokens() < LARGE_TOKENS => (TestReason::Doubt, UNSURE_INTERVAL),
             _ => (TestReason::Doubt, GRAY_INTERVAL),
@@ -143,7 +147,8 @@ impl<'a> Planner<'a> {
                 (Aim::Part(..), Some(path)) | (Aim::Path(path) | Aim::Turn(path), _) => vec![path],
             };
             let is_free = |path: &Path| {
-                // The failures of a path that is known to fail must leave some polls to the rank's other senders.
+                // Skip a routine test right after a failed one. Otherwise every poll of the rank would show a failure,
+                // and the transfers of its other senders could not be judged.
                 let would_hide_others =
                     reason == TestReason::Routine && self.paths.transfers.has_just_failed_test(path.to.endpoint());
                 self.tested_at(*path) <= Some(self.now)
@@ -167,7 +172,8 @@ impl<'a> Planner<'a> {
         self.paths.remedies.tested_at.get(&path.pair()).copied()
     }
 
-    /// The paths of the tests that another would slow or confuse. One that is long overdue holds up no other.
+    /// The paths of the running tests, which a new test must not interfere with. A test that is long overdue is left
+    /// out, so that it does not block other tests.
     fn busy_paths(&self, running: &[CheckTarget]) -> Vec<Path> {
         let mut busy = Vec::from_iter(running.iter().filter_map(|it| self.engines.path(it.prefill?, it.target)));
         let is_overdue = |it: &&Transfer| {
@@ -199,14 +205,15 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Whether the switch and the guard against crashes allow a test beside this many others.
+    /// Whether the engine may get a test while `running` others are in flight. Tests must be enabled, the gateway must
+    /// not be short of CPU time, and the guard against engine crashes must allow it.
     fn may_test(&self, engine: &Engine, running: usize) -> bool {
         !self.paths.remedies.are_tests_off
             && !self.paths.transfers.is_starved()
             && self.checker.may_test(engine, running)
     }
 
-    /// What a strict request pays for two ranks of this model that are not connected, in microseconds.
+    /// The penalty that a strict request pays for using two unconnected ranks of this model, in microseconds.
     pub(crate) fn handshake_cost_us(&self, model: u64) -> u64 {
         let engine = self.engines.iter().find(|it| it.model_key() == model);
         let can_test =
@@ -221,12 +228,12 @@ impl<'a> Planner<'a> {
             .any(|it| it.endpoints.iter().any(|rank| rank.has_served_since(since)) && it.model_key() == model)
     }
 
-    /// The gray parts that are due to be tried, and that no test can cross.
+    /// The gray parts that are due for a permit and cannot be checked by a test.
     pub(crate) fn untestable_parts(&self) -> BTreeSet<Part> {
         let remedies = &self.paths.remedies;
         let can_test = |part: Part, suspect: &Suspect| {
             let is_possible = |path| self.test_of(path, suspect.test_tokens(), TestReason::Routine, 0).is_some();
-            // An engine may also refuse the tests that it gets.
+            // A part is also untestable if the engines keep refusing its tests.
             remedies.traffic.get(&part).is_some_and(|it| it.refused_tests < 2)
                 && self.paths_over(part, suspect).into_iter().any(is_possible)
         };
@@ -245,14 +252,15 @@ impl<'a> Planner<'a> {
         })
     }
 
-    /// Most urgent first.
+    /// The tests that suspect and gray parts need, most urgent first.
     fn wanted_for_suspects(&self) -> impl Iterator<Item = Wanted<'a>> {
         let mut wanted = Vec::new();
         for (part, suspect) in self.paths.estimates.suspects() {
             let Some((traffic, last)) = self.paths.remedies.traffic.get(part).zip(suspect.paths.last()) else {
                 continue;
             };
-            // A test of this pair would cross the gray part too, and so could not tell them apart.
+            // Skip a suspect pair whose path also crosses a failing gray part, because a test could not tell the two
+            // apart.
             let is_covered = suspect.condition != PathCondition::Gray
                 && matches!(part, Part::Pair(_))
                 && suspect.timely_since == 0
@@ -263,7 +271,8 @@ impl<'a> Planner<'a> {
                 } else {
                     suspect.test_plan()
                 };
-            // The parts of engines that are down would stay the most urgent, and crowd out all others.
+            // Skip the parts of engines that are down. They cannot be sampled, so they would stay the most urgent and
+            // crowd out all others.
             let is_up =
                 part.side().is_none_or(|side| self.engines.by_id(last.end(side).engine).is_some_and(Engine::is_up));
             if is_up && !is_covered && suspect.is_worth_testing() && self.now.since(traffic.sampled_at) >= interval {
@@ -277,7 +286,8 @@ impl<'a> Planner<'a> {
         wanted.into_iter().map(|(_, test)| test)
     }
 
-    /// Whether a gray end has been late with only one of several partners, so that the fault may be that pair's.
+    /// Whether a gray NIC or engine has been late with only one of its several partners. The fault may then lie in that
+    /// pair alone.
     fn has_untried_partner(&self, part: Part, suspect: &Suspect) -> bool {
         let Some((side, last)) = part.side().zip(suspect.paths.last()) else { return false };
         if suspect.condition != PathCondition::Gray || suspect.timely_since > 0 || suspect.has_several_pairs() {
@@ -287,8 +297,8 @@ impl<'a> Planner<'a> {
         engine.is_some_and(|it| self.checker.check_partners(it, side == Side::Prefill).count() > 1)
     }
 
-    /// If a gray pair or engine has been steadily late, the paths between its ranks that may work. Requests need one
-    /// such path, and none of them looks for it.
+    /// For a gray pair or engine that is steadily late, returns the paths between its ranks that may still work.
+    /// Requests need a working path but do not search for one, so tests have to find it.
     fn untried_ranks(&self, part: Part, suspect: &Suspect) -> Vec<Path> {
         let is_cut = suspect.condition == PathCondition::Gray && suspect.timely_since == 0 && suspect.is_steady();
         let is_of_all_ranks = matches!(part, Part::Pair(_) | Part::Engine(..)) && !suspect.is_partial;
@@ -301,7 +311,7 @@ impl<'a> Planner<'a> {
         if of_senders.max(of_receivers) == RankOutlook::Late {
             return Vec::new();
         }
-        // Each path gets other ends where there are enough, so that their tests can run at once.
+        // Give each path a different sender and receiver where possible, so that the tests can run concurrently.
         let path = |at: usize| Path {
             from: senders.get(at % senders.len().max(1)).copied().unwrap_or(last.from),
             to: receivers.get(at % receivers.len().max(1)).copied().unwrap_or(last.to),
@@ -310,7 +320,8 @@ impl<'a> Planner<'a> {
         (0..senders.len().max(receivers.len())).map(path).collect()
     }
 
-    /// The ranks of this end's engine that are likeliest to work, with their outlook. There are none if it has no siblings.
+    /// Returns the ranks of this end's engine that are most likely to work, and their outlook. The list is empty for an
+    /// engine with only one rank.
     fn likeliest_ranks(&self, side: Side, end: End, since: Mono) -> (Vec<End>, RankOutlook) {
         let engine = self.engines.by_id(end.engine).filter(|it| it.endpoints.len() > 1);
         let mut ends =
@@ -321,8 +332,8 @@ impl<'a> Planner<'a> {
         (ends, best)
     }
 
-    /// The paths on which a part can be tested. The best crosses no other suspect, needs no handshake, and has not been
-    /// tested for longest.
+    /// The paths on which a part can be tested, best first. The best path crosses no other suspect, needs no handshake,
+    /// and was tested least recently.
     fn paths_over(&self, part: Part, suspect: &Suspect) -> Vec<Path> {
         let estimates = &self.paths.estimates;
         let mut paths = self.untried_ranks(part, suspect);
@@ -343,11 +354,12 @@ impl<'a> Planner<'a> {
         }
         paths.sort_by_cached_key(|path| {
             let others = estimates.exposures(*path).filter(|it| it.part != part);
-            // Two suspects that have not met yet are tested together, since a link between racks may explain both.
+            // Do not avoid another suspect that has not yet been late on this path. Testing the two together is useful,
+            // because a link between racks may explain both.
             let others = others.filter(|it| it.condition > suspect.condition || it.suspect.was_late_on(*path));
             let suspicion: f64 = others.map(|it| it.suspect.probability).sum();
             let is_spared = estimates.exposures(*path).all(|it| it.part != part);
-            // An engine's other ranks come first, because requests need one that works.
+            // Test an engine's unmeasured ranks first, because requests need a rank that works.
             let is_known = matches!(part, Part::Engine(..)) && estimates.knows_reach(part, *path);
             let is_connected = self.paths.transfers.is_connected(self.now, *path);
             (is_spared, is_known, (20.0 * suspicion) as u32, !is_connected, self.tested_at(*path))
@@ -355,8 +367,10 @@ impl<'a> Planner<'a> {
         paths
     }
 
-    /// If KV has expired on a prefill engine, a decode engine may have been unable to fetch it. And if probes keep
-    /// requests off a pair, only a test can show its agents that the KV now takes another port.
+    /// The tests for two kinds of pair. If a KV cache has expired on a prefill engine, that engine's unobserved pairs
+    /// are tested, because a decode engine may have been unable to fetch the cache. Pairs that requests avoid because
+    /// of probes are tested too, because only a transfer can show their agents that KV traffic has moved to another
+    /// port.
     fn wanted_for_pairs(&self) -> impl Iterator<Item = Wanted<'a>> {
         let Paths { transfers, estimates, remedies, .. } = self.paths;
         let is_recent = |at: Mono, ms| self.now.ms_since(at) < ms;
@@ -375,7 +389,8 @@ impl<'a> Planner<'a> {
         })
     }
 
-    /// Where handshakes are slow, one for each rank of a decode engine that has none pending. The engines take turns.
+    /// The tests that connect ranks in advance, for models whose handshakes are slow. The decode engines take turns,
+    /// and each rank of the current engine gets one test unless it has a handshake pending.
     fn wanted_handshakes(&self) -> Vec<Wanted<'a>> {
         let transfers = &self.paths.transfers;
         let mut decodes = self.engines.iter().filter(|it| it.handshake_us > 0 && it.has_role(Role::Decode));
@@ -398,7 +413,7 @@ impl<'a> Planner<'a> {
         decode.ranks_up().map(|(id, _)| id).filter(|id| !pending.contains(id)).filter_map(wanted).collect()
     }
 
-    /// The test of a path; `None` if it would harm clients, or would show nothing.
+    /// Builds a test for the path. Returns `None` if the test would harm clients or be inconclusive.
     fn test_of(&self, path: Path, tokens: u64, reason: TestReason, running: usize) -> Option<TransferTest> {
         let prefill = self.engines.by_id(path.from.engine)?;
         let decode = self.engines.by_id(path.to.engine)?;
@@ -410,9 +425,11 @@ impl<'a> Planner<'a> {
         let demand = RequestProfile { tokens, ..RequestProfile::empty(Route::Completions) };
         let pick = |engine: &Engine, end: End| {
             let (id, rank) = engine.ranks_up().find(|(id, _)| end.rank.is_none_or(|rank| rank == id.rank))?;
-            // A queue without any request of a gateway does not shrink by being avoided.
+            // Ignore the queue if the rank has no requests from any gateway, because holding tests back would not
+            // shorten it.
             let is_queueing = rank.may_queue(0) && rank.work().responses > 0;
-            // The counters show whether a fetch has failed, however long the test then waits for its one token.
+            // A failing path can be tested despite a queue. The rank's counters show whether the fetch failed, however
+            // long the test then waits for its output token.
             let shows_repair = self.paths.estimates.is_losing(path) && self.paths.transfers.counts_reads(id);
             let delays_clients = is_queueing && !shows_repair;
             let is_full =

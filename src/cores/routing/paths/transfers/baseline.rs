@@ -1,4 +1,5 @@
-//! How long a KV transfer may take, judged against the pair's own past, its peers, and computing the prompt.
+//! Computes a KV transfer's time limit from three baselines: the pair's own past, the model's other pairs (its
+//! *peers*), and the time to compute the prompt.
 //!
 //! Engines never reach line rate: they copy, schedule and poll, and four transfers at once each take several times as
 //! long. So the usual time comes from earlier transfers of a similar size and load (k nearest neighbours).
@@ -12,7 +13,7 @@ use crate::cores::routing::paths::observation::Reference;
 use crate::cores::routing::paths::part::Pair;
 use crate::cores::routing::paths::scales::{HANGS_AFTER_MS, LARGE_TOKENS, MIN_SAMPLES};
 
-/// The samples that a pair keeps. A model keeps three times as many.
+/// The number of samples that are kept per pair. Three times as many are kept per model.
 pub(super) const OWN_SAMPLES: usize = 16;
 /// An estimate of an engine's work, such as computing a prompt, may be too low by this factor.
 pub(super) const WORK_FACTOR: u64 = 2;
@@ -25,19 +26,20 @@ const MIN_COMPUTE_LIMIT_MS: u64 = 500;
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Size {
     pub(super) tokens: u64,
-    /// The tokens of the transfers that either engine has at the same time.
+    /// The tokens of the concurrent transfers that share this transfer's sender or receiver.
     pub(super) beside_tokens: u64,
 }
 
 impl Size {
-    /// Its own tokens and all tokens. The addition stands for the fixed part of a transfer's time.
+    /// Returns the token count without and with the concurrent transfers. Both include a constant that represents the
+    /// fixed overhead of a transfer.
     fn weights(self) -> (f64, f64) {
         let own = self.tokens.saturating_add(LARGE_TOKENS / 4);
         (own as f64, own.saturating_add(self.beside_tokens) as f64)
     }
 }
 
-/// A good transfer. Its size has only the tokens that certainly moved.
+/// A timely transfer that serves as a baseline sample. Its size counts only the tokens that were certainly transferred.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct UsualSample {
     pub(super) pair: Pair,
@@ -46,19 +48,19 @@ pub(super) struct UsualSample {
 }
 
 impl UsualSample {
-    /// The binary logarithm of its size, from 0 for the smallest.
+    /// The sample's size bucket on a base-2 logarithmic scale, starting at 0.
     fn size_class(&self) -> usize {
         (self.size.tokens / (LARGE_TOKENS / 2)).checked_ilog2().map_or(0, |log| log as usize + 1)
     }
 }
 
-/// Oldest first.
+/// The samples of a baseline, oldest first.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Samples(VecDeque<UsualSample>);
 
 impl Samples {
-    /// At the limit, the oldest sample of the most common size goes. Otherwise the small transfers of cached
-    /// conversations would displace all large ones.
+    /// Adds a sample. At the limit, this evicts the oldest sample of the fullest size bucket. Otherwise the small
+    /// transfers of cached conversations would displace all large ones.
     pub(super) fn add(&mut self, sample: UsualSample, limit: usize) {
         if self.0.len() >= limit {
             let mut counts = [0_u8; u64::BITS as usize];
@@ -87,7 +89,8 @@ impl Samples {
         usual_ms(self.0.iter(), size, (OWN_SAMPLES / 3, 2))
     }
 
-    /// The lower quartile of the other pairs' times, in milliseconds. Half of the pairs may share a bad host.
+    /// The lower quartile of the other pairs' times, in milliseconds. The median is not safe, because half of the pairs
+    /// may share a bad host.
     pub(super) fn peers_ms(&self, pair: Pair, size: Size) -> Option<u64> {
         usual_ms(self.0.iter().filter(|sample| sample.pair != pair), size, (OWN_SAMPLES, 4))
     }
@@ -101,8 +104,8 @@ impl Samples {
     }
 }
 
-/// The first of `parts` quantiles among the `nearest` samples. A sample's time is scaled up for a larger transfer, and
-/// never down for a smaller one.
+/// Returns the `1 / parts` quantile of the times of the `nearest` samples that are closest to `size`. A sample's time
+/// is scaled up for a larger transfer, but never scaled down for a smaller one.
 fn usual_ms<'a>(
     samples: impl Iterator<Item = &'a UsualSample>,
     size: Size,
@@ -136,7 +139,7 @@ pub(super) struct Limit {
     #[serde(default)]
     pub(super) widest_ms: u64,
     pub(super) reference: Reference,
-    /// The time of the reference, in milliseconds.
+    /// The usual time according to `reference`, in milliseconds.
     pub(super) usual_ms: u64,
 }
 
@@ -151,7 +154,8 @@ impl Limit {
         let limit_ms = |reference, usual_ms: u64, margin: Margin| match reference {
             Reference::Past => usual_ms.saturating_add(margin.ms(usual_ms)),
             Reference::Peers => {
-                // A pair that is farther away than its peers is not gray while it clearly beats computing the prompt.
+                // A distant pair may be slower than its peers. It is not gray as long as its transfers are clearly
+                // faster than computing the prompt.
                 let far_ms = usual_ms.saturating_mul(PEER_FACTOR).max(compute_ms.unwrap_or(0) / 2);
                 far_ms.saturating_add(margin.ms(0))
             }
@@ -159,7 +163,8 @@ impl Limit {
                 usual_ms.saturating_mul(WORK_FACTOR).max(MIN_COMPUTE_LIMIT_MS).saturating_add(margin.widest().ms(0))
             }
         };
-        // A past that is faster than the healthy peers are now is wrong, or was lucky.
+        // If the pair's own baseline is faster than its healthy peers are now, it is wrong or based on lucky samples,
+        // so raise it to theirs.
         let own_ms = own_ms.map(|ms| ms.max(peers_ms.unwrap_or(0)));
         let mut lowest = Self { ms: u64::MAX, widest_ms: u64::MAX, ..Self::unknown() };
         for (reference, usual_ms) in

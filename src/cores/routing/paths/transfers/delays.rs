@@ -72,7 +72,7 @@ impl Margin {
 pub struct Resolution {
     /// The median time of the recent handovers on healthy paths, in milliseconds.
     pub usual_ms: u64,
-    /// The shortest stall that makes such a handover late, in milliseconds.
+    /// The shortest stall that makes a median handover late, in milliseconds.
     pub least_stall_ms: u64,
 }
 

@@ -1,4 +1,5 @@
-//! Reports what becomes of transfers. One that is overdue counts while it is still in flight, and is revised at its end.
+//! Reports the outcomes of transfers. An overdue transfer is reported while it is still in flight, and the report is
+//! revised when it ends.
 
 use super::inquiries::Question;
 use super::observe::{Reading, handshake_ms, observe};
@@ -12,7 +13,7 @@ use crate::cores::routing::paths::scales::{LARGE_TOKENS, MAX_PAIRS};
 use crate::base::core::Mono;
 
 impl Transfers {
-    /// Looks at a transfer in flight, which may have become late or later.
+    /// Checks a transfer in flight, and reports it if it has become late or its delay has grown.
     pub(crate) fn review(&mut self, now: Mono, owner: Owner) {
         let Some(mut transfer) = self.in_flight.get(&owner).filter(|it| is_overdue(it, now)).cloned() else { return };
         self.report_overdue(now, &mut transfer);
@@ -37,7 +38,8 @@ impl Transfers {
         let Some(meter) = self.ranks.get(&transfer.decode).and_then(|rank| rank.meter) else {
             return self.conclude(cx, estimates, transfer);
         };
-        // Placement does not wait for the poll, unless a failure or a cached prompt could clear a gray part.
+        // Report the result now, so that placement need not wait for the poll. A timely result does wait if it may be a
+        // quick failure or a cache hit, either of which could wrongly clear a gray part.
         let may_be_cached = meter.totals.tokens > 0 && !transfer.is_test();
         let needs_poll = self.may_have_failed(cx.now, transfer.decode)
             || may_be_cached && estimates.condition(transfer.path) == PathCondition::Gray;
@@ -56,8 +58,8 @@ impl Transfers {
         }
     }
 
-    /// Takes the time that a response gives for its transfer. vLLM's comes only at the end of the response, so it may
-    /// correct an earlier observation.
+    /// Records the transfer time that an engine has reported in its response. vLLM reports it only at the end of the
+    /// response, so it may correct an earlier observation.
     pub(crate) fn record_engine_time(
         &mut self,
         cx: Context<'_>,
@@ -99,7 +101,8 @@ impl Transfers {
         match observe(transfer, &transfer.engine_report) {
             Reading::Timely { ms } => {
                 self.report_timely(transfer);
-                // A slow path's luckiest transfers would raise its limit until all pass.
+                // Keep probably faulty paths out of the baselines. A slow path's fastest transfers would gradually
+                // raise its limit until all its transfers passed.
                 if !estimates.is_likely_faulty(transfer.path) {
                     self.add_to_baselines(cx, transfer, ms);
                 }
@@ -122,11 +125,12 @@ impl Transfers {
         }
     }
 
-    /// Reports a transfer that the gateway's clock finds late. If the engine times it, only its metrics confirm that.
+    /// Reports a transfer that is late by the gateway's clock. If the decode engine times its reads, the report stays
+    /// unconfirmed until the engine's metrics confirm it.
     fn report_overdue(&mut self, now: Mono, transfer: &mut Transfer) {
         let is_fetching = transfer.late().is_some_and(|it| it.is_confirmed) || !self.counts_reads(transfer.decode);
         let mut late = transfer.late_at(now, is_fetching);
-        // A slow GPU does not explain a leg that hangs while a later one of the same rank is timely.
+        // If a prefill leg hangs while a later leg on the same rank is timely, the cause cannot be a slow GPU.
         late.is_confirmed |= transfer.signal == Signal::PrefillEnd
             && late.is_lost()
             && transfer.handshake.is_none()
@@ -176,7 +180,7 @@ impl Transfers {
         }
     }
 
-    /// Takes note of an observation, which may be another gateway's.
+    /// Updates the inquiries and the pair's record with an observation, which may come from another gateway.
     pub(crate) fn record_observation(&mut self, observation: Observation) {
         let Observation { path, began, outcome, .. } = observation;
         self.inquiries.record(observation);

@@ -1,8 +1,10 @@
-//! The group test for failed fetches that no transfer has shown by itself, as when the engine computes the prompt instead.
+//! Attributes failed fetches to paths by group testing. This is needed when a failure is visible only in a rank's
+//! counter, for example because the engine silently recomputed the prompt.
 //!
-//! A *group* is all transfers that one rise of a rank's failure counter may be about. The gateways tell each other their
-//! members. If all members took one path, the failure is that path's, whichever transfer it hit, and however many
-//! tensor-parallel workers the rank has. Otherwise the group says nothing, and an inquiry follows.
+//! A *group* consists of all transfers that could have caused one increase of a rank's failure counter. Gateways tell
+//! each other which of their transfers are *members*. If all members took the same path, that path has failed,
+//! regardless of which transfer was hit and of how many tensor-parallel workers the rank has. Otherwise the group is
+//! inconclusive, and an inquiry follows.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,7 +19,8 @@ use crate::cores::routing::paths::scales::{HANGS_AFTER_MS, MAX_BESIDE, MAX_PAIRS
 
 use crate::engines::Fetches;
 
-/// A rise of a rank's failure counter. All gateways see the same counter, so this names a group among them.
+/// An increase of a rank's failure counter, from `after` to `last`. All gateways see the same counter, so the range
+/// identifies a group across gateways.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FailureRange {
     pub(super) after: u64,
@@ -30,21 +33,23 @@ impl FailureRange {
     }
 }
 
-/// One transfer of a group. Its path has the rank whose counter has risen.
+/// One transfer in a group. Its path ends at the rank whose counter has increased.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Member {
     pub(crate) path: Path,
     pub(crate) failures: FailureRange,
     pub(crate) gateway: u64,
-    /// The size of its whole prompt; 0 if an earlier poll has certainly counted that.
+    /// The tokens of the transfer's whole prompt; 0 if an earlier poll has certainly counted them.
     pub(crate) tokens: u64,
-    /// It has begun after the previous poll.
+    /// The transfer began after the previous poll.
     pub(crate) is_new: bool,
-    /// It has ended with an error, has hung, or has waited until its KV cache expired.
+    /// The transfer accounts for the failure by itself: it ended with an error, hung, or queued until its KV cache may
+    /// have expired.
     pub(crate) explains_failure: bool,
 }
 
-/// What a poll shows of the transfers that no gateway has reported, such as those of clients that bypass Seam.
+/// A poll's evidence of *strangers*, which are transfers that no gateway has reported, such as those of clients that
+/// bypass Seam.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) enum Others {
     /// The rank has fetched this many tokens for all its transfers together.
@@ -65,7 +70,8 @@ impl Others {
         }
     }
 
-    /// Whether there were transfers besides those with this many tokens. Gateways only estimate a prompt's tokens.
+    /// Whether the rank had other transfers besides the known ones, which total `known_tokens`. The comparison has a
+    /// tolerance, because gateways only estimate a prompt's tokens.
     pub(super) fn exceed(self, known_tokens: u64) -> bool {
         match self {
             Self::Tokens(tokens) => tokens > known_tokens.saturating_add(known_tokens / 4),
@@ -79,10 +85,11 @@ impl Others {
 pub(super) struct Group {
     pub(super) polled_at: Mono,
     pub(super) failures: FailureRange,
-    /// The successful reads of the same interval; `None` if the rank does not count them.
+    /// The number of successful reads in the same poll interval; `None` if the rank does not count them.
     reads: Option<u64>,
     pub(super) others: Others,
-    /// For each of this gateway's members, the observation that it has failed. Those that have ended come first.
+    /// For each of this gateway's members, the observation to report if it turns out to have failed. Members that have
+    /// ended come first.
     pub(super) own: Vec<Observation>,
 }
 
@@ -91,20 +98,23 @@ impl Group {
         Self { polled_at, failures, reads, others, own: Vec::new() }
     }
 
-    /// Whether the failures need no inquiry, because a member has shown its own, or a finding covers them.
+    /// Whether the failures need no inquiry, because a member has visibly failed or an existing finding accounts for
+    /// them.
     pub(super) fn is_explained(&self, members: &[Member], estimates: &Estimates) -> bool {
         members.iter().any(|it| it.explains_failure || estimates.explains_failures_on(it.path))
     }
 
-    /// Whether the rank has had transfers that no gateway has reported. A member that began just before the previous poll
-    /// may be counted only in this one, unless that poll had more tokens than expected too.
+    /// Whether the rank has had transfers that no gateway has reported. The tokens of a member that began just before
+    /// the previous poll may first appear in this poll. They therefore count as known, unless the previous poll also
+    /// had excess tokens (`had_strangers`).
     pub(super) fn has_strangers(&self, members: &[Member], had_strangers: bool) -> bool {
         self.others.exceed(
             members.iter().filter(|it| it.is_new || !had_strangers).map(|it| it.tokens).fold(0, u64::saturating_add),
         )
     }
 
-    /// The number of failed transfers that a group without strangers proves, if it is up to `gateway` to report them. `was_asked` says
+    /// The number of transfers that are proven to have failed, for a group without strangers. Returns 0 if a gateway
+    /// with a lower id than `gateway` has a member, because that gateway reports the failures. `was_asked` tells
     /// whether a path was under an inquiry before this poll.
     pub(super) fn failed_transfers(
         &self,
@@ -115,8 +125,8 @@ impl Group {
     ) -> usize {
         let Some(path) = members.first().map(|it| it.path) else { return 0 };
         let is_one_path = members.iter().all(|it| it.path == path && !it.explains_failure);
-        // A short prompt of a stranger hides among the tokens. It would hardly fail in two
-        // polls in a row, unless it takes a path that is known to fail.
+        // A stranger with a short prompt can go unnoticed in the token count, so require a repeated failure. A stranger
+        // is unlikely to fail in two polls in a row, unless it takes a path that is known to fail.
         let is_repeated = was_asked(path) || estimates.is_losing(path) || estimates.has_losing_path_from(path.from);
         if !is_one_path || !is_repeated || estimates.has_other_losing_path_to(path) {
             return 0;
@@ -137,7 +147,8 @@ impl Group {
 pub(super) struct Groups {
     /// The groups that wait for the members of other gateways, oldest first.
     open: VecDeque<(EndpointId, Group)>,
-    /// The recent members of each rank's groups. Another gateway's may arrive before the poll does.
+    /// The recent members of each rank's groups. They are stored separately, because another gateway's members may
+    /// arrive before the poll that opens the group.
     members: BTreeMap<EndpointId, Vec<(Mono, Member)>>,
 }
 
@@ -155,7 +166,7 @@ impl Groups {
         has_space
     }
 
-    /// Returns false if an older member has had to make space.
+    /// Adds a member. Returns false if an older member had to be evicted.
     pub(super) fn add_member(&mut self, now: Mono, member: Member) -> bool {
         let members = self.members.entry(member.path.to.endpoint()).or_default();
         members.push((now, member));

@@ -1,5 +1,6 @@
-//! A handshake is no fault, but it takes time. So it extends its transfer's limit, and strict requests prefer ranks that
-//! are connected. Tolerant requests and small tests connect the others.
+//! Tracks the handshake that two ranks perform before their first transfer. A handshake is not a fault, but it takes
+//! time. It therefore extends the transfer's limit, and strict requests prefer ranks that are already connected.
+//! Tolerant requests and small tests connect the remaining ranks.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +13,8 @@ use crate::cores::routing::paths::scales::{MAX_BESIDE, MAX_PAIRS};
 
 use crate::base::core::Mono;
 
-/// The longest time of one handshake, in milliseconds. llm-d puts NIXL's at about half of this.
+/// The maximum time allowed for one handshake, in milliseconds. According to llm-d, a NIXL handshake takes about half
+/// as long.
 const MAX_HANDSHAKE_MS: u64 = 10_000;
 /// The usual time is the median of this many handshakes.
 const HANDSHAKES: usize = 5;
@@ -28,7 +30,8 @@ impl ModelRecord {
         self.handshake_ms().map_or(MAX_HANDSHAKE_MS / 2, |ms| (2 * ms).min(MAX_HANDSHAKE_MS))
     }
 
-    /// Quick first transfers may only show that the ranks were connected before the gateway started.
+    /// Forgets the handshakes that took no time. They may only mean that the ranks were already connected when the
+    /// gateway started.
     fn expect_handshakes(&mut self) {
         self.handshakes_ms.retain(|ms| *ms > 0);
     }
@@ -43,7 +46,7 @@ impl Transfers {
         matches!(self.connection(now, path), Some(Connection::Made { .. }))
     }
 
-    /// Whether the ranks are neither connected, nor have lately tried to.
+    /// Whether the path's ranks are not connected, and have not tried to connect recently.
     pub(crate) fn needs_handshake(&self, now: Mono, path: Path) -> bool {
         match self.connection(now, path) {
             Some(Connection::Made { .. }) => false,
@@ -61,12 +64,12 @@ impl Transfers {
         }
     }
 
-    /// The handshake that a transfer which begins now may have to wait for.
+    /// Returns the handshake that a new transfer may have to wait for, and marks a new connection as pending.
     pub(super) fn begin_handshake(&mut self, now: Mono, transfer: &Transfer) -> Option<Handshake> {
         let path = transfer.path;
         let until = match self.connection(now, path) {
             Some(Connection::Pending { until }) if until > now => Some(until),
-            // If an engine picks the rank, any transfer may be the first of two ranks.
+            // If an engine picks the rank itself, any transfer may be the first one between its two ranks.
             Some(Connection::Made { .. })
                 if path.from.rank.and(path.to.rank).is_none() && self.counts_reads(transfer.decode) =>
             {
@@ -98,11 +101,13 @@ impl Transfers {
         })
     }
 
-    /// Takes the time that a first transfer has spent on neither its path nor its engine's work.
+    /// Records a handshake's duration. `waited_ms` is the part of a first transfer's time that neither the path nor the
+    /// engine's work explains.
     pub(super) fn record_handshake(&mut self, now: Mono, transfer: &Transfer, waited_ms: u64) {
         let Some(handshake) = transfer.handshake.filter(|it| it.is_initiator) else { return };
         let Some(model) = self.models.get_mut(&transfer.path.model) else { return };
-        // The first handshake ahead of it may have been nearly done.
+        // Divide the wait among the queued handshakes. Do not count the first in the queue, which may have been nearly
+        // done.
         model.handshakes_ms.push_front((waited_ms / (handshake.count - 1).max(1)).min(MAX_HANDSHAKE_MS));
         model.handshakes_ms.truncate(HANDSHAKES);
         model.handshake_at = now;
@@ -111,8 +116,8 @@ impl Transfers {
         others.filter_map(|it| it.handshake.as_mut()).for_each(|it| it.each_ms = each_ms);
     }
 
-    /// What ranks that are not connected cost a strict request, in microseconds. Without tests, nothing else may ever
-    /// connect them, so the cost lapses.
+    /// The penalty that a strict request pays for unconnected ranks, in microseconds. If tests cannot run, the penalty
+    /// expires, because the ranks might otherwise never get connected.
     pub(crate) fn handshake_cost_us(&self, now: Mono, model: u64, can_test: bool) -> u64 {
         let Some(model) = self.models.get(&model) else { return 0 };
         let is_known =
@@ -137,7 +142,7 @@ impl Transfers {
         }
     }
 
-    /// Gives the transfers that have waited behind this path's handshake the time for the next one.
+    /// Restarts the handshake timeout of the transfers that were queued behind the completed handshake on `done`.
     fn advance_handshakes(&mut self, now: Mono, done: Path) {
         let behind = self.in_flight.values_mut().filter(|it| it.path.to == done.to && it.path != done);
         for transfer in behind {
@@ -155,7 +160,7 @@ impl Transfers {
         }
     }
 
-    /// A rank that wakes up shakes hands again.
+    /// Forgets an engine's connections, because its ranks repeat their handshakes after they wake up or restart.
     pub(crate) fn forget_connections(&mut self, id: EngineId) {
         self.pairs
             .iter_mut()

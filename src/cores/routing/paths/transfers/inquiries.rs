@@ -1,8 +1,9 @@
-//! Finds out whose transfers a decode rank has counted as failed or slow, if their group had several senders.
+//! Identifies the responsible sender when a decode rank has counted failed or slow reads while several senders were
+//! using it.
 //!
-//! During an *inquiry*, one sender at a time has the rank to itself: it gets tests, and the other senders pay a cost. The
-//! next polls are then about that sender alone. An inquiry holds no health. It only arranges for conclusive
-//! observations, which go to the estimates like all others.
+//! During an *inquiry*, the senders take turns to have the rank to themselves. The current sender gets test transfers,
+//! and the paths of the other senders get a penalty, so the next polls reflect that one sender. An inquiry stores no
+//! health state. It only produces conclusive observations, which go to the estimates like any others.
 
 use std::collections::BTreeMap;
 
@@ -17,10 +18,10 @@ use crate::cores::routing::paths::scales::{LARGE_TOKENS, MAX_BESIDE, MEMORY, REC
 
 use crate::base::core::Mono;
 
-/// An inquiry that has not ended after this many polls is given up. The rank then gets no other for a while.
+/// An inquiry is abandoned after this many polls. No new inquiry then starts on that rank for a while.
 const MAX_POLLS: u32 = 20;
 
-/// What a rank has counted.
+/// What an inquiry investigates: slow reads or failed fetches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Question {
     Delay,
@@ -34,7 +35,8 @@ struct Sender {
     since: Mono,
     /// The start of its latest transfer that was confirmed as late.
     late_at: Option<Mono>,
-    /// A sender that fails elsewhere goes first. A hash breaks ties alike on all gateways, and differently for each rank.
+    /// The sort key for taking turns. A sender that is failing elsewhere goes first. Ties are broken by a hash that is
+    /// the same on all gateways, but differs between ranks.
     order: (bool, u64),
 }
 
@@ -53,7 +55,8 @@ struct Inquiry {
 }
 
 impl Inquiry {
-    /// The senders take turns, so that a fault of the rank itself shows with more than one of them.
+    /// The sender whose turn it is. The senders rotate, so that a fault of the receiving rank shows up with more than
+    /// one of them.
     fn turn(&self) -> Option<&Sender> {
         self.senders.iter().min_by_key(|it| (it.late_at, it.order))
     }
@@ -62,7 +65,7 @@ impl Inquiry {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Inquiries {
     open: BTreeMap<EndpointId, Inquiry>,
-    /// The ranks whose last inquiry has found nothing, each with the time of that.
+    /// The ranks whose last inquiry was abandoned without a result, and when that happened.
     given_up: BTreeMap<EndpointId, Mono>,
     /// The last time that each rank has counted failures which could not be attributed to any sender.
     unattributed: BTreeMap<EndpointId, Mono>,
@@ -79,12 +82,12 @@ impl Inquiries {
         self.open.range(engine.first_rank()..).next().is_some_and(|(rank, _)| rank.engine == engine)
     }
 
-    /// The paths whose turn it is.
+    /// For each open inquiry, the path of the sender whose turn it is.
     pub(crate) fn turns(&self) -> impl Iterator<Item = Path> {
         self.open.values().filter_map(|inquiry| Some(inquiry.turn()?.path))
     }
 
-    /// The path whose turn it is at the receiver of `path`, unless that is `path` itself.
+    /// If an inquiry at the receiver of `path` is currently testing a different sender, returns that sender's path.
     pub(crate) fn other_turn(&self, path: Path) -> Option<Path> {
         path.to.rank?;
         let turn = self.open.get(&path.to.endpoint())?.turn()?;
@@ -102,7 +105,7 @@ impl Inquiries {
         inquiry.is_some_and(|it| it.senders.iter().any(|sender| sender.has_sent(path) && sender.since < before))
     }
 
-    /// Adds the sender of a path to the inquiry of its receiver, which begins if there is none.
+    /// Adds the path's sender to the inquiry at the path's receiver, and opens that inquiry if necessary.
     pub(super) fn add_sender(&mut self, cx: Context<'_>, estimates: &Estimates, path: Path, question: Question) {
         let rank = path.to.endpoint();
         if self.given_up.contains_key(&rank) {
@@ -111,7 +114,8 @@ impl Inquiries {
         let Some((prefill, decode)) = cx.engines.by_id(path.from.engine).zip(cx.engines.by_id(rank.engine)) else {
             return;
         };
-        // A gray sender explains slow reads for as long as tolerant requests use it.
+        // Slow reads need no inquiry if the rank has a gray sender, because they are expected while tolerant requests
+        // use that sender.
         if path.to.rank.is_none() || question == Question::Delay && estimates.has_gray_path_to(path) {
             return;
         }
@@ -130,7 +134,7 @@ impl Inquiries {
         }
     }
 
-    /// Notes that what a rank has counted cannot be attributed.
+    /// Records that a rank's failures could not be attributed to a sender. Unattributed delays are not recorded.
     pub(super) fn give_up(&mut self, now: Mono, rank: EndpointId, question: Question) {
         if question == Question::Failure {
             self.unattributed.insert(rank, now);
@@ -184,7 +188,7 @@ impl Inquiries {
     pub(super) fn expire(&mut self, now: Mono) {
         self.given_up.retain(|_, at| now.ms_since(*at) < RECENT_MS);
         self.unattributed.retain(|_, at| now.ms_since(*at) < RECENT_MS);
-        // A rank that is down has no polls.
+        // Inquiries also expire by age, because a rank that is down has no polls and would never reach `MAX_POLLS`.
         self.open.retain(|_, inquiry| inquiry.senders.iter().any(|it| now.since(it.since) < MEMORY));
     }
 

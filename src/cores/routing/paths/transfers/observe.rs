@@ -1,8 +1,9 @@
-//! The one function that decides what a transfer says about its path.
+//! Decides what a finished transfer shows about its path.
 //!
-//! No metric of an engine names the sender of a KV cache. So a counter is a group test: it clears all transfers of its
-//! interval, or it confirms them all, or it says nothing about any single one. It can also confirm what a transfer has
-//! shown by itself, such as an error or a late first token. It is never handed to the transfer that seems likeliest.
+//! No engine metric identifies the sender of a KV cache, so each counter is treated as a group test of the transfers in
+//! its poll interval. It either clears them all, implicates them all, or says nothing about any single one. A counter
+//! can also confirm a transfer's own symptom, such as an error or a late first token. An increase is never attributed
+//! to a transfer merely because that transfer seems the most likely cause.
 
 use super::baseline::WORK_FACTOR;
 use super::delays::SERVER_NOISE_MS;
@@ -23,9 +24,9 @@ pub(super) enum Reading {
     },
     Late(Late),
     Failed,
-    /// Whatever delay it had was not spent on the path.
+    /// The transfer counts neither for nor against its path. Any delay that it had is attributed to something else.
     Excused,
-    /// A read of its group was too slow for it, but that may have been another transfer's.
+    /// A read in the same poll interval exceeded this transfer's limit, but may have belonged to another transfer.
     Unresolved,
     Unknown,
 }
@@ -46,15 +47,16 @@ pub(super) fn observe(transfer: &Transfer, report: &EngineReport) -> Reading {
         return Reading::Unknown;
     }
     match judge_time(transfer, ended_at, report) {
-        // After a failed fetch, the decode engine computes the prompt. It may still respond in time, and it delays the
-        // first tokens of other transfers.
+        // After a failed fetch, the decode engine recomputes the prompt. The failed transfer may then still look
+        // timely, while the recomputation delays the first tokens of healthy transfers.
         Reading::Timely { .. } if report.counted.failed > 0 => Reading::Excused,
         Reading::Late(late) if report.counted.failed > 0 && late.severity() == Severity::Slight => Reading::Excused,
         reading => reading,
     }
 }
 
-/// The time of a first transfer that only its handshake explains, in milliseconds.
+/// Estimates the handshake time of a first transfer, in milliseconds, as the part of its duration that nothing else
+/// explains.
 pub(super) fn handshake_ms(transfer: &Transfer, now: Mono, report: &EngineReport) -> Option<u64> {
     if transfer.handshake.is_none() || !transfer.is_timed() || lacks_read(report) {
         return None;
@@ -87,7 +89,8 @@ fn has_failed(transfer: &Transfer, ending: Ending, report: &EngineReport) -> boo
     }
 }
 
-/// A handshake, a wait in a full engine, a stall by a prompt and a pause of the gateway are no delays of the path.
+/// Judges the duration of a transfer that has arrived. The path is not blamed for a handshake, for queueing in a full
+/// engine, for a stall behind another prompt, or for a pause of the gateway.
 fn judge_time(transfer: &Transfer, ended_at: Mono, report: &EngineReport) -> Reading {
     if lacks_read(report) {
         return Reading::Excused;
@@ -95,7 +98,8 @@ fn judge_time(transfer: &Transfer, ended_at: Mono, report: &EngineReport) -> Rea
     let bounds = bounds(transfer, transfer.elapsed_ms(ended_at), report);
     if transfer.is_timed() {
         let reading = judge_by_clock(transfer, ended_at, bounds);
-        // The slow reads of a gray sender confirm nothing about the transfers beside them.
+        // If another sender to this rank is gray, the slow reads may be that sender's, so they do not confirm this
+        // transfer's delay.
         let is_proven = report.own_ms.is_some() || bounds.is_some_and(|it| it.least_ms > transfer.limit_ms());
         // Reads that are just as long on other ranks may be those of large, healthy transfers.
         let is_like_peers = bounds.is_some_and(|it| it.most_ms <= report.peers_read_ms);
@@ -120,11 +124,13 @@ fn judge_time(transfer: &Transfer, ended_at: Mono, report: &EngineReport) -> Rea
     }
 }
 
-/// The gateway's clock decides whether the transfer was late, and the engine's times whether the path was the cause.
+/// Judges a transfer that the gateway has timed. The gateway's clock decides whether it was late, and the engine's read
+/// times decide whether the path was the cause.
 fn judge_by_clock(transfer: &Transfer, ended_at: Mono, bounds: Option<Bounds>) -> Reading {
     let took_ms = transfer.elapsed_ms(ended_at);
     let limit_ms = transfer.limit_ms();
-    // The other prompts may have taken less time than expected, which would hide a slow path.
+    // Allow for only part of the other prompts' expected time. They may have finished sooner, and the full allowance
+    // would then hide a slow path.
     let work_ms = transfer.steps_ms.saturating_add(transfer.prompts_ms() / WORK_FACTOR);
     // A result that is close to the limit is no evidence either way.
     let close_ms = (transfer.limit.ms.saturating_sub(transfer.limit.usual_ms) / 4).min(SERVER_NOISE_MS / 2);
@@ -161,10 +167,11 @@ fn confirmed(transfer: &Transfer, ms: u64) -> Reading {
     Reading::Late(Late { is_confirmed: true, ..transfer.late_at(transfer.since.plus_ms(ms), true) })
 }
 
-/// Combines the transfer's own time with the reads of its group. Returns `None` if the engine gives neither.
+/// Bounds the transfer's time on its path, using the time in the engine's response and the rank's read metrics. Returns
+/// `None` if the engine provides neither.
 fn bounds(transfer: &Transfer, took_ms: u64, report: &EngineReport) -> Option<Bounds> {
     let of_reads = bounds_of_reads(took_ms, report);
-    // The engine's own time includes a handshake, and in vLLM also a wait for a place in the batch.
+    // The time in the response includes any handshake. In vLLM, it also includes the wait for a slot in the batch.
     if transfer.handshake.is_some() {
         return of_reads;
     }
@@ -176,7 +183,8 @@ fn bounds(transfer: &Transfer, took_ms: u64, report: &EngineReport) -> Option<Bo
     Some(Bounds { least_ms: most_ms, most_ms })
 }
 
-/// A transfer lasts as long as the read of its slowest tensor-parallel worker.
+/// Bounds the transfer's time by the rank's read metrics alone. A transfer lasts as long as the read of its slowest
+/// tensor-parallel worker.
 fn bounds_of_reads(took_ms: u64, report: &EngineReport) -> Option<Bounds> {
     if !report.has_all_reads {
         return None;
@@ -195,7 +203,8 @@ fn bounds_of_reads(took_ms: u64, report: &EngineReport) -> Option<Bounds> {
     Some(Bounds { least_ms, most_ms })
 }
 
-/// The time that some read of the group has exceeded, if it can be that of a transfer that took this long.
+/// The highest histogram bound below `took_ms` that some read in the group exceeded, in milliseconds. Returns 0 if
+/// there is none, or if a healthy transfer in the group could have taken that long.
 fn slowest_read_ms(took_ms: u64, report: &EngineReport) -> u64 {
     let mut buckets = Fetches::SLOW_MS.into_iter().zip(report.counted.slow_reads);
     let slowest = buckets.rfind(|(bound_ms, slow_reads)| *slow_reads > 0 && *bound_ms < took_ms);

@@ -1,4 +1,5 @@
-//! A gateway that is short of CPU time sees every transfer late. Its own pauses say nothing about any path.
+//! Keeps the gateway's own pauses from being blamed on paths. To a gateway that is short of CPU time, every transfer
+//! looks late.
 
 use std::time::Duration;
 
@@ -14,7 +15,8 @@ use crate::base::core::Mono;
 const STARVED_SHARE: f64 = 0.25;
 
 impl Transfers {
-    /// The share of the recent time for which the gateway was paused, if that is too much to blame any path for a delay.
+    /// The share of recent time for which the gateway was paused. Returns `None` unless the share is so high that no
+    /// path can be blamed for a delay.
     pub(crate) fn starved_share(&self) -> Option<f64> {
         Some((self.paused_s / RATE_WINDOW_S).min(1.0)).filter(|share| *share >= STARVED_SHARE)
     }
@@ -27,15 +29,17 @@ impl Transfers {
         self.paused_s /= 1.0 + seconds / RATE_WINDOW_S;
     }
 
-    /// Takes a pause of the gateway's process that has just ended.
+    /// Records that the gateway's process has just resumed after a pause, and withdraws the late observations that the
+    /// pause explains.
     pub(crate) fn record_pause(&mut self, cx: Context<'_>, estimates: &Estimates, pause: Duration) {
-        // One long pause, as of a suspended machine, is no lasting shortage.
+        // Cap each pause, because a single long one (a suspended machine, for example) does not mean a lasting CPU
+        // shortage.
         self.paused_s += pause.as_secs_f64().min(RATE_WINDOW_S / 5.0);
         let pause_ms = u64::try_from(pause.as_millis()).unwrap_or(u64::MAX).min(cx.now.ms_since(Mono(0)));
         let began = cx.now.minus_ms(pause_ms);
         let mut explained = Vec::new();
         for (transfer, path, late) in estimates.late_after(began) {
-            // The work that has piled up may take as long again.
+            // A pause explains a delay of up to twice its length, because the gateway also has to work off its backlog.
             let is_short = late.took.saturating_sub(late.limit) / 2 <= pause;
             if transfer.gateway == cx.gateway && late.symptom != Symptom::Failed && is_short {
                 explained.push(transfer);

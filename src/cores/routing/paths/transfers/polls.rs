@@ -1,4 +1,5 @@
-//! Gives each transfer what its decode rank has counted meanwhile, and concludes those that a poll has shown in full.
+//! Applies each poll of a decode engine's counters to the engine's transfers, and gives a transfer its final verdict
+//! once the polls cover its whole duration.
 
 use super::baseline::Size;
 use super::groups::{FailureRange, Group, Member, Others};
@@ -15,13 +16,14 @@ use crate::cores::routing::paths::scales::MAX_BESIDE;
 use crate::base::core::Mono;
 use crate::engines::Fetches;
 
-/// A poll usually shows what happened this many milliseconds before it.
+/// The usual lag until an event is visible in a poll, in milliseconds.
 pub(super) const POLL_LAG_MS: u64 = 150;
-/// What a poll or another gateway has not shown after this many milliseconds is missing.
+/// The longest wait for a poll or another gateway to report an event, in milliseconds. After that, the event counts as
+/// missing.
 pub(super) const MAX_LAG_MS: u64 = 750;
 
 impl Transfers {
-    /// Takes the status that an engine has just reported.
+    /// Processes the status that an engine has just reported.
     pub(crate) fn read_poll(&mut self, cx: Context<'_>, estimates: &Estimates, id: EngineId) {
         let Some(engine) = cx.engines.by_id(id).filter(|it| it.is_up() && !it.status.aggregated_only) else { return };
         if let Some(totals) = engine.status.transfer_failures {
@@ -52,7 +54,7 @@ impl Transfers {
         self.conclude_groups(cx, estimates);
     }
 
-    /// Adds the increase of a rank's counters to all transfers that it may be about.
+    /// Adds the increase in a rank's counters to the report of every transfer that may have contributed to it.
     fn read_counters(
         &mut self,
         cx: Context<'_>,
@@ -138,13 +140,14 @@ impl Transfers {
         self.ranks.entry(path.to.endpoint()).or_default().last_check = Some((now, path));
     }
 
-    /// Takes a transfer, of this gateway or another, that may be the one whose failure a rank has counted.
+    /// Adds a group member, which is a transfer that may have caused a rank's counted failure. It may come from another
+    /// gateway.
     pub(crate) fn add_member(&mut self, now: Mono, member: Member) {
         self.failed_at = Some(now);
         self.dropped += u64::from(!self.groups.add_member(now, member));
     }
 
-    /// Concludes the groups that the other gateways have had time to complete.
+    /// Judges the groups for which the other gateways have had enough time to send their members.
     pub(super) fn conclude_groups(&mut self, cx: Context<'_>, estimates: &Estimates) {
         let wait_ms = if cx.has_peers() { MAX_LAG_MS / 2 } else { 0 };
         for (rank, group, members) in self.groups.take_complete(cx.now, wait_ms) {
@@ -172,7 +175,8 @@ impl Transfers {
         }
     }
 
-    /// Concludes a transfer if the engine's last poll includes all of it, and otherwise puts it back.
+    /// Gives a transfer its final verdict if the engine's polls cover its whole duration. Otherwise returns it to
+    /// `in_flight` or `unsettled`.
     fn settle(&mut self, cx: Context<'_>, estimates: &Estimates, engine: &Engine, mut transfer: Transfer) {
         let Some(ended_at) = transfer.ended_at() else {
             self.in_flight.insert(transfer.owner, transfer);
@@ -211,8 +215,8 @@ impl Transfers {
         self.conclude(cx, estimates, transfer);
     }
 
-    /// Corrects a transfer's size by the tokens that its rank has really fetched. The gateway does not know all that an
-    /// engine has cached, least of all after its own restart.
+    /// Corrects a transfer's size using the number of tokens that its rank actually fetched. The gateway does not know
+    /// everything that an engine has cached, especially after the gateway has restarted.
     fn resize(&self, engines: &Engines, transfer: &mut Transfer) {
         let EngineReport { counted, expected_tokens, .. } = transfer.engine_report;
         let most_tokens = counted.tokens.saturating_add(counted.tokens / 4);
@@ -223,7 +227,8 @@ impl Transfers {
         }
     }
 
-    /// The upkeep of the groups. A gateway that sends no request reads the counters too.
+    /// Runs the upkeep of groups and inquiries. Even a gateway that sends no requests needs this, because it still
+    /// reads the engines' counters.
     pub(crate) fn refresh_groups(&mut self, cx: Context<'_>, estimates: &Estimates) {
         self.conclude_groups(cx, estimates);
         self.groups.expire(cx.now);
@@ -241,7 +246,8 @@ fn peers_read_ms(engines: &Engines, transfer: &Transfer) -> Option<u64> {
 }
 
 impl Transfer {
-    /// The most that it adds to its rank's count of fetched tokens after a poll. vLLM counts them when a fetch begins.
+    /// The most tokens that this transfer can add to its rank's fetched-token counter after the poll at `polled_at`.
+    /// vLLM counts the tokens when a fetch begins.
     fn uncounted_tokens(&self, polled_at: Mono) -> u64 {
         let is_counted = self.signal != Signal::EngineTimes && self.since.plus_ms(POLL_LAG_MS) < polled_at;
         if is_counted { 0 } else { self.size.tokens }
@@ -253,7 +259,7 @@ impl Meter {
     fn of(engine: &Engine, rank: &Endpoint) -> Option<Self> {
         let connector = engine.status.pairing.connector;
         let read_at = engine.metrics_at;
-        // If the sender pushes the KV cache, the receiver's reads and failures are not those of a transfer.
+        // If the sender pushes the KV cache, the receiver's read and failure counters do not describe the transfers.
         if engine.status.transfer_failures.is_some() && !connector.protocol().pushes_by_id {
             Some(Self { totals: rank.fetches, read_at, counts_reads: !connector.is_concurrent() })
         } else if rank.fetches.tokens > 0 {

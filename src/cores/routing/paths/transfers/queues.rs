@@ -1,5 +1,6 @@
-//! Compares the transfers in flight to a rank with the requests that wait there. That shows whether a leg waits for its
-//! KV cache or for the engine, and it is all that shows the transfer of an unstreamed response.
+//! Compares the transfers in flight to a rank with the rank's count of waiting requests. This shows whether a leg is
+//! waiting for its KV cache or for engine capacity. For an unstreamed response, it is the only way to follow the
+//! transfer.
 
 use super::inquiries::Question;
 use super::polls::POLL_LAG_MS;
@@ -9,7 +10,8 @@ use crate::cores::routing::engines::{EndpointId, Engine};
 use crate::cores::routing::paths::estimates::Estimates;
 
 impl Transfers {
-    /// Returns the owners of the unstreamed transfers that have arrived.
+    /// Updates the transfers to one rank from its queue metrics. Returns the owners of the unstreamed transfers that
+    /// have arrived.
     pub(super) fn read_queue(
         &mut self,
         cx: Context<'_>,
@@ -25,13 +27,15 @@ impl Transfers {
         let fetching = rank.fetching();
         let of_peers = rank.work().responses - rank.responses;
 
-        // These would have arrived on a healthy path, but nothing shows whether they have.
+        // An unstreamed transfer is hidden if it would have arrived by now on a healthy path, but nothing shows whether
+        // it has.
         let may_be_hidden = |it: &Transfer| it.signal == Signal::Polls && polled_at >= it.due();
         let hidden = Vec::from_iter(transfers.iter().filter(|it| may_be_hidden(it)).map(|it| (it.since, it.path)));
-        // The requests that wait for KV although their responses might have begun.
+        // Count the fetching requests that only hidden transfers can account for.
         let unexplained = fetching.saturating_sub((transfers.len() - hidden.len()) as u32).saturating_sub(of_peers);
         let are_all_waiting = unexplained as usize >= hidden.len();
-        // If they all took one path, it does not matter to that path which of them still waits.
+        // If all hidden transfers took the same path, it does not matter which one is still waiting, so the newest
+        // stands in for it.
         let newest = hidden.iter().max_by_key(|(since, _)| *since);
         let stand_in = newest.filter(|(_, path)| unexplained > 0 && hidden.iter().all(|(_, other)| other == path));
         if tells_fetching && unexplained > 0 && !are_all_waiting && stand_in.is_none() {
@@ -54,9 +58,11 @@ impl Transfers {
                     || stand_in.is_some_and(|(since, _)| *since == transfer.since)
                     || transfer.response_ms.is_some_and(|ms| polled_at >= transfer.due().plus_ms(ms));
             }
-            // An engine may not say why its requests wait. A test is sent only if there is capacity for it.
+            // Some engines do not report why requests wait. A waiting test must be fetching even so, because tests are
+            // sent only when the engine has capacity.
             let may_be_fetching = are_all_fetching && (tells_fetching || transfer.is_test());
-            // The legs of a path that is known to hang stay in the count, even after their clients have left.
+            // Legs on another path that is known to hang inflate the rank's fetching count, even after their clients
+            // have left.
             let is_hidden = estimates.has_other_losing_path_to(transfer.path) && !estimates.is_losing(transfer.path);
             let is_fetching = may_be_fetching && (transfer.is_test() || !is_hidden);
             if is_overdue && is_fetching {
@@ -67,7 +73,8 @@ impl Transfers {
                 self.outputs.push(TransferOutput::Waits(id, transfer.decode_choice));
             }
             let is_gone = fetching == 0 && polled_at.ms_since(transfer.since) >= transfer.expected_ms() + POLL_LAG_MS;
-            // Each fetch of others could hide this one, but hardly at every poll.
+            // The count may never reach zero on a busy rank, so also assume arrival if other transfers explain the
+            // whole count. They could mask this fetch in one poll, but hardly in every poll.
             let is_unseen =
                 unexplained == 0 && of_peers == 0 && polled_at >= transfer.due().plus_ms(transfer.limit_ms());
             if is_unstreamed && (is_gone || is_unseen) {

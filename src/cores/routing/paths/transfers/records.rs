@@ -1,4 +1,4 @@
-//! What is known of the transfers of one pair, one rank and one model.
+//! The transfer history that is kept for each pair, rank and model.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -16,10 +16,11 @@ use crate::engines::Fetches;
 /// vLLM forgets a peer that it has not used for this long.
 const CONNECTED_FOR: Duration = Duration::from_secs(3_600);
 
-/// Two ranks shake hands before their first transfer, which takes up to several seconds.
+/// The state of the connection between two ranks. They perform a handshake before their first transfer, which can take
+/// several seconds.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) enum Connection {
-    /// No handshake explains a delay after this time.
+    /// A handshake is in progress. It excuses delays only up to `until`.
     Pending {
         until: Mono,
     },
@@ -30,16 +31,19 @@ pub(crate) enum Connection {
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct PairRecord {
-    /// The hash of the model that its transfers were of. Another model's KV cache has another size.
+    /// The hash of the model that the samples belong to. They do not apply to another model, whose KV caches have a
+    /// different size.
     pub(super) model: u64,
     pub(super) samples: Samples,
-    /// The last time that the gateway's own clock gave a sample.
+    /// The last time that a sample was measured with the gateway's own clock.
     pub(super) timed_at: Option<Mono>,
-    /// By the positions of the prefill and the decode rank.
+    /// The connections, keyed by the indices of the prefill rank and the decode rank.
     pub(super) connections: BTreeMap<(Option<u16>, Option<u16>), Connection>,
-    /// The start of the latest transfer, of the latest one that gave an observation, and of the latest timely one.
+    /// The start time of the most recent transfer.
     pub(crate) used_at: Mono,
+    /// The start time of the most recent transfer that produced an observation.
     pub(crate) observed_at: Option<Mono>,
+    /// The start time of the most recent timely transfer.
     pub(crate) timely_at: Option<Mono>,
 }
 
@@ -50,7 +54,7 @@ impl PairRecord {
         if now.since(at) < CONNECTED_FOR { Some(connection) } else { None }
     }
 
-    /// The number of its timely transfers that are kept; 0 if none is recent.
+    /// The number of timely transfers that are kept as samples; 0 if the pair has had none recently.
     pub(crate) fn timely_samples(&self, now: Mono) -> u32 {
         if self.timely_at.is_some_and(|at| now.since(at) < MEMORY) { self.samples.len().max(1) as u32 } else { 0 }
     }
@@ -75,10 +79,10 @@ pub(super) struct RankRecord {
     pub(super) has_failed_test: bool,
     /// Its last group with a failure had transfers that no gateway has reported.
     pub(super) had_strangers: bool,
-    /// The start and the path of the last untimed output check that it has had to fetch.
+    /// The start time and path of the last untimed output check whose KV cache this rank had to fetch.
     pub(super) last_check: Option<(Mono, Path)>,
     pub(super) has_sent_kv: bool,
-    /// The end and the size of its last test, whose prompt it has cached.
+    /// The end time and size of this prefill rank's last test. The rank has that test's prompt cached.
     pub(super) last_test: Option<(Mono, u64)>,
     /// The start of its latest transfer that arrived in time.
     pub(super) timely_at: Mono,
@@ -90,9 +94,10 @@ pub(super) struct ModelRecord {
     pub(super) samples: Samples,
     #[serde(default)]
     pub(super) delays: Delays,
-    /// The last time that a large timely transfer has agreed with the samples, or that they were dropped.
+    /// The last time that a large timely transfer confirmed the baseline, or that the baseline was reset.
     pub(super) confirmed_at: Mono,
-    /// The times of the latest handshakes in milliseconds, and the end of the last.
+    /// The durations of the most recent handshakes, in milliseconds.
     pub(super) handshakes_ms: VecDeque<u64>,
+    /// When the last handshake was recorded.
     pub(super) handshake_at: Mono,
 }

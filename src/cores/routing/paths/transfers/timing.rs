@@ -23,7 +23,7 @@ impl Transfers {
     ) -> Option<&Transfer> {
         let ends = (prefill.endpoint, decode.endpoint);
         let mut transfer = self.new_transfer(cx, Owner::Request(request), ends, demand.tokens)?;
-        // On some routes the engine picks the rank.
+        // On some HTTP routes the engine picks the rank, so the gateway does not know it.
         for (end, target) in [(&mut transfer.path.from, prefill), (&mut transfer.path.to, decode)] {
             if end.has_siblings && target.rank.is_none() {
                 end.rank = None;
@@ -44,7 +44,8 @@ impl Transfers {
             transfer.response_ms =
                 demand.max_output_tokens.zip(step_ms).map(|(tokens, ms)| ((WORK_FACTOR * tokens) as f64 * ms) as u64);
         }
-        // Media are downloaded and encoded first, and an adapter may wait for a slot.
+        // The gateway's clock cannot time these transfers. The engine first downloads and encodes any media, and an
+        // adapter may have to wait for a slot.
         if demand.fetches_media || demand.adapter.is_some() && transfer.signal != Signal::PrefillEnd {
             transfer.signal = Signal::EngineTimes;
         }
@@ -66,7 +67,7 @@ impl Transfers {
         self.start(cx, transfer)
     }
 
-    /// Returns the path of the test, if it is in flight.
+    /// Records that a test's KV cache has arrived. Returns the test's path, or `None` if the test is not in flight.
     pub(crate) fn record_test_arrival(&mut self, now: Mono, owner: Owner, may_be_cached: bool) -> Option<Path> {
         let test = self.in_flight.get_mut(&owner)?;
         test.is_prompt_cached &= may_be_cached;
@@ -124,13 +125,15 @@ impl Transfers {
     fn prefill_work_ms(&self, engines: &Engines, prefill: EndpointId) -> Option<u64> {
         let sender = engines.endpoint(prefill)?;
         let legs = self.in_flight.values().take(MAX_BESIDE).filter(|it| it.prefill == prefill && !it.is_test());
-        // A leg that is late, or that a later one has overtaken, only waits for its transfer.
+        // A leg that is late, or has been overtaken by a later leg, has finished its prefill and is only waiting for
+        // its transfer.
         let waiting = legs.filter(|it| it.reported != Reported::Nothing || self.has_overtaken(prefill, it));
         let computed = waiting.map(|it| it.new_tokens).sum();
         Some(sender.queued_tokens().saturating_sub(computed).saturating_mul(sender.pace.usual_us) / 1_000)
     }
 
-    /// Adds a transfer to those in flight. It shares a link with the young ones of either rank.
+    /// Sets a transfer's limit and adds it to those in flight. It is assumed to share bandwidth with the transfers on
+    /// either of its ranks that are still within their expected time.
     fn start(&mut self, cx: Context<'_>, mut new: Transfer) -> Option<&Transfer> {
         let newest = self.in_flight.values().rev().take(MAX_BESIDE);
         let mut sent = 0;
@@ -142,7 +145,7 @@ impl Transfers {
             let size = Size { beside_tokens: other.size.beside_tokens + new.new_tokens, ..other.size };
             stretched.push((other.owner, size));
         }
-        // Only the newest few are judged again, because each costs a search among the samples.
+        // Recompute the limits of only the newest few, because each limit needs a search through the samples.
         for (owner, size) in stretched.into_iter().take(MAX_BESIDE / 8) {
             self.stretch(cx.engines, owner, size);
         }
@@ -162,7 +165,7 @@ impl Transfers {
         self.in_flight.get(&owner)
     }
 
-    /// Gives a transfer in flight the limit for a greater load.
+    /// Extends the limit of a transfer in flight after its concurrent load has grown.
     fn stretch(&mut self, engines: &Engines, owner: Owner, size: Size) {
         let limit = self.in_flight.get(&owner).map(|transfer| self.limit_of(engines, transfer, size));
         let Some((transfer, limit)) = self.in_flight.get_mut(&owner).zip(limit) else { return };
@@ -185,10 +188,12 @@ impl Transfers {
         for transfer in self.in_flight.values_mut().rev().take(MAX_BESIDE) {
             let other = transfer.delayed_by();
             let is_sibling = || engines.by_id(other.engine).is_some_and(|it| it.sibling_group == engine.sibling_group);
-            // Decode ranks compute so few prompts that nothing may have shown yet that they step together.
+            // Assume that sibling decode ranks run in lockstep. They compute so few prompts that the gateway may not
+            // have detected it yet.
             let may_share_step = engine.status.steps_together || transfer.signal != Signal::PrefillEnd;
             let is_stalled = other == id || may_share_step && engine.sibling_group.is_some() && is_sibling();
-            // A prefill engine batches a later prompt only with those that still wait.
+            // On a prefill engine, a new prompt delays only the legs whose prompts have not been computed yet, because
+            // it may be batched with them.
             let is_exposed = match transfer.signal {
                 Signal::PrefillEnd => transfer.elapsed_ms(now) < transfer.engine_ms,
                 Signal::FirstToken | Signal::Polls | Signal::EngineTimes => now < transfer.due(),
@@ -200,7 +205,7 @@ impl Transfers {
     }
 }
 
-/// The time of the prompts that a decode rank or its siblings compute, in milliseconds.
+/// The longest time that a decode rank or any of its siblings needs for its queued prompts, in milliseconds.
 fn decode_work_ms(engines: &Engines, decode: EndpointId) -> Option<u64> {
     let engine = engines.by_id(decode.engine)?;
     let rank = engines.endpoint(decode)?;
@@ -213,7 +218,8 @@ fn decode_work_ms(engines: &Engines, decode: EndpointId) -> Option<u64> {
     Some(longest_ms)
 }
 
-/// A decode rank notices the KV cache in one step, and generates the first token in the next.
+/// The time of two decode steps, in milliseconds. A rank notices the KV cache in one step, and generates the first
+/// token in the next.
 fn steps_ms(rank: &Endpoint) -> u64 {
     u64::from((2.0 * rank.load.token_time_ms.unwrap_or(0.0)) as u32)
 }

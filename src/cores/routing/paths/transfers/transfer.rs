@@ -30,9 +30,9 @@ pub(super) enum Signal {
     FirstToken,
     /// The prefill leg ends, so the time includes computing the prompt.
     PrefillEnd,
-    /// The response is not streamed, so only the decode engine's polls show it.
+    /// The response is not streamed, so only polls of the decode engine show when the transfer ends.
     Polls,
-    /// The leg may wait in a full engine, so only that engine's own times say anything.
+    /// The leg may be queued in a full engine, so only the times that the engine reports are meaningful.
     EngineTimes,
 }
 
@@ -57,43 +57,46 @@ pub(crate) enum Reported {
     Nothing,
     Timely,
     Late(Late),
-    /// Its time will include computing the prompt, so it is judged no further.
+    /// The fetch has failed. The transfer's time is not judged, because it will include recomputing the prompt.
     Failed,
 }
 
-/// The wait of two ranks that may not be connected yet.
+/// The extra time that a transfer is allowed because its two ranks may not be connected yet.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Handshake {
-    /// Their own handshake and those ahead of it.
+    /// The number of handshakes to wait for: that of these two ranks, and those queued ahead of it.
     pub(super) count: u64,
-    /// The time that it has waited for handshakes which have ended, and the time that is allowed for the next one, both
-    /// in milliseconds. A queue of handshakes that does not move therefore earns no more time than one.
+    /// The time that the transfer has waited for handshakes that have since completed, in milliseconds.
     pub(super) waited_ms: u64,
+    /// The time allowed for the next handshake, in milliseconds. Only one is allowed for at a time, so a stuck queue of
+    /// handshakes gets no more time than a single handshake.
     pub(super) each_ms: u64,
-    /// No handshake explains a delay after this time.
+    /// The deadline after which a handshake no longer excuses a delay.
     pub(super) until: Mono,
-    /// The transfer has begun the handshake. A later one waits for only a part of it.
+    /// This transfer started the handshake. Later transfers wait for only part of it.
     pub(super) is_initiator: bool,
 }
 
 /// What the engines have said about a transfer.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct EngineReport {
-    /// The time that a response gives for this very transfer, in milliseconds.
+    /// The time that the engine's response reports for this particular transfer, in milliseconds.
     pub(super) own_ms: Option<u64>,
-    /// The increase of the decode rank's counters, from the last poll before the transfer to the first one after it.
-    /// It includes all that the rank has counted for this transfer, and for any others of that time.
+    /// The increase in the decode rank's counters, from the last poll before the transfer to the first poll after it.
+    /// It covers this transfer and all others in that interval.
     pub(super) counted: Fetches,
-    /// The tokens that this gateway has expected the rank to fetch in that time.
+    /// The number of tokens that this gateway expected the rank to fetch in the interval of `counted`.
     pub(super) expected_tokens: u64,
-    /// The longest limit of those transfers, in milliseconds. A shorter read may be that of a large, healthy transfer.
+    /// The longest limit of any transfer in the interval, in milliseconds. A read below this limit may belong to a
+    /// large, healthy transfer.
     #[serde(default)]
     pub(super) longest_limit_ms: u64,
-    /// Some of the other transfers may have taken another path.
+    /// Other transfers in the interval may have taken a different path.
     pub(super) has_company: bool,
     /// Another sender's path to the rank is gray, so slow reads are to be expected there.
     pub(super) is_beside_fault: bool,
-    /// The last of those polls has come, and the rank counts each read.
+    /// `counted` includes all reads of this transfer, because the final poll has arrived and the rank counts every
+    /// read.
     pub(super) has_all_reads: bool,
     /// Bounds on the times of the rank's recent reads, in milliseconds.
     pub(super) read_ms: Option<(u64, u64)>,
@@ -112,7 +115,7 @@ pub(crate) struct Transfer {
     pub(crate) path: Path,
     pub(crate) prefill: EndpointId,
     pub(crate) decode: EndpointId,
-    /// The sequence numbers of the choices of its endpoints; 0 for a test.
+    /// The sequence numbers of the routing choices that selected the two endpoints; 0 for a test.
     pub(crate) prefill_choice: u64,
     pub(crate) decode_choice: u64,
     pub(super) signal: Signal,
@@ -120,23 +123,25 @@ pub(crate) struct Transfer {
     pub(super) state: TransferState,
     pub(crate) reported: Reported,
     pub(super) engine_report: EngineReport,
-    /// The whole prompt. The decode engine may have evicted what it is thought to have.
+    /// The size of the whole prompt. All of it may have to be transferred, because the decode engine may have evicted
+    /// the prefix that the gateway believes to be cached.
     pub(super) size: Size,
-    /// The part of the prompt that no cache is known to have.
+    /// The number of prompt tokens that are not known to be cached.
     pub(crate) new_tokens: u64,
-    /// The prompt of a test is cached on the prefill engine, so a time that includes it is only the transfer's.
+    /// This is a test whose prompt is cached on the prefill engine, so the prefill leg's time consists of the transfer
+    /// alone.
     pub(super) is_prompt_cached: bool,
     pub(super) limit: Limit,
-    /// The limit for `new_tokens` alone, in milliseconds. A transfer between the two limits shows nothing.
+    /// The limit for `new_tokens` alone, in milliseconds. A time between this and `limit` is inconclusive.
     pub(super) timely_ms: u64,
-    /// The usual time for `new_tokens` alone, in milliseconds; `None` if no transfer has shown it.
+    /// The usual time for `new_tokens` alone, in milliseconds; `None` if the limit is not based on earlier transfers.
     pub(super) moved_ms: Option<u64>,
     pub(crate) handshake: Option<Handshake>,
-    /// The pauses of the gateway itself, in milliseconds.
+    /// How long the gateway itself was paused during the transfer, in milliseconds.
     pub(super) paused_ms: u64,
-    /// The expected time of the engine's own steps and of other prompts there, in milliseconds.
+    /// The time that the engine is expected to spend on its own steps and on other prompts, in milliseconds.
     pub(super) engine_ms: u64,
-    /// The part of that time which the steps take.
+    /// The part of `engine_ms` that is spent on the steps.
     #[serde(default)]
     pub(super) steps_ms: u64,
     /// The longest time that the rest of an unstreamed response may take, in milliseconds.
@@ -148,7 +153,7 @@ impl Transfer {
         matches!(self.owner, Owner::Test(_))
     }
 
-    /// Whether the gateway's own clock measures it.
+    /// Whether the gateway can time this transfer with its own clock.
     pub(crate) fn is_timed(&self) -> bool {
         matches!(self.signal, Signal::FirstToken | Signal::PrefillEnd)
     }
@@ -161,17 +166,17 @@ impl Transfer {
         matches!(self.state, TransferState::Ended(_, own) if own == ending)
     }
 
-    /// Its figures, if the estimates have it as late.
+    /// The figures that were reported to the estimates, if the transfer is currently reported as late.
     pub(crate) fn late(&self) -> Option<Late> {
         if let Reported::Late(late) = self.reported { Some(late) } else { None }
     }
 
-    /// The endpoint whose other prompts delay the signal.
+    /// The endpoint on which other prompts can delay the signal that this transfer has ended.
     pub(super) fn delayed_by(&self) -> EndpointId {
         if self.signal == Signal::PrefillEnd { self.prefill } else { self.decode }
     }
 
-    /// The size of what has certainly moved.
+    /// The transfer's size, counting only the tokens that certainly had to be transferred.
     pub(super) fn moved(&self) -> Size {
         Size { tokens: self.new_tokens, ..self.size }
     }
@@ -194,19 +199,19 @@ impl Transfer {
         self.engine_ms.saturating_sub(self.steps_ms)
     }
 
-    /// Whether its time lacks the computing of the prompt, which the baseline includes.
+    /// Whether the transfer's measured time excludes the prefill, although its baseline includes it.
     pub(super) fn lacks_prefill(&self) -> bool {
         self.signal == Signal::PrefillEnd && self.is_prompt_cached
     }
 
-    /// The most that the engine's other work and the gateway's pauses explain, in milliseconds.
+    /// The longest delay that the engine's other work and the gateway's pauses can explain, in milliseconds.
     pub(super) fn allowance_ms(&self) -> u64 {
         let catching_up_ms = self.paused_ms.min(HANGS_AFTER_MS);
         let work_ms = self.prompts_ms().saturating_mul(WORK_FACTOR).saturating_add(self.steps_ms);
         work_ms.saturating_add(self.paused_ms).saturating_add(catching_up_ms)
     }
 
-    /// The time after which it is late unless its ranks shake hands, in milliseconds.
+    /// The duration after which the transfer is late, in milliseconds, without any allowance for a handshake.
     pub(super) fn limit_ms(&self) -> u64 {
         self.own_part_ms(self.limit.ms).saturating_add(self.allowance_ms())
     }
@@ -229,30 +234,34 @@ impl Transfer {
         self.handshake.map_or(0, |it| it.waited_ms + it.each_ms)
     }
 
-    /// Whether it is far later than a slow path explains.
+    /// Whether the transfer has taken far longer than a slow path could explain.
     pub(crate) fn hangs(&self, now: Mono) -> bool {
         now >= self.since.plus_ms(self.hanging_ms()).plus_ms(self.handshake_ms())
     }
 
-    /// The same, on a path whose transfers are known to hang, where a handshake is no likely explanation.
+    /// Like `hangs`, but allows no time for a handshake. This is for paths whose transfers are known to hang, where a
+    /// handshake is an unlikely explanation.
     pub(crate) fn hangs_like_others(&self, now: Mono) -> bool {
         self.elapsed_ms(now) >= self.hanging_ms()
     }
 
-    /// Leaving a hanging transfer costs a retry, so a quiet fleet's narrow margin does not make that happen sooner.
+    /// The duration after which the transfer counts as hanging, in milliseconds. Abandoning a transfer costs a retry,
+    /// so this uses the widest limit even in a quiet fleet.
     fn hanging_ms(&self) -> u64 {
-        // A concurrent leg keeps its decode slot after it is given up, so even a short one gets a second.
+        // An abandoned concurrent leg keeps its decode slot, so use a limit of at least one second even for a short
+        // prompt.
         let least_ms = if self.signal == Signal::PrefillEnd { HANGS_AFTER_MS / 4 } else { 0 };
         self.widest_limit_ms().max(least_ms).saturating_mul(2).saturating_add(HANGS_AFTER_MS)
     }
 
-    /// Whether it would still be running if its path were healthy. Only then can other transfers delay it.
+    /// Whether the transfer would still be running on a healthy path. Only then can other transfers delay it.
     pub(super) fn is_young(&self, now: Mono) -> bool {
         self.reported == Reported::Nothing
             && self.elapsed_ms(now) <= self.expected_ms().saturating_add(self.handshake_ms())
     }
 
-    /// Its figures as a late transfer at this time. `is_fetching` is set unless the engine may be the cause.
+    /// Describes the transfer as a late one, as of time `at`. Pass false for `is_fetching` if the engine may have
+    /// caused the delay.
     pub(super) fn late_at(&self, at: Mono, is_fetching: bool) -> Late {
         let at = self.ended_at().map_or(at, |end| end.min(at));
         let symptom = if self.has_ended(Ending::Arrived) {
@@ -262,10 +271,11 @@ impl Transfer {
         } else {
             Symptom::Overdue
         };
-        // A slow GPU would explain a time that includes computing the prompt, unless that is a test which hangs.
+        // If the measured time includes the prefill, a slow GPU could explain the delay. It could not explain a test
+        // that hangs.
         let is_only_transfer =
             self.signal != Signal::PrefillEnd || self.is_prompt_cached || self.is_test() && symptom == Symptom::Hanging;
-        // The gateway's clock confirms a brief delay only for a test, whose work in the engine is known.
+        // The gateway's clock can confirm a brief delay only for a test, because only then is the engine's work known.
         let is_clear = self.is_test() || !self.is_brief(at);
         Late {
             symptom,

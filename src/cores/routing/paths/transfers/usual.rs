@@ -1,4 +1,4 @@
-//! Keeps the samples from which the usual times come, and forgets what no longer applies.
+//! Maintains the samples behind the baselines, and discards those that no longer apply.
 
 use super::baseline::{Limit, OWN_SAMPLES, Samples, Size, UsualSample};
 use super::delays::{Delay, Delays, Margin, Resolution};
@@ -37,14 +37,16 @@ impl Transfers {
         let token_us = engines.endpoint(transfer.prefill).and_then(|rank| rank.pace.mean_us());
         let all_tokens = size.tokens.saturating_add(size.beside_tokens);
         let mut margin = Margin { share: None, steps_ms: transfer.steps_ms };
-        // The ranked delays are those of whole handovers on the gateway's clock, so they apply to no other time.
+        // The margin is measured from whole handovers on the gateway's clock, so it applies only to transfers that are
+        // timed in the same way.
         if transfer.is_timed() && !transfer.lacks_prefill() {
             margin.share = self.models.get(&transfer.path.model).and_then(|model| model.delays.share());
         }
         Limit::of(own_ms, peers_ms, token_us.map(|us| (us * all_tokens as f64 / 1e3) as u64), margin)
     }
 
-    /// Takes the delay of a handover, late or not, unless a fault of its own path or a known cause may account for it.
+    /// Adds a handover's delay to the model's noise measurement, whether or not it was late. Skips the handover if a
+    /// fault on its path or another known cause may explain the delay.
     pub(super) fn add_to_delays(&mut self, now: Mono, estimates: &Estimates, transfer: &Transfer) {
         let is_measured = transfer.is_timed() && transfer.has_ended(Ending::Arrived) && !transfer.is_test();
         let is_disturbed = transfer.handshake.is_some() || transfer.reported == Reported::Failed;
@@ -67,7 +69,7 @@ impl Transfers {
         self.models.get(&model)?.delays.resolution()
     }
 
-    /// The usual milliseconds of the pair, and of its peers.
+    /// The usual times for a transfer of this size on the path's own pair and on the other pairs, in milliseconds.
     fn usual_times(&self, path: Path, size: Size) -> (Option<u64>, Option<u64>) {
         let own_ms = self.pairs.get(&path.pair()).and_then(|record| record.samples.own_ms(size));
         let peers_ms = self.models.get(&path.model).and_then(|model| model.samples.peers_ms(path.pair(), size));
@@ -84,18 +86,20 @@ impl Transfers {
         self.models.keys().copied()
     }
 
-    /// Takes a timely transfer, which took `ms`, unless something else accounts for much of that time.
+    /// Adds a timely transfer that took `ms` to the baselines, unless much of that time was spent on something other
+    /// than the transfer.
     pub(super) fn add_to_baselines(&mut self, cx: Context<'_>, transfer: &Transfer, ms: u64) {
         let engine_ms = if transfer.is_timed() { transfer.engine_ms } else { 0 };
         let has_waited = handshake_ms(transfer, cx.now, &transfer.engine_report).is_some_and(|ms| ms > 0);
-        // SGLang's own time of a transfer lacks the computing of the prompt too.
+        // The transfer time that SGLang reports also excludes the prefill.
         let lacks_prefill = transfer.lacks_prefill() || !transfer.is_timed() && !transfer.engine_report.has_all_reads;
         if has_waited || transfer.paused_ms > 0 || lacks_prefill || engine_ms > ms {
             return;
         }
         let pair = transfer.path.pair();
         let Some(record) = self.pairs.get_mut(&pair) else { return };
-        // An engine's own times lack its server's, so they serve only where the gateway has none.
+        // Engine-reported times exclude the overhead of the engine's HTTP server, so use them only if the gateway has
+        // no recent measurement of its own.
         if transfer.is_timed() {
             record.timed_at = Some(cx.now);
         } else if record.timed_at.is_some_and(|at| cx.now.ms_since(at) < RECENT_MS) {
@@ -107,7 +111,8 @@ impl Transfers {
         if sample.size.tokens >= LARGE_TOKENS
             && let (Some(own_ms), Some(peers_ms)) = self.usual_times(transfer.path, sample.size)
         {
-            // A smaller difference is noise, which would keep a healthy pair idle.
+            // A pair is distant only if it takes at least twice as long as its peers. A smaller difference is noise,
+            // and penalising it would keep a healthy pair idle.
             let extra_ms = if own_ms / 2 >= peers_ms { own_ms - peers_ms } else { 0 };
             match (extra_ms.saturating_mul(1_000) / sample.size.tokens).min(MAX_TOKEN_US) {
                 0 => self.distant.remove(&pair),
@@ -116,13 +121,14 @@ impl Transfers {
         }
     }
 
-    /// Prepares for an observation of another gateway. Returns false if there is no space for its pair.
+    /// Prepares the pair's record for an observation from another gateway. Returns false if there is no space for the
+    /// record.
     pub(crate) fn admit_shared(&mut self, now: Mono, path: Path, outcome: Outcome) -> bool {
         let has_baseline = self.models.get(&path.model).is_some_and(|it| it.samples.len() >= MIN_SAMPLES);
         let Some(record) = self.pair_mut(path) else { return false };
         match outcome {
             Outcome::Timely { .. } => self.mark_connected(now, path),
-            // Without a baseline, this gateway would take any test for timely.
+            // Adopt the other gateway's baseline. Without one, this gateway would consider every test timely.
             Outcome::Late(late) if !has_baseline && record.samples.len() == 0 && late.reference != Reference::None => {
                 let size = Size { tokens: late.tokens, beside_tokens: 0 };
                 let usual = UsualSample { pair: path.pair(), size, ms: late.usual.as_millis() as u64 };
@@ -134,7 +140,7 @@ impl Transfers {
         true
     }
 
-    /// The periodic upkeep. The last one was this many seconds ago.
+    /// Runs the periodic upkeep. `seconds` is the time since the last run.
     pub(crate) fn refresh(&mut self, cx: Context<'_>, estimates: &Estimates, seconds: f64) {
         let now = cx.now;
         self.review_all(now);
@@ -144,7 +150,8 @@ impl Transfers {
             !transfers.is_empty()
         });
         self.untimed.retain(|_, it| it.ended_at().is_some_and(|at| now.ms_since(at) < RECENT_MS));
-        // Requests avoid a costly pair, so nothing else may measure it again.
+        // Let the penalty of an unused distant pair expire. Requests avoid the pair, so it might otherwise never be
+        // measured again.
         self.distant.retain(|pair, _| self.pairs.get(pair).is_some_and(|it| now.ms_since(it.used_at) < RECENT_MS));
         self.drop_contradicted_baselines(now, estimates);
         for model in self.models.values_mut() {
@@ -152,8 +159,9 @@ impl Transfers {
         }
     }
 
-    /// A baseline that all large transfers of a model have contradicted for minutes is itself wrong. The time to compute
-    /// a prompt remains as a limit. Transfers that hang or fail say nothing about a baseline.
+    /// Resets a model's baselines if all its large transfers have been late for minutes, because the baselines are then
+    /// assumed to be wrong. The limit based on the time to compute the prompt still applies. Transfers that hang or
+    /// fail are no evidence against a baseline.
     fn drop_contradicted_baselines(&mut self, now: Mono, estimates: &Estimates) {
         for (part, suspect) in estimates.gray_parts() {
             let Some(key) = suspect.paths.last().map(|path| path.model) else { continue };
@@ -162,7 +170,7 @@ impl Transfers {
             if !is_still_slow || now.since(suspect.since.max(model.confirmed_at)) < MEMORY {
                 continue;
             }
-            // A pair that has been timely lately contradicts nothing, even if all its transfers were small.
+            // Another pair that was recently timely supports the baseline, even if all its transfers were small.
             let is_timely = |(pair, record): (&Pair, &PairRecord)| {
                 let is_recent = record.timely_at.is_some_and(|at| now.ms_since(at) < RECENT_MS);
                 record.model == key && is_recent && suspect.paths.iter().all(|path| path.pair() != *pair)
@@ -176,7 +184,8 @@ impl Transfers {
         }
     }
 
-    /// The pairs that have not been late lose their past, because the engine's settings may have changed.
+    /// Handles an engine's restart. Its pairs lose their baselines, because its settings may have changed. A pair whose
+    /// last transfer was late keeps its baseline.
     pub(crate) fn record_restart(&mut self, estimates: &Estimates, id: EngineId) {
         for (pair, record) in self.pairs.iter_mut().filter(|(pair, _)| is_end_of(**pair, id)) {
             if record.timely_at >= estimates.last_late(*pair) {

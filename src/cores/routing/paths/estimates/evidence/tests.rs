@@ -36,11 +36,11 @@ struct Fleet {
     evidence: Evidence,
     dice: ChaCha8Rng,
     pub(crate) now: Mono,
-    /// The engines of each role, their ranks, and their racks.
+    /// The number of engines per role, of ranks per engine, and of racks.
     shape: (u32, u16, u32),
-    /// The share of all transfers that stall by a Pareto law.
+    /// The share of all transfers that stall at random. The lengths of the stalls have a Pareto distribution.
     noise: f64,
-    /// The parts that delay this share of their transfers by 1 to 2 s.
+    /// The faulty parts, each with the share of its transfers that it delays by 1 to 2 s.
     faults: Vec<(Part, f64)>,
 }
 
@@ -94,7 +94,7 @@ impl Fleet {
             .collect()
     }
 
-    /// The transfers over a part until it is gray, or until it no longer is.
+    /// Runs transfers until the part's condition matches `is_gray`, and returns how many of them crossed the part.
     fn samples_until(&mut self, part: Part, is_gray: bool) -> u64 {
         let mut samples = 0;
         while self.gray().contains(&part) != is_gray && samples < 10_000 {
@@ -161,7 +161,7 @@ fn the_faulty_parts_are_gray_and_no_others() {
 const SENDER: Part = Part::Engine(Side::Prefill, EngineId(0));
 const RECEIVER: Part = Part::Engine(Side::Decode, EngineId(100));
 
-/// One pair of engines with eight ranks each.
+/// Helpers for a fleet of one prefill and one decode engine, with eight ranks each.
 impl Fleet {
     /// Lets enough time pass that no earlier stall explains the next transfer.
     fn next_between(&mut self, from: u16, to: u16) -> Path {
@@ -181,7 +181,8 @@ impl Fleet {
         self.evidence.update(self.now);
     }
 
-    /// Only the two ranks 0 have been timely, with each other, so the other ranks of either engine may be the bad ones.
+    /// Builds a fleet in which only the path from rank 0 to rank 0 has been timely. The fault could lie in the other
+    /// ranks of either engine.
     fn with_one_good_path() -> Self {
         let mut fleet = Self::warm(0, (1, 8, 1), 0.0);
         (1..8).for_each(|rank| fleet.late_between(rank, rank, late(1_000)));

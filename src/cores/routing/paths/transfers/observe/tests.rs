@@ -1,4 +1,4 @@
-//! What the same transfer means beside different reports of its engine.
+//! Tests how the same transfer is judged under different engine reports.
 
 use std::time::Duration;
 
@@ -49,7 +49,7 @@ fn transfer(signal: Signal, ending: Ending, took_ms: u64) -> Transfer {
     }
 }
 
-/// The report of a group with other paths, which had these quick reads, slow reads and failures.
+/// An engine report with these numbers of quick reads, slow reads and failures, for a group that includes other paths.
 fn group(quick: u64, slow: u64, failed: u64) -> EngineReport {
     let slow_reads = Fetches::SLOW_MS.map(|ms| if ms < SLOW_MS { slow } else { 0 });
     let counted = Fetches { reads: quick + slow, slow_reads, failed, ..Fetches::default() };
