@@ -39,14 +39,14 @@ struct Fetch {
 
 struct Lab {
     gateway: Gateway,
-    /// The milliseconds for `TOKENS` on the pairs that differ from `USUAL_MS`.
+    /// The time to transfer `TOKENS`, in milliseconds, for each pair that does not take `USUAL_MS`.
     times: BTreeMap<Names, u64>,
     /// The pairs whose fetches fail and are recomputed.
     failing: Vec<Names>,
     /// The part of each handover that the decode engine spends on other things, in milliseconds.
     engine_delay_ms: u64,
     fetches: Vec<Fetch>,
-    /// The decode engine, the end and the time of each successful fetch.
+    /// The decode engine, end time and duration of each successful fetch.
     fetched: Vec<(String, Mono, u64)>,
     failures: BTreeMap<String, u64>,
     runs_tests: bool,
@@ -97,7 +97,7 @@ impl Lab {
         }
     }
 
-    /// Two prefill and three decode engines, whose pairs all have a past.
+    /// Builds a lab with two prefill and three decode engines, in which every pair has a baseline.
     fn warm(rules: Rules) -> Self {
         let mut lab = Self::new(Gateway::direct(five_engines()).with_rules(rules));
         lab.warm_up();
@@ -127,7 +127,8 @@ impl Lab {
         prompt(&format!("{:08}", self.prompts).repeat(TOKENS as usize / 2))
     }
 
-    /// Computes a request's prompt if it is split, and begins its transfer. Returns the step after that.
+    /// Computes a request's prompt if it is split, and begins its transfer. Returns a description of the resulting
+    /// step.
     fn proceed(&mut self, request: u64) -> String {
         if matches!(self.gateway.step(request), Step::Prefill { .. }) {
             self.run(PREFILL_MS);
@@ -178,7 +179,8 @@ impl Lab {
         }
     }
 
-    /// Makes the pairs that contain `part` this slow, lets a request find that on the first, and waits for the tests.
+    /// Makes transfers take `ms` on the pairs whose names contain `part`. Then sends a request over the first of those
+    /// pairs, and waits for the test transfers that it triggers.
     fn break_pairs(&mut self, part: &str, ms: u64) {
         self.set(part, ms);
         let (prefill, decode) = self.pairs().into_iter().find(|pair| self.times.get(pair) == Some(&ms)).unwrap();

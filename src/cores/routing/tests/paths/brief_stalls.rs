@@ -1,4 +1,5 @@
-//! A delay is judged by the delays of healthy paths, and alerts only if it breaks the limits of a class in use.
+//! Tests that a delay is compared with the delays on healthy paths, and raises an alert only if it exceeds the limits
+//! of a class in use.
 
 use super::cluster::{Cluster, HEALTHY, Network};
 use super::*;

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// The share of strict requests that are not split, in percent, while the only pair takes this long.
+/// The percentage of strict requests that are served unsplit while transfers on the only pair take `ms`.
 fn unsplit_percent(ms: u64) -> usize {
     let engines = [("p0", metered(prefill())), ("d0", metered(decode()))];
     let mut lab = Lab::new(Gateway::direct(engines).with_rules(by_cost()));
@@ -57,7 +57,8 @@ fn a_prefill_engine_without_a_prefix_cache_gets_a_third_of_the_tests() {
 fn without_tests_a_trickle_of_requests_restores_a_gray_pair() {
     for (class, most_hit) in [(BATCH, 12), (Class::FIRST, 4)] {
         let engines = [("p0", metered(prefill())), ("d0", metered(decode())), ("d1", metered(decode()))];
-        // The lab never ends an unsplit prompt, which would excuse all slow transfers to its engine.
+        // Disable unsplit serving. The lab never finishes an unsplit prompt, so one would excuse all slow transfers to
+        // its engine.
         let rules = Rules { transfer_tests: TestMode::Off, local: false, ..by_cost() };
         let mut lab = Lab::new(Gateway::direct(engines).with_rules(rules));
         lab.warm_up();

@@ -1,4 +1,4 @@
-//! Where each class goes while a path is in doubt or gray.
+//! Tests where each class is routed while a path is suspect or gray.
 
 use super::*;
 

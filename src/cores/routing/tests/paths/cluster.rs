@@ -12,7 +12,8 @@ pub(super) struct Read {
     ends_at: Mono,
 }
 
-/// The milliseconds for `TOKENS`, from the names of the two ranks and the count of the decode rank's transfers.
+/// Returns the time to transfer `TOKENS` in milliseconds, or `None` for a failure. The arguments are the names of the
+/// two ranks, and the number of transfers that the decode rank has had so far.
 pub(super) type Network = fn(&str, &str, u64) -> Option<u64>;
 
 pub(super) const HEALTHY: Network = |_, _, _| Some(USUAL_MS);
@@ -23,13 +24,15 @@ pub(super) struct Cluster {
     pub(super) handshake_ms: u64,
     /// The interval between polls. Reports are repeated each second in between.
     pub(super) poll_ms: u64,
-    /// The tensor-parallel workers of a rank, of which only one is slow.
+    /// The number of tensor-parallel workers per rank. In a slow transfer, only one of them is slow.
     pub(super) workers: u64,
-    /// The workers that still read if a transfer fails.
+    /// The number of workers whose reads succeed when a transfer fails.
     pub(super) good_workers: u64,
-    /// Each poll sees one read of each transfer in flight before the others.
+    /// Polls see partial counts: for each transfer in flight, one worker's read is counted before the other workers'
+    /// reads.
     pub(super) has_torn_polls: bool,
-    /// The decode rank that counts a failed fetch of some other client, and the milliseconds between two of those.
+    /// A decode rank that counts failed fetches of a client that bypasses the gateway, and the interval between those
+    /// failures in milliseconds.
     pub(super) outside_failures: Option<(&'static str, u64)>,
     /// The time until the first token after a failed fetch.
     pub(super) recompute_ms: u64,
@@ -40,7 +43,8 @@ pub(super) struct Cluster {
     pub(super) in_flight: Vec<Read>,
     pub(super) ended: Vec<Read>,
     pub(super) totals: BTreeMap<String, Fetches>,
-    /// Whether each client's transfer of the last run was strict, with its decode rank and its whole time.
+    /// For each client transfer of the last run: whether it was strict, its decode rank, and its total time in
+    /// milliseconds.
     pub(super) served: Vec<(bool, String, u64)>,
 }
 

@@ -80,7 +80,7 @@ fn a_leg_that_waits_in_a_full_engine_is_not_overdue() {
 fn a_fetch_that_fails_quickly_and_is_recomputed_is_a_failure_of_its_pair() {
     let mut lab = Lab::warm(by_cost());
     lab.failing.push(names(("p1", "d0")));
-    // The counter names no peer, and may be about either request.
+    // The failure counter does not identify the sender, so either request may have caused the increase.
     lab.transfer_over(("p0", "d0"));
     lab.transfer_over(("p1", "d0"));
     lab.run(8_000);
@@ -240,7 +240,7 @@ fn a_removed_engine_is_forgotten_and_a_restarted_one_stays_gray() {
     assert_eq!((lab.findings().len(), lab.gateway.fleet().pair_views().len()), (0, 4));
 }
 
-/// Gives `other` the samples that follow `cursor`, as they travel between gateways.
+/// Sends `other` the samples after `cursor`, in the wire format that gateways use.
 fn share(lab: &Lab, cursor: &mut u64, other: &mut Lab) {
     let mut update = PeerUpdate::default();
     lab.gateway.fleet().share_samples(cursor, &mut update);

@@ -1,4 +1,4 @@
-//! A class's own limits decide where its requests go, and the record says so.
+//! Tests that a class's limits decide where its requests go, and that the decision record shows why.
 
 use super::*;
 use crate::base::model::{DecisionId, Outcome, Reason};

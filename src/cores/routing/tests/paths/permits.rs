@@ -1,4 +1,4 @@
-//! The half-open permit, by which one request tries a gray part that no test can cross.
+//! Tests the half-open permit, which lets one request try a gray part that test transfers cannot check.
 
 use super::*;
 
@@ -6,7 +6,7 @@ fn without_tests() -> Lab {
     Lab::warm(Rules { transfer_tests: TestMode::Off, local: false, ..by_cost() })
 }
 
-/// Lets requests find a fault on these pairs, between requests on pairs that stay healthy.
+/// Sends requests over the faulty `pairs` so that the fault is detected, interleaved with requests over healthy pairs.
 fn find_fault(lab: &mut Lab, pairs: [(&str, &str); 2]) {
     for pair in pairs.repeat(3) {
         for pair in [pair, ("p1", "d1"), ("p1", "d2")] {

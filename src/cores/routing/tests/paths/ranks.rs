@@ -158,7 +158,7 @@ fn a_gateway_that_is_short_of_cpu_time_says_so_and_blames_no_path() {
     assert_eq!(line(&cluster), None);
 }
 
-/// Lets one short prompt cross a pair in time.
+/// Sends one short prompt over a pair, with a timely transfer.
 fn send_short_prompt(lab: &mut Lab, pair: (&str, &str)) {
     lab.only(pair, |lab| {
         lab.prompts += 1;
