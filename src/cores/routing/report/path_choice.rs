@@ -18,7 +18,8 @@ use crate::cores::policy::limits::Limits;
 use crate::cores::policy::record::{Context, DecisionRecord};
 use crate::cores::routing::engines::EndpointName;
 
-/// The path between two endpoints. The released type needs a backend, so `nixl` stands for any connector.
+/// The id of the path between two endpoints. The published schema requires a backend, so `nixl` stands for any
+/// connector.
 #[must_use]
 pub fn engine_path(from: &EndpointName, to: &EndpointName) -> PathId {
     let rail = RailName::between_ranks(from.rank, to.rank);
@@ -31,12 +32,13 @@ pub(crate) struct PathOption {
     pub(crate) from: EndpointName,
     pub(crate) to: EndpointName,
     pub(crate) estimate: PathEstimate,
-    /// The pair's recent timely transfers.
+    /// The number of the pair's recent timely transfers.
     pub(crate) samples: u32,
     pub(crate) blame: Option<Blame>,
-    /// That of the whole decode engine.
+    /// The capacity of the whole decode engine.
     pub(crate) capacity: Capacity,
-    /// The other engines at the blamed end or else the decode end, and how many of them are available.
+    /// The total and the available number of alternative engines. They are counted at the blamed end, or by default at
+    /// the decode end.
     pub(crate) alternates: (u32, u32),
 }
 
@@ -50,7 +52,7 @@ pub struct PathChoice {
     pub(crate) policy: Cow<'static, str>,
     pub(crate) limits: Limits,
     pub(crate) options: Vec<PathOption>,
-    /// The first option was taken. Otherwise the request was not split.
+    /// True if the request took the first of `options`, and false if it was not split.
     pub(crate) has_chosen: bool,
 }
 

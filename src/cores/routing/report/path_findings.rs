@@ -1,4 +1,5 @@
-//! Puts the gray parts into words. One fault is one finding, which names no more than its late transfers show.
+//! Turns gray parts into findings. Each fault yields one finding, which locates it only as precisely as its late
+//! transfers allow.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -11,7 +12,7 @@ use crate::cores::routing::paths::{End, Part, Path, PathCondition, Paths, Refere
 
 use crate::base::core::Mono;
 
-/// This many gray pairs of one model are one finding.
+/// If a model has at least this many gray pairs, they are merged into one finding.
 const MANY_PAIRS: usize = 3;
 
 /// A gray part of the KV paths.
@@ -21,7 +22,7 @@ pub struct PathFinding {
     pub prefill: Option<NodeName>,
     /// The receiving engine, unless the fault spans several.
     pub decode: Option<NodeName>,
-    /// The transfers that it is about: `to d0 rank 3`.
+    /// Describes the affected transfers, for example `to d0 rank 3`.
     pub(crate) scope: String,
     /// The start of its first late transfer.
     pub(crate) since: Mono,
@@ -64,20 +65,21 @@ pub(crate) trait PathNames {
 
     fn engine_name(&self, id: EngineId) -> Option<NodeName>;
 
-    /// `None` if the end is down or silent. That delays transfers too, and has a finding of its own.
+    /// The end's display name; `None` if the end is down or silent. Such an end also delays transfers, but is reported
+    /// in a separate finding.
     fn name_of(&self, end: End) -> Option<String>;
 
-    /// The number by which operators know each rank of an engine, with the rank's end.
+    /// The ranks of an engine, each as its operator-facing number and its path end.
     fn ranks_of(&self, id: EngineId) -> Vec<(u32, End)>;
 
     fn rack_of(&self, end: End) -> Option<&str>;
 
     fn nic_of(&self, end: End) -> Option<&str>;
 
-    /// What is added to the advice on a fault between many engines, one of which is this one.
+    /// Text to append to the advice for a fault between many engines. `end` belongs to one of those engines.
     fn hint_on_racks(&self, end: End) -> &'static str;
 
-    /// The gray parts, from NICs to the whole fabric.
+    /// The findings for all gray parts, ordered from single NICs to the whole fabric.
     fn findings(&self) -> Vec<PathFinding> {
         let mut findings = Vec::<PathFinding>::new();
         for (part, suspect) in self.paths().estimates.gray_parts() {
@@ -91,7 +93,8 @@ pub(crate) trait PathNames {
         findings
     }
 
-    /// Several gray pairs, and several bad ranks of one engine, get the finding of the wider part.
+    /// The finding for one gray part. Many gray pairs are reported as a fault of the fabric, and several bad ranks as a
+    /// fault of their engine.
     fn finding_of_part(&self, part: Part, suspect: &Suspect) -> Option<PathFinding> {
         let estimates = &self.paths().estimates;
         let last = *suspect.paths.last()?;
@@ -142,7 +145,7 @@ pub(crate) trait PathNames {
         Some(format!("{ranks} {} of {}", numbers.join(", "), self.engine_name(id)?))
     }
 
-    /// `None` if a rank that it would name is down or silent.
+    /// Builds a finding. Returns `None` if the finding would name a rank that is down or silent.
     fn finding(&self, part: Part, suspect: &Suspect, last: Path) -> Option<PathFinding> {
         let from = suspect.involved_end(part, Side::Prefill);
         let to = suspect.involved_end(part, Side::Decode);
@@ -198,13 +201,14 @@ pub(crate) trait PathNames {
 }
 
 impl Fleet {
-    /// The gray parts, from NICs to the whole fabric.
+    /// The findings for all gray parts, ordered from single NICs to the whole fabric.
     #[must_use]
     pub fn path_findings(&self) -> Vec<PathFinding> {
         self.findings()
     }
 
-    /// What the paths have to say besides their gray parts.
+    /// The diagnoses that are not about a gray part: a gateway that is short of CPU time, and failed fetches from an
+    /// unknown sender.
     pub(crate) fn path_notices(&self, gateway: &NodeName) -> Vec<Diagnosis> {
         let mut all = Vec::new();
         if let Some(share) = self.paths.transfers.starved_share() {

@@ -1,4 +1,5 @@
-//! The matrix of prefill by decode engines, and that of one pair's ranks.
+//! Builds two matrices of path health: prefill engines by decode engines, and the prefill ranks by the decode ranks of
+//! one pair.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +21,7 @@ pub(crate) struct MatrixCell {
     pub(crate) connector: Connector,
     /// The start of its latest timely transfer; `None` if there is no recent one.
     pub(crate) measured_at: Option<Mono>,
-    /// The timely transfers of the two engines that are kept.
+    /// The number of timely transfers between the two engines that are kept as samples.
     pub(crate) samples: u32,
     pub(crate) fault: Option<CellFault>,
 }
@@ -29,7 +30,7 @@ pub(crate) struct MatrixCell {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct CellFault {
     pub(crate) health: PathHealth,
-    /// `None` if only probes have found it.
+    /// When the fault began; `None` if only probes have found it.
     pub(crate) since: Option<Mono>,
     pub(crate) evidence: String,
     pub(crate) blame: Option<Blame>,
@@ -38,7 +39,7 @@ pub(crate) struct CellFault {
 impl Fleet {
     /// A cell for each pair of engines that are up, and a further one for each gray rank of that pair.
     ///
-    /// Returns at most `limit` cells, and the number of the others. Cells with faults are the last to be left out.
+    /// Returns at most `limit` cells, and the number of cells that were omitted. Cells with faults are omitted last.
     pub(crate) fn engine_matrix(&self, limit: usize) -> (Vec<MatrixCell>, usize) {
         let mut gray_ranks = BTreeMap::<(Side, EngineId), BTreeSet<u16>>::new();
         for (part, suspect) in self.paths.estimates.gray_parts() {

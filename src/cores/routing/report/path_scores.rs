@@ -14,12 +14,12 @@ pub struct PairView {
     pub prefill: NodeName,
     /// The name of the receiving engine.
     pub decode: NodeName,
-    /// The hosts of the two engines, if both have agents. `None` if only single ranks are gray: an agent's path stands
-    /// for a whole host, so it would shun the healthy ones too.
+    /// The hosts of the two engines, if both have agents. It is also `None` if only individual ranks are gray, because
+    /// an agent's path covers a whole host, so the agent would avoid the healthy ranks too.
     pub hosts: Option<(NodeName, NodeName)>,
     /// Both engines have agents.
     pub has_agents: bool,
-    /// The figures of its worst part. Its latency is the delay that it adds to a transfer.
+    /// The health of the pair's worst part. The latency figure is the delay that the part adds to a transfer.
     pub health: PathHealth,
     /// The part that is at fault, if the pair as a whole is gray.
     pub blame: Option<Blame>,
@@ -34,7 +34,8 @@ impl Fleet {
         record.timely_at.is_some_and(|at| self.now.since(at) < MEMORY)
     }
 
-    /// A part that is within the limits of all classes in use scores like a suspect, so that it raises no alert.
+    /// The health to publish for a part. A gray part that is within the limits of all classes in use is scored as a
+    /// suspect, so that it raises no alert.
     fn score_of(&self, part: Part, suspect: &Suspect, condition: PathCondition) -> PathHealth {
         let is_harmless = condition == PathCondition::Gray && self.paths.remedies.is_harmless(part, suspect);
         suspect.health(if is_harmless { PathCondition::Suspect } else { condition })
@@ -58,8 +59,8 @@ impl Fleet {
         self.views_of(self.paths.transfers.pairs())
     }
 
-    /// The pairs that a gray part makes gray as a whole, for the agents. Only a fault between many engines costs work for
-    /// each pair.
+    /// The pairs that are gray, for reporting to the agents. This visits all pairs only if a fault lies between many
+    /// engines.
     #[must_use]
     pub fn gray_pair_views(&self) -> Vec<PairView> {
         let transfers = &self.paths.transfers;
@@ -125,8 +126,8 @@ impl Fleet {
         self.troubled_path(from, to).and_then(|it| it.health()).unwrap_or(measured)
     }
 
-    /// Each measured engine with its host and its own GFS, which the faults of its partners do not raise. An engine
-    /// without an agent stands for its host.
+    /// Returns the name, host and GFS of each measured engine. Faults of an engine's partners do not raise its GFS. For
+    /// an engine without an agent, the engine's name is used as the host.
     pub(crate) fn engine_scores(&self) -> Vec<(NodeName, NodeName, f64)> {
         let ends = self.health_of_ends();
         let measured = self.paths.transfers.pairs().filter(|(_, record)| self.is_measured(record));

@@ -1,4 +1,4 @@
-//! Says how small a stall the gateway can see in each model's handovers.
+//! Reports the shortest stall that the gateway can detect in each model's handovers.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::cores::routing::fleet::Fleet;
 use crate::cores::routing::paths::Resolution;
 
 impl Fleet {
-    /// By base model. A model that has had too few recent handovers is left out.
+    /// The timing resolution of each base model. Models with too few recent handovers are left out.
     pub(crate) fn resolutions(&self) -> BTreeMap<String, Resolution> {
         let of_model = |model: u64| {
             let resolution = self.paths.transfers.resolution(model)?;
@@ -19,7 +19,8 @@ impl Fleet {
         self.paths.transfers.models().filter_map(of_model).collect()
     }
 
-    /// One note for the classes in use whose limits a stall can break without being noticed.
+    /// Returns a hint that lists the classes in use whose limits are so tight that an undetectably short stall could
+    /// exceed them.
     pub(crate) fn unseen_limits(&self, classes: &[(WorkloadName, Limits)]) -> Option<Diagnosis> {
         let (model, resolution) = self.resolutions().into_iter().max_by_key(|(_, it)| it.least_stall_ms)?;
         let Resolution { usual_ms, least_stall_ms } = resolution;
