@@ -70,7 +70,7 @@ impl Feature {
 pub struct Features(u16);
 
 impl Features {
-    /// The features that stand for a route.
+    /// The features that indicate which HTTP route a request uses, such as `/v1/messages`.
     pub(crate) const ROUTES: Self = Self::of(&[Feature::MessagesRoute, Feature::ResponsesRoute, Feature::NativeRoute]);
     /// The features that can make an engine reject an otherwise valid request once it is limited to one output token.
     pub(crate) const NEED_OUTPUT: Self = Self::of(&[Feature::RequiredTool, Feature::ThinkingBudget]);

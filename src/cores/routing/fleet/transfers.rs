@@ -12,7 +12,7 @@ use crate::cores::routing::paths::{
 use crate::base::core::Mono;
 
 impl Fleet {
-    /// Gives the paths an event, and passes on what they have learned about the ranks themselves.
+    /// Applies an event to the paths, and passes the resulting signs of life to each rank's silence detector.
     pub(crate) fn update_paths(&mut self, event: impl FnOnce(&mut Paths, Context<'_>)) {
         let gateways = 1 + self.other_gateways.len();
         event(
@@ -58,7 +58,8 @@ impl Fleet {
         Planner { now, paths: &self.paths, engines: &self.engines, checker: self.checker() }
     }
 
-    /// The tests to begin now, besides those that are `running`. Report each by [`TestEvent`]s.
+    /// Returns the test transfers to start now, in addition to those that are `running`. The caller must report the
+    /// progress of each test with [`TestEvent`]s.
     #[must_use]
     pub fn due_tests(&self, now: Mono, running: &[CheckTarget]) -> Vec<TransferTest> {
         self.planner(now).due_tests(running)
@@ -70,7 +71,7 @@ impl Fleet {
         !self.paths.is_all_clear()
     }
 
-    /// The time at which a request's handover is overdue, if the gateway's own clock can tell.
+    /// The time at which a request's handover becomes overdue; `None` if the gateway cannot tell from its own clock.
     #[must_use]
     pub fn handover_due(&self, request: u64) -> Option<Mono> {
         let transfer = self.paths.transfers.in_flight(Owner::Request(request))?;
@@ -82,15 +83,15 @@ impl Fleet {
         self.paths.transfers.in_flight(Owner::Request(request)).filter(|it| it.late().is_some())
     }
 
-    /// Whether a request has waited long on a path whose transfers hang. Its own handover is never overdue if it may be
-    /// waiting in a full engine.
+    /// Whether a request has waited a long time on a path whose transfers are known to hang or fail. This check is
+    /// needed because a handover that may be queued in a full engine never counts as overdue.
     pub(crate) fn waits_on_failing_path(&self, request: u64) -> bool {
         self.paths.transfers.in_flight(Owner::Request(request)).is_some_and(|it| {
             it.reported != Reported::Failed && it.hangs_like_others(self.now) && self.paths.estimates.is_losing(it.path)
         })
     }
 
-    /// The assessment of the path between two ranks by the tightest limits; `None` if the path is clear.
+    /// Assesses the path between two ranks against the tightest limits. Returns `None` if the path is clear.
     pub(crate) fn troubled_path(&self, from: EndpointId, to: EndpointId) -> Option<Assessment<'_>> {
         if self.paths.estimates.is_all_clear() {
             return None;
@@ -98,14 +99,15 @@ impl Fleet {
         Some(self.paths.inspect(self.engines.path(from, to)?)).filter(|it| it.condition != PathCondition::Clear)
     }
 
-    /// Whether the path is suspect or gray, or has just had a late transfer. A transfer of that time may still hang.
+    /// Whether the path is suspect or gray, or its pair has recently had a late transfer. A transfer that began during
+    /// that trouble may still be hanging.
     pub(crate) fn has_had_trouble(&self, from: EndpointId, to: EndpointId) -> bool {
         let late_at = self.paths.estimates.last_late((from.engine, to.engine));
         self.troubled_path(from, to).is_some() || late_at.is_some_and(|at| self.now.ms_since(at) < RECENT_MS)
     }
 
-    /// Adds the news about KV transfers that follow `cursor` to an update, and returns the number that the peer has
-    /// missed. `cursor` starts as 0.
+    /// Adds the observations and group members that are newer than `cursor` to an update for another gateway. Returns
+    /// how many were dropped before that gateway could get them. `cursor` starts at 0.
     pub fn share_samples(&self, cursor: &mut u64, update: &mut PeerUpdate) -> usize {
         let (samples, members, missed) = self.paths.share(self.now, &self.engines, cursor);
         update.samples.extend(samples);

@@ -1,4 +1,5 @@
-//! Reports a request's KV transfer to the paths, and charges their budgets for its remedies.
+//! Reports a request's KV transfer to the paths component, and charges the request's hedges, restarts and unsplit
+//! prompts to their budgets.
 
 use super::dispatcher::Dispatcher;
 use crate::cores::routing::engines::Target;
@@ -10,7 +11,8 @@ use crate::cores::routing::request::RequestProfile;
 use crate::cores::policy::limits::Limits;
 
 impl Dispatcher<'_> {
-    /// Gives a request whose prefill endpoint has been chosen the half-open permit that is due, if there is one.
+    /// Takes a half-open permit for a request whose prefill endpoint has just been chosen, if one is on offer. Returns
+    /// the gray part that the request may try.
     pub(crate) fn take_permit(&mut self, prefill: &Target, limits: Limits) -> Option<Part> {
         let Fleet { now, engines, paths, .. } = &mut *self.fleet;
         if paths.estimates.is_all_clear() {
@@ -21,7 +23,7 @@ impl Dispatcher<'_> {
         paths.remedies.take_permit(*now, &paths.estimates, sender, limits)
     }
 
-    /// Notes that a class is in use, also if its requests avoid all transfers.
+    /// Records that a class is in use, even if its requests avoid all transfers.
     #[inline]
     pub(crate) fn record_class(&mut self, limits: Limits) {
         let Fleet { now, paths, .. } = &mut *self.fleet;
@@ -49,7 +51,7 @@ impl Dispatcher<'_> {
         self.fleet.update_paths(|paths, cx| paths.end_transfer(cx, Owner::Request(request), ending));
     }
 
-    /// Charges the budget for a request on this path that is computed a second time.
+    /// Charges the hedge budget for a request whose prompt is computed a second time to avoid this path.
     pub(crate) fn charge_repeat(&mut self, path: Path) {
         let paths = &mut self.fleet.paths;
         paths.remedies.hedges.charge(paths.estimates.condition(path));
@@ -61,7 +63,8 @@ impl Dispatcher<'_> {
 
     pub(crate) fn charge_stall(&mut self, stall: StallCost) {
         let budget = self.fleet.paths.remedies.budget_mut(stall.model);
-        // What exceeds the budget is the fault's own cost, and must not outlast it as a debt.
+        // A stall beyond the budget is an unavoidable cost of the fault. It is not charged, because the debt would
+        // outlast the fault.
         if budget.allows_stall() {
             budget.charge_stall(stall.mean_s);
         }

@@ -1,7 +1,7 @@
-//! When the router relies on agents, and which decode engines it may choose in their place.
+//! Decides when the router defers to agents, and which decode engines it may use when it chooses for itself.
 //!
-//! An agent's orders and limits are binding. Its silence and its estimates are not, because a request must not fare
-//! worse than it would without agents.
+//! The operator's orders and limits that an agent enforces are binding. An agent's estimates, or its failure to
+//! respond, never block a request, because a request must not fare worse than it would without agents.
 
 use super::exclusions::Exclusions;
 use super::pick::Pick;
@@ -24,7 +24,7 @@ pub struct LeaseTerms {
 }
 
 impl Engine {
-    /// The engine's agent, unless that is gone or has just been slow.
+    /// The engine's agent, unless the agent is gone or has recently been slow to respond.
     fn responsive_agent(&self, now: Mono) -> Option<&AgentWatch> {
         self.agent.as_ref().filter(|agent| agent.orphan.is_none() && agent.pause.until <= now)
     }
@@ -45,18 +45,20 @@ impl Engine {
 }
 
 impl Engines {
-    /// Whether the agent of `prefill` chooses the decode host. It can lease only on hosts whose agents respond and whose
-    /// engines are up, so the router chooses if its own `best` endpoint is on no such host.
+    /// Whether the agent of `prefill` chooses the decode host. The agent can get a lease only on a host whose agent
+    /// responds and whose engine is up. If the router's `best` endpoint is on any other host, the router chooses
+    /// instead.
     pub(crate) fn defers_to_agent(&self, now: Mono, prefill: EngineId, best: Option<&Pick<'_>>) -> bool {
         self.by_id(prefill).is_some_and(|engine| engine.responsive_agent(now).is_some())
             && best.is_none_or(|pick| pick.engine.responsive_agent(now).is_some() && !pick.verdict.is_failing())
     }
 
-    /// Whether an operator has limited the sessions of all the request's decode engines, and their ledgers may know of
-    /// requests that fill them: there are other gateways, or over half of the sessions are taken.
+    /// Whether the request may run into an operator's session limit. All its decode engines must have such a limit. In
+    /// addition, their agents' ledgers must possibly be full, which is assumed if there are other gateways or if over
+    /// half of the sessions are taken.
     pub(crate) fn may_meet_session_limit(&self, demand: &RequestProfile, has_peers: bool) -> bool {
         let claimed = u64::from(self.claimed_sessions(demand));
-        // This is much cheaper than finding the request's own engines.
+        // Check all decode ranks first, which is much cheaper than finding the engines that can serve this request.
         let mut ranks = self.iter().filter(|it| it.has_role(Role::Decode)).flat_map(|it| &it.endpoints);
         if !has_peers
             && (claimed == 0 || self.can_split(demand))
@@ -92,7 +94,7 @@ impl Engines {
         agents.filter(|agent| agent.host == *host).for_each(|agent| agent.pause.begin(now));
     }
 
-    /// Excludes the decode engines that an order or a limit keeps from `prefill`.
+    /// Excludes the decode engines that `prefill` may not use because of an order or a limit.
     pub(crate) fn exclude_forbidden(
         &self,
         prefill: EngineId,
@@ -116,8 +118,8 @@ impl Engines {
         }
     }
 
-    /// Excludes all engines but those that an agent has passed over without evidence. Its view of a full host is gossip,
-    /// which is older than the router's own count.
+    /// Excludes all engines except those that an agent has rejected without firm evidence. A rejection for being full
+    /// is not firm, because the agent relies on gossip, which is older than the router's own count.
     pub(crate) fn exclude_all_but_passed_over(&self, objections: &[(NodeName, Objection)], from: &mut Exclusions) {
         let others = self
             .iter()

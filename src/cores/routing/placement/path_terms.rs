@@ -1,4 +1,5 @@
-//! Chooses both legs together: a prefill engine is only as good as its best KV path for the request.
+//! Computes the KV path terms of a placement's cost. A prefill engine's cost includes the cost of its best path for the
+//! request, so its choice takes both legs into account.
 
 use super::Placer;
 use super::exclusions::Exclusions;
@@ -9,11 +10,11 @@ use crate::cores::routing::request::RequestProfile;
 
 use crate::cores::policy::limits::Limits;
 
-/// A prefill engine is judged by its paths to this many decode engines in its rack, and to as many all over. So the work for
-/// a request grows with the engines, and not with their pairs.
+/// A prefill engine is judged by a sample of its paths: to this many decode engines in its own rack, and to this many
+/// across the fleet. The work per request therefore grows with the number of engines, rather than of pairs.
 const EXAMPLES: usize = 4;
 
-/// The decode engines that could take a request now, ordered by the cost of their own end, and then by their rack.
+/// The decode engines that could take a request now, sorted by their penalty as receivers and then by rack.
 pub(super) struct Receivers<'a> {
     engines: Vec<(u64, &'a Engine)>,
     demand: &'a RequestProfile,
@@ -62,13 +63,13 @@ impl<'a> Placer<'a> {
         best.unwrap_or((Penalty::default(), PathCondition::Clear))
     }
 
-    /// What the best path from a prefill engine costs the request beyond the usual, in microseconds.
+    /// The request's penalty for the best path from a prefill engine, in microseconds.
     pub(super) fn best_path_us(self, prefill: &Engine, receivers: &Receivers<'_>) -> u64 {
         let (penalty, _) = self.best_path(prefill, receivers);
         prefill.endpoints.iter().map(|rank| rank.path_us(penalty, receivers.demand)).min().unwrap_or(0)
     }
 
-    /// Whether one of the request's prefill engines has only gray paths that are open.
+    /// Whether some prefill engine for this request has only gray paths to the decode engines that have capacity.
     pub(crate) fn has_cut_off_prefill(self, demand: &'a RequestProfile, excluded: &Exclusions) -> bool {
         let receivers = Receivers { needs: Limits::TIGHTEST.into(), ..self.receivers(demand, excluded) };
         let mut senders = self.engines.iter().filter(|it| it.can_prefill(demand, 0));
@@ -120,7 +121,7 @@ impl<'a> Placer<'a> {
                 (Some(path), if handshake_us == 0 || transfers.is_connected(self.now, path) { 0 } else { handshake_us })
             }
         };
-        // The path of an engine with one rank already has that rank's NIC.
+        // For an engine with a single rank, the engine's path penalty already includes the rank's NIC.
         if end.has_siblings {
             wait_us + rank.path_us(self.paths.penalty_of_rank(end, path, needs), demand)
         } else {
@@ -134,7 +135,8 @@ impl<'a> Placer<'a> {
         tokens * usual_us + self.paths.assess(path, needs).penalty.total_us(tokens)
     }
 
-    /// Whether a tolerant request would take some of the last capacity behind a good path, and could take a gray one.
+    /// Whether a tolerant request would use some of the last capacity behind a healthy path, although it could take a
+    /// gray path.
     #[inline]
     pub(super) fn takes_headroom(self, prefill: EndpointId, decode: &Engine, limits: Limits) -> bool {
         !self.paths.is_all_clear()
@@ -146,7 +148,8 @@ impl<'a> Placer<'a> {
 }
 
 impl Endpoint {
-    /// What a prefill rank has cached, a decode rank probably has too. So on either side, only the rest counts.
+    /// Applies a penalty to the tokens that this rank has not cached, and returns microseconds. This also works for a
+    /// prefill rank, because a decode rank has probably cached the same prefix.
     fn path_us(&self, penalty: Penalty, demand: &RequestProfile) -> u64 {
         if penalty.token_us == 0 {
             penalty.fixed_us

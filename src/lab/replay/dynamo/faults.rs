@@ -46,8 +46,9 @@ impl Faults {
         for (scope, example) in before {
             let Some(finding) = self.findings.get_mut(&scope) else { continue };
             finding.cleared_ms = Some(now_ms as u64);
-            // If the path is still gray, the fault has not cleared. Further transfers have only moved the blame, for
-            // example from a pair to its sender, so do not count this occurrence.
+            // This finding has ended, but if its path is still gray, the fault itself continues under another finding.
+            // Later transfers have only moved the blame, for example from a pair to its sender, so do not count this
+            // occurrence of the old finding.
             if paths.state(example) != PathState::Healthy {
                 finding.times -= 1;
             }

@@ -313,7 +313,8 @@ pub struct Checks {
     /// The engines that a synthetic prompt may have crashed, with at most one entry for each.
     #[serde(default)]
     pub(super) suspects: Vec<Suspect>,
-    /// All parts that give wrong output, whether or not they are excluded.
+    /// The endpoints, KV senders, KV receivers and engine pairs that are blamed for wrong output, whether or not they
+    /// are excluded from routing.
     pub(super) culprits: BTreeSet<Culprit>,
     pub(super) findings: Vec<Finding>,
     /// The findings that have ended, oldest first.

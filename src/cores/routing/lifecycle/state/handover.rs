@@ -14,14 +14,14 @@ use crate::cores::routing::report::NotSplit;
 use crate::cores::routing::request::RejectReason;
 use crate::cores::routing::rules::{HedgeMode, Policy, Rules};
 
-/// Another way for a request whose prompt has been computed once. Times are in microseconds.
+/// An alternative route for a request whose prompt has already been computed once. Times are in microseconds.
 #[derive(Clone, Copy)]
 struct Detour {
-    /// The time until its first token.
+    /// The expected time to first token on this route.
     delay_us: u64,
-    /// The cost of its own path, and of the streams that it stalls.
+    /// The penalty of the route's KV path or, for an unsplit route, the cost of stalling other streams.
     harm_us: u64,
-    /// Set if a decode engine computes the prompt.
+    /// The stall that other streams suffer. It is set only if a decode engine computes the prompt.
     stall: Option<StallCost>,
 }
 
@@ -48,7 +48,8 @@ impl RequestState {
         fleet.record_class(self.limits());
     }
 
-    /// The end of a concurrent prefill leg is the end of the handover or its start, depending on the connector.
+    /// Handles the end of a concurrent prefill leg. Depending on the connector, this either ends the handover or starts
+    /// it.
     pub(crate) fn time_prefill_end(&self, fleet: &mut Dispatcher<'_>) {
         match &self.stage {
             Stage::Concurrent { prefill, .. } if prefill_awaits_transfer(prefill) => {
@@ -65,7 +66,8 @@ impl RequestState {
         [self.rules.policy, self.rules.prefill_policy, self.rules.decode_policy] == [Policy::Seam; 3]
     }
 
-    /// The decode endpoint that would serve the request unsplit, if it may avoid a transfer between `ends` in that way.
+    /// Returns the decode endpoint that would serve the request unsplit, and the stall that this would cause there.
+    /// Returns `None` if the request may not go unsplit to avoid the transfer between `ends`.
     fn unsplit_candidate<'a>(&self, fleet: &'a Fleet, ends: (EndpointId, EndpointId)) -> Option<(Pick<'a>, StallCost)> {
         if !self.rules.splits_by_cost || !self.is_routed_by_cost() || !self.rules.allows_aggregated(fleet, &self.demand)
         {
@@ -84,21 +86,23 @@ impl RequestState {
         }
     }
 
-    /// Decides whether to serve the request unsplit, because some prefill engine has only gray paths. If that is
-    /// cheaper, returns the milliseconds without and with splitting, and the stall that it causes.
+    /// Decides whether to serve the request unsplit when some prefill engine has only gray paths. If unsplit is
+    /// cheaper, returns the unsplit and the split cost in milliseconds, and the stall that the unsplit prompt causes.
     /// `prefill` is the best prefill endpoint.
     pub(super) fn avoids_gray_unsplit(&self, fleet: &Fleet, prefill: &Pick<'_>) -> Option<((u64, u64), StallCost)> {
         if !fleet.paths.estimates.has_gray() || !fleet.placer().has_cut_off_prefill(&self.demand, &self.failed_decode) {
             return None;
         }
-        // Other requests would rather take a usable slow path than stall the streams of strict ones.
+        // A request that can tolerate a slow path should take it, because an unsplit prompt would stall the streams of
+        // strict requests.
         let is_urgent = self.limits().is_strict() && fleet.paths.refuses_any(self.limits());
         if !is_urgent && prefill.cost.fault_us() < SUSPICION_US {
             return None;
         }
         let decode = fleet.placer().best_decode(self.search_by_cost(prefill, &self.failed_decode))?;
         let (local, stall) = self.unsplit_candidate(fleet, (prefill.id, decode.id))?;
-        // Only a wait or a fault is a reason not to split. The two engines' speeds are estimates, which differ by chance.
+        // Only queueing or a fault justifies not splitting. A difference between the two engines' estimated speeds does
+        // not, because it may be noise.
         if prefill.cost.handicap_us() + decode.cost.path_us() < stall.total_us {
             return None;
         }
@@ -113,9 +117,11 @@ impl RequestState {
         DecodeSearch { demand: &self.demand, prefill: prefill.id, policy: Policy::Seam, excluded, scope: Scope::Any }
     }
 
-    /// The best way that avoids the path between `ends` and has capacity now. `excluded` applies to its prefill leg.
+    /// Returns the cheapest route that avoids the path between `ends` and has capacity now. `excluded` applies to the
+    /// route's prefill leg.
     ///
-    /// While others queue, the request takes no second prefill slot. Unsplit, it needs only the slot that it would take.
+    /// While other requests are queued, this request may not take a second prefill slot. It may still go unsplit,
+    /// because it then needs only the decode slot that it would have taken anyway.
     fn detour(&self, fleet: &Fleet, ends: (EndpointId, EndpointId), excluded: &Exclusions) -> Option<Detour> {
         let path = fleet.engines.path(ends.0, ends.1)?;
         let condition = fleet.paths.estimates.condition(path);
@@ -150,7 +156,7 @@ impl RequestState {
         split.into_iter().chain(unsplit).min_by_key(|detour| detour.delay_us + detour.harm_us)
     }
 
-    /// Sends the decode leg, unless its path has turned bad while the prompt was computed and there is a better way.
+    /// Sends the decode leg, unless its path turned bad while the prompt was being computed and a better route exists.
     pub(super) fn hand_over(&mut self, fleet: &mut Dispatcher<'_>, prefill: Target, mut choice: DecodeChoice) -> Step {
         if fleet.troubled_path(prefill.endpoint, choice.choice.target.endpoint).is_none() {
             return self.decode(fleet, prefill, choice);
@@ -165,7 +171,8 @@ impl RequestState {
         let Some(path) = fleet.engines.path(ends.0, ends.1) else { return self.decode(fleet, prefill, choice) };
         let assessment = fleet.paths.assess(path, self.needs());
         if self.is_hedged && self.is_copy() && assessment.is_late() {
-            // It would only slow the transfers that are on that path already, among them perhaps its original's.
+            // The copy would only slow down the transfers already on that path, which may include the original
+            // request's.
             return self.reject(RejectReason::NoPair, "the copy's own KV path has turned bad".to_owned());
         }
         let may_leave = self.limits().is_strict() && self.attempt_count == 1 && !self.is_copy();
@@ -194,10 +201,11 @@ impl RequestState {
         step
     }
 
-    /// The way for a copy of a strict request whose handover is overdue, and the reason for that copy.
+    /// Decides whether to hedge a strict request whose handover is overdue. Returns the path to avoid, the route for
+    /// the hedged copy, and the reason for hedging.
     ///
-    /// The request first waits as long as the copy would take. Then the copy at most doubles the work of a transfer
-    /// that is only slow (the ski rental problem).
+    /// The copy starts only once the handover has been delayed for as long as the copy would take. If the transfer is
+    /// merely slow, hedging then at most doubles the cost (as in the ski rental problem).
     fn hedge_detour(&self, fleet: &Fleet) -> Option<(Path, Detour, String)> {
         let overdue = fleet.overdue_handover(self.number)?;
         let is_wanted = self.rules.hedge == HedgeMode::Strict && self.rules.retries > 0 && self.limits().is_strict();
@@ -206,7 +214,7 @@ impl RequestState {
         if !is_wanted || !is_first || !self.can_be_copied() || !fleet.queue.is_empty() {
             return None;
         }
-        // A handshake or a busy engine is a likelier cause than a path that is not known to be gray.
+        // Unless the path is known to be gray, a handshake or a busy engine is the more likely cause of the delay.
         let may_be_healthy = overdue.handshake.is_some() || overdue.is_brief(fleet.now);
         if may_be_healthy && fleet.paths.estimates.condition(overdue.path) != PathCondition::Gray {
             return None;
@@ -222,7 +230,7 @@ impl RequestState {
         Some((overdue.path, detour, why))
     }
 
-    /// Whether the request's handover is overdue on a gray path, and a copy of it would get no better one.
+    /// Whether the request's handover is overdue on a gray path, and a copy of the request would get no better path.
     pub(super) fn has_only_gray_paths(&self, fleet: &Fleet) -> bool {
         let best = || fleet.placer().choose_prefill(&self.demand, Policy::Seam, &self.failed_prefill);
         fleet
@@ -236,7 +244,8 @@ impl RequestState {
         self.hedge_detour(fleet).map(|(.., why)| why)
     }
 
-    /// The state of a copy that avoids the request's path. It never waits, has no retries, and uses none of the request's.
+    /// Creates the state of a hedged copy that avoids the request's path. The copy never queues, is not retried, and
+    /// uses none of the original request's retries.
     pub(crate) fn hedge(&mut self, fleet: &mut Dispatcher<'_>, name: String) -> Option<Self> {
         let (path, detour, _) = self.hedge_detour(fleet)?;
         self.is_hedged = true;

@@ -93,7 +93,8 @@ impl TextSearch {
     /// Chooses the cut, given the token count of each text.
     ///
     /// # Errors
-    /// No text has the tokens that the engine has generated.
+    /// Fails if no candidate text has a token count that matches, within the tolerance, the number of tokens that the
+    /// engine has generated.
     pub fn finish(self, counts: &[usize]) -> Result<Cut, &'static str> {
         let fits = |count: &usize| self.tokens.abs_diff(*count) <= self.tolerance;
         let found = counts.iter().take(self.candidates).position(fits).ok_or(NO_CUT)?;
