@@ -40,13 +40,13 @@ pub(super) async fn record(
         let body = json!({"model": "tiny", "prompt": long(number).repeat(3), "max_tokens": 2, "stream": true});
         assert_eq!(gateway.ask_with(&[("x-seam-workload", class), ("x-request-id", id)], &body).await.status, 200);
     };
-    // A gray path is a warning only if it exceeds the limits of a class in use.
-    send("interactive", "before").await;
     until("both pairs have a past", async || {
         send("batch", "before").await;
         gray.legs(Leg::Decode).min(busy.legs(Leg::Decode)) >= 12
     })
     .await;
+    // A gray path is a warning only if it exceeds the limits of a class in use.
+    send("interactive", "before").await;
     gray.set_faults(|faults| _ = faults.slow_fetch_ms.insert(prefill.name().to_owned(), 500));
     busy.set_faults(|faults| faults.extra_running = 40);
     until("the path is gray", async || {

@@ -37,5 +37,5 @@ fn the_bounds_in_the_document_are_those_of_the_code() {
         let row = DOCUMENT.lines().find(|line| line.starts_with(&format!("| {what} |"))).unwrap();
         assert_eq!(digits(row), format!("| {what} | {most} |"));
     }
-    assert!(digits(DOCUMENT).contains(&format!("each for at least the {REMEMBERED_REQUESTS} requests that follow it")));
+    assert!(digits(DOCUMENT).contains(&format!("at least the last {REMEMBERED_REQUESTS} requests")));
 }

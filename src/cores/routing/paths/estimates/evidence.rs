@@ -22,7 +22,7 @@ use super::reach::Reach;
 use super::suspect::{PathCondition, Suspect};
 use crate::cores::routing::paths::observation::{Late, Severity, Symptom, TransferId};
 use crate::cores::routing::paths::part::{Pair, Part, Path};
-use crate::cores::routing::paths::scales::{MEMORY, MIN_SAMPLES, TEST_TOKENS};
+use crate::cores::routing::paths::scales::{LARGE_TOKENS, MEMORY, MIN_SAMPLES, TEST_TOKENS};
 
 use crate::base::core::Mono;
 
@@ -412,7 +412,12 @@ impl Evidence {
             _ => return None,
         };
         let late = entries.iter().map(|it| &it.late);
-        let mut sizes = Vec::from_iter(late.clone().map(Late::revealing_tokens));
+        let smallest = late.clone().map(|it| it.tokens).min()?;
+        let largest = late.clone().map(|it| it.tokens).max()?;
+        // Small transfers may only have queued behind large ones, so the large ones decide which size shows the fault.
+        let decisive = late.clone().filter(|it| it.tokens >= LARGE_TOKENS || largest < LARGE_TOKENS);
+        let mut sizes = Vec::from_iter(decisive.map(Late::revealing_tokens));
+        let middle = (sizes.len() - 1) / 2;
         let first = entries.first()?.began;
         let harm = Harm::of(late.clone(), timely_after(claim.events.first()?));
         let mut suspect = Suspect {
@@ -435,9 +440,12 @@ impl Evidence {
                 let is_typical = it.is_lost() == harm.is_losing;
                 (is_typical, it.is_confirmed, it.symptom == Symptom::Failed, it.symptom != Symptom::Overdue)
             })?,
-            revealing_tokens: *sizes.select_nth_unstable((entries.len() - 1) / 2).1,
+            revealing_tokens: *sizes.select_nth_unstable(middle).1,
             is_partial: false,
         };
+        if suspect.stalls_at_any_size(part, smallest, largest) {
+            suspect.revealing_tokens = suspect.revealing_tokens.min(LARGE_TOKENS / 4);
+        }
         suspect.is_partial = match part {
             Part::Fabric { .. } => {
                 entries.iter().filter(|it| Some(it.began) > reach.timely_at).count() < LATE_EVERYWHERE

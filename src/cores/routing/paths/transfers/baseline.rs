@@ -221,7 +221,7 @@ mod tests {
             (Some(10), Some(100), Some(1_000), (200, Reference::Past), "its peers contradict its past"),
             (None, None, None, (4_000, Reference::None), "nothing is known"),
         ] {
-            let Limit { ms, reference, .. } = Limit::of(own, peers, compute, Margin { share: Some(0.5), steps_ms: 0 });
+            let Limit { ms, reference, .. } = Limit::of(own, peers, compute, Margin::measured(0.5, 0));
             assert_eq!((ms, reference), expected, "{why}");
         }
     }

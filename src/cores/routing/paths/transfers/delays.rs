@@ -40,30 +40,47 @@ impl Delay {
     }
 }
 
+/// How much the times of a model's healthy handovers vary.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Noise {
+    /// The longest delay that is still noise, as a share of the widest margin.
+    share: f64,
+    /// Three in four of the ranked handovers were expected to take at most this many milliseconds.
+    typical_ms: u64,
+}
+
 /// How much longer than usual a transfer may take before it is late.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Margin {
-    /// The longest delay that is still noise, as a share of the widest margin; `None` if that is not measured.
-    pub(super) share: Option<f64>,
+    /// `None` while the noise is not measured.
+    pub(super) noise: Option<Noise>,
     /// The time of the decode engine's own steps within the handover, in milliseconds.
     pub(super) steps_ms: u64,
 }
 
 impl Margin {
+    /// The margin of a fleet whose typical handovers take up to a second.
+    #[cfg(test)]
+    pub(super) fn measured(share: f64, steps_ms: u64) -> Self {
+        Self { noise: Some(Noise { share, typical_ms: 1_000 }), steps_ms }
+    }
+
     /// The margin for a transfer that usually takes `usual_ms`, apart from the engine's steps.
     pub(super) fn ms(self, usual_ms: u64) -> u64 {
         let expected_ms = usual_ms.saturating_add(self.steps_ms);
         // Without an upper bound, a fault that delays many paths at once would be learned as noise.
         let widest_ms = expected_ms.saturating_add(SERVER_NOISE_MS);
-        let Some(share) = self.share else { return widest_ms };
-        let ranked_ms = (share * widest_ms as f64) as u64;
+        let Some(Noise { share, typical_ms }) = self.noise else { return widest_ms };
+        // The ranks say little about an unusually long transfer, so its extra time gets the widest margin.
+        let extra_ms = expected_ms.saturating_sub(typical_ms);
+        let ranked_ms = extra_ms.saturating_add((share * (widest_ms - extra_ms) as f64) as u64);
         // An engine notices a KV cache only between two steps, so a shorter delay cannot be observed.
         ranked_ms.max(self.steps_ms).max(LEAST_MARGIN_MS).min(widest_ms)
     }
 
     /// The margin that applies while the noise is not measured. No measured margin is wider.
     pub(super) fn widest(self) -> Self {
-        Self { share: None, ..self }
+        Self { noise: None, ..self }
     }
 }
 
@@ -78,8 +95,7 @@ pub struct Resolution {
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Ranking {
-    /// See [`Margin::share`].
-    share: f64,
+    noise: Noise,
     resolution: Resolution,
 }
 
@@ -119,15 +135,16 @@ impl Delays {
         let middle = delays.len() / 2;
         let (median, _) = *delays.get(middle)?;
         let share = rare_share(&delays).map_or(1.0, |rare| median + TAIL_FACTOR * (rare - median));
+        let (_, typical) = *delays.select_nth_unstable_by_key(middle * 3 / 2, |(_, delay)| delay.expected_ms).1;
+        let noise = Noise { share, typical_ms: typical.expected_ms };
         let (_, usual) = *delays.select_nth_unstable_by_key(middle, |(_, delay)| delay.took_ms).1;
-        let margin = Margin { share: Some(share), steps_ms: usual.steps_ms };
+        let margin = Margin { noise: Some(noise), steps_ms: usual.steps_ms };
         let least_stall_ms = margin.ms(usual.took_ms.saturating_sub(usual.steps_ms));
-        Some(Ranking { share, resolution: Resolution { usual_ms: usual.took_ms, least_stall_ms } })
+        Some(Ranking { noise, resolution: Resolution { usual_ms: usual.took_ms, least_stall_ms } })
     }
 
-    /// See [`Margin::share`].
-    pub(super) fn share(&self) -> Option<f64> {
-        Some(self.ranking?.share)
+    pub(super) fn noise(&self) -> Option<Noise> {
+        Some(self.ranking?.noise)
     }
 
     /// Returns `None` while there are too few recent delays to rank.
@@ -182,8 +199,9 @@ mod tests {
 
     #[test]
     fn the_margin_grows_with_the_expected_time_and_covers_the_engines_steps() {
-        assert_eq!(Margin { share: Some(0.5), steps_ms: 0 }.ms(1_000), 550);
-        assert_eq!(Margin { share: Some(0.1), steps_ms: 80 }.ms(20), 80);
+        assert_eq!(Margin::measured(0.5, 0).ms(1_000), 550);
+        assert_eq!(Margin::measured(0.5, 0).ms(3_000), 2_550);
+        assert_eq!(Margin::measured(0.1, 80).ms(20), 80);
     }
 
     #[test]

@@ -36,11 +36,11 @@ impl Transfers {
         let (own_ms, peers_ms) = self.usual_times(transfer.path, size);
         let token_us = engines.endpoint(transfer.prefill).and_then(|rank| rank.pace.mean_us());
         let all_tokens = size.tokens.saturating_add(size.beside_tokens);
-        let mut margin = Margin { share: None, steps_ms: transfer.steps_ms };
+        let mut margin = Margin { noise: None, steps_ms: transfer.steps_ms };
         // The margin is measured from whole handovers on the gateway's clock, so it applies only to transfers that are
         // timed in the same way.
         if transfer.is_timed() && !transfer.lacks_prefill() {
-            margin.share = self.models.get(&transfer.path.model).and_then(|model| model.delays.share());
+            margin.noise = self.models.get(&transfer.path.model).and_then(|model| model.delays.noise());
         }
         Limit::of(own_ms, peers_ms, token_us.map(|us| (us * all_tokens as f64 / 1e3) as u64), margin)
     }

@@ -115,7 +115,7 @@ fn the_long_read_of_a_large_transfer_does_not_count_against_a_small_one() {
 
 #[test]
 fn a_brief_delay_is_confirmed_only_by_the_engine_or_by_a_test() {
-    let limit = Limit::of(Some(USUAL_MS), None, None, Margin { share: Some(0.25), steps_ms: 0 });
+    let limit = Limit::of(Some(USUAL_MS), None, None, Margin::measured(0.25, 0));
     let brief = Transfer { limit, timely_ms: limit.ms, ..transfer(Signal::FirstToken, Ending::Arrived, 180) };
     let timed = |own_ms| EngineReport { own_ms, ..EngineReport::default() };
     assert!(matches!(observe(&brief, &timed(None)), Reading::Late(late) if !late.is_confirmed));
