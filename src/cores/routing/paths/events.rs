@@ -67,7 +67,7 @@ impl Paths {
 
     /// Checks a transfer in flight, and reports it if it has become late or its delay has grown.
     pub(crate) fn review_transfer(&mut self, cx: Context<'_>, owner: Owner) {
-        self.transfers.review(cx.now, owner);
+        self.transfers.review(cx, owner);
         self.take_outputs(cx);
     }
 

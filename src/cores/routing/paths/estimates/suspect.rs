@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::harm::Harm;
 use crate::base::model::PathHealth;
 use crate::cores::health::state::BAD_ABOVE;
-use crate::cores::routing::paths::observation::Late;
+use crate::cores::routing::paths::observation::{Late, Symptom};
 use crate::cores::routing::paths::part::{Part, Path};
 use crate::cores::routing::paths::scales::{LARGE_TOKENS, MIN_SAMPLES, TEST_TOKENS};
 
@@ -50,7 +50,7 @@ impl Suspect {
     pub(super) fn stalls_at_any_size(&self, part: Part, smallest: u64, largest: u64) -> bool {
         // A NIC that lacks bandwidth has no timely transfers of the size that was late, or delays only huge ones.
         let is_occasional = !self.is_steady() || self.timely_since > 0 && self.paths.len() < MIN_SAMPLES;
-        let is_stalling = is_occasional && !self.harm.is_losing && largest <= TEST_TOKENS.1;
+        let is_stalling = is_occasional && self.example.symptom == Symptom::Slow && largest <= TEST_TOKENS.1;
         // Small transfers may end a finding only if they have shown its fault too.
         let is_shown = self.condition != PathCondition::Gray || smallest < LARGE_TOKENS;
         matches!(part, Part::Nic(..)) && is_stalling && is_shown

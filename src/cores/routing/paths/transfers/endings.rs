@@ -5,7 +5,7 @@ use super::inquiries::Question;
 use super::observe::{Reading, handshake_ms, observe};
 use super::transfer::{Ending, EngineReport, Owner, Reported, Signal, Transfer, TransferState};
 use super::{Context, TransferOutput, Transfers};
-use crate::cores::routing::engines::EngineId;
+use crate::cores::routing::engines::{Endpoint, EngineId};
 use crate::cores::routing::paths::estimates::{Estimates, PathCondition};
 use crate::cores::routing::paths::observation::{Late, Observation, Outcome, Symptom};
 use crate::cores::routing::paths::scales::{LARGE_TOKENS, MAX_PAIRS};
@@ -14,16 +14,27 @@ use crate::base::core::Mono;
 
 impl Transfers {
     /// Checks a transfer in flight, and reports it if it has become late or its delay has grown.
-    pub(crate) fn review(&mut self, now: Mono, owner: Owner) {
-        let Some(mut transfer) = self.in_flight.get(&owner).filter(|it| is_overdue(it, now)).cloned() else { return };
-        self.report_overdue(now, &mut transfer);
+    pub(crate) fn review(&mut self, cx: Context<'_>, owner: Owner) {
+        let Some(mut transfer) = self.in_flight.get(&owner).filter(|it| is_overdue(it, cx.now)).cloned() else {
+            return;
+        };
+        let is_overbooked = |rank: &Endpoint| (1..rank.batch_size()).contains(&rank.load.max_sessions);
+        if transfer.late().is_none()
+            && cx.has_peers()
+            && cx.engines.endpoint(transfer.decode).is_some_and(is_overbooked)
+        {
+            // Two gateways have taken the rank's last slot at once, so the leg may be waiting in the engine's queue.
+            transfer.signal = Signal::EngineTimes;
+        } else {
+            self.report_overdue(cx.now, &mut transfer);
+        }
         self.in_flight.insert(owner, transfer);
     }
 
-    pub(super) fn review_all(&mut self, now: Mono) {
-        let overdue = self.in_flight.values().filter(|it| is_overdue(it, now));
+    pub(super) fn review_all(&mut self, cx: Context<'_>) {
+        let overdue = self.in_flight.values().filter(|it| is_overdue(it, cx.now));
         for owner in Vec::from_iter(overdue.map(|it| it.owner)) {
-            self.review(now, owner);
+            self.review(cx, owner);
         }
     }
 

@@ -143,7 +143,7 @@ impl Transfers {
     /// Runs the periodic upkeep. `seconds` is the time since the last run.
     pub(crate) fn refresh(&mut self, cx: Context<'_>, estimates: &Estimates, seconds: f64) {
         let now = cx.now;
-        self.review_all(now);
+        self.review_all(cx);
         self.fade_pauses(seconds);
         self.unsettled.retain(|_, transfers| {
             transfers.retain(|it| it.ended_at().is_some_and(|at| now.ms_since(at) < RECENT_MS));
