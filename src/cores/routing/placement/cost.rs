@@ -257,6 +257,10 @@ impl Cost {
         self.transfer + self.path
     }
 
+    pub(crate) fn waive_path_penalty(&mut self) {
+        self.path = 0;
+    }
+
     pub(crate) fn stall_us(&self) -> u64 {
         self.stall
     }

@@ -101,15 +101,23 @@ impl RequestState {
         }
         let decode = fleet.placer().best_decode(self.search_by_cost(prefill, &self.failed_decode))?;
         let (local, stall) = self.unsplit_candidate(fleet, (prefill.id, decode.id))?;
+        let mut prefill_cost = prefill.cost;
+        let mut decode_cost = decode.cost;
+        // A faulty sender makes its healthy receivers suspect too. Transfers from another sender are what clears them,
+        // so a mere suspicion must not stop those transfers.
+        if fleet.troubled_path(prefill.id, decode.id).is_none_or(|it| it.condition != PathCondition::Gray) {
+            prefill_cost.waive_path_penalty();
+            decode_cost.waive_path_penalty();
+        }
         // Only queueing or a fault justifies not splitting. A difference between the two engines' estimated speeds does
         // not, because it may be noise.
-        if prefill.cost.handicap_us() + decode.cost.path_us() < stall.total_us {
+        if prefill_cost.handicap_us() + decode_cost.path_us() < stall.total_us {
             return None;
         }
         let local_us = local.cost.total_us() - local.cost.stall_us() + stall.total_us;
         // The cost of a prefill endpoint already includes that of its best path.
         let split_us =
-            SPLIT_US + prefill.cost.total_us() + decode.cost.total_us() - decode.path_excess_us(&self.demand);
+            SPLIT_US + prefill_cost.total_us() + decode.cost.total_us() - decode.path_excess_us(&self.demand);
         if local_us < split_us { Some(((local_us / 1_000, split_us / 1_000), stall)) } else { None }
     }
 

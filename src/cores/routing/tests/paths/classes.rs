@@ -53,6 +53,19 @@ fn strict_requests_go_unsplit_only_while_a_path_is_gray_and_only_if_they_may() {
 }
 
 #[test]
+fn a_strict_request_is_split_over_a_path_that_is_only_suspect_beside_a_gray_sender() {
+    let mut lab = Lab::warm(by_cost());
+    lab.break_pairs("p0>", SLOW_MS);
+    lab.runs_tests = false;
+    lab.run(3_000);
+    lab.set("p1>", 3 * SLOW_MS);
+    lab.transfer_over(("p1", "d0"));
+    lab.run(1_000);
+    assert_eq!(lab.findings().len(), 1, "only p0 is gray");
+    assert_eq!(burst(&lab, [Class::FIRST]), ["prefill p1"]);
+}
+
+#[test]
 fn one_gray_pair_among_good_ones_leaves_every_request_split() {
     let mut lab = Lab::warm(by_cost());
     lab.break_pairs("p0>d0", SLOW_MS);
