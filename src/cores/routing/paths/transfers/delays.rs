@@ -132,14 +132,20 @@ impl Delays {
     fn rank(&self) -> Option<Ranking> {
         let mut delays = Vec::from_iter(self.recent.iter().map(|delay| (delay.share(), delay)));
         delays.sort_by(|(one, _), (other, _)| one.total_cmp(other));
+        // A delay that is late under any margin is a fault and not noise, however many paths have it.
+        delays.truncate(delays.partition_point(|(share, _)| *share <= 1.0));
         let middle = delays.len() / 2;
         let (median, _) = *delays.get(middle)?;
-        let share = rare_share(&delays).map_or(1.0, |rare| median + TAIL_FACTOR * (rare - median));
+        let rare = rare_share(&delays, self.recent.len() / 4);
+        let share = rare.map_or(1.0, |rare| median + TAIL_FACTOR * (rare - median).max(0.0));
         let (_, typical) = *delays.select_nth_unstable_by_key(middle * 3 / 2, |(_, delay)| delay.expected_ms).1;
         let noise = Noise { share, typical_ms: typical.expected_ms };
         let (_, usual) = *delays.select_nth_unstable_by_key(middle, |(_, delay)| delay.took_ms).1;
         let margin = Margin { noise: Some(noise), steps_ms: usual.steps_ms };
-        let least_stall_ms = margin.ms(usual.took_ms.saturating_sub(usual.steps_ms));
+        let transfer_ms = usual.took_ms.saturating_sub(usual.steps_ms);
+        // The margin is added to the expected time, which most handovers may beat or miss.
+        let median_delay_ms = median * margin.widest().ms(transfer_ms) as f64;
+        let least_stall_ms = (margin.ms(transfer_ms) as f64 - median_delay_ms) as u64;
         Some(Ranking { noise, resolution: Resolution { usual_ms: usual.took_ms, least_stall_ms } })
     }
 
@@ -153,17 +159,16 @@ impl Delays {
     }
 }
 
-/// The 99th percentile of `delays`, whose longest is last. A fault must not hide behind its own stalls, so this leaves
-/// out the delays that are late under any margin, and those of the one rank or engine that would raise the result most.
-fn rare_share(delays: &[(f64, &Delay)]) -> Option<f64> {
-    let brief = delays.get(..delays.partition_point(|(share, _)| *share <= 1.0))?;
+/// The 99th percentile of `delays`, which are sorted with the longest last. A fault must not hide behind its own
+/// stalls, so this leaves out the delays of the one rank or engine that would raise the result most. At least
+/// `least_count` delays must remain, because fewer say too little about the fleet.
+fn rare_share(delays: &[(f64, &Delay)], least_count: usize) -> Option<f64> {
     let percentile_without = |is_left_out: &dyn Fn(&EndpointId) -> bool| {
-        let mut others = brief.iter().rev().filter(|(_, delay)| !delay.ends.iter().any(is_left_out));
+        let mut others = delays.iter().rev().filter(|(_, delay)| !delay.ends.iter().any(is_left_out));
         let count = others.clone().count();
-        // A small remainder says too little about the fleet.
-        if 4 * count < delays.len() { None } else { others.nth(count / 100).map(|(share, _)| *share) }
+        if count < least_count { None } else { others.nth(count / 100).map(|(share, _)| *share) }
     };
-    let ranks = brief.iter().rev().take(1 + brief.len() / 100).flat_map(|(_, delay)| delay.ends);
+    let ranks = delays.iter().rev().take(1 + delays.len() / 100).flat_map(|(_, delay)| delay.ends);
     let without_one = ranks
         .flat_map(|rank| [percentile_without(&|it| *it == rank), percentile_without(&|it| it.engine == rank.engine)]);
     without_one.chain([percentile_without(&|_| false)]).flatten().min_by(f64::total_cmp)
@@ -208,6 +213,16 @@ mod tests {
     fn long_stalls_do_not_widen_the_margin_and_brief_ones_do_so_only_up_to_a_bound() {
         assert_eq!(least_stall_ms(&[100, 100, 100, 100, 5_000]), LEAST_MARGIN_MS);
         assert_eq!(least_stall_ms(&[100, 100, 100, 100, 290]), 100 + SERVER_NOISE_MS);
+    }
+
+    #[test]
+    fn a_fault_that_delays_most_transfers_does_not_narrow_the_margin() {
+        assert_eq!(least_stall_ms(&[100, 100, 150, 5_000, 5_000, 5_000, 5_000]), 75);
+    }
+
+    #[test]
+    fn a_stall_must_first_make_up_for_a_handover_that_is_faster_than_expected() {
+        assert_eq!(least_stall_ms(&[80]), LEAST_MARGIN_MS + 18);
     }
 
     #[test]
