@@ -238,9 +238,10 @@ impl<'a> Findings<'a> {
         let evidence = self.evidence;
         let mut seen = BTreeSet::new();
         let known = self.all.len();
-        // Sort critical diagnoses first, so that they are the ones kept when several members send the same line.
+        // Sort the most severe diagnoses first, so that they are the ones kept when several members send the same line.
+        // A gray path is only a hint for a gateway whose classes all tolerate it.
         let mut diagnoses = Vec::from_iter(&evidence.diagnoses);
-        diagnoses.sort_by_key(|it| !it.is_critical);
+        diagnoses.sort_by_key(|it| (!it.is_critical, it.topic == Topic::Hint));
         for diagnosis in diagnoses.into_iter().filter(|it| seen.insert(&it.line)) {
             // Probes of a host that is gone say nothing about the network.
             if diagnosis.topic == Topic::KvNetwork && !diagnosis.parts.iter().all(|part| self.is_reachable(part)) {

@@ -21,7 +21,7 @@ impl Paths {
         self.transfers.refresh(cx, &self.estimates, seconds);
         self.take_outputs(cx);
         self.remedies.repay(seconds, cx.gateways);
-        self.remedies.classes.expire(cx.now);
+        self.remedies.classes.expire();
         self.exchange.expire(cx.now);
         if self.estimates.needs_judging(cx.now) {
             self.estimates.retain_paths(|path| cx.engines.has_path(path));

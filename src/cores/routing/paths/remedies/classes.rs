@@ -24,8 +24,11 @@ impl ClassesInUse {
         }
     }
 
-    pub(crate) fn expire(&mut self, now: Mono) {
-        self.0.retain(|(_, used_at)| now.since(*used_at) < MEMORY);
+    /// Forgets the classes that have been unused for long while others were in use. An idle fleet keeps its last
+    /// classes, so that a harmless fault does not begin to alert when the traffic stops.
+    pub(crate) fn expire(&mut self) {
+        let Some(last_at) = self.0.iter().map(|(_, used_at)| *used_at).max() else { return };
+        self.0.retain(|(_, used_at)| last_at.since(*used_at) < MEMORY);
     }
 
     pub(crate) fn contains(&self, limits: Limits) -> bool {
@@ -36,5 +39,31 @@ impl ClassesInUse {
     /// needs are then unknown.
     pub(super) fn all(&self, tolerates: impl Fn(Limits) -> bool) -> bool {
         !self.0.is_empty() && self.0.iter().all(|(limits, _)| tolerates(*limits))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_class_is_forgotten_only_while_another_is_in_use() {
+        let mut classes = ClassesInUse::default();
+        classes.record(Mono(0), Limits::TIGHTEST);
+        classes.expire();
+        assert!(classes.contains(Limits::TIGHTEST));
+        classes.record(Mono(0).plus(MEMORY), Limits::LOOSEST);
+        classes.expire();
+        assert!(classes.all(|limits| limits == Limits::LOOSEST));
+    }
+
+    #[test]
+    fn a_class_that_finds_no_space_counts_as_the_tightest() {
+        let mut classes = ClassesInUse::default();
+        for ms in 0..2 * MAX_BESIDE {
+            classes.record(Mono(0), Limits { transfer_sla_ms: ms as f64, ..Limits::LOOSEST });
+        }
+        assert_eq!(classes.0.len(), MAX_BESIDE + 1);
+        assert!(classes.contains(Limits::TIGHTEST));
     }
 }
