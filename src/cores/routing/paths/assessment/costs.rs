@@ -5,7 +5,7 @@ use crate::cores::routing::engines::{EngineId, MAX_QUEUE_US};
 use crate::cores::routing::paths::Paths;
 use crate::cores::routing::paths::estimates::{Exposure, PathCondition};
 use crate::cores::routing::paths::part::{End, Part, Path, Side};
-use crate::cores::routing::paths::scales::HANGS_AFTER_MS;
+use crate::cores::routing::paths::scales::{HANGS_AFTER_MS, LARGE_TOKENS};
 use crate::cores::routing::placement::SUSPICION_US;
 
 use crate::cores::policy::limits::Limits;
@@ -76,7 +76,7 @@ impl Paths {
             // Moving to another decode engine costs only a slightly larger batch, so even a weak suspicion justifies
             // it.
             (0.0, delay_us.min(REFUSED_US as f64 / CLASS_WEIGHT))
-        } else if is_strict && is_slow {
+        } else if is_strict && is_slow && suspect.example.tokens >= LARGE_TOKENS {
             (token_delay_us, 0.0)
         } else if is_strict {
             (0.0, suspect.harm.late_share * delay_us)
