@@ -412,7 +412,6 @@ impl Evidence {
             _ => return None,
         };
         let late = entries.iter().map(|it| &it.late);
-        let smallest = late.clone().map(|it| it.tokens).min()?;
         let largest = late.clone().map(|it| it.tokens).max()?;
         // Small transfers may only have queued behind large ones, so the large ones decide which size shows the fault.
         let decisive = late.clone().filter(|it| it.tokens >= LARGE_TOKENS || largest < LARGE_TOKENS);
@@ -443,9 +442,6 @@ impl Evidence {
             revealing_tokens: *sizes.select_nth_unstable(middle).1,
             is_partial: false,
         };
-        if suspect.stalls_at_any_size(part, smallest, largest) {
-            suspect.revealing_tokens = suspect.revealing_tokens.min(LARGE_TOKENS / 4);
-        }
         suspect.is_partial = match part {
             Part::Fabric { .. } => {
                 entries.iter().filter(|it| Some(it.began) > reach.timely_at).count() < LATE_EVERYWHERE

@@ -5,9 +5,8 @@ use serde::{Deserialize, Serialize};
 use super::harm::Harm;
 use crate::base::model::PathHealth;
 use crate::cores::health::state::BAD_ABOVE;
-use crate::cores::routing::paths::observation::{Late, Symptom};
+use crate::cores::routing::paths::observation::Late;
 use crate::cores::routing::paths::part::{Part, Path};
-use crate::cores::routing::paths::scales::{LARGE_TOKENS, MIN_SAMPLES, TEST_TOKENS};
 
 use crate::base::core::Mono;
 
@@ -45,17 +44,6 @@ pub(crate) struct Suspect {
 }
 
 impl Suspect {
-    /// Whether the fault looks like occasional stalls of a NIC, which small transfers show as well as large ones.
-    /// `smallest` and `largest` are the sizes of its late transfers, in tokens.
-    pub(super) fn stalls_at_any_size(&self, part: Part, smallest: u64, largest: u64) -> bool {
-        // A NIC that lacks bandwidth has no timely transfers of the size that was late, or delays only huge ones.
-        let is_occasional = !self.is_steady() || self.timely_since > 0 && self.paths.len() < MIN_SAMPLES;
-        let is_stalling = is_occasional && self.example.symptom == Symptom::Slow && largest <= TEST_TOKENS.1;
-        // Small transfers may end a finding only if they have shown its fault too.
-        let is_shown = self.condition != PathCondition::Gray || smallest < LARGE_TOKENS;
-        matches!(part, Part::Nic(..)) && is_stalling && is_shown
-    }
-
     pub(crate) fn was_late_on(&self, path: Path) -> bool {
         self.paths.contains(&path)
     }

@@ -58,7 +58,7 @@ fn a_strict_request_is_split_over_a_path_that_is_only_suspect_beside_a_gray_send
     lab.break_pairs("p0>", SLOW_MS);
     lab.runs_tests = false;
     lab.run(3_000);
-    lab.set("p1>", 3 * SLOW_MS);
+    lab.set("p1>", SLOW_MS / 2);
     lab.transfer_over(("p1", "d0"));
     lab.run(1_000);
     assert_eq!(lab.findings().len(), 1, "only p0 is gray");
