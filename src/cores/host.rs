@@ -88,7 +88,8 @@ pub enum Heard {
     },
     /// An attempt of a transfer has ended.
     Tried(transfers::Tried),
-    /// A probe has ended. Its path and time are chosen at random, so a replay needs this record to reproduce it.
+    /// A probe has ended. The prober chooses each probe's path and time at random, so a replay can reproduce the probe
+    /// only from this record.
     Probed(probes::Probed),
     /// This many earlier events were not recorded, because the queue was full or the file was unwritable.
     Missed(u64),

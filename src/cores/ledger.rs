@@ -73,8 +73,8 @@ pub struct Held {
     /// The time since which the engine has reported being idle although this lease was delivered.
     #[serde(default)]
     idle_since: Option<Mono>,
-    /// Whether the engine must have run this lease's request: it once reported at least as many sessions as there were
-    /// delivered leases, including this one.
+    /// Whether the engine is known to have run this lease's request. That is inferred when, after this lease's
+    /// delivery, the engine reports at least as many sessions as there are delivered leases.
     #[serde(default)]
     has_run: bool,
 }

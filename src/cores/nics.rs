@@ -127,7 +127,8 @@ pub struct Nic {
     pub name: String,
     /// As in [`Reading`].
     pub rdma_layer: Option<String>,
-    /// The link carries traffic. A port that has never been up is unused, unless an engine lists it.
+    /// Whether the link is up. A port that has never been up counts as unused rather than faulty, unless an engine
+    /// lists it.
     pub is_up: bool,
     /// The negotiated rate, while the link is up.
     pub gbps: Option<f64>,
@@ -278,7 +279,7 @@ impl Port {
     fn update(&mut self, now: Now, reading: &Reading, usual_gbps: Option<f64>) -> Nic {
         let before = std::mem::replace(&mut self.counters, reading.counters.clone());
         let seconds = now.mono.ms_since(std::mem::replace(&mut self.read_at, now.mono)).max(1) as f64 / 1e3;
-        // A counter that is lower than before has wrapped or was reset. Either way its increase is unknown.
+        // Skip a counter that is lower than before. It has wrapped or was reset, so its increase is unknown.
         let increases = |kind| {
             let counters = reading.counters.iter().filter(move |(_, counter)| counter.kind == kind);
             let before = &before;
@@ -348,7 +349,8 @@ impl Port {
         if let Some((gbps, expected)) = nic.gbps.zip(nic.expected_gbps).filter(|(gbps, expected)| gbps < expected) {
             return Some(Problem::local(format!("runs at {gbps} of {expected} Gb/s"), Some(gbps / expected)));
         }
-        // A slot that is slower than the card matters only if it is also slower than the port.
+        // Report a PCIe link that runs below its best speed, but only if it is also slower than the port. Otherwise it
+        // does not limit the port's bandwidth.
         if let Some(((link, best), gbps)) = reading.pcie.zip(nic.gbps)
             && let ratio = link.gbps() / best.gbps().min(gbps)
             && ratio < 1.0

@@ -43,7 +43,7 @@ pub(crate) struct WrongOutput {
 impl From<&Finding> for WrongOutput {
     fn from(finding: &Finding) -> Self {
         let is_whole_engine = finding.part == Part::Engine && finding.ranks.is_empty();
-        // A gateway that only observes may have no clients, and so no requests to list.
+        // Do not suggest listing requests if the gateway only observes, because such a gateway may have no clients.
         let is_observing = finding.not_excluded == Some(NotExcluded::Observing);
         let next = if is_observing { "take it out of service" } else { "run seamctl check --requests" };
         Self {

@@ -105,8 +105,8 @@ impl<'a> Findings<'a> {
     /// concerns a drained host. If a drain would help, the advice also says how to move traffic off the host in this
     /// deployment.
     fn warn(&mut self, mut diagnosis: Diagnosis) {
-        // A drain does not downgrade a finding of wrong output here, because only the gateway knows whether that output
-        // still reaches clients.
+        // Note the drained hosts, which downgrades the finding to a notice. Skip this for a finding of wrong output,
+        // because only the gateway knows whether that output still reaches clients.
         if diagnosis.topic != Topic::Output {
             diagnosis.drained.extend(self.drained_among(&diagnosis.parts));
         }
@@ -205,7 +205,8 @@ impl<'a> Findings<'a> {
                 self.add(Level::Critical, found, next);
             }
         } else if let Some((node, its, refusal)) = worst {
-            // These refusals only keep requests off a faulty path, and that fault has its own finding.
+            // Report nothing if the refusals only keep requests off a faulty path, because that fault has its own
+            // finding.
             if is_absorbed && is_refused_only_for_path_health(refusal, hosts) && self.transfer_faults().next().is_some()
             {
                 return;

@@ -8,8 +8,8 @@ use super::{Heard, Report};
 use crate::base::api::{EngineLine, MemberLine};
 use crate::base::model::{NodeName, PoolName, Role, coded};
 
-/// A draining host counts as empty only after this many milliseconds. Engines are polled twice a second, so an earlier
-/// report may miss requests that started just before the drain.
+/// A host counts as empty only after it has been draining for this many milliseconds. Engines are polled twice a
+/// second, so an earlier report may miss requests that started just before the drain.
 const COUNTED_AFTER_MS: u64 = 1_500;
 
 coded!(

@@ -26,7 +26,8 @@ const REMEMBERED_MS: u64 = 24 * ABSENCE_MS;
 pub(crate) struct LocalDrains(BTreeMap<NodeName, (Option<Generation>, Mono)>);
 
 impl LocalDrains {
-    /// Records an announcement. Returns false if the oldest one had to be evicted while it still applied.
+    /// Records a host's announcement that it is drained. If the table overflows, the oldest announcement is evicted.
+    /// Returns false if the evicted announcement was recent enough that it may still have applied.
     pub(crate) fn record(&mut self, now: Mono, host: NodeName, generation: Generation) -> bool {
         self.0.insert(host, (Some(generation), now));
         if self.0.len() <= MAX_ORDERS {
@@ -41,7 +42,8 @@ impl LocalDrains {
         self.0.remove(host).is_some_and(|(_, at)| now.ms_since(at) < REMEMBERED_MS)
     }
 
-    /// The hosts that are still drained, or have not returned yet. `alive` gives the incarnation of a live member.
+    /// Returns the hosts that are still drained, and those that stopped while drained and have not come back yet.
+    /// `alive` gives the incarnation of a live member.
     pub(crate) fn in_effect(&mut self, now: Mono, alive: impl Fn(&NodeName) -> Option<Generation>) -> Vec<NodeName> {
         let mut hosts = Vec::new();
         for (host, (generation, at)) in &mut self.0 {

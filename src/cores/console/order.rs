@@ -117,8 +117,8 @@ impl OrderRequest {
         order.for_ms = match ttl_ms {
             Some(ms @ 1_000..=MAX_OVERRIDE_TTL_MS) => ms,
             None if self.action.is_end() => {
-                // This cancels only part of a wider order, such as one host of a mesh-wide mode. It must last as long
-                // as that order, which would otherwise apply again.
+                // Make the cancellation last as long as any wider order of which it cancels only a part, such as one
+                // host of a mesh-wide mode. Otherwise the wider order would apply again when the cancellation expires.
                 let is_wider = |known: &Order| known.overlaps(&order) && !order.covers(known) && !known.action.is_end();
                 let wider = book.holding(now.mono).filter(|(known, _)| is_wider(known));
                 wider.map(|(_, ends)| ends.ms_since(now.mono) + 1).fold(END_MS, u64::max)

@@ -134,7 +134,7 @@ impl Overview {
             **report = std::mem::take(&mut **report).shifted_to_clock(now_ms);
             history.append(&mut report.history);
             traffic = traffic.with(report.traffic, u64::saturating_add);
-            // A decode host may measure its paths to others, but sends no KV on them.
+            // Leave out the paths from a host that only decodes. It may measure them, but sends no KV caches on them.
             if member.roles != [Role::Decode] && !report.cells.is_empty() {
                 rows.push(Row { source: member.node.clone(), cells: std::mem::take(&mut report.cells) });
             }

@@ -225,8 +225,8 @@ impl CellReading {
         if health.mean_drop_rate > 0.0 {
             causes.push(format!("{:.1} % loss", 100.0 * health.mean_drop_rate));
         }
-        // If probes have found the path unusable, a gateway's report of merely late transfers does not explain that
-        // state.
+        // Attribute the path's state to a gateway's report, if there is one. The exception is a path that probes have
+        // found unusable while the gateway reports only late transfers, because that report does not explain the state.
         let is_reported = report.is_some_and(|it| health.state.carries() || !it.state.carries());
         let is_recovering = report.is_none() && causes.is_empty() && health.gfs < RELEASE_BELOW && path.doubt.is_none();
         if health.mean_drop_rate < 1.0 && health.p99_latency_ms > 0.0 {

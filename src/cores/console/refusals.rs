@@ -14,7 +14,8 @@ pub(super) fn causes(refusal: &Refusal, hosts: &[Host]) -> String {
         return "there is no path to any decode host".to_owned();
     }
     let cause = |(node, reason): &(NodeName, Reason)| {
-        // A decision records only that a host is unavailable; the host's own report has the cause.
+        // For a host that takes no work, use the cause from the host's own report, because a decision records only that
+        // the host is unavailable.
         let host = hosts.binary_search_by(|host| host.node.cmp(node)).ok().and_then(|at| hosts.get(at));
         host.filter(|host| !host.takes_work() && !is_health_refusal(*reason))
             .map_or(describe_reason(*reason), |host| &host.words)

@@ -9,8 +9,9 @@ use crate::base::model::{Action, Generation, Mode, NodeName, Order, PathId, Work
 /// Maximum number of orders in effect at a time.
 pub const MAX_ORDERS: usize = 1_024;
 
-/// The [`Order::life`] of a drain that outlives restarts. In every release, a drain applies to all incarnations up to
-/// the one that it names. The value is the largest integer that all JSON parsers represent exactly.
+/// The [`Order::life`] of a drain that outlives restarts. Every release applies a drain to all incarnations up to the
+/// one that the drain names, so a very large number covers them all. This is the largest integer that all JSON parsers
+/// represent exactly.
 pub(crate) const EVERY_INCARNATION: Generation = (1 << 53) - 1;
 
 /// The result of adding an order.
@@ -79,7 +80,7 @@ impl Book {
 
     /// The hosts and engines that an order drains. `alive` gives the incarnation of a live member.
     pub(crate) fn drained(&self, now: Mono, alive: impl Fn(&NodeName) -> Option<Generation>) -> BTreeSet<NodeName> {
-        // A host has at most one order to drain or undrain it, because each replaces the last.
+        // There is no need to look for a later `undrain`, because it would have replaced the host's drain order.
         let drains = self.holding(now).filter(|(order, _)| order.action == Action::Drain);
         drains.filter_map(|(order, _)| order.host.clone().filter(|host| order.life >= alive(host))).collect()
     }

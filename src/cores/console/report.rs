@@ -117,7 +117,8 @@ pub struct Refusal {
     pub id: DecisionId,
     /// The request's class.
     pub class: WorkloadName,
-    /// Whether requests are still being refused: this is the host's latest decision, or only seconds old.
+    /// Whether requests are still being refused. That is assumed if this refusal is the host's latest decision, or is
+    /// only seconds old.
     pub goes_on: bool,
     /// The reason each decode host was rejected, taken from its first path.
     pub hosts: Vec<(NodeName, Reason)>,

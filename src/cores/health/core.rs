@@ -156,12 +156,13 @@ impl HealthCore {
             sample.late_ms = self.stall.late_ms(now, &sample, self.settings.max_late_ms);
         }
         let rail = self.rails.entry((sample.path.rail.clone(), sample.path.backend)).or_default();
-        // The bytes that are queued ahead of a small probe drain at the rate that the rail really achieves.
+        // For a small probe, compute wire times from the bandwidth that the rail really achieves, not the declared one,
+        // because the bytes queued ahead of the probe drain at the real rate.
         let share = if checks_timing && sample.kind == SampleKind::Probe { rail.share(now) } else { None };
         let validated = validation::validate(&self.settings, tracked.bandwidth_gbps * share.unwrap_or(1.0), &sample);
         let is_late = validation::is_late(&self.settings, &sample);
-        // A transfer can stall this host by itself, so a late transfer is no evidence that the host cannot time small
-        // probes.
+        // Leave a transfer during which this host stalled out of freeze detection. The transfer itself may have caused
+        // the stall, so it is no evidence that the host cannot time small probes.
         let is_self_inflicted = is_late && self.settings.discounts_stalls(&sample);
         if checks_timing && !is_self_inflicted && validated != Err(Discard::Invalid) {
             out.extend(self.stall.record(now, is_late).map(Output::Frozen));
@@ -194,8 +195,8 @@ impl HealthCore {
                 let is_due_to_freeze = matches!(reason, Discard::Late | Discard::Frozen)
                     && self.stall.frozen()
                     && tracked.track.newest().is_some();
-                // A sample with unreliable timing still shows that its bytes arrived. If that cleared a failure, the
-                // canary's due time has changed and a report is needed.
+                // Otherwise, report a discarded sample only if it changed the canary's due time. That happens when the
+                // sample clears a failure: even with unreliable timing, it shows that its bytes arrived.
                 if !is_due_to_freeze && tracked.track.canary_due() == due {
                     return;
                 }

@@ -134,7 +134,8 @@ impl MeshTrack {
         if let Some(reason) = measured.unreliable {
             return Err(reason);
         }
-        // Safe even if the sample is discarded below: it is then older than a stored one, so `newest` does not change.
+        // It is safe to update `newest` before knowing whether the sample counts. A sample is discarded below only if
+        // it is older than a stored one, and then `newest` does not change.
         self.newest = self.newest.max(Some(taken));
         let counts = match (sample.kind, sample.outcome) {
             (SampleKind::Probe, outcome) => {
@@ -209,7 +210,8 @@ impl MeshTrack {
             // Skip `settle_tracks`: it would expire the bandwidth samples, and a frozen host adds no new ones.
             result = Ok(self.health(thresholds));
         }
-        // The latency and transfer tracks need small samples to recover, so keep the silence state until they have.
+        // Reset silence detection only once the latency and transfer tracks are healthy. They need small samples to
+        // recover, and on a frozen host only silence detection supplies those samples.
         let is_healthy = worse(self.latency.state(), self.transfers.state()) == PathState::Healthy;
         if probe.outcome == SampleOutcome::Ok && is_healthy {
             self.silence.reset();

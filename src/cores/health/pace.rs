@@ -10,8 +10,8 @@ pub const DEADLINE_INTERVALS: u32 = 4;
 pub const MIN_DEADLINE_MS: u64 = 250;
 /// The longest deadline of a probe, and that of every bulk probe, in milliseconds.
 pub const MAX_DEADLINE_MS: u64 = 2_000;
-/// A path that is not proven yet is probed this many times as often, but not more often than
-/// [`MIN_SPACING_MS`] allows.
+/// A path that is not proven yet (one with too few samples to be judged) is probed this many times as often as other
+/// paths, but not more often than [`MIN_SPACING_MS`] allows.
 pub const UNPROVEN_RATE: u32 = 4;
 /// The shortest time between two probes of a path that is not proven yet, in milliseconds.
 pub const MIN_SPACING_MS: u64 = 250;

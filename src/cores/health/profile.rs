@@ -68,8 +68,9 @@ impl ProfileTrack {
         }
     }
 
-    /// Converts the track to `profile`, keeping its state. The reference profile also keeps the samples. The mesh
-    /// profile needs their times, so the path becomes unproven.
+    /// Converts the track to `profile`, keeping its state. A conversion to the reference profile also keeps the
+    /// samples. A conversion to the mesh profile drops them, because they have no timestamps, so the path becomes
+    /// unproven.
     pub(super) fn into_profile(self, profile: Profile) -> Self {
         match (self, profile) {
             (Self::Mesh(track), Profile::Reference) => {

@@ -45,8 +45,8 @@ pub(super) fn validate(settings: &Settings, bandwidth_gbps: f64, sample: &Sample
     let too_fast = sample.outcome == SampleOutcome::Ok
         && moved_ms >= MIN_WIRE_MS
         && sample.elapsed_ms < moved_ms / settings.plausible_speed(sample);
-    // At its fair share of the rail, the sample takes bytes / (bandwidth * bytes / (bytes + inflight)), which equals
-    // the wire time of all the bytes together.
+    // Compute the sample's wire time at its fair share of the rail. That time is bytes / (bandwidth * bytes / (bytes +
+    // inflight)), which equals the wire time of all the bytes together.
     let shared_wire_ms = wire_ms(sample.bytes as f64 + settings.concurrent_bytes(sample) as f64, bandwidth_gbps);
     let size_bytes = sample.bytes.max(sample.attempted_bytes);
     Ok(ValidSample {
@@ -64,8 +64,9 @@ pub(super) fn validate(settings: &Settings, bandwidth_gbps: f64, sample: &Sample
     })
 }
 
-/// Whether this host's own delay invalidates the sample. A timeout is blamed on the host only if it stalled for most of
-/// it. Otherwise a busy host, which stalls for a few milliseconds every second, would never detect a dead path.
+/// Whether this host's own delay invalidates the sample. A timeout is blamed on this host only if the host stalled for
+/// most of the wait. Otherwise a busy host, which stalls for a few milliseconds every second, would never detect a dead
+/// path.
 pub(super) fn is_late(settings: &Settings, sample: &Sample) -> bool {
     if sample.outcome == SampleOutcome::Ok && !settings.discounts_stalls(sample) {
         return sample.late_ms > settings.max_late_ms;

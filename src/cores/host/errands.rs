@@ -21,8 +21,8 @@ pub fn policy_said(output: Output, out: &mut Vec<Step>) {
         Output::GiveBack(lease) => {
             out.push(Step::Call(Call::about(lease.node.clone(), LeaseCall::Release(lease))));
         }
-        // Giving up is safe if the data did arrive: the decode engine then keeps it. If the call is lost, an unused
-        // lease still expires by its TTL.
+        // Giving up a lease is safe even if the data did arrive, because the decode engine then keeps the data. If the
+        // call is lost, an unused lease still expires by its TTL.
         Output::GiveUp(lease) => out.push(Step::Call(Call::about(lease.node.clone(), LeaseCall::GiveUp(lease)))),
         Output::Stop { transfer, lease, cancelled } => out.push(Step::Stop { transfer, lease, cancelled }),
         Output::Answer { .. } | Output::Plan { .. } | Output::Done { .. } | Output::OverrideEnded(_) => {}

@@ -10,8 +10,9 @@ const LATE_GRANT_MS: u64 = 5_000;
 const IMMEDIATE_ATTEMPTS: u32 = 3;
 /// Timeout of each attempt, in milliseconds.
 const ATTEMPT_TIMEOUT_MS: u64 = 500;
-/// A release that still has no response is retried with exponential backoff for `RETRY_FOR_MS`. If the data was
-/// delivered without the holder's knowledge, the lease has no TTL and would otherwise leak.
+/// A release that has no response after the immediate attempts is retried with exponential backoff for `RETRY_FOR_MS`.
+/// The lease could otherwise leak: its data may have been delivered without the holder's knowledge, and a delivered
+/// lease never expires.
 const INITIAL_BACKOFF_MS: u64 = 1_000;
 const MAX_BACKOFF_MS: u64 = 30_000;
 const RETRY_FOR_MS: u64 = 600_000;

@@ -309,8 +309,8 @@ impl Prober {
         Some(Probed { path: probe.path.id.clone(), kind: probe.kind, first, measured })
     }
 
-    /// Ends a probe that had no response, using a round-trip time that was measured another way. The result does not
-    /// count towards the `min_samples` that a new path needs.
+    /// Ends a probe that had no response, using a round-trip time that was measured another way, such as over the mesh.
+    /// The result does not count towards the `min_samples` that a new path needs.
     pub fn measured_otherwise(&mut self, probe: &Probe, round_trip_ms: f64, at: Mono) -> Option<Probed> {
         self.paths.get_mut(&probe.path.id)?.small.take_if(|number| *number == probe.number)?;
         let ended = Ended::Landed;

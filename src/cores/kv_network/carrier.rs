@@ -51,8 +51,9 @@ impl Carrier {
         self.routes.get(peer).is_none_or(|used| used.contains(interface))
     }
 
-    /// Copies a peer's route from `recent` only if the peer has started to use a new interface. That is a real move,
-    /// because merely avoiding a faulty link cannot add an interface.
+    /// Copies a peer's route from `recent` only if the peer has started to use a new interface. A new interface shows
+    /// that the route has really changed. An interface that has merely fallen idle does not, because requests may be
+    /// avoiding a faulty link.
     fn follow_moves(&mut self, recent: &Self) {
         for (peer, used) in &recent.routes {
             if self.routes.get(peer).is_some_and(|known| used.is_subset(known)) {
@@ -66,7 +67,8 @@ impl Carrier {
         self.tcp.retain(|(name, _)| self.routes.values().any(|used| used.contains(name)));
     }
 
-    /// Keeps the routes of idle peers, for as long as their interfaces are in use.
+    /// Copies from `earlier` the route of each peer that is now idle, provided that one of the route's interfaces is
+    /// still in use.
     fn inherit_routes(&mut self, earlier: Self) {
         for (peer, used) in earlier.routes {
             if self.tcp.iter().any(|(name, _)| used.contains(name)) {
@@ -175,8 +177,9 @@ impl Detector {
         }
         let Some((over_rdma, over_tcp)) = self.kinds(fetched) else { return };
         if is_first && fetched.is_some() && !over_tcp && !over_rdma {
-            // The engine's first count covers its whole lifetime, but the kernel has counts only for connections that
-            // are still open. A mismatch therefore proves nothing.
+            // Discard the engine's first count if the network's bytes do not match it. The mismatch proves nothing,
+            // because that count covers the engine's whole lifetime, whereas the kernel has counts only for connections
+            // that are still open.
             self.fetched = f64::MIN_POSITIVE;
             return;
         }

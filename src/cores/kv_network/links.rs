@@ -150,7 +150,7 @@ pub(crate) enum Scope {
     OwnRanks,
     /// The ranks that use the peer's port.
     TheirRanks,
-    /// The ranks at both ends, because no other link tells which port is at fault.
+    /// The ranks at both ends of the link. This is the scope if no other link shows which of the two ports is at fault.
     BothRanks,
     /// All transfers between the two hosts.
     Pair,
@@ -315,7 +315,8 @@ impl Links {
         }
         let has_passed = match written {
             Written::NotSent if writes.shortest_us.is_some() => return,
-            // Until a write has passed, any failure only shows that the link is not measured.
+            // Count both results as failures. Until a write has passed, though, failures mean only that the link is not
+            // measured, and not that it is faulty.
             Written::NotSent | Written::Failed => false,
             Written::Passed { us } => {
                 writes.vain_attempts = 0;

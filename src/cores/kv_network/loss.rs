@@ -14,8 +14,8 @@ use super::fault::{Cause, Fault};
 use super::train::{Ack, FLOWS, PACKETS, large_packets};
 use crate::base::core::Mono;
 
-/// A train with missing acknowledgements is judged no sooner than this many milliseconds after it was sent, and a
-/// quarter of that time after the peer's confirmation.
+/// A train with missing acknowledgements is judged only when two waits are over: at least this many milliseconds since
+/// it was sent, and a quarter of this time since the peer's confirmation.
 const PATIENCE_MS: u64 = 1_000;
 /// The maximum number of judged trains that are kept, and separately of pending trains.
 const WINDOW: usize = 120;
@@ -255,7 +255,8 @@ impl LossTrack {
     fn partial_loss(&self) -> Option<Fault> {
         let limit_us = self.queue_limit_us();
         let is_busy = self.is_busy();
-        // A queue does not single out flows, so queued trains also count when looking for bad flows.
+        // Look for bad flows in queued trains too. A full queue drops packets of all flows alike, so it cannot make
+        // particular flows look bad.
         let all = Tally::of(&mut self.judged.iter().rev().filter(|train| !train.is_all_lost()));
         if let Some(flows) = all.bad_flows() {
             return all.fault(Cause::SomeFlows(flows));

@@ -37,8 +37,9 @@ impl Subnet {
 pub(crate) struct RailDistance {
     is_in_other_subnet: bool,
     has_other_name: bool,
-    /// The XOR distance between the two addresses. Address plans encode the rail in a few bits, either before or after
-    /// the host's bits.
+    /// The XOR of the two addresses, so that a smaller value means a more similar address. An interface on the same
+    /// rail tends to have the most similar one, because address plans encode the rail in a few bits, either before or
+    /// after the host's bits.
     address_difference: u128,
 }
 
@@ -111,7 +112,8 @@ pub(crate) struct Clues<'a> {
     pub(crate) interfaces: &'a [String],
 }
 
-/// The RDMA ports that are meant to be up. If some are near the GPUs, the others serve storage or management.
+/// Returns the RDMA ports that are meant to be up. If any ports are near the GPUs, only those are returned, because the
+/// others serve storage or management.
 pub(crate) fn rdma_ports(nics: &[Nic]) -> impl Iterator<Item = &Nic> {
     let has_topology = nics.iter().any(|nic| !nic.gpus.is_empty());
     let in_use = nics.iter().filter(|nic| nic.rdma_layer.is_some() && (nic.is_up || nic.fault.is_some()));
@@ -137,7 +139,8 @@ pub(crate) fn choose(clues: &Clues<'_>) -> (Basis, Vec<String>) {
     options.into_iter().find(|(_, ports)| !ports.is_empty()).unwrap_or_default()
 }
 
-/// Gives each port of either host one partner, so two hosts with eight rails have eight links.
+/// Pairs each port of either host with a port of the other host. Two hosts with eight rails each thus get eight links,
+/// and not one for every combination of ports.
 pub(crate) fn pair<'a>(own: &[&'a Port], theirs: &[&'a Port]) -> Vec<(&'a Port, &'a Port)> {
     let of_theirs = theirs.iter().enumerate().filter_map(|(at, port)| Some((partner(port, at, own)?, *port)));
     let mut pairs = Vec::from_iter(of_theirs);

@@ -179,8 +179,8 @@ impl Links {
 fn diagnose(node: &NodeName, link: &Link, is_local: bool) -> Option<Diagnosis> {
     let peer = &link.peer;
     let Some(fault) = link.fault() else {
-        // A full queue also causes TCP retransmissions. So they are only reported as a hint, and only for a link that
-        // seems idle.
+        // Report TCP retransmissions only as a hint, and only for a link that seems idle, because a full queue also
+        // causes them.
         let share = link.retransmissions.lasting_excess()?;
         if link.trains.is_busy() {
             return None;

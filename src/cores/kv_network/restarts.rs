@@ -19,8 +19,8 @@ struct Process {
 impl Restarts {
     /// Returns whether any engine has come up with a new process. `engines` must be in the same order in every call.
     pub(crate) fn update(&mut self, engines: &[&EngineStatus], nics: &[Nic]) -> bool {
-        // A port that is near a GPU has no spare, because through any other port that GPU's transfers would cross the
-        // CPU's interconnect.
+        // A port has a spare if another port with the same link layer is up. A port that is near a GPU never has one,
+        // because through any other port that GPU's transfers would cross the CPU's interconnect.
         let has_spare =
             |nic: &Nic| nic.gpus.is_empty() && nics.iter().any(|it| it.is_up && it.rdma_layer == nic.rdma_layer);
         let down = Vec::from_iter(nics.iter().filter(|nic| !nic.is_up && has_spare(nic)).map(|nic| nic.name.clone()));

@@ -9,8 +9,8 @@ const NFS_PORT: u16 = 2_049;
 /// Retransmissions are excessive if they reach this share (the first value) of the recent segments, and there are at
 /// least this many segments (the second value).
 const MAX_RESENT: (f64, f64) = (0.01, 2_000.0);
-/// Retransmissions must recur in this many readings before they are reported. A burst of load causes them before enough
-/// probes have detected the queue that explains them.
+/// Retransmissions must recur in this many readings before they are reported. The wait avoids a false report after a
+/// burst of load, which causes retransmissions before the probes have had time to detect the full queue.
 const MIN_BAD_READINGS: u32 = 10;
 /// At each reading, the running totals of segments and bytes are multiplied by this, so that old traffic fades.
 pub(super) const DECAY: f64 = 0.875;
@@ -33,8 +33,8 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// Whether the connection could carry KV caches. Finding a socket's process needs privileges, so this rules out
-    /// only the ports of known services.
+    /// Whether the connection could carry KV caches, which is assumed unless it uses the port of a known service.
+    /// Checking that the socket belongs to an engine would be more precise, but needs privileges.
     pub(crate) fn may_carry_kv(&self, http_ports: &[u16]) -> bool {
         let is_service = |port: u16| port < FIRST_USER_PORT || port == NFS_PORT || http_ports.contains(&port);
         !is_service(self.local.port()) && !is_service(self.remote.port())

@@ -34,8 +34,8 @@ impl Ledger {
         let is_newly_adopted = |number: &u64| self.held.get(number).is_some_and(|held| !held.taken_up);
         let has_adopted_more = named.iter().flatten().any(is_newly_adopted);
         match &named {
-            // If the engine lists its leases, its session count covers only those. The ledger keeps counting the other
-            // delivered leases, which would otherwise be counted by nobody.
+            // If the engine lists its leases, mark only the listed ones as included in its session count. The ledger
+            // keeps counting the other delivered leases, which would otherwise be counted by nobody.
             Some(named) => named.iter().for_each(|&number| self.mark_adopted(number)),
             None => seen.iter().for_each(|&number| self.absorb(number)),
         }
@@ -52,9 +52,9 @@ impl Ledger {
                 if report.started_ms.is_some() {
                     self.on_idle_report(now, number, out);
                 } else if named.is_some() && self.held.get(&number).is_some_and(|held| held.has_run && !held.taken_up) {
-                    // An idle report normally frees nothing if the engine sends no start time: such an engine may not
-                    // count sessions, or may keep a lease without a session. This lease is safe to free, because the
-                    // engine ran it, is idle now, and never adopted it.
+                    // Free the lease, because the engine ran its request, is idle now, and never listed it as adopted.
+                    // This is the only case in which an idle report without a start time frees a lease: an engine that
+                    // sends no start time may not count sessions, or may keep a lease without a session.
                     self.free(number, out);
                 }
             }
@@ -75,7 +75,9 @@ impl Ledger {
         }
     }
 
-    /// Handles a report with active sessions. Unless the engine names its leases, any lease may be running or queued.
+    /// Handles a report with active sessions by resetting the idle time of every lease. If the engine does not list its
+    /// leases, and reports at least one session per delivered lease, the delivered leases are also marked as having
+    /// run.
     fn on_active_sessions(&mut self, report: &EngineWord, names_leases: bool) {
         let is_delivered = |held: &Held| held.stage == Stage::Delivered;
         let runs_all = !names_leases

@@ -18,9 +18,9 @@ pub(super) struct PolledSessions {
 }
 
 impl PolledSessions {
-    /// Starts counting for a new poll, and drops the oldest sessions in excess of the previous count, because a gateway
-    /// that has died never reports their end. The new count cannot serve as this limit, because it may already omit
-    /// sessions whose end reports are still in flight.
+    /// Starts counting for a new poll. Drops the oldest sessions until no more than `previous_count` are left, because
+    /// the sessions of a gateway that has died are never reported as ended. The new poll's count cannot serve as this
+    /// limit, because it may already omit sessions whose end reports are still in flight.
     pub(super) fn begin_poll(&mut self, previous_count: u32) {
         self.unleased_before = previous_count.saturating_sub(self.leased());
         self.ended = 0;

@@ -42,8 +42,8 @@ pub struct EngineWord {
     pub kv_bytes_free: Option<u64>,
     /// Its time per output token in milliseconds.
     pub token_time_ms: Option<f64>,
-    /// The leases that these counts include, from this report until their release. If given, no other lease counts as
-    /// included.
+    /// The leases that the engine's counts include. A listed lease is taken as included from this report until it is
+    /// released. If this list is given, no other lease is taken as included.
     pub adopted: Option<Vec<LeaseId>>,
     /// The time of the reading, in milliseconds since the Unix epoch. Without `adopted`, every lease delivered before
     /// it counts as included.

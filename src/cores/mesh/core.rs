@@ -326,7 +326,8 @@ impl MeshCore {
     }
 
     fn on_member_renamed(&mut self, now: Now, old: &Member, new: Member, out: &mut Vec<Output>) {
-        // A member that restarts without being seen as down causes no down event from foca, only this rename.
+        // If the generation has changed, forget the old incarnation here. When a member restarts before it is seen as
+        // down, foca reports only this rename, and no down event.
         if self.live.contains_key(&new.name) {
             if old.generation != new.generation {
                 self.syncs.forget(&old.name);

@@ -36,7 +36,8 @@ pub(crate) struct Records {
     ca_der: Vec<u8>,
     origins: BTreeMap<NodeName, Origin>,
     expiries: BTreeSet<(Mono, NodeName, RecordKind)>,
-    /// The hash summary of the unexpired records that 0.1 agents understand. `summary` covers all unexpired records.
+    /// The hash summary of only those unexpired records whose kind 0.1 agents understand. `summary` covers all
+    /// unexpired records.
     first: Summary,
     summary: Summary,
 }

@@ -62,8 +62,8 @@ fn uses(engine: EngineLayout<'_>, rank: u16, nic: &Nic, all: &[Nic], ordinals: u
     match nic.carries_kv {
         Some(false) => false,
         Some(true) if nic.gpus.is_empty() => true,
-        // Ranks can be mapped to GPUs only if their numbers are equal. With fewer ranks than GPUs, sysfs does not show
-        // which GPUs a rank has.
+        // Assume that rank N uses GPU N only if there are as many ranks as GPUs. With fewer ranks than GPUs, sysfs does
+        // not show which GPUs a rank has.
         _ if is_only_engine && ordinals == ranks => nic.gpu_ordinals.contains(&rank),
         _ => !nic.gpus.is_empty(),
     }

@@ -34,8 +34,8 @@ pub(super) struct Availability {
     pub(super) is_blackout: bool,
 }
 
-/// A candidate's entry. `first` is the index of the first candidate in its failure domain, which keeps the domain's
-/// count.
+/// A candidate's entry. `first` is the index of the first candidate in the same failure domain. The count for the whole
+/// domain is kept at that index.
 #[derive(Clone, Copy)]
 struct Member {
     first: u32,

@@ -16,7 +16,8 @@ pub(crate) struct CostedInput {
     pub(crate) costs: Costs,
 }
 
-/// Replay prints only the start of an input, so the variant's name must come first.
+/// Prints the input first and the costs after it. A replay shows only the start of this text, which must therefore be
+/// the name of the input's variant.
 impl fmt::Debug for CostedInput {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.input.fmt(f)?;

@@ -136,7 +136,8 @@ pub(super) fn choose(
             contenders.push(Contender { index, path, rank, cost_ms, is_equal });
         }
     }
-    // If the chosen candidate is slow or a last resort, it was chosen by rules that costs do not override.
+    // Change nothing if the chosen candidate is not a contender. It is then slow or a last resort, and was chosen by
+    // rules that costs do not override.
     contenders.iter().find(|one| one.index == chosen)?;
     let best = cheapest(contenders.iter().filter(|one| one.is_equal)).filter(|best| best.cost_ms.is_some())?;
 
@@ -152,8 +153,8 @@ pub(super) fn choose(
         }
     }
     // Also ask a second host, if it costs no more than the best. If engines transfer the KV cache themselves, the
-    // second host may be in a different GFS band: a millisecond of jitter must not move a conversation away from its
-    // prefix cache.
+    // second host is allowed to be in a different GFS band, so that a millisecond of jitter does not move a
+    // conversation away from its prefix cache.
     let second = cheapest(contenders.iter().filter(|one| {
         (one.is_equal || mover == Mover::Engine)
             && one.key() <= best.key()

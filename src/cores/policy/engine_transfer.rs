@@ -125,8 +125,8 @@ impl<'a> EngineTransfer<'a> {
             it
         };
         let mut all = Vec::from_iter(candidates.iter().zip(estimates).enumerate().map(judge));
-        // Include the healthy hosts on which this agent cannot get a lease, because the gateway may use them without a
-        // lease.
+        // When looking for the cheapest host, include the healthy hosts on which this agent cannot get a lease, because
+        // the gateway may use them without one.
         let healthy =
             forecast.hosts.iter().filter(|(_, it)| it.gray().is_none()).map(|(_, it)| (it.cost(true), Kind::Healthy));
         let costs = all.iter().map(|it| (it.cost_ms(), it.kind())).chain(healthy);
@@ -143,12 +143,13 @@ impl<'a> EngineTransfer<'a> {
         Vec::from_iter(self.all.iter().filter_map(|it| it.candidate.target.node.clone().zip(it.cost_ms()))).into()
     }
 
-    /// Puts the figures and the verdicts into the decision's record. A lease is requested on each of `asked`.
+    /// Writes the gateway's estimates, and the verdicts that follow from them, into the decision's record. `asked`
+    /// lists the paths on which a lease is requested.
     pub(super) fn complete(&self, record: &mut DecisionRecord, asked: &[PathId]) {
         for (old, it) in record.candidates.iter_mut().zip(&self.all) {
             let mut assessment = it.assessment;
-            // Keep the decision's own verdict, because it also accounts for stale reports and for the least bad
-            // fallback.
+            // In these cases, keep the verdict of the agent's decision instead of the one from the gateway's estimate,
+            // because the agent's verdict also accounts for stale reports and for the least bad fallback.
             if !it.is_set_aside && (it.kind() == Kind::Healthy || it.is_tolerated && !old.admissible) {
                 assessment.verdict = Verdict { code: old.code, observed: old.observed, limit: old.limit };
             }

@@ -13,8 +13,8 @@ use super::select::lexical;
 use super::tie;
 use crate::base::model::{PoolName, Reason};
 
-/// Returns the candidates to readmit, least bad first, so that at most `share` of each pool is excluded. One candidate
-/// per pool may always be excluded.
+/// Returns the candidates to readmit, least bad first, so that at most `share` of each pool is excluded. However small
+/// `share` is, it allows one excluded candidate per pool.
 pub(super) fn readmit_over_limit(share: f64, candidates: &[Candidate], assessments: &[Assessment]) -> Vec<usize> {
     let mut beyond = Vec::new();
     let excluded = |assessment: &Assessment| {

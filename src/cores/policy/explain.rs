@@ -268,7 +268,8 @@ fn why_behind(skipped: Skipped, candidate: &CandidateRecord, best: Option<&Candi
         return cost_text::describe_loss(cost_ms, best_ms);
     }
     match skipped {
-        // The candidate lost on load to a host that was then replaced by one with a lower gateway cost.
+        // Do not compare with `best` here, because its utilization is no lower. The candidate lost on load to another
+        // host, which `best` then replaced because of its lower gateway cost.
         Skipped::HigherUtilization
             if best_ms.is_some() && candidate.capacity.utilization <= best.capacity.utilization =>
         {

@@ -32,7 +32,8 @@ pub(super) fn decide(terms: &Terms<'_>, round: Round, candidates: &mut [Candidat
         for candidate in
             candidates.iter_mut().filter(|one| is_full_report_stale(one, ms) && one.health.failed_bytes == 0)
         {
-            // A capacity refusal without figures comes from the gateway and not from the host's report, so it stays.
+            // Lift the capacity refusal only if it has figures, which means that it came from the host's report. A
+            // refusal without figures came from the gateway, and stays.
             candidate.barred.take_if(|barred| barred.code == Reason::RejectedCapacity && barred.observed.is_some());
         }
         decide_for_lease(terms, ms, candidates)

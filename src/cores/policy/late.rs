@@ -27,8 +27,8 @@ impl Late {
         if candidate.predicted_ms? > from_ms {
             return Some(Self::Predicted);
         }
-        // `blame` is set on a healthy path if it shares a NIC or rail with low-bandwidth paths. On a degraded path,
-        // `blame` may come from jitter alone, so it is ignored.
+        // Also count a healthy path as late if it has `blame`, which means that it shares a NIC or rail with
+        // low-bandwidth paths. On a degraded path, `blame` may come from jitter alone, so it is ignored.
         let seems_well = matches!(candidate.health.state, PathState::Healthy | PathState::Restored);
         (seems_well && candidate.blame.is_some() && !candidate.overridden).then_some(Self::Neighbours)
     }

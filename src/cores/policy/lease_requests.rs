@@ -25,9 +25,10 @@ const SECOND_OFFER_MS: u64 = 20;
 /// A host that ranks lower because of its load still wins if its transfer would finish this many milliseconds earlier.
 const FULLER_BY_MS: f64 = 20.0;
 
-/// Returns the paths whose hosts get a lease request: the chosen one, and the best path to another host if the two are
-/// tied. Load is ignored for a long transfer, where other inbound traffic matters more. If engines move the bytes, GFS
-/// within one state is ignored too: a millisecond of jitter would send a whole burst to one engine.
+/// Returns the paths whose hosts get a lease request: the chosen path, and the best path to another host if the two are
+/// tied in rank. For a long transfer, the comparison ignores load, because the hosts' other inbound traffic matters
+/// more. If engines move the bytes, it also ignores GFS differences within one state, because a millisecond of jitter
+/// would otherwise send a whole burst to one engine.
 pub(super) fn paths_to_request(
     profile: Profile,
     mover: Mover,
@@ -186,7 +187,8 @@ impl Policy {
         if entry.forecast.is_none() {
             asking.draft.predict(&path, predicted_ms);
         }
-        // If Seam moves the bytes, the prediction already includes the host's inbound bytes, which spreads the load.
+        // Use the time per token to spread the load only if engines move the bytes. If Seam moves them, the prediction
+        // already spreads the load, because it includes the host's inbound bytes.
         let token_time_ms = if self.settings.mover == Mover::Engine { quote.token_time_ms } else { None };
         let new = Offer { lease, path, place, predicted_ms, sessions: quote.active_sessions, token_time_ms };
         let kept = match asking.offer.take() {

@@ -6,7 +6,8 @@ use super::admit::{Bounds, highest_criticality};
 use super::candidate::Verdict;
 use crate::base::model::{PathHealth, PathState, Reason, STRICT_FROM, Workload, builtin_workloads};
 
-/// The jitter that a tolerance of one half allows, in milliseconds. The GFS of transfers has the same scale.
+/// The jitter limit of a class whose `jitter_tolerance` is 0.5, in milliseconds. The GFS of transfers uses the same
+/// scale, on which a delay of this length counts as one half.
 pub(crate) const HALF_SCALE_MS: f64 = 500.0;
 /// The `transfer_sla` of the built-in class `batch`, in milliseconds.
 pub(crate) const BATCH_TRANSFER_SLA_MS: f64 = 5_000.0;
@@ -67,14 +68,14 @@ impl Limits {
         jitter_ms / (jitter_ms + HALF_SCALE_MS)
     }
 
-    /// The shortest stall that can break one of the limits, in milliseconds. Stalls cause the most jitter if they hit
-    /// every other transfer, and it is then half of their length.
+    /// The shortest stall that can break one of the limits, in milliseconds. For the jitter limit, that is twice the
+    /// limit: in the worst case, a stall hits every other transfer and causes a jitter of half its length.
     pub(crate) fn least_harmful_stall_ms(&self) -> f64 {
         self.jitter_ms().map_or(self.transfer_sla_ms, |jitter_ms| self.transfer_sla_ms.min(2.0 * jitter_ms))
     }
 
-    /// The verdict on a path with these figures of its transfers. The delays of one that is not degraded may be the
-    /// fleet's noise, so it admits every class.
+    /// Returns this class's verdict on a path, given the `health` of the path's transfers. A path that is not degraded
+    /// is always admitted, because its delays may be only the noise that the whole fleet has.
     #[must_use]
     pub fn verdict(&self, health: &PathHealth, prs: f64, prs_limit: f64) -> Verdict {
         if !health.state.is_degraded() {

@@ -40,7 +40,8 @@ pub fn has_objections(record: &DecisionRecord, costs: &[(NodeName, u32)]) -> boo
 pub fn objections(policy: &Policy, record: &DecisionRecord, costs: &[(NodeName, u32)]) -> Vec<(NodeName, Objection)> {
     let entry = record.request_id.as_ref().and_then(|id| policy.routes.requests.get(id));
     let refusal_of = |host: &NodeName| entry?.refusals.0.iter().find(|(other, _)| other == host).map(|(_, it)| *it);
-    // The host's best path decides. The default rail counts only if there is no other.
+    // Take each host's objection from its best path. Paths on the default rail count only if the host has no path on a
+    // KV rail.
     let on_kv_rails = record.candidates.iter().filter(|candidate| is_on_kv_rail(candidate));
     let with_kv_rails = BTreeSet::from_iter(on_kv_rails.filter_map(|candidate| candidate.target.node.as_ref()));
     let mut of_paths = BTreeMap::<&NodeName, Objection>::new();
@@ -102,7 +103,8 @@ fn objection_to(candidate: &CandidateRecord, refusal: Option<LeaseRefusal>) -> O
         Reason::RejectedLeaseRefused if has_refused(LeaseRefusal::Model) => Objection::Forbidden,
         Reason::RejectedLeaseRefused if has_refused(LeaseRefusal::Draining) => Objection::Draining,
         Reason::RejectedLeaseRefused if has_refused(LeaseRefusal::Sessions) => Objection::Full,
-        // A capacity refusal without figures came from the gateway itself, so it does not show that the ledger is full.
+        // Count the host as full only if the refusal has figures. A capacity refusal without figures came from the
+        // gateway itself, so it does not show that the ledger is full.
         Reason::RejectedCapacity if candidate.capacity.remaining == 0 && candidate.observed.is_some() => {
             Objection::Full
         }

@@ -419,7 +419,8 @@ impl CandidateRecord {
         }
     }
 
-    /// Adds the rank, the reason that it is behind `best`, and why it is a last resort if it is one.
+    /// Records the candidate's rank, and the reason that it ranks behind `best`. If its transfer would be late or its
+    /// engine is silent, that is noted in `detail`.
     #[inline]
     fn rank(&mut self, candidate: &Candidate, rank: Option<&Rank>, best: Option<&Rank>) {
         if let Some(rank) = rank {

@@ -4,7 +4,8 @@
 const COARSE_FROM: f64 = (1_u64 << 39) as f64;
 /// For a value below this, multiplying by 10,000 has a rounding error of less than [`CLEAR_OF_TIE`].
 const FAST_BELOW: f64 = 400_000.0;
-/// A fraction further than this from one half rounds correctly despite the error of the product.
+/// The fast path is used only if the scaled value's fraction is further than this from one half. The rounding error of
+/// the scaling then cannot change the result.
 const CLEAR_OF_TIE: f64 = 1e-6;
 /// Doubles from here on have no fraction, so adding and then subtracting this rounds to an integer.
 const NO_FRACTION: f64 = (1_u64 << 52) as f64;
@@ -37,7 +38,8 @@ fn exactly(value: f64) -> f64 {
     let exponent = bits >> 52;
     let fraction = bits & ((1 << 52) - 1);
     let (mantissa, shift) = if exponent == 0 { (fraction, 1074) } else { (fraction | 1 << 52, 1075 - exponent) };
-    // Below 2^-15 a value is less than half of 0.0001; that also bounds the shift.
+    // Return zero for a value below 2^-16, which is less than half of 0.0001. This also keeps the shifts below from
+    // overflowing.
     if shift > 68 {
         return 0.0_f64.copysign(value);
     }

@@ -102,7 +102,8 @@ impl LiveRules<'_> {
         Some((state, below))
     }
 
-    /// Returns the utilization band used for ranking. It is 0 below `load_ranks_from`, where health and quotes decide.
+    /// Returns the utilization band used for ranking. It is 0 for any utilization below `load_ranks_from`, so that
+    /// health and lease quotes decide among lightly loaded hosts.
     #[inline(always)]
     pub(super) fn ranked_load(&self, load: &Load) -> f64 {
         if load.utilization < self.thresholds.load_ranks_from {

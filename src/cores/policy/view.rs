@@ -302,8 +302,9 @@ impl View {
         self.index.get(path).and_then(|&at| self.rows.get(at)).map(|row| &row.spec)
     }
 
-    /// Predicts the transfer time of `bytes` on one of this node's paths, in milliseconds, including the host's other
-    /// inbound bytes. A quote already includes its own lease.
+    /// Predicts the transfer time of `bytes` on one of this node's paths, in milliseconds, including the destination's
+    /// other inbound bytes. If there is a `quote`, `bytes` is not added to its inbound bytes, which already include
+    /// this transfer.
     pub(super) fn predict(&self, path: &PathId, bytes: u64, quote: Option<&Quote>) -> Option<f64> {
         let row = self.index.get(path).and_then(|&at| self.rows.get(at))?;
         let all_bytes = match quote {

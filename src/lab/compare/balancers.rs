@@ -158,8 +158,8 @@ impl Balancers {
         let token_ms = run.engines.get(route.decode)?.token_ms();
         let idle_ms = run.fleet.token_ms(1);
         let elapsed_ms = at_ms - attempt.chosen_ms + token_ms;
-        // A response to a lease request would reveal a slow engine, so the baseline should see that too. Cap the ideal
-        // time, so that the reported slowdown is at least the slowdown of the engine's time per token.
+        // Cap the ideal time, so that the reported slowdown is at least the slowdown of the engine's time per token.
+        // This lets the baseline see a slow engine, as it would in the response to a lease request.
         let ideal_ms = (run.request(attempt.request)?.wire_ms + idle_ms).min(elapsed_ms * idle_ms / token_ms);
         if self.policy == Contender::Prequal {
             let recent = self.recent.entry((route.decode, route.rail)).or_default();

@@ -92,7 +92,8 @@ impl Columns {
         if json && !missing.is_empty() {
             return Err(no_trace(lines, "JSON"));
         }
-        // One matching column does not make this a request trace: other formats have a `timestamp` column too.
+        // If at most one column matches, treat the line as something other than a trace's header. One match is not
+        // enough, because other formats have a `timestamp` column too.
         if missing.len() >= NAMES.len() - 1 {
             if is_row(&header) {
                 let allowed = "a header in each file, even if one trace is split across several";

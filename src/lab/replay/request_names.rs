@@ -30,7 +30,8 @@ pub fn recorded_id(logs: &RoutingLogs, id: &str) -> Result<RequestId, InvalidNam
             | Input::Hedge { request, name, origin }
             | Input::Continue { request, name, origin, .. } => {
                 let Some(original) = in_flight.get(&origin).cloned() else { return };
-                // If a hedged copy won, the response id that the client saw is derived from the copy's name.
+                // Also match `id` against the copy's name. If a hedged copy won, the response id that the client saw is
+                // derived from that name.
                 if without_attempt(id).is_some_and(|id| is_id_of(id, &name)) {
                     found = Some(original.clone());
                 }

@@ -219,8 +219,8 @@ impl Requests {
                 }
             }
         }
-        // Only validate the timestamp. It may differ from the first row's, which gives the arrival time, because later
-        // rows may have been sampled slightly later.
+        // Check that the timestamp is valid, but do not require it to equal the first row's, because later rows may
+        // have been sampled slightly later. The first row gives the arrival time.
         if self.text(Column::Timestamp) != self.timestamp {
             self.read_timestamp()?;
         }

@@ -14,8 +14,8 @@ pub const TOLERANT_CLASS: &str = "batch";
 /// No tolerant request of the published experiments has an effective criticality above this.
 pub const TOLERANT_UP_TO: f64 = 0.35;
 
-/// Whether a request counts as strict. A trace may give each request its own criticality, but for the classes of the
-/// published trace the class name alone decides.
+/// Whether a request counts as strict. For the classes of the published trace, the class name alone decides, even if
+/// the trace gives the request its own criticality. For any other class, `Workload::is_strict` decides.
 fn is_strict(workload: &Workload) -> bool {
     let is_named = |class: &str| class.eq_ignore_ascii_case(workload.name.as_str());
     STRICT_CLASSES.into_iter().any(is_named) || workload.is_strict() && !is_named(TOLERANT_CLASS)

@@ -301,7 +301,7 @@ impl Incarnation {
         {
             self.leases.remove(&oldest);
         }
-        // The queue keeps the ids of ended leases, so it needs a limit of its own.
+        // Limit the queue's length separately, because it still holds the ids of leases that have left `leases`.
         while self.oldest_leases.len() >= 2 * MAX_LEASES {
             let Some(oldest) = self.oldest_leases.pop_front() else { break };
             self.leases.remove(&oldest);

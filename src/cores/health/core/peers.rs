@@ -11,7 +11,8 @@ use crate::cores::health::{Canary, MeshTrack, SampleKind};
 
 /// A path is compared with at most this many peers, which bounds the samples that one comparison reads.
 const MAX_PEERS: usize = 8;
-/// The maximum number of recent test probes across all paths. The default bulk probe budget allows the same number.
+/// The maximum number of recent test probes (see `start_test`) across all paths. It matches the number of bulk probes
+/// that the default budget allows.
 const MAX_RECENT_TESTS: usize = 5;
 
 impl HealthCore {

@@ -67,8 +67,9 @@ struct Bulk {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct BandwidthTrack {
     newest: VecDeque<Bulk>,
-    /// The share that counts as full speed. It is 1, except in snapshots up to 0.7, whose samples are shares of the
-    /// declared bandwidth. Such samples are ignored.
+    /// Tells whether the stored samples are usable, which they are only if this is 1. Snapshots up to Seam 0.7 hold the
+    /// share of the declared bandwidth that counted as full speed. Their samples are on that other scale, and are
+    /// ignored.
     proven: Option<f64>,
     state: PathState,
     hold_ms: u64,
@@ -168,7 +169,8 @@ impl BandwidthTrack {
         // Do not degrade the path if its newest sample is good: the earlier ones may have been slow only because the
         // peer stalled.
         let newest = self.newest.back().map_or(0.0, |bulk| bulk.share);
-        // More than half of the samples must agree. The mean of two would let a single hiccup degrade the path.
+        // Use the upper median, so that a path degrades only if more than half of its samples are slow. The usual
+        // median is the mean of the two middle samples, which would let a single hiccup degrade the path.
         let upper_median = self.sorted_shares().get(self.newest.len() / 2).copied().unwrap_or(0.0);
         let indicated = match ratio {
             Some(_) if self.newest.len() >= MIN_BULK_SAMPLES => bandwidth_state(thresholds, upper_median.max(newest)),

@@ -28,8 +28,8 @@ const RENEW_MS: u64 = 10_000;
 /// many milliseconds, and after this many ordinary transfers.
 const PROBATION_MS: u64 = 10_000;
 const PROBATION_TRANSFERS: u8 = 4;
-/// A sample is a neighbour if its distance is at most this many times that of the nearest one. At equal load, that is a
-/// factor of two in size.
+/// A sample is a neighbour of a transfer if its distance from that transfer is at most this many times the nearest
+/// sample's distance. At equal load, this allows a factor of two in size.
 const NEIGHBOURHOOD: f64 = 4.0;
 /// The maximum distance at which a sample is still comparable to a transfer. It corresponds to a factor of 16 in size.
 const MAX_DISTANCE: f64 = 256.0;
@@ -170,7 +170,8 @@ impl Expected {
         if nearest > MAX_DISTANCE {
             return None;
         }
-        // The fastest transfer of any size is an upper bound of the time that does not depend on the size.
+        // Estimate a transfer's fixed overhead as the time of the fastest transfer of any size, which is an upper bound
+        // for that overhead.
         let fixed_ms = all().map(|sample| sample.ms).reduce(f64::min)?;
         let mut paths = Vec::new();
         for baseline in baselines {

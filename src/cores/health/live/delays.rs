@@ -24,9 +24,9 @@ pub(super) struct Delays {
 }
 
 impl Delays {
-    /// Adds a sample, and returns false if it is out of order. Only Seam's own transfers are spaced out. Bulk probes
-    /// never overlap, and an engine reports in batches, so its end times do not show which transfers were hit by the
-    /// same stall.
+    /// Adds a sample, and returns false if it is out of order. One of Seam's own transfers is skipped if it ended
+    /// within `SPACING_MS` of the previous sample. Other kinds are never skipped: bulk probes do not overlap, and an
+    /// engine reports in batches, so its end times do not show which transfers were hit by the same stall.
     pub(super) fn add(&mut self, taken: Mono, point: Point, kind: SampleKind) -> bool {
         if let Some(newest) = self.window.newest() {
             if taken < newest {

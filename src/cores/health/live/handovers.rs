@@ -6,8 +6,8 @@ use super::baseline::{Baseline, Expected, Size};
 use crate::base::core::Mono;
 use crate::cores::health::{Handover, Thresholds};
 
-/// If fewer handovers of a similar size are known, the expected time is widened, because the margins alone would be too
-/// narrow.
+/// The expected time is widened if fewer than this many handovers of a similar size are known, because the margins
+/// below would be too narrow on their own.
 const MIN_SAMPLES: usize = 8;
 /// Tolerated multiple of the expected time, because sizes are estimated from text length.
 const MARGIN: f64 = 1.5;
@@ -35,7 +35,8 @@ pub(super) fn relative_speed(
     });
     let is_slow = |ms: f64| allowed_ms.is_some_and(|allowed_ms| allowed_ms < ms * thresholds.bandwidth_degraded);
     if !is_slow(handover.most_ms) {
-        // The baseline is conservative: it has the upper bound of the time with the lower bound of the size.
+        // Record the upper bound of the time with the lower bound of the size, so that the baseline errs on the slow
+        // side.
         if let Some(baseline) = baseline
             && handover.new_bytes > 0
         {

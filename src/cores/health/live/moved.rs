@@ -11,8 +11,8 @@ use crate::cores::health::{Sample, SampleKind, Settings};
 
 /// A test probe counts against the test budgets for this many milliseconds.
 const TEST_PERIOD_MS: u64 = 10_000;
-/// The maximum number of test probes on one path in that period. It is enough to move the median of the bandwidth
-/// track.
+/// The maximum number of test probes on one path within `TEST_PERIOD_MS`. That many samples are enough to move the
+/// median of the bandwidth track.
 const MAX_TESTS: usize = PROOF_SAMPLES;
 /// The lower bound for a transfer's duration, in milliseconds. It prevents a division by zero in ratios of durations.
 const MIN_MOVING_MS: f64 = 0.001;
@@ -30,9 +30,9 @@ impl MeshTrack {
     ) -> bool {
         let thresholds = &settings.thresholds;
         let moving_ms = (sample.elapsed_ms - self.stats(thresholds).base_latency_ms).max(MIN_MOVING_MS);
-        // The baseline's transfers may have overlapped less with their concurrent traffic than this transfer did. So
-        // always allow at least the time that all bytes in flight need at the rail's best measured rate, or at its
-        // declared rate if none is measured yet.
+        // Expect the transfer to take at least the time that all bytes in flight need at the rail's best measured rate,
+        // or at its declared rate if none is measured yet. The baseline alone could expect too short a time, because
+        // its transfers may have overlapped less with other traffic than this transfer did.
         let best_wire_ms = measured.idle_wire_ms / rail.share(taken).unwrap_or(1.0);
         let shared_wire_ms = best_wire_ms / timing::size_of(sample).own_share();
         let timing =

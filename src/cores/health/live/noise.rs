@@ -39,9 +39,10 @@ impl Noise {
     pub(super) fn learn(&mut self, latency_ms: f64, is_healthy: bool) {
         let difference_ms = latency_ms - self.mean_ms;
         let fits = difference_ms <= FITTING_DEVIATIONS * self.jitter_ms() + QUIET_JITTER_MS;
-        // Each accepted probe widens the accepted range, so a degraded path would eventually absorb its fault into the
-        // estimate. A degraded path therefore learns only if it has been noisy from the start, because it may then be
-        // degraded merely for lack of a good noise estimate.
+        // A degraded path updates its estimate only while it is warming up, which means that it has had few probes and
+        // has been noisy from the start. It may then be degraded merely for lack of a good noise estimate. Any other
+        // degraded path would eventually absorb its fault into the estimate, because each accepted probe widens the
+        // accepted range.
         let is_warming_up = self.probes < WINDOW_SAMPLES as u32 && !self.is_quiet();
         if self.probes >= FIRST_PROBES && !(fits && (is_healthy || is_warming_up)) {
             return;
@@ -52,8 +53,9 @@ impl Noise {
         self.variance = (1.0 - weight) * (self.variance + weight * difference_ms * difference_ms);
     }
 
-    /// Returns the noise that all these paths share, if it is more than that of a quiet network. At least two measured
-    /// paths are needed. Noise that would restrict a path is a fault even if all paths have had it from the start.
+    /// Returns the noise that all these paths share, if it is more than that of a quiet network. Returns `None` if
+    /// fewer than two paths are measured. Also returns `None` if the noise is high enough to restrict a path, because
+    /// such noise is a fault even if all paths have had it from the start.
     pub(super) fn shared_by(thresholds: &Thresholds, paths: impl Iterator<Item = Self> + Clone) -> Option<Self> {
         // Ignore paths with few probes, because a path that has just joined looks quieter than it is.
         let most_probes = paths.clone().map(|noise| noise.probes).max()?;

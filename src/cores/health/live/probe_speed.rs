@@ -36,9 +36,10 @@ pub(super) struct ProbeSpeed {
 }
 
 impl ProbeSpeed {
-    /// Adds a probe. It counts as evidence if both it and the previous probe are far slower than usual, or if the
-    /// probes or the state `transfers` already put the path in doubt. Otherwise, a probe of normal speed joins the
-    /// baseline. While the baseline is empty, the peers' time `of_peers_ms` is used instead.
+    /// Adds a probe. It counts towards the path's state if both it and the previous probe are far slower than usual, or
+    /// if the path is already in doubt because of earlier probes or because `transfers` is not healthy. Otherwise, a
+    /// probe of normal speed joins the baseline. While the baseline is empty, the peers' time `of_peers_ms` serves as
+    /// the usual time.
     pub(super) fn add(&mut self, taken: Mono, (bytes, ms): (u64, f64), of_peers_ms: Option<f64>, transfers: PathState) {
         let is_in_doubt = transfers != PathState::Healthy
             || self.track.state() != PathState::Healthy

@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::core::Mono;
 
-/// A baseline lasts one to two times this long, in milliseconds (one hour), so that it adapts to a rail that has become
-/// permanently slower.
+/// A measured baseline is kept for between one and two periods of this many milliseconds (one hour). It expires so that
+/// expectations adapt to a rail that has become permanently slower.
 pub const PROVEN_FOR_MS: u64 = 3_600_000;
 
 /// The best share of its configured bandwidth that any path of a rail has achieved lately.

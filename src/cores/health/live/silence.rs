@@ -38,7 +38,8 @@ impl Silence {
     /// frozen host. Always returns false if the path has no measured latency: a frozen host would have no latency to
     /// restore the path with.
     pub(super) fn record_loss(&mut self, thresholds: &Thresholds, probe: &Sample, window: &FreshWindow) -> bool {
-        // A single refusal may come from a connection that timed out while this host stalled.
+        // Count a refusal as at least half of `SILENCE_MS`, so that two refusals make the path silent. One is not
+        // enough, because it may come from a connection that timed out while this host stalled.
         let is_refused = probe.outcome == SampleOutcome::Failed && probe.late_ms < SILENCE_MS;
         self.waited_ms += (probe.elapsed_ms - probe.late_ms).max(if is_refused { SILENCE_MS / 2.0 } else { 0.0 });
         let is_silent = self.waited_ms >= SILENCE_MS;

@@ -124,8 +124,9 @@ fn severe(thresholds: &Thresholds, stats: &WindowStats) -> bool {
     Band::of(gfs(thresholds, stats)) == Band::Severe
 }
 
-/// Returns the statistics of (latency, drop rate) samples without their worst `outliers`. One outlier makes every
-/// window that contains it severe, so persistence alone is not enough.
+/// Returns the statistics of (latency, drop rate) samples without their worst `outliers`. This tells a lasting fault
+/// from a single outlier. Counting consecutive severe windows cannot do that, because one outlier makes every window
+/// that contains it severe.
 fn without_worst(thresholds: &Thresholds, mut samples: Vec<(f64, f64)>) -> WindowStats {
     let sample_gfs = |sample: &(f64, f64)| gfs(thresholds, &WindowStats::of(std::iter::once(*sample)));
     samples.sort_by(|left, right| sample_gfs(right).total_cmp(&sample_gfs(left)));

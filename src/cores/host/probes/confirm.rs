@@ -29,7 +29,8 @@ const BULK_MARGIN: f64 = 0.25;
 /// A bulk probe that overlaps others may take up to this multiple of its usual time without counting as slow. There
 /// must be a limit, because on a slow link all bulk probes overlap.
 const MAX_CROWDING: f64 = 16.0;
-/// A bulk probe spans many scheduler time slices, so a stall explains more of its delay than [`LATENESS_FACTOR`] says.
+/// Replaces [`LATENESS_FACTOR`] for bulk probes: a stall explains a delay of up to this many times its length. The
+/// factor is larger because a bulk probe spans many scheduler time slices.
 const BULK_LATENESS_FACTOR: f64 = 4.0;
 
 /// Confirmation thresholds, derived from the health settings.
@@ -147,8 +148,8 @@ impl Reading {
         // time.
         let stalled_ms = interference.responder_late_ms.min(excess_ms);
         measured.elapsed_ms -= stalled_ms;
-        // The health core discards a probe during which this host stalled. So such a probe cannot confirm a delay, or
-        // be the sample that its round reports.
+        // Give a probe during which this host stalled an infinite time, so that it is not preferred as the sample that
+        // its round reports. Nor can such a probe confirm a delay. The health core would discard it.
         let is_late = expected.is_late(&measured);
         let is_crowded = interference.has_bulk_probe
             && (kind == SampleKind::Probe || time_ms < MAX_CROWDING * expected.usual_ms.max(expected.margin_ms));
@@ -249,7 +250,8 @@ impl LatencyFilter {
             self.round = Some(round);
             return Step::Repeat;
         }
-        // On a very slow path the round times out after two probes, so two slow probes are enough to report.
+        // Report the round's fastest probe if it is harmless, if two probes were slow, or if the last round reported
+        // nothing. Two slow probes must suffice, because on a very slow path the round times out after two.
         if !round.fastest.is_harmful || round.slow_probes > 1 || self.has_withheld {
             return self.report(round.fastest);
         }

@@ -80,8 +80,8 @@ impl ProbedPath {
 impl Prober {
     /// Returns the screening probes that are due, with paths in use first and then the most overdue.
     pub(super) fn due_screenings(&mut self, now: Mono) -> Vec<Probe> {
-        // There are no limits under the reference profile. Every probe must then become a sample, which rules out
-        // screening.
+        // Do not screen under the reference profile, where `limits` is `None`. That profile turns every probe into a
+        // sample, and a screening probe must never become one.
         if self.limits.is_none() {
             return Vec::new();
         }

@@ -12,7 +12,8 @@ use crate::cores::host::transfers::{Ended, Measured};
 const REPEAT_AFTER_MS: u64 = 20;
 /// A round sends no further probes after half a probe interval, or this many milliseconds.
 const MAX_ROUND_MS: u64 = 500;
-/// A bulk probe in flight for more than this many milliseconds is assumed stuck, and so does not delay other probes.
+/// A bulk probe that has been in flight for more than this many milliseconds is assumed to be stuck, and no longer
+/// counts as an explanation for the delays of other probes.
 const BULK_LOAD_MS: u64 = 1_000;
 /// The extra bulk probes after a path's speed has jumped: enough to move the median of the bandwidth track.
 const FOLLOW_UPS: usize = 3;
@@ -57,7 +58,8 @@ impl Prober {
         let Some(probed) = self.ended(probe, measured) else { return Verdict::Withhold };
         let is_small = probe.kind == SampleKind::Probe;
         let is_suspect = probe.expected.is_some_and(|expected| expected.needs_explanation(probe.kind, &measured));
-        // Transfers from other hosts slow down a short bulk probe, just as overlapping bulk probes do.
+        // Treat a short bulk probe to a host that is receiving transfers like one that overlaps another bulk probe,
+        // because both kinds of traffic slow it down.
         let is_crowded = !is_small && probe.is_short() && remote.is_receiving;
         let has_bulk_probe = is_crowded || remote.has_bulk_probe || (is_suspect && self.overlaps_bulk_probe(&measured));
         if !is_small && measured.ended == Ended::Landed {
@@ -78,8 +80,9 @@ impl Prober {
             } else {
                 path.bandwidth.cancel();
             }
-            // The health core ignores a timeout if this host was stalled for most of it. Likewise, drop a bulk probe
-            // whose responder was stalled for most of it, because echoing needs the responder's CPU throughout.
+            // Drop a bulk probe whose responder was stalled for most of the probe's duration, because echoing needs the
+            // responder's CPU throughout. This mirrors the health core, which ignores a timeout if this host was
+            // stalled for most of the wait.
             let is_excused = is_suspect && remote.responder_late_ms > measured.elapsed_ms / 2.0;
             return if is_excused && !is_small { Verdict::Withhold } else { Verdict::Report(probed) };
         };

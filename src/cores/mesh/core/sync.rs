@@ -33,7 +33,8 @@ const RECORD_BUDGET: usize = MAX_SYNC / 2;
 const DIGEST_BUDGET: usize = MAX_SYNC / 4;
 /// After this many bad signatures or certificates, the rest of a message is ignored.
 const MAX_FORGERIES: usize = 16;
-/// One in this many exchanges with a 0.1 agent tests whether it understands the named form.
+/// One in this many exchanges with a presumed 0.1 agent uses the encoding with field names (`Form::Named`), to test
+/// whether the agent understands it after all.
 const RETRY_NAMED_EVERY: u32 = 16;
 /// If an exchange updates more members than this, the updates are not gossiped; other nodes get them from their own
 /// exchanges.
@@ -46,8 +47,9 @@ pub(super) struct Syncs {
     in_flight: BTreeMap<u64, Round>,
     due: Option<Mono>,
     hurry_until: Option<Mono>,
-    /// Members that did not respond to the named form, like a 0.1 agent. They get the positional form, except one time
-    /// in [`RETRY_NAMED_EVERY`], since the request may just have been lost.
+    /// The members that did not respond to a request in the named form, and so are presumed to be 0.1 agents. They get
+    /// the positional form. One exchange in [`RETRY_NAMED_EVERY`] tries the named form again, since the request may
+    /// just have been lost.
     first: BTreeSet<NodeName>,
 }
 

@@ -7,12 +7,13 @@ use std::collections::BTreeMap;
 use super::Observed;
 use crate::base::model::{Blame, NodeName, ObservedPath, PathHealth, PathId, PathState};
 
-/// The chunk in which a source tells its own policy about its worst KV rail to each host. That rail's health caps all
-/// paths to the host. Engines choose their own rails, so picking a path on a good rail does not avoid the bad rail.
+/// The number of the paths record chunk in which a source tells its own policy about its worst KV rail to each host.
+/// That rail's health caps all paths to the host, because engines choose their own rails: picking a path on a good rail
+/// does not avoid the bad rail.
 pub(crate) const OTHER_RAILS_CHUNK: u16 = 2;
-/// The chunks in which a source repeats the paths that a gateway has found gray, with one chunk for each part that the
-/// gateway can blame. A gateway sees the transfers of all senders, so its blame takes precedence over this host's blame
-/// by majority.
+/// The numbers of the chunks in which a source tells its own policy about the paths that a gateway has found gray.
+/// There is one chunk for each part that the gateway can blame. A gateway sees the transfers of all senders, so its
+/// blame takes precedence over this host's blame by majority.
 pub(crate) const BLAME_CHUNKS: [(u16, Blame); 3] = [(3, Blame::Source), (4, Blame::Destination), (5, Blame::Between)];
 
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -71,8 +71,8 @@ impl Peer {
 
     /// Starts or extends the exponential backoff after a lease timeout.
     pub(super) fn back_off(&mut self, now: Now, mover: Mover) {
-        // A gateway requests leases for all choices (`n` > 1) of a request at once, so one stall makes them all time
-        // out. Count those timeouts as one.
+        // Do not extend a backoff that is still running, so that simultaneous timeouts count as one. A gateway requests
+        // leases for all choices (`n` > 1) of a request at once, so one stall makes them all time out.
         if mover == Mover::Engine && self.silence.is_some_and(|silence| silence.until > now.mono) {
             return;
         }

@@ -108,7 +108,8 @@ impl<'a> Plot<'a> {
             if let Some(value) = value {
                 let end = y_of(value);
                 bar(canvas, (sharp(at - width / 2.0), zero.min(end)), (width, (zero - end).abs()), series.style);
-                // If the axis has no negative part, a value that rounds to zero is labelled above the baseline.
+                // Put the label below the bar only if the axis has a negative part. On any other axis, a negative value
+                // is so small that it rounds to zero, and its label goes above the baseline.
                 let below = value < 0.0 && self.y.from < 0.0;
                 baseline = if below { end + 14.0 } else { end.min(zero) - 5.0 };
             }

@@ -171,7 +171,8 @@ impl Slots {
     pub(super) fn find(&mut self, batch: &[Request], following: &[Request]) -> Vec<SlotSince> {
         let needs =
             Vec::from_iter(batch.iter().map(|request| self.ranks.entry(request.to).or_default().admit(request)));
-        // The trace omits the requests that were still running when it ended, so it understates the load near its end.
+        // Trust a rank's load only up to this time. The trace omits the requests that were still running when it ended,
+        // so it understates the load near its end.
         let complete_until_ms = self.last_end_ms - self.stays.quantile(0.99).unwrap_or(0.0);
         let mut later = BTreeMap::<Rank, Later<'_>>::new();
         for request in following.iter().rev() {

@@ -45,7 +45,8 @@ fn alike(was: &Value, is: &Value) -> bool {
     match (was, is) {
         (Value::Object(was), Value::Object(is)) => {
             let mut common = was.iter().filter_map(|(name, was)| Some((was, is.get(name)?))).peekable();
-            // An enum variant is an object keyed by its name, so different variants share no field.
+            // Treat two non-empty objects without a common field as different. An enum variant is an object keyed by
+            // its name, so two different variants would otherwise count as alike.
             let comparable = common.peek().is_some() || was.is_empty() || is.is_empty();
             comparable && common.all(|(was, is)| alike(was, is))
         }

@@ -71,8 +71,9 @@ pub(super) struct Track<C: Core> {
     /// The core, or the reason why its state is unknown.
     core: Result<C, Lost>,
     report: CoreReport,
-    /// The time at which the current segment was opened; set only if the incarnation's first segment is absent. Steps
-    /// that were still queued for writing at that time appear in the segment before their core's snapshot.
+    /// The time at which the current segment was opened; set only if the incarnation's first segment is absent. It
+    /// identifies the steps that ran earlier but were still queued for writing. They appear in the segment before their
+    /// core's snapshot, and so count as `Lost::BegunBefore` rather than as lacking a snapshot.
     waited: Option<Mono>,
     /// The current segment's header, if another build wrote it.
     foreign: Option<Header>,

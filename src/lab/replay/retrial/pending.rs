@@ -161,7 +161,8 @@ impl PendingRequests {
         }
     }
 
-    /// Records a probe's result, and returns the choosers that picked the path, once per request.
+    /// Records a probe's result, and returns the choosers that picked the probed path. A chooser is listed once for
+    /// each waiting request for which it picked that path.
     pub(super) fn observe(&mut self, path: &PathId, observed: Observed) -> Vec<Chooser> {
         let mut choosers = Vec::new();
         for number in self.on_path.remove(path).unwrap_or_default() {
