@@ -167,7 +167,8 @@ fn limit_of<T: Wire>() -> usize {
 
 /// Decodes one value from the front of `bytes`, and returns it with its length.
 ///
-/// bincode's limit counts the memory that a value claims: eight bytes per number, and one per byte of a string.
+/// The decoder may allocate eight times the input's size. bincode counts eight bytes against its limit for each number,
+/// even if the number is encoded in one byte, and one byte for each byte of a string.
 fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), String> {
     let allowed = bytes.len().saturating_mul(8).max(MIN_ALLOCATION_LIMIT);
     let spent = MAX_ALLOCATION_LIMIT.checked_sub(allowed);

@@ -13,7 +13,8 @@ pub const DONE: &str = "data: [DONE]\n\n";
 #[inline]
 pub fn lines(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
-        // Every second line of a stream is blank, so skip the search for those lines.
+        // Check for a blank line before calling `memchr`. This is faster, because every second line of a stream is
+        // blank.
         let last = if *bytes.first()? == b'\n' { 0 } else { memchr(b'\n', bytes).unwrap_or(bytes.len() - 1) };
         let (line, rest) = bytes.split_at_checked(last + 1)?;
         bytes = rest;

@@ -42,7 +42,7 @@ pub fn with_moved_modules(filter: &str) -> String {
         let (target, level) = matching.max_by_key(|(target, _)| target.len())?;
         (!new.starts_with(target)).then(|| format!("{new}{level},"))
     });
-    // If two directives have the same target, the later one wins, so the user's own come last.
+    // Put the user's own directives last, because the later one wins if two directives have the same target.
     added.collect::<String>() + filter
 }
 

@@ -140,8 +140,8 @@ impl Arena {
         self.size
     }
 
-    /// The base address, for libraries that access the memory directly. They may touch only extents that the ledger has
-    /// opened, and only while this value lives.
+    /// Returns the base address, for libraries that access the memory directly. Such a library may touch only extents
+    /// that the ledger has opened for it, and only while this arena lives.
     #[cfg(any(feature = "nixl", feature = "ucx", feature = "verbs"))]
     pub(crate) fn address(&self) -> usize {
         self.map.as_ptr() as usize
@@ -253,7 +253,8 @@ fn mappable(bytes: u64) -> Result<usize, ArenaError> {
     length.ok_or(ArenaError::Size { bytes })
 }
 
-/// Sizes `file` and allocates its pages: writing to an unallocated page on a full file system would raise SIGBUS.
+/// Sizes `file` and allocates all of its pages now. Otherwise, a later write to an unallocated page would raise SIGBUS
+/// if the file system were full.
 fn reserve(file: &File, bytes: u64) -> io::Result<()> {
     let length = libc::off_t::try_from(bytes).map_err(|_| io::Error::from(io::ErrorKind::InvalidInput))?;
     // SAFETY: a plain system call on a descriptor that `file` keeps open; no memory is passed.

@@ -166,8 +166,9 @@ impl Config {
     /// The effective configuration, with every default written out. It parses back to an equal value.
     #[must_use]
     pub fn to_toml(&self) -> String {
-        // Serialisation fails only for a map with non-string keys or an integer beyond i64. The types have no such map,
-        // and `validate` bounds every integer.
+        // The fallback for an error at the end of this function should never be needed. Serialisation fails only for a
+        // map with non-string keys or an integer beyond `i64`. The types have no such map, and `validate` bounds every
+        // integer.
         let written = match &self.engine {
             None => toml::to_string(self),
             // `[engine]` supersedes `decode.engine`, and validation rejects the two together.

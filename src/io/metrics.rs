@@ -278,8 +278,8 @@ impl Metrics {
         }
     }
 
-    /// Sets the health that the engines' transfers show for these paths. Each path's series then report the worse of
-    /// this health and the path's own measurements.
+    /// Sets an upper limit on the exported health of each of these paths. The limit is the health observed in the
+    /// engines' own transfers. A path's series report the worse of that limit and the path's own measurements.
     pub(crate) fn limit_paths(&self, limits: BTreeMap<PathId, PathHealth>) {
         self.gauges.limit_paths(limits);
     }
@@ -289,7 +289,8 @@ impl Metrics {
         self.gauges.set_drained(names);
     }
 
-    /// Replaces the series of all pairs of a prefill and a decode engine that no agent exports.
+    /// Replaces the series of the engine pairs (one prefill and one decode engine each). `pairs` lists the pairs for
+    /// which no agent exports series.
     pub(crate) fn pairs(&self, pairs: Vec<PairView>) {
         self.omitted.increment(self.gauges.pairs(pairs) as u64);
     }

@@ -28,8 +28,8 @@ const MAX_PORTS: usize = 256;
 #[derive(Default)]
 pub(crate) struct Selection {
     pub(crate) ignored: Vec<String>,
-    /// The ports that are configured for engines and rails. They are read even if they would normally be skipped, as a
-    /// host's virtual functions are.
+    /// The ports that are configured for engines and rails. They are read even if they would normally be skipped. For
+    /// example, virtual functions are normally skipped on a host.
     pub(crate) listed: Vec<String>,
 }
 

@@ -223,15 +223,16 @@ pub trait Landing: Send + Sync + 'static {
     /// transfer must fail.
     fn delivered<'a>(&'a self, lease: &'a LeaseId, bytes: u64, hash: [u8; 32]) -> BoxFuture<'a, Result<(), String>>;
 
-    /// Resolves once an open lease is voided. The backend must then stop writing into it and call
-    /// [`quiet`](Self::quiet).
+    /// Resolves once an open lease is voided (ended without a delivery). The backend must then stop writing into the
+    /// lease and call [`quiet`](Self::quiet).
     fn voided<'a>(&'a self, lease: &'a LeaseId) -> BoxFuture<'a, ()> {
         let _ = lease;
         Box::pin(std::future::pending())
     }
 
-    /// Reports that bytes may still land in an open lease: its sender is gone and the library cannot fence it. The
-    /// pages must not be reused until no write can land. Called instead of [`quiet`](Self::quiet).
+    /// Reports that bytes may still land in an open lease, because its sender is gone and the transfer library cannot
+    /// block that sender's writes. The pages must not be reused until no write can land. Called instead of
+    /// [`quiet`](Self::quiet).
     fn unfinished<'a>(&'a self, lease: &'a LeaseId) -> BoxFuture<'a, ()>;
 
     /// Reports that the stream into `lease` is closed and none of its writes can still land. Called once per successful

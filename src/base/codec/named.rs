@@ -90,7 +90,7 @@ pub fn decode_named_telling<'a, T: Deserialize<'a>>(
     bytes: &'a [u8],
     mut skipped: impl FnMut(String),
 ) -> Result<T, CodecError> {
-    // A trait object keeps the decoder of each type from being compiled once more for each caller.
+    // Pass the callback as a trait object, so that each type's decoder is compiled once instead of once per caller.
     let on_skipped: &mut dyn FnMut(serde_ignored::Path<'_>) = &mut |path| skipped(path.to_string());
     // `serde_ignored` fails on a map key that it cannot represent in a path, so fall back to decoding without it.
     serde_ignored::deserialize(&mut reader(bytes), on_skipped).or_else(|_| decode_named(what, bytes))

@@ -102,7 +102,8 @@ fn put(buf: &mut impl BufMut, version: Option<u8>, value: impl Serialize) -> Res
     let mut bytes = Vec::with_capacity(128);
     bytes.extend(version);
     bincode::serde::encode_into_std_write(value, &mut bytes, CONFIG).map_err(|error| malformed(error.to_string()))?;
-    // foca stops at the first part that does not fit, so that part must not be partly written.
+    // Write the part completely or not at all. foca, the membership library, ends the packet at the first part that
+    // does not fit, so a partly written part would corrupt the packet.
     if bytes.len() > buf.remaining_mut() {
         return Err(CodecError::TooLong { what: WHAT, found: bytes.len(), limit: buf.remaining_mut() });
     }

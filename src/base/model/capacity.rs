@@ -19,7 +19,8 @@ impl Capacity {
     #[must_use]
     #[inline]
     pub fn soft_limit(&self) -> u32 {
-        // An `f64` of at least 2^52 has no fraction, so adding 2^52 rounds to an integer, held in the low bits.
+        // Round half to even by adding 2^52. An `f64` that large has no fractional bits, so the addition rounds the
+        // product to an integer, which is then read from the low bits of the sum.
         const NO_FRACTION: f64 = (1_u64 << 52) as f64;
         let lifted = f64::from(self.max_capacity) * self.soft_fraction + NO_FRACTION;
         u32::try_from(lifted.to_bits().wrapping_sub(NO_FRACTION.to_bits())).map_or(1, |limit| limit.max(1))

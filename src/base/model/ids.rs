@@ -9,7 +9,7 @@ use std::sync::Arc;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// The maximum length of a node name. Agents of version 0.1 accept no longer names.
+/// The maximum length of a node name. Agents of version 0.1 reject longer names.
 const MAX_NODE_NAME: usize = 64;
 /// Maximum length of a host name, as in DNS.
 const MAX_HOST_NAME: usize = 253;
@@ -153,8 +153,8 @@ impl NodeName {
     }
 }
 
-/// Text formats shorten an overlong name. Binary formats reject it, because the names that they carry have already been
-/// shortened.
+/// In a text format, an overlong name is shortened. In a binary format it is rejected, because Seam writes only names
+/// that are already shortened to binary formats.
 impl<'de> Deserialize<'de> for NodeName {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let is_text = deserializer.is_human_readable();
@@ -355,8 +355,8 @@ numbered_id!(
 );
 
 impl DecisionId {
-    /// The first number of a gateway's decisions. It is large, so that they do not collide with the decisions of the
-    /// policy core on the same host.
+    /// The number at which a gateway's decision ids start. It is large, so that those ids do not collide with the ids
+    /// that the policy core on the same host assigns.
     pub(crate) const FIRST_OF_GATEWAY: u64 = 1_000_000_000_000;
 
     /// Returns the id of a gateway's decision number `index` for a request. The id is derived from the request's

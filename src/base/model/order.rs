@@ -43,8 +43,8 @@ impl Action {
         }
     }
 
-    /// Returns the action that cancels this one. Actions with the same result here are mutually exclusive: for example,
-    /// a new mode replaces the previous mode.
+    /// Returns the action that cancels this one. Actions that are cancelled by the same action are mutually exclusive:
+    /// for example, a new mode replaces the previous mode.
     #[must_use]
     pub fn end(self) -> Self {
         match self {

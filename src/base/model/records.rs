@@ -73,7 +73,8 @@ impl NodeRecord {
         self.roles.contains(&role)
     }
 
-    /// Whether the node sends KV caches. A gateway without a rail only forwards routing requests.
+    /// Whether the node sends KV caches. That takes the prefill or router role and at least one rail; a gateway without
+    /// a rail only forwards routing requests.
     #[must_use]
     pub fn sends(&self) -> bool {
         (self.has_role(Role::Prefill) || self.has_role(Role::Router)) && !self.rails.is_empty()

@@ -102,7 +102,8 @@ pub(crate) struct Launch {
 /// Parses `args`, which start with the program's name. `--help` and `--version` are errors too, as usual with clap.
 pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Launch, clap::Error> {
     let args: Vec<OsString> = args.into_iter().flat_map(normalize).collect();
-    // Check these before clap does: its errors quote arguments, and an unsupported flag's value may be a secret.
+    // Reject unsupported flags before clap parses the arguments. Clap's errors quote arguments, and the value of an
+    // unsupported flag may be a secret.
     router_flags::reject_unsupported(&args).map_err(usage_error)?;
     let matches = Cli::command().args(router_flags::table_args()).try_get_matches_from(args)?;
     let cli = Cli::from_arg_matches(&matches)?;

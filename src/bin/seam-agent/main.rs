@@ -26,8 +26,8 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use banner::Banner;
 use notify::ServiceManager;
 
-/// mimalloc replaces the libc allocator, which takes a sixth of a request's time and keeps returning transfer buffers
-/// to the kernel only to allocate them again.
+/// Uses mimalloc as the allocator. The libc allocator takes a sixth of a request's time, and keeps returning transfer
+/// buffers to the kernel only to allocate them again.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -105,14 +105,16 @@ fn run(config: AgentConfig, banner: &Banner) -> anyhow::Result<()> {
             () = stop.requested() => Err(anyhow::anyhow!("graceful shutdown failed: interrupted by a second signal")),
         }
     });
-    // Simply dropping the runtime would block forever if a task is reading from a hung file system.
+    // Shut the runtime down with a timeout. Simply dropping it would block forever if a task were reading from a hung
+    // file system.
     runtime.shutdown_timeout(std::time::Duration::from_secs(5));
     result
 }
 
-/// Builds a runtime with one worker per CPU, less one CPU for the mesh, unless `TOKIO_WORKER_THREADS` is set. A single
-/// worker avoids handoffs between threads, which are a quarter of a request's cost. If Seam moves KV bytes itself there
-/// are at least two workers, because a transfer on the only worker would delay probes too much to measure any path.
+/// Builds the tokio runtime. Unless `TOKIO_WORKER_THREADS` is set, it has one worker per CPU, less one CPU that is left
+/// for the mesh. If that makes one worker, the runtime is single-threaded, which avoids the handoffs between threads
+/// that are a quarter of a request's cost. If Seam moves KV bytes itself, the default is at least two workers, because
+/// a transfer on the only worker would delay probes too much to measure any path.
 fn runtime(moves_bytes: bool) -> std::io::Result<Runtime> {
     let least = if moves_bytes { NonZero::<usize>::MIN.saturating_add(1) } else { NonZero::<usize>::MIN };
     let threads = match std::env::var("TOKIO_WORKER_THREADS") {

@@ -31,7 +31,8 @@ fn socket_name(pid: u32) -> String {
 pub(crate) struct Listener(Option<UnixListener>);
 
 impl Listener {
-    /// Listens only under a service manager: containers that share a network namespace can have the same PID.
+    /// Opens the reload socket, but only under a service manager. Elsewhere, the socket's name may not be unique: it
+    /// contains the PID, and containers that share a network namespace can have the same PID.
     pub(crate) fn from_env() -> Self {
         if std::env::var_os("NOTIFY_SOCKET").is_some() { Self::bind(std::process::id()) } else { Self(None) }
     }

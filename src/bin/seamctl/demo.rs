@@ -121,7 +121,7 @@ impl Demo {
         };
         clear_progress_line();
         if self.keep {
-            // If standard output is closed, nobody learns the addresses, so there is no reason to wait.
+            // Wait only if the addresses were printed. If standard output is closed, nobody can learn them.
             let mut out = std::io::stdout().lock();
             if out.write_all(text.as_bytes()).and_then(|()| out.flush()).is_ok() {
                 drop(out);

@@ -22,7 +22,7 @@ use crate::table::{count, or_dash, paragraph, role_name, span, table, unwrapped}
 use crate::{paint, signals, traffic};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum hosts to list, those that are not ready first. `--json` has all of them.
+/// The maximum number of hosts to list. Hosts that are not ready come first. `--json` lists all hosts.
 const MAX_HOSTS: usize = 40;
 
 /// The flags of a query about one agent or the whole mesh.

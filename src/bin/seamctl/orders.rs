@@ -359,7 +359,8 @@ impl Undrain {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         let client = self.flags.agent.client()?;
         let Some(host) = self.host else {
-            // Agents of Seam 0.1 have no overview, so a failure here must not prevent the undrain.
+            // Fetch the overview only to warn about faults, and undrain even if that fails. Agents of Seam 0.1 have no
+            // overview.
             let before = with_timeout(client.get::<Diagnosed>("/v1/mesh")).await;
             let done: Done = client.delete("/v1/drain").await?;
             if let Ok(before) = before {

@@ -91,13 +91,15 @@ pub(crate) async fn members(flags: QueryFlags) -> Result<(), Failure> {
         return print_json(&client.get::<Value>("/v1/members").await?);
     }
     let members: Vec<MemberLine> = client.get("/v1/members").await?;
-    // Gossip shows only that a host accepts no work; the reason has to come from the host.
+    // If a live member accepts no work, fetch the mesh overview to learn why. The member list is based on gossip, which
+    // does not carry the reason.
     let has_closed_host = members.iter().any(|member| member.draining && member.state != "down");
     let mesh = if has_closed_host { with_timeout(client.get::<Overview>("/v1/mesh")).await.ok() } else { None };
     let rows = members.iter().map(|member| {
         let host = mesh.as_ref().and_then(|mesh| mesh.host(&member.node));
         let roles: Vec<_> = member.roles.iter().copied().map(role_name).collect();
-        // A recovering host advertises itself as full, because it does not know its load yet.
+        // Hide the load of a host that is recovering or has an engine problem. A recovering host advertises itself as
+        // full only because it does not know its load yet.
         let is_known = !member.recovering && engine_problem(member, host).is_none();
         let kv_free = |free| known_kv_bytes(free).map_or_else(|| "unknown".to_owned(), bytes);
         let kv_free = member.kv_bytes_free.map(kv_free).or_else(|| member.sessions.map(|_| "unknown".to_owned()));
@@ -181,7 +183,8 @@ pub(crate) async fn paths(flags: QueryFlags) -> Result<(), Failure> {
         return print_json(&client.get::<Value>("/v1/paths").await?);
     }
     let paths: Vec<PathLine> = client.get("/v1/paths").await?;
-    // If a gateway has no paths between agents, show those of the whole mesh. Only paths between agents have a pool.
+    // If this is a gateway with no paths between agents, show the paths of the whole mesh instead. A path between
+    // agents is recognised by having a pool.
     if paths.iter().all(|line| line.pool.is_none()) && crate::mesh::is_gateway_of_mesh(&client).await {
         return crate::mesh::paths(flags).await;
     }

@@ -87,8 +87,8 @@ async fn show(flags: QueryFlags) -> Result<(), Failure> {
     if !problems.is_empty() {
         problems.push('\n');
     }
-    // If this member is only a gateway, the mesh's findings already cover all of its notes, unless its report came too
-    // late for the overview.
+    // Print only the notes that the mesh's findings do not already cover. The findings cover all notes of a member that
+    // is only a gateway, unless that member answered too late to be included in the overview.
     let own = mesh.as_ref().and_then(|it| it.mesh.host(&status.node));
     let is_covered = !is_host && own.is_some_and(|host| host.condition != Condition::Unanswered);
     let is_news = |note: &&String| mesh.as_ref().is_none_or(|mesh| !is_covered && !mesh.is_repeated_by(note));

@@ -88,7 +88,8 @@ fn owned(tokens: Option<&str>) -> Option<Bytes> {
 impl Ask {
     pub fn read(route: Route, body: Bytes) -> Result<Self, BadBody> {
         let request = Request::parse(route.real(), body)?;
-        // `Life` never learns response ids, so it cannot route a follow-up to the engine that stores the response.
+        // Reject a request that refers to a stored response. `Life` never learns response ids, so it cannot route the
+        // request to the engine that stores the response.
         match request.demand.previous_response {
             Some(_) => Err(BadBody::Stored("previous_response_id")),
             None => Ok(Self::of(route, request)),

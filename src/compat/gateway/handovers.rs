@@ -82,7 +82,8 @@ impl TransferTimer {
         let Some(tokens) = tokens else { return };
         pending.beside_bytes = pending.beside_bytes.max(self.beside(transfer));
         let unreported = self.unreported.entry((transfer.prefill.clone(), transfer.decode.clone())).or_default();
-        // One stall of an engine delays all transfers in flight, so overlapping ones count once.
+        // Skip a transfer that overlaps the last recorded one. One stall of an engine delays all transfers in flight,
+        // and must be counted only once.
         if unreported.len() < MAX_UNREPORTED && unreported.back().is_none_or(|last| last.at <= pending.since) {
             unreported.push_back(Finished { pending, at: now, tokens });
         }

@@ -108,8 +108,8 @@ impl From<Config> for AgentConfig {
     fn from(base: Config) -> Self {
         Self {
             max_sessions: base.decode.as_ref().map(|decode| decode.max_sessions),
-            // A `Config` does not record which keys were set explicitly, so every key keeps the meaning that it had
-            // when `Config` was released.
+            // Treat most keys as explicitly set, because a `Config` does not record which ones were. Each key then
+            // keeps the meaning that it had when `Config` was released.
             has_split_threshold: true,
             has_wait: true,
             has_reserve: base.gateway.as_ref().is_some_and(|it| it.reserve != GatewayConfig::default().reserve),
@@ -233,8 +233,8 @@ impl AgentConfig {
         Ok(config)
     }
 
-    /// Drops repeated URLs with a warning. They are usually a mistake in a generated list, and no reason to refuse to
-    /// start.
+    /// Removes repeated engine URLs, with a warning. A repeat is usually a mistake in a generated list, and is no
+    /// reason to refuse to start.
     fn drop_duplicates(&mut self) {
         let section = if self.has_implied_engine { None } else { self.base.engine.as_ref() };
         let mut seen: Vec<_> = section.map(|engine| engine.url.clone()).into_iter().collect();
@@ -258,8 +258,9 @@ impl AgentConfig {
         &self.base
     }
 
-    /// The effective configuration. Keys added since 0.2, `gateway.local_below_tokens`, `gateway.reserve`,
-    /// `engine.stuck_after` and `decode.pool` are written only if they are set.
+    /// Returns the effective configuration as TOML. Some keys are written only if they are set:
+    /// `gateway.local_below_tokens`, `gateway.reserve`, `engine.stuck_after`, `decode.pool`, and every key that was
+    /// added since 0.2.
     #[must_use]
     pub fn to_toml(&self) -> String {
         let text = self.base.to_toml();
@@ -494,8 +495,8 @@ impl AgentConfig {
     }
 }
 
-/// Whether `text` configures a gateway without the decode role whose `[decode]` sets only `max_sessions`. That limit
-/// then applies to the engines that the gateway watches.
+/// Whether `text` configures a gateway that has no decode role, but has a `[decode]` section with only `max_sessions`
+/// in it. That limit then applies to the engines that the gateway watches.
 fn is_gateway_with_session_limit(text: &str) -> bool {
     let Ok(table) = text.parse::<toml::Table>() else { return false };
     let roles = table.get("node").and_then(|node| node.get("roles")?.as_array());

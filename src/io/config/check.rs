@@ -26,9 +26,9 @@ const SECOND: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_secs(3600);
 /// Minimum and maximum size of a journal or records file, in bytes.
 const FILE_BYTES: (u64, u64) = (64 << 10, 4 << 30);
-/// The minimum `fence_max` for a backend that cannot revoke a sender's access to the arena. The pages must stay fenced
-/// until the sender can no longer write to them. The sender waits 3 s for an aborted transfer to drain, and then up to
-/// 5 s more before it disconnects the peer.
+/// The minimum `fence_max` for a backend that cannot revoke a sender's access to the arena. A lease's pages must stay
+/// fenced (withheld from reuse) until the sender can no longer write to them. The sender waits 3 s for an aborted
+/// transfer to drain, and then up to 5 s more before it disconnects the peer.
 const MIN_UNREVOCABLE_FENCE: Duration = Duration::from_secs(10);
 
 /// The settings that these checks depend on, but that `Config` has no fields for.

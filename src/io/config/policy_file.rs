@@ -1,5 +1,5 @@
-//! Loads only the `policy` table, for `seamctl replay --config`: from a full configuration, or from a file with nothing
-//! else.
+//! Loads only the `policy` table, for `seamctl replay --config`. The file is either a full configuration, or contains
+//! just that table.
 
 use std::path::Path;
 

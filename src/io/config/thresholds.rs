@@ -1,5 +1,5 @@
-//! Strict parsing of `[policy.thresholds]`: an unknown name is an error in a configuration. In a journal it is skipped,
-//! because a later version may have written it.
+//! Parses `[policy.thresholds]` in a configuration, where an unknown threshold name is an error. Journals do not use
+//! this parser: they skip unknown names, which a later version may have written.
 
 use std::fmt;
 use std::sync::LazyLock;

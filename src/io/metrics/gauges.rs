@@ -32,8 +32,8 @@ pub(super) struct Gauges {
 #[derive(Default)]
 struct Values {
     paths: BTreeMap<PathId, (Option<PoolName>, PathSeries)>,
-    /// The health that the engines' transfers show for a path, which caps the health that it exports. There is at most
-    /// one entry for each entry of `paths`.
+    /// The upper limit on each path's exported health, which is the health observed in the engines' own transfers.
+    /// There is at most one entry for each entry of `paths`.
     limits: BTreeMap<PathId, PathHealth>,
     pairs: Vec<PairView>,
     drained: BTreeSet<NodeName>,
@@ -130,7 +130,8 @@ impl Gauges {
         values.series -= removed;
     }
 
-    /// Renders the gauges. The exporter never drops a series, so each scrape uses a new exporter.
+    /// Renders the gauges through a new Prometheus exporter. An exporter never drops a series, so reusing one across
+    /// scrapes would keep reporting removed series.
     pub(super) fn render(&self) -> String {
         let registry = Registry::new();
         let profile = self.profile.lock().unwrap_or_else(PoisonError::into_inner).clone();

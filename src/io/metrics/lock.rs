@@ -1,5 +1,5 @@
-//! The wait and hold times of the router's lock. They are rendered here, because the exporter's counters hold only
-//! integers.
+//! The wait and hold times of the router's lock. This module renders these metrics itself, because the counters of the
+//! Prometheus exporter can hold only integers.
 
 use std::fmt::Write as _;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

@@ -1,5 +1,5 @@
-//! Per-model counters and histograms. The exporter never drops a series, so these are stored and rendered here, and
-//! expire with their model.
+//! Per-model counters and histograms, which expire with their model. This module stores and renders them itself,
+//! because the Prometheus exporter never drops a series.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

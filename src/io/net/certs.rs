@@ -212,8 +212,8 @@ impl Ca {
                 detail: format!("not the key of {CA_CERT} in the same directory"),
             });
         }
-        // The issuer can be rebuilt here, because its name and key identifier depend only on the cluster name and the
-        // key.
+        // Rebuild the issuer from the cluster name and the key, instead of parsing the CA's certificate. The issuer's
+        // name and key identifier depend on nothing else.
         let issuer = Issuer::new(ca_params(&cluster), key);
         Ok(Self { cluster, cert, issuer })
     }

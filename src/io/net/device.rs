@@ -67,7 +67,8 @@ pub(crate) fn bind(socket: &Socket, address: SocketAddr, binding: Binding) -> io
     }
     match socket.bind(&address.into()) {
         Err(error) if error.kind() == ErrorKind::AddrNotAvailable => {
-            // An address in a VRF exists only for sockets that are bound to its device.
+            // Bind the socket to the address's interface, and try again. If that interface is in a VRF (a separate
+            // routing domain), its address is available only to sockets that are bound to the interface.
             let Some(interface) = interface_of(address.ip()) else { return Err(error) };
             socket.bind_device(Some(interface.name.as_bytes()))?;
             socket.bind(&address.into())
@@ -77,7 +78,7 @@ pub(crate) fn bind(socket: &Socket, address: SocketAddr, binding: Binding) -> io
 }
 
 /// Makes a socket send through one interface. Unlike with `SO_BINDTODEVICE`, the socket still accepts packets that
-/// arrive on other interfaces. That happens if the host answers ARP requests on all of its interfaces.
+/// arrive on other interfaces. Packets can arrive there if the host answers ARP requests on all of its interfaces.
 pub(crate) fn pin(socket: &Socket, interface: &Interface) -> io::Result<()> {
     let (level, option) = match interface.subnet.address {
         IpAddr::V4(_) => (libc::IPPROTO_IP, libc::IP_UNICAST_IF),

@@ -403,8 +403,9 @@ async fn accept_loop(
             continue;
         }
         if !incoming.remote_address_validated() && slots.available_permits() < MAX_HANDSHAKES / 2 {
-            // A QUIC Retry costs a real client one round trip, and stops a spoofed address. The call cannot fail,
-            // because the address is not validated yet.
+            // Many handshakes are in progress, so make the client prove its address with a QUIC Retry. That costs a
+            // real client one round trip, and stops a client with a spoofed address. `retry` fails only for an address
+            // that is already validated, so its result can be ignored.
             let _ = incoming.retry();
             continue;
         }

@@ -186,8 +186,8 @@ impl NodeIdentity {
         Ok(identity)
     }
 
-    /// Adds a [`ResetSecret`], with which its endpoints reset the connections of an earlier incarnation. Without one,
-    /// peers of a killed process wait for their idle timeout.
+    /// Adds a [`ResetSecret`]. With it, this node's endpoints can reset the connections that peers still have to the
+    /// node's previous process. Without it, the peers of a killed process wait for their idle timeout.
     #[must_use]
     pub fn with_reset_secret(self, secret: ResetSecret) -> Self {
         Self { reset: Some(secret), ..self }
@@ -228,7 +228,8 @@ impl NodeIdentity {
 
     /// This node's certificate, in the form that [`PublishNode`](crate::cores::mesh::Input::PublishNode) takes.
     pub(crate) fn certificate_for_mesh(&self) -> Vec<u8> {
-        // Append the trusted CAs only if they come from secrets, because no others can change at run time.
+        // Append the trusted CAs only if they are derived from cluster secrets. CAs from any other source cannot change
+        // at run time, so the mesh does not need to be told about them.
         let cas = if self.self_issued.is_some() { self.accepted_cas() } else { Vec::new() };
         [self.certificate_der(), &cas].concat()
     }

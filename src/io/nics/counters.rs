@@ -111,8 +111,8 @@ pub(super) fn add_counters(
     }
 }
 
-/// Returns the received bytes according to the RDMA counters only. If those cannot be read, `counters` holds the
-/// network device's counters instead, which do not include RDMA traffic.
+/// Returns the received bytes according to the RDMA counters, or `None` if `counters` has no such counter. The network
+/// device's byte counter, which `counters` may hold instead, is not used, because it excludes RDMA traffic.
 pub(super) fn rdma_received_bytes(counters: &BTreeMap<&'static str, Counter>) -> Option<u64> {
     let mut sources = RDMA_COUNTERS.iter().filter(|(_, kind, _)| *kind == ReceivedBytes);
     sources.find_map(|(file, ..)| counters.get(file)).map(|counter| counter.value)

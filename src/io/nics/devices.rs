@@ -26,7 +26,8 @@ pub(crate) fn rdma_device(root: &Path, name: &str, interfaces: &[Interface]) -> 
     // because only a pod's own sysfs shows the pod's interfaces.
     let is_own = |it: &&Interface| port_of_interface(Path::new("/sys"), &it.name).as_deref() == Some(name);
     let by_gid = interfaces.iter().find(|it| port.has_address(it.subnet.address));
-    // NVIDIA's driver can force one traffic class on all of a port's traffic, and UCX follows that setting.
+    // Use the traffic class that NVIDIA's driver forces on all of the port's traffic, if one is set, because UCX uses
+    // that class too.
     let forced = text(&folder.join(format!("tc/{number}/traffic_class")))
         .and_then(|rules| rules.lines().find_map(|rule| rule.strip_prefix("Global tclass=")?.parse().ok()));
     let traffic_class = Some(forced.unwrap_or(if port.is_ethernet() { ROCE_TRAFFIC_CLASS } else { 0 }));

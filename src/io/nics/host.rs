@@ -39,8 +39,8 @@ impl HostNics {
             let names = unexplained_gaps(sysfs, &self.gaps, &selection.ignored, &readings);
             readings.extend(names.into_iter().map(|name| missing_port(name, rdma_layer.clone())));
         }
-        // Storage and management networks run at their own rates. Clear the model of their ports, so that they are not
-        // compared with other ports.
+        // Clear the model of each port that does not serve GPUs over RDMA, so that it is not compared with other ports.
+        // Such ports belong to storage and management networks, which run at their own rates.
         if rdma_layer.is_some() {
             for port in &mut readings {
                 let serves_gpus = self.gpus.is_empty() || self.gpus.contains_key(&port.name);
@@ -69,8 +69,8 @@ impl HostNics {
         let (in_use, unused): (Vec<_>, Vec<_>) = placed.partition(|(name, _)| self.inventory.contains(name));
         if self.placed.each_ref() != [&in_use, &unused] {
             self.gaps = topology::gaps(sysfs, &in_use, &unused);
-            // If a required port matches no device, it is probably the missing port, so give its name to the
-            // placeholder.
+            // Name the placeholders after the required ports that match no device, if there are equally many of each.
+            // Those required ports are probably the missing ones.
             let unknown = BTreeSet::from_iter(
                 required.iter().filter(|name| !self.inventory.contains(name) && !exists(sysfs, name)),
             );

@@ -1,8 +1,8 @@
 //! Remembers a host's ports and their PCI locations, because a firmware crash removes a device from sysfs.
 //!
-//! If a port vanishes that may carry KV caches or had a fault, it is reported as missing until it returns, is replaced
-//! or is ignored. Other ports that vanish are forgotten, because a device also leaves sysfs when it is assigned to a
-//! container.
+//! A port that vanishes is reported as missing if it may carry KV caches or had a fault. It stays missing until it
+//! returns, is replaced or is ignored. Other ports that vanish are forgotten, because a device also leaves sysfs when
+//! it is assigned to a container.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -87,8 +87,8 @@ impl Inventory {
         }
         self.0.retain(|name, entry| {
             let is_expected = required.contains(name) || entry.matters && selection.includes(name, || entry.is_virtual);
-            // A port is missing only if its folder is gone too, because a port that has joined a bond also has no
-            // reading.
+            // Keep a port that has no reading only if it is expected and its sysfs folder is gone too; it is then
+            // reported as missing. A port that has joined a bond also has no reading, but still has its folder.
             is_read(name) || is_expected && !selection.ignored.contains(name) && !entry.folder.exists()
         });
         for (name, entry) in &self.0 {
@@ -120,7 +120,8 @@ impl Inventory {
         self.0.get(name)?.place.clone()
     }
 
-    /// Whether any RDMA port is a virtual function. A pod gets virtual functions only for its own GPUs.
+    /// Whether any RDMA port is a virtual function. If so, the caller does not expect a port for every GPU, because a
+    /// pod gets virtual functions only for its own GPUs.
     pub(super) fn has_virtual_functions(&self) -> bool {
         self.0.values().any(|entry| entry.rdma_layer.is_some() && entry.is_virtual)
     }

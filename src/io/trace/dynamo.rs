@@ -48,8 +48,8 @@ impl DynamoTrace {
         &self.files
     }
 
-    /// Calls `take` for each request, in the order in which the requests ended. A segment is kept open only while the
-    /// merge is within its time range.
+    /// Merges the segments, and calls `take` for each request in the order in which the requests ended. A segment's
+    /// file is kept open only while the merge is within that segment's time range.
     pub(crate) fn read(&self, mut take: impl FnMut(Record)) -> Result<Remainder, TraceError> {
         let mut remainder = Remainder::default();
         let mut waiting = Vec::new();

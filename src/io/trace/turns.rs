@@ -10,8 +10,9 @@ const MAX_SESSIONS: usize = 1 << 20;
 /// The maximum number of bytes of buffered turns. Beyond it, the earliest is released even if it is not due.
 const MAX_WAITING_BYTES: usize = 64 << 20;
 
-/// A reorder buffer for turns. The trace lists first turns, and requests without a session, in arrival order. Once one
-/// of those is read, every buffered turn that arrives before it can be released.
+/// A buffer that puts turns into arrival order. The trace already lists two kinds of request in that order: the first
+/// turns of sessions, and requests without a session. So once such a request is read, every buffered turn with an
+/// earlier arrival time can be released.
 #[derive(Default)]
 pub(super) struct Turns {
     /// The arrival time of each session's latest turn, by the hash of its name.

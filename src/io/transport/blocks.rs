@@ -1,5 +1,5 @@
-//! The source of a write: blocks of the local arena, given all at once or streamed as the engine produces them. Also
-//! deadlines that pause while a write waits for its source.
+//! The source of a write: blocks of the local arena, given all at once or streamed as the engine produces them. This
+//! module also defines a write's deadline, whose clock is paused while the write waits for more blocks.
 
 use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,8 +12,9 @@ use super::PathError;
 use crate::base::model::Extent;
 use crate::io::arena::{Arena, Run};
 
-/// Extra sleep before a deadline is checked again while it is paused. Without it, a deadline that was paused just
-/// before it expired would be checked in a busy loop.
+/// Extra time that `Deadline::within` sleeps while the write is waiting for more blocks from its source. Such a wait
+/// does not count against the deadline, so the remaining time stays constant. If almost none remained, the loop would
+/// spin without this extra sleep.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The maximum number of blocks to read at a time. The chunks of a long prompt can add up to millions of blocks.
@@ -185,7 +186,8 @@ pub(super) struct Waits {
 struct Waited {
     before: Duration,
     since: Option<Instant>,
-    /// The number of waiting writes. There can be several, because a cancelled write may keep waiting until it notices.
+    /// The number of writes that are waiting for blocks. There can be several, because a cancelled write may keep
+    /// waiting until it notices the cancellation.
     waiters: usize,
 }
 
@@ -407,7 +409,7 @@ mod tests {
             left
         };
         let (left, ()) = tokio::join!(deadline.within(Duration::ZERO, work), give);
-        // The source is ready at 30 s, and the wait for it starts at 0.9 s.
+        // The first 0.9 s count against the deadline. The wait for the source, from then until 30 s, does not.
         assert_eq!(left.unwrap(), Duration::from_millis(100));
         let never = std::future::pending::<()>();
         let before = Instant::now();

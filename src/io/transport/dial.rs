@@ -48,7 +48,8 @@ impl Dialer {
         self.run_with_grace(peer, purpose, (deadline, Duration::ZERO), work).await
     }
 
-    /// Like [`run`](Self::run), but extends the deadline by `grace` if the peer has sent anything by then.
+    /// Like [`run`](Self::run), but gives `work` an extra `grace` period if the peer has sent anything on the
+    /// connection between the start of `work` and the deadline.
     pub(super) async fn run_with_grace<T>(
         &self,
         peer: &Peer,

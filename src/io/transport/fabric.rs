@@ -1,5 +1,6 @@
-//! Rails whose payload is moved by a library that writes directly into a peer's memory (verbs, NIXL, UCX). Defines the
-//! traits that such a library implements, and the rail built on them.
+//! Rails whose payload is moved by a library that writes directly into a peer's memory (verbs, NIXL, UCX). Such a
+//! direct write is called a put. This module defines the traits that the libraries implement, and the rail built on
+//! them.
 //!
 //! ```text
 //! sender                      QUIC                     receiver
@@ -142,9 +143,10 @@ pub trait Opening: Send {
 
 /// The sending end of a link.
 pub trait Link: Send + Sync {
-    /// Puts the pieces into the peer's arena. If `number` is given, it is then announced to the peer to signal that
-    /// this put and all earlier ones are complete; `pieces` may be empty in that case. Pieces must be within both
-    /// arenas, going by the extents that the peer sent. Returns soon after `cancel` or the deadline.
+    /// Writes the pieces into the peer's arena. If `number` is given, that number is then sent to the peer as an
+    /// announcement, which signals that this put and all earlier ones are complete; `pieces` may be empty in that case.
+    /// Each piece must lie within the local arena and within the extents that the peer sent. Returns soon after
+    /// `cancel` or the deadline.
     fn put<'a>(
         &'a self,
         pieces: Vec<Piece>,
@@ -169,7 +171,7 @@ pub trait Link: Send + Sync {
 
 /// The receiving end of one peer's link.
 pub trait Entry: Send + Sync {
-    /// Resolves once everything that was put before the announcement of `number` is in the arena.
+    /// Resolves once the peer has announced `number`, and everything that it put before that is in the arena.
     fn arrived(&self, number: u64) -> BoxFuture<'_, ()>;
 
     /// Closes the entry. Returns true if none of the peer's puts can land afterwards.

@@ -1,9 +1,9 @@
 //! The NIXL backend: a fabric over NIXL's C library, which is loaded at run time and not needed to build.
 //!
 //! One worker thread owns NIXL's objects. It posts puts in chunks, so that no long copy blocks other work, and polls
-//! the requests in flight. NIXL cannot fence a peer: a posted write lands even after the memory is deregistered. An
-//! aborted put therefore waits for its last posted chunk, and closing the receiving end of a link does not stop the
-//! peer's writes.
+//! the requests in flight. NIXL cannot fence a peer (block its writes): a posted write lands even after the memory is
+//! deregistered. An aborted put therefore waits for its last posted chunk, and closing the receiving end of a link does
+//! not stop the peer's writes.
 //!
 //! The configuration and the library search are in every build; the rest needs the feature `nixl`.
 

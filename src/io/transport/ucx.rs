@@ -5,9 +5,9 @@
 //! is otherwise idle. UCX chooses its own transports: the choice is logged once per link, with a warning if RDMA was
 //! expected and not chosen.
 //!
-//! UCX cannot fence a peer: a remote key stays valid while its memory is registered, and bytes in a socket's buffers
-//! land whenever they are read. An aborted put counts as finished only after a flush, and closing the receiving end of
-//! a link does not stop the peer's writes.
+//! UCX cannot fence a peer (block its writes): a remote key stays valid while its memory is registered, and bytes in a
+//! socket's buffers land whenever they are read. An aborted put counts as finished only after a flush, and closing the
+//! receiving end of a link does not stop the peer's writes.
 //!
 //! The configuration is in every build; the rest needs the feature `ucx`.
 

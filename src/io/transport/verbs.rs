@@ -1,9 +1,9 @@
 //! The RDMA verbs backend: one queue pair per link, with writes straight into the peer's arena.
 //!
-//! libibverbs is loaded at run time, so that a host without it still starts. One thread owns the connected queue
-//! pairs and sleeps until the device has a completion; a second thread watches the port. Queue pairs are set up on
-//! other threads, because that can block. Unlike NIXL and UCX, verbs can fence a peer: each session has its own queue
-//! pair at the receiver, and nothing sent over it can land once that is destroyed.
+//! libibverbs is loaded at run time, so that a host without it still starts. One thread owns the connected queue pairs
+//! and sleeps until the device has a completion; a second thread watches the port. Queue pairs are set up on other
+//! threads, because that can block. Unlike NIXL and UCX, verbs can fence a peer (block its writes): each session has
+//! its own queue pair at the receiver, and nothing sent to that queue pair can land once it is destroyed.
 //!
 //! The configuration and device discovery through sysfs are in every build; the rest needs the feature `verbs`.
 

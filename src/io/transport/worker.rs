@@ -1,5 +1,6 @@
 //! The worker thread that owns a single-threaded library (NIXL, UCX) for a fabric rail. It takes commands, advances
-//! puts chunk by chunk, and delivers peers' announcements.
+//! puts (direct writes to a peer's memory) chunk by chunk, and delivers announcements (peers' notices that a put is
+//! complete).
 
 mod event_loop;
 mod fabric;
@@ -36,7 +37,8 @@ use put::{Caller, Job};
 /// The capacity of the command queue; further commands are refused.
 const MAX_COMMANDS: usize = 1_024;
 
-/// The number of peers for which a logged version mismatch is remembered. Beyond that, the warnings repeat.
+/// The maximum number of peers whose version mismatch is remembered, so that it is logged only once. With more peers
+/// than this, the warnings repeat.
 const MAX_SKEWS: usize = 1_024;
 
 /// The state of a library request.

@@ -208,7 +208,7 @@ impl Readings {
         let since = wall.duration_since(UNIX_EPOCH).unwrap_or_default();
         let as_of = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
         self.0.push_back(Reading { taken: now, as_of, leases });
-        // The queue does not drain while a report is in flight, so drop the oldest sample.
+        // Limit the queue by dropping the oldest samples, because nothing is taken from it while a report is in flight.
         while self.0.len() > 8 {
             self.0.pop_front();
         }

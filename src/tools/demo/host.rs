@@ -81,7 +81,8 @@ fn write(
     writeln!(out, "[probe]\ninterval = \"{PROBE_INTERVAL_MS}ms\"")?;
     // This budget is enough to probe every path at its interval, and to send the extra probes that confirm a slow path.
     writeln!(out, "budget_per_s = {}", 4 * decode_hosts * 1_000 / PROBE_INTERVAL_MS)?;
-    // All agents share this process, so one host's bulk probe would take the CPU from all the others.
+    // Disable bulk probes. All agents share this process, so one host's bulk probe would take the CPU from all the
+    // others.
     writeln!(out, "bulk = \"0B\"")?;
     writeln!(out, "[transfer]\nmover = \"seam\"")?;
     writeln!(out, "[arena]\npath = {}\nsize = \"{arena_bytes}B\"", quoted(&host.arena))?;

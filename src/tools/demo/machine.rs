@@ -50,8 +50,8 @@ impl Lateness {
         let is_early =
             |gray: &GrayReport| gray.timeline.iter().any(|it| it.at_ms < gray.at_ms && it.state != "healthy");
         let has_false_alarm = !report.other_paths.is_empty() || gray.is_some_and(is_early);
-        // A single delay can cause a false alarm. A missed fault is blamed on the machine only after many delays,
-        // because a short stream can be the cause too.
+        // Blame a false alarm on the machine if there was any delay, because one delay can cause it. Blame a missed
+        // fault on the machine only after many delays, because a short request stream can also be the cause.
         let has_missed = gray.is_some_and(|gray| gray.healthy_after_ms.is_none());
         let too_slow =
             has_false_alarm && held_up_ms > 0.0 || has_missed && held_up_ms > MAX_DELAYED_SHARE * report.stream_ms;

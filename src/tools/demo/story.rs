@@ -48,7 +48,8 @@ pub(super) fn round_robin(
             refused += u64::from(routed.chosen.is_none());
         }
     }
-    // Mention the requests before detection separately, because the line from `placement` counts only those after it.
+    // Say how many of these requests came before the fault was detected. The report's other line, from `placement`,
+    // counts only the requests after the detection, and the two would otherwise seem to disagree.
     let early =
         if before_detection > 0 { format!(" ({before_detection} before the detection)") } else { String::new() };
     format!(

@@ -53,7 +53,8 @@ pub(super) fn examine(config: &Config) -> Vec<Finding> {
 
 /// Checks a directory that the agent creates and writes to.
 fn folder(what: &str, key: &str, path: &Path) -> Finding {
-    // The agent creates it with its parents, so the nearest existing ancestor must be writable.
+    // Check the nearest ancestor that exists. The agent creates the directory with its parents, so that ancestor must
+    // be writable.
     let there = path.ancestors().find(|ancestor| ancestor.exists() && !ancestor.as_os_str().is_empty());
     let there = there.unwrap_or(Path::new("."));
     if !there.is_dir() {

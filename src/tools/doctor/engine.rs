@@ -58,8 +58,8 @@ async fn examine_one(spec: &EngineSpec) -> Vec<Finding> {
     findings.push(checker.models(url).await);
     let detected = detect(&checker.client(url)).await.ok().map(|(kind, _)| kind);
     let is_plain = spec.entry.kind.or(detected) == Some(EngineKind::FALLBACK);
-    // A mismatch with the generic kind is not a problem. Any engine may be configured as a plain OpenAI server, and a
-    // proxy may hide the routes that reveal its kind.
+    // Compare the configured kind with the detected one, unless either is the generic kind. Any engine may be
+    // configured as a plain OpenAI server, and a proxy may hide the routes that reveal an engine's kind.
     let detected = detected.filter(|kind| !is_plain && *kind != EngineKind::FALLBACK);
     if let Some((found, configured)) = detected.zip(spec.entry.kind).filter(|(found, configured)| found != configured) {
         let found = found.as_str();
@@ -175,8 +175,8 @@ impl Checker {
             let prompt = br#"{"prompt":"Seam looks whether this engine hands over its KV.","temperature":0}"#;
             let prompt =
                 Request::parse(Route::Completions, prompt.as_slice().into()).map_err(|error| error.to_string())?;
-            // An engine with a push connector offers its KV cache only if the request has a transfer id. Other engines
-            // ignore the id.
+            // Add a transfer id, because an engine with a push connector offers its KV cache only if the request has
+            // one. Other engines ignore the id.
             let id = format!("seam-doctor-{:016x}", getrandom::u64().unwrap_or_default());
             let additions = Additions { transfer_id: Some(&id), ..Additions::default() };
             let request = http::request(Method::POST, &format!("{url}/v1/completions"), self.credentials.key.as_ref());

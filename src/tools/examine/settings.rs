@@ -41,8 +41,8 @@ pub(super) fn compare(engines: &mut [EngineResult]) {
     }
 }
 
-/// Returns the most common value other than `own`, or `None` if most engines have `own`. In a tie, the engines on both
-/// sides are reported as different.
+/// Returns the most common value other than `own`, or `None` if more than half of the engines have `own`. So if the
+/// engines are split evenly between two values, all of them are reported as different.
 fn usual_instead<'a>(name: &str, own: &str, counts: &'a BTreeMap<String, usize>) -> Option<&'a String> {
     let is_alike = |other: &str| match (own.parse::<f64>(), other.parse::<f64>()) {
         (Ok(own), Ok(other)) if name == KV_TOKENS => (own - other).abs() <= KV_TOLERANCE * own.max(other),

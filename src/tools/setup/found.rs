@@ -64,7 +64,8 @@ pub struct Engine {
 }
 
 impl Engine {
-    /// Whether the engine can serve an agent with these roles. True if either side has no role.
+    /// Whether the engine can serve an agent with these roles. Always true if `roles` is empty or the engine reports no
+    /// role.
     #[must_use]
     pub fn suits(&self, roles: &[Role]) -> bool {
         roles.is_empty() || self.role.is_none_or(|role| roles.contains(&role))

@@ -110,7 +110,8 @@ impl Setup {
         table
     }
 
-    /// The mesh's bind address. A host name may resolve to any of the host's addresses, so it binds to all of them.
+    /// The mesh's bind address. If the host is given by a name other than loopback, the mesh binds to all interfaces,
+    /// because the name may resolve to any of the host's addresses.
     fn bind_ip(&self) -> IpAddr {
         let by_name = if self.address.is_loopback() { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED };
         self.address.ip().unwrap_or(by_name.into())

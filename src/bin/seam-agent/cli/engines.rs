@@ -33,7 +33,8 @@ pub(super) struct Listed {
     pub(super) problems: Vec<String>,
 }
 
-/// One URL or port. A value holds several if it is a comma-separated list or a quoted shell variable.
+/// One URL or port. A single command-line value holds several words if it is a comma-separated list or a quoted shell
+/// variable.
 struct Word<'a> {
     flag: &'a Flag<'a>,
     position: usize,
@@ -104,7 +105,7 @@ fn parse_url(text: &str) -> Result<EngineUrl, String> {
             Err(format!("found {text:?}, but gRPC is not supported; start the engine with its HTTP server"))
         }
         Some(_) => text.parse(),
-        // Without a port it is more likely a stray word than an engine on port 80.
+        // Reject a text with neither a scheme nor a port. It is more likely a stray word than an engine on port 80.
         None if !text.split('/').next().is_some_and(|authority| authority.contains(':')) => {
             Err(format!("found {text:?} without a scheme or a port, allowed http://HOST:PORT or HOST:PORT"))
         }

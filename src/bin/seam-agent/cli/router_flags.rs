@@ -107,7 +107,8 @@ impl RouterFlags {
         (self.dp_aware || size > Some(1)).then(|| "gateway.list_ranks=true".to_owned())
     }
 
-    /// The setting that `--queue-timeout-secs` stands for. Other routers take a huge value to mean no limit.
+    /// Translates `--queue-timeout-secs` into a `gateway.wait` setting. The value is capped, because users of other
+    /// routers pass a huge one to mean no limit.
     pub(super) fn wait_setting(&self) -> Option<String> {
         let seconds = self.queue_timeout_secs.as_ref()?.parse::<f64>().ok().filter(|seconds| *seconds > 0.0)?;
         Some(format!("gateway.wait={}s", seconds.min(MAX_WAIT_SECS).ceil()))

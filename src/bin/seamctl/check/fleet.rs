@@ -1,6 +1,6 @@
 //! `seamctl check --worker-urls`: examines engines directly, with the flags that would start a gateway for them.
 
-// The gateway's own parsers, so that both programs read a list of engines alike.
+// Include `seam-agent`'s own flag parsers, so that both programs read a list of engines in the same way.
 #[path = "../../seam-agent/cli/discovery.rs"]
 mod discovery;
 #[path = "../../seam-agent/cli/engines.rs"]
@@ -121,8 +121,7 @@ impl Fleet {
             engines::Flag::new("--prefill", EngineRole::Prefill, &self.prefill, matches.indices_of("prefill")),
             engines::Flag::new("--decode", EngineRole::Decode, &self.decode, matches.indices_of("decode")),
         ]);
-        // A gateway skips a malformed entry. Here it is an error, because the check must not pass with an engine left
-        // out.
+        // Fail on a malformed entry, although a gateway would skip it. The check must not pass with an engine left out.
         if !listed.problems.is_empty() {
             return Err(listed.problems.join("\n"));
         }

@@ -1,4 +1,5 @@
-//! Formats an examination. Much of its text comes from the engines, so it passes through `one_line`.
+//! Formats the result of examining a fleet. Much of the text comes from the engines, so it is sanitised with
+//! `one_line`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

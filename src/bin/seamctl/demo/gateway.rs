@@ -55,7 +55,7 @@ pub(super) async fn run(options: Options, stop: &CancellationToken) -> Result<()
     let text =
         if options.json { serde_json::to_string(&report).map_err(Failure::failed)? + "\n" } else { report.text() };
     if options.keep {
-        // If standard output is closed, nobody learns the URLs, so there is no reason to wait.
+        // Wait only if the URLs were printed. If standard output is closed, nobody can learn them.
         let mut out = std::io::stdout();
         if out.write_all(text.as_bytes()).and_then(|()| out.flush()).is_ok() {
             stop.cancelled().await;
@@ -143,8 +143,8 @@ async fn narrate(
     }
 }
 
-/// Explains the first of these requests that was retried after it was sent to the dead engine. If none was, because a
-/// health check found that engine first, explains the first request.
+/// Explains the first of these requests that was sent to the dead engine and then retried. There may be no such
+/// request, if a health check found the dead engine first. In that case, explains the first request in `ids`.
 async fn explain(seam: &Deployment, ids: &[String]) -> Option<Explained> {
     let mut first = None;
     for id in ids {

@@ -1,4 +1,4 @@
-//! Formats engines as text. Model names and error details come from the engines, so they pass through `one_line`.
+//! Formats engines as text. Model names and error details come from the engines, so they are sanitised with `one_line`.
 
 use std::collections::BTreeMap;
 

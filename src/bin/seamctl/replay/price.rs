@@ -1,5 +1,6 @@
-//! Describes the benefit and the latency cost of Seam's choices in a replay. Each sentence covers a wider set of
-//! requests than the related column of the policy comparison table. It therefore quotes that column's count too.
+//! Describes the benefit and the latency cost of Seam's choices in a replay. Each count here covers more requests than
+//! the related column of the policy comparison table. The text therefore also quotes that column's count, and explains
+//! the difference.
 
 use seam::replay::Summary;
 use seam::rivals::Policy;

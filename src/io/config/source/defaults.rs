@@ -82,7 +82,8 @@ impl ConfigSource {
         defaults.extend(fallbacks.private_ca.then(|| ("tls.dev", true.into())));
         set_missing(table, defaults);
         if let Some(backend) = self.rail {
-            // These defaults follow from the name and the mesh's address, which are known only now.
+            // Apply these defaults last, because they depend on the node's name and the mesh's address, which the
+            // defaults above may have set.
             set_missing(table, own_transfers(table, backend));
         }
         Ok(fallbacks)
@@ -145,8 +146,8 @@ fn agent_name(table: &Table, engine: &Table, host: &impl Host) -> NodeName {
     }
 }
 
-/// The defaults for a mesh that listens on all interfaces. If the host has no routable address, validation then reports
-/// that `mesh.advertise` is missing.
+/// Returns the defaults for a mesh that listens on all interfaces. If the host has no routable address,
+/// `mesh.advertise` gets no default, and validation later reports it as missing.
 fn open_mesh(table: &Table, host: &impl Host) -> Defaults {
     let bind = mesh_bind(table);
     if bind.is_some_and(|bind| !bind.ip().is_unspecified()) {

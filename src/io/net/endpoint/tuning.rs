@@ -14,12 +14,12 @@ use crate::io::net::device::{self, Binding};
 const KIB: u32 = 1024;
 const MIB: u32 = 1024 * KIB;
 
-/// The largest datagram sent over the loopback device. Such datagrams gain nothing with segmentation offload, because a
-/// whole GSO batch must stay under 64 KiB.
+/// The largest datagram sent over the loopback device. Segmentation offload (GSO) is turned off there: a whole GSO
+/// batch must stay under 64 KiB, so it could hold only one datagram of this size.
 const LOOPBACK_MTU: u16 = 65_000;
 
-/// The round-trip time assumed before the first measurement. A lost first datagram is resent after three times this
-/// value, so QUIC's default of 333 ms would delay the handshake by a second.
+/// The round-trip time assumed before the first measurement. It is lower than QUIC's default of 333 ms, because a lost
+/// first datagram is resent after three times this value, and the default would delay such a handshake by a second.
 const INITIAL_RTT: Duration = Duration::from_millis(100);
 
 /// Endpoint options that an operator may need to change for a network or a kernel.
@@ -105,8 +105,8 @@ impl Traffic {
                 idle(&mut config, 10_000);
                 let mut cubic = CubicConfig::default();
                 cubic.initial_window(u64::from(MIB));
-                // The connection's window covers several streams, so that a stream that is waiting for the ledger does
-                // not block the others.
+                // Make the connection's receive window several times as large as a stream's. A stream that is not being
+                // read, because it waits for the ledger, then does not block the other streams.
                 config
                     .keep_alive_interval(Some(Duration::from_secs(3)))
                     .max_concurrent_bidi_streams(VarInt::from_u32(64))

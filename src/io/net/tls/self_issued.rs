@@ -14,8 +14,8 @@ use crate::io::net::Secrets;
 use crate::io::net::certs::CertsError;
 use crate::io::net::secret::id_in;
 
-/// The lifetime of a self-issued certificate. With renewal after [`MAX_RENEWAL_INTERVAL`], a peer whose clock is a day
-/// ahead still has half a day of margin.
+/// The lifetime of a self-issued certificate. A certificate is renewed after at most [`MAX_RENEWAL_INTERVAL`], so even
+/// a peer whose clock is a day ahead always sees at least half a day of validity left.
 const VALID: Duration = Duration::from_secs(48 * 3600);
 /// The longest time between two renewals, and the default.
 pub(crate) const MAX_RENEWAL_INTERVAL: Duration = Duration::from_secs(12 * 3600);

@@ -135,8 +135,8 @@ impl Trust {
     ) -> Result<(), rustls::Error> {
         self.check_chain(leaf, intermediates, usage, now).map_err(|fault| match fault {
             ChainFault::OutOfDate(detail) => refused(detail),
-            // A bad signature also means an unknown issuer, because two CAs for the same cluster name have the same
-            // subject and differ only by key.
+            // Report a bad signature as an unknown issuer too. Two CAs for the same cluster name have the same subject
+            // and differ only by key, so a certificate from the wrong CA fails at the signature check.
             ChainFault::Other(webpki::Error::UnknownIssuer | webpki::Error::InvalidSignatureForPublicKey) => {
                 refused(self.explain_unknown_issuer(leaf))
             }

@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::oneshot;
 
-/// The maximum number of announcements that are kept because they arrived before their waiter. Beyond it, the oldest is
-/// dropped.
+/// The maximum number of announcements (notices that a put is complete) that are kept because nothing is waiting for
+/// them yet. Beyond this limit, the oldest is dropped.
 const MAX_EARLY: usize = 1_024;
 
 /// The waiters and the early announcements, by number.

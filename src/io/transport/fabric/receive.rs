@@ -193,7 +193,8 @@ impl Offer<'_> {
                         let reason = "the lease was voided during the transfer".to_owned();
                         respond(peer, out, &Outcome::Refused(reason)).await;
                         match timeout(STOP_TIMEOUT, put).await {
-                            // If the put completed before the sender saw the refusal, no further bytes can land either.
+                            // Treat a put that completed before the sender saw the refusal like an aborted one. In both
+                            // cases, no further bytes can land.
                             Ok(Ended::Arrived(_) | Ended::Over) => Ended::Over,
                             Ok(Ended::Unknown) | Err(_) => Ended::Unknown,
                         }
@@ -235,7 +236,8 @@ impl Offer<'_> {
                 Ok(ended) => return ended,
                 Err(_) => return Ended::Unknown,
             };
-            // Wait for the announcement too: it travels through the library, while `Done` travels over QUIC.
+            // Also wait for the library's notice that the bytes have arrived. `Done` travels separately over QUIC, so
+            // it can get here first.
             match timeout(STOP_TIMEOUT, session.entry.arrived(number)).await {
                 Ok(()) => Ended::Arrived(done),
                 Err(_) => Ended::Unknown,

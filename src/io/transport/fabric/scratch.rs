@@ -14,7 +14,8 @@ pub(crate) fn map() -> io::Result<MmapRaw> {
     MmapOptions::new().len(2 * HALF as usize).map_anon().map(MmapRaw::from)
 }
 
-/// Splits a probe into pieces, each from the start of the local half to the start of the peer's.
+/// Splits a probe into pieces of at most `HALF` bytes. Every piece uses offset 0, both in the local half that is read
+/// and in the peer's half that is written.
 pub(crate) fn pieces(bytes: u32) -> Vec<Piece> {
     let whole = (0..bytes / HALF).map(|_| HALF);
     let rest = Some(bytes % HALF).filter(|rest| *rest > 0);

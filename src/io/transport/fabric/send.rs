@@ -58,8 +58,8 @@ pub(super) async fn probe(
     check_probe(payload_bytes)?;
     let deadline = Deadline::from(deadline);
     let outbound = with_deadline(peer, &deadline, NO_GRACE, outbound(shared, peer, &deadline)).await?;
-    // A timeout ends the link only if the probe had enough time. If the setup used most of the deadline, a timeout says
-    // nothing about the link.
+    // Close the link after a timeout only if the probe had at least half of the deadline. If setting up the link used
+    // most of the deadline, a timeout says nothing about the link.
     let started = Instant::now();
     let has_time = deadline.left() >= deadline.limit / 2;
     let probe = async {

@@ -29,7 +29,8 @@ impl NixlEngine {
     ) -> Result<(Self, Vec<u8>), NixlError> {
         let mut random = [0; 8];
         getrandom::fill(&mut random).map_err(|error| NixlError::System(error.to_string()))?;
-        // Each incarnation gets a new name, since peers' metadata for an earlier one is stale.
+        // Give the NIXL agent a new random name at each start, so that peers do not use the stale metadata that they
+        // hold for the previous name.
         let name = format!("{node}.{:016x}", u64::from_le_bytes(random));
         let api = Rc::new(library::load(found)?);
         let agent = Rc::new(Agent::new(api, &name, receives, config)?);

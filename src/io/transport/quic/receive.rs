@@ -66,8 +66,9 @@ async fn serve_stream(shared: &Shared, peer: &NodeName, mut out: SendStream, mut
             Some(Reply::refused(&format!("probe size: found {payload_bytes} bytes, allowed at most {MAX_PROBE_BYTES}")))
         }
         Request::Probe { payload_bytes, deadline_ms } => {
-            // Do not count screening probes as load. They are brief and frequent, so real network delays would be
-            // blamed on them.
+            // Count large probes as load on this host, except screening probes (the 256 KiB probes that look for a
+            // bandwidth collapse). Those are brief and frequent, so probers would blame real network delays on that
+            // load.
             let is_bulk = payload_bytes > SMALL_PROBE_BYTES && payload_bytes != SCREENING_BYTES;
             let bulk = is_bulk.then(|| shared.load.track_bulk_probe(peer));
             match timeout(limit(deadline_ms), echo(&mut out, &mut incoming, payload_bytes)).await {
@@ -79,7 +80,8 @@ async fn serve_stream(shared: &Shared, peer: &NodeName, mut out: SendStream, mut
                     // Fails only if the prober is gone.
                     let _ = out.finish();
                     if bulk.is_some() {
-                        // Most of the echo is still in the send buffer, and counts as load until it is acknowledged.
+                        // Keep counting the probe as load until the prober has acknowledged the echo, because most of
+                        // the echo is still in the send buffer.
                         let _ = timeout(GRACE, out.stopped()).await;
                     }
                     return;

@@ -18,7 +18,8 @@ use crate::io::transport::{PathError, Peer, Write, Written, check_probe};
 
 /// Bytes that are read, hashed and handed to the connection at a time.
 const CHUNK: usize = 256 * 1024;
-/// The period of the probe payload. No power of two divides it, so a misplaced chunk is detected.
+/// The probe payload repeats after this many bytes. The number is odd while chunk sizes are powers of two, so
+/// neighbouring chunks differ and a misplaced chunk is detected.
 const PATTERN_PERIOD: usize = 251;
 static PATTERN: LazyLock<Bytes> =
     LazyLock::new(|| (0..=u8::MAX).take(PATTERN_PERIOD).cycle().take(CHUNK + PATTERN_PERIOD).collect());

@@ -265,7 +265,8 @@ impl Closing {
     }
 }
 
-/// Pads a peer's address or key with zeros. The library is not given its length, and would read past a short one.
+/// Pads a peer's address or key with zeros. UCX is not told the length of these bytes, so it would read past the end of
+/// a truncated address or key.
 fn padded(what: &str, message: &[u8]) -> Result<Vec<u8>, FabricError> {
     if message.is_empty() {
         return Err(FabricError::Skew(format!("the peer's {what} is empty")));

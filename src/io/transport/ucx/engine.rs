@@ -169,7 +169,8 @@ impl Drop for UcxEngine {
     fn drop(&mut self) {
         self.closing.extend(self.endpoints.drain().map(|(_, endpoint)| endpoint.close()));
         let begun = Instant::now();
-        // UCX 1.13 aborts if a worker is destroyed before its handshake reply to a peer is sent.
+        // Keep the worker running until the endpoints have closed, and for at least `SETTLE`. UCX 1.13 aborts the
+        // process if a worker is destroyed before it has sent its handshake reply to a peer.
         while !self.closing.is_empty() || begun.elapsed() < SETTLE {
             if !self.ucp.progress() {
                 std::thread::sleep(Self::IDLE_SLEEP);

@@ -100,7 +100,8 @@ pub(super) fn are_compatible(ours: &str, theirs: &str) -> bool {
     minor(ours).is_some_and(|ours| Some(ours) == minor(theirs))
 }
 
-/// Resolves a file or directory to the library's file. Wheels add a hash to its name.
+/// Resolves a file or directory to the library's file. In a directory, any `libucp*.so*` matches, because Python wheels
+/// add a hash to the file's name.
 fn file(named: &Path) -> Result<PathBuf, LibraryError> {
     if named.is_file() {
         return Ok(named.to_owned());

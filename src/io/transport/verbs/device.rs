@@ -202,7 +202,7 @@ impl Device {
 
     /// Describes the local end of a link.
     pub(super) fn end(&self, address: Address, queue_pair: u32, first_packet: u32) -> handshake::End {
-        // A subnet manager may give the port another LID at any time.
+        // Query the port's LID (its InfiniBand address) again, because a subnet manager may change it at any time.
         // SAFETY: the device is open.
         let lid = unsafe { query_port(self.context, self.port.number) }.map_or(self.lid, |port| port.lid);
         handshake::End {
@@ -252,7 +252,7 @@ fn open(api: &Api, name: &str) -> Result<*mut sys::ibv_context, VerbsError> {
     // SAFETY: the library writes the number of devices.
     let list = unsafe { (api.get_device_list)(&raw mut count) };
     if list.is_null() {
-        // A kernel without RDMA support gives null, which only means that there is no device.
+        // Report a null list as a missing device. The library returns null on a kernel without RDMA support.
         return Err(VerbsError::NoDriver { device: name.to_owned(), there: "none".to_owned() });
     }
     let mut known = Vec::new();

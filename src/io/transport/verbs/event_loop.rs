@@ -180,7 +180,8 @@ impl EventLoop {
                 Err(TryRecvError::Disconnected) => return false,
             }
         }
-        // Wake this thread again: more commands may be queued, and their senders have already signalled.
+        // Signal this thread's own waker, so that it does not sleep while commands may still be queued. The senders of
+        // those commands have already signalled, and will not do so again.
         self.shared.waker.wake();
         true
     }

@@ -68,7 +68,8 @@ impl Fabric for Verbs {
 
     fn welcome<'a>(&'a self, _peer: &'a NodeName, greeting: Vec<u8>) -> BoxFuture<'a, Result<Welcome, FabricError>> {
         Box::pin(async move {
-            // A host that only sends must refuse, because a welcome gives the peer write access to the whole arena.
+            // Refuse the session if this host only sends, because the `Welcome` reply would give the peer write access
+            // to the whole arena.
             if !self.receives {
                 return Err(FabricError::Local("this host only sends, and accepts no incoming transfers".to_owned()));
             }
@@ -223,9 +224,9 @@ impl Link for VerbsLink {
     }
 }
 
-/// Truncates an arrival's number to the 32 bits of immediate data that a write carries. It is matched only against
-/// numbers awaited on the same queue pair, and the receiver numbers arrivals sequentially, so two collide only if they
-/// are 2^32 apart. The arena's hash would catch such a mix-up.
+/// Truncates the number that announces a put to the 32 bits of immediate data that an RDMA write carries. The result is
+/// compared only with numbers awaited on the same queue pair. The receiver assigns the numbers sequentially, so two
+/// collide only if they are 2^32 apart, and the hash check would catch such a mix-up.
 fn announced(number: u64) -> u32 {
     number as u32
 }

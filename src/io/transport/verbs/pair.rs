@@ -28,7 +28,7 @@ pub(super) struct Job {
     pub(super) source: (u64, u32),
     /// The remote base address and key.
     pub(super) target: (u64, u32),
-    /// Immediate data for the last write. An empty write carries it if there is no other.
+    /// The immediate data to attach to the put's last write. If the put has no writes, an empty write carries it.
     pub(super) immediate: Option<u32>,
     pub(super) deadline: Instant,
     pub(super) done: oneshot::Sender<Put>,

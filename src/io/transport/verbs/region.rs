@@ -69,7 +69,8 @@ impl Region {
 /// Registers memory with relaxed ordering, and retries without it if that fails. If both fail, returns null and leaves
 /// `errno` set.
 ///
-/// Only `ibv_reg_mr_iova2` is given the flag, because it removes optional flags for a kernel that would reject them.
+/// Relaxed ordering is requested only through `ibv_reg_mr_iova2`, because that function removes optional flags if the
+/// kernel would reject them.
 ///
 /// # Safety
 /// `domain` must belong to the functions' library, and the memory must be as [`Region::new`] requires.
@@ -109,7 +110,8 @@ impl Drop for Region {
     fn drop(&mut self) {
         // SAFETY: the region was registered by `new` and is not used again.
         if unsafe { (self.device.api.dereg_mr)(self.region) } != 0 {
-            // Its pages stay pinned for the device, so nothing else in this process can reuse them.
+            // Leaking the region is safe: its pages stay pinned for the device, so nothing else in this process can
+            // reuse them.
             tracing::warn!(bytes = self.bytes, "deregistering memory failed; it stays pinned until exit");
         }
     }

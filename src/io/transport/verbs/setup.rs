@@ -18,10 +18,12 @@ use crate::io::transport::fabric::FabricError;
 /// refused.
 const MAX_PAIRS: usize = 4_096;
 /// The retry settings of every queue pair. With Soft-RoCE, a dead peer is detected after 5 timeouts of 134 ms. The
-/// InfiniBand specification lets a device take up to four times as long, 2.7 s. The retry counts stay below 7, which
-/// some devices treat as infinite. A shorter timeout would let a brief host stall trigger a retransmission. Soft-RoCE
-/// in Linux 6.1 retransmits from the middle of a message, which its own receiver rejects as invalid. If the peer has no
-/// receive posted, the sender retries for a quarter of a second.
+/// InfiniBand specification lets a device take up to four times as long, 2.7 s. If the peer has no receive posted, the
+/// sender retries for a quarter of a second.
+///
+/// The retry counts stay below 7, which some devices treat as infinite. The timeout is long enough that a brief host
+/// stall does not trigger a retransmission. That matters because Soft-RoCE in Linux 6.1 retransmits from the middle of
+/// a message, which its own receiver rejects as invalid.
 const RETRY: RetrySettings = RetrySettings { timeout: 15, retries: 4, receive_retries: 6, receive_pause: 24 };
 
 /// Sets up the queue pairs of one port.
@@ -62,7 +64,8 @@ impl Setup {
     pub(super) async fn accept(&self, greeting: &[u8]) -> Result<(QueuePair, End), FabricError> {
         let (queue_pair, own) = self.create(1, RECEIVE_DEPTH, 1, true).await?;
         let peer = handshake::greeting(greeting, &own)?.end;
-        // The peer does not know this queue pair yet, so the receives are posted before its first announcement.
+        // Post the receives while connecting. The peer does not know this queue pair yet, so they are in place before
+        // its first announcement can arrive.
         let post_receives = |queue_pair: &mut QueuePair| (0..RECEIVE_DEPTH).try_for_each(|_| queue_pair.receive());
         Ok((self.connect(queue_pair, peer, post_receives).await?, own))
     }

@@ -346,7 +346,8 @@ fn rank(gid: &Gid) -> u8 {
     }
 }
 
-/// Whether a port leads to the network, and is neither an NVLink management port nor a representor of switchdev mode.
+/// Whether a port leads to the network. That is false for an NVLink management port, and for a representor (a port that
+/// stands for a PCI function on the card's embedded switch, in switchdev mode).
 pub(crate) fn carries_data(sysfs: &Path, device: &str, port: u32) -> bool {
     let folder = sysfs.join("class/infiniband").join(device);
     if text(&folder.join("board_id")).is_some_and(|board| MANAGEMENT_BOARDS.contains(&&*board)) {
@@ -358,8 +359,8 @@ pub(crate) fn carries_data(sysfs: &Path, device: &str, port: u32) -> bool {
     let file = |name: &str| text(&folder.join(format!("ports/{port}/{name}")));
     match file("gid_attrs/ndevs/0") {
         Some(interface) => !is_representor(&sysfs.join("class/net").join(interface)),
-        // A representor may have no GID, so use the port count instead: a device with more than two Ethernet ports is
-        // in switchdev mode.
+        // Without a GID, the port's interface is unknown, so go by the number of ports. A device with more than two
+        // Ethernet ports is in switchdev mode, and its ports after the first are taken to be representors.
         None => !folder.join("ports/3").exists() || file("link_layer").as_deref() == Some("InfiniBand"),
     }
 }

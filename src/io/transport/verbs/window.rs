@@ -1,7 +1,7 @@
 //! The send window of one queue pair, with selective signalling.
 //!
-//! Writes on a queue pair complete in order, so one completion covers all earlier writes. Signalling only some of them
-//! spares the device and the host most completions.
+//! Only some writes are signalled, which means that they generate a completion. Writes on a queue pair complete in
+//! order, so one completion covers all earlier writes, and the device and the host have far fewer to process.
 
 use std::collections::VecDeque;
 

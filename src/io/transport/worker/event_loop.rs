@@ -25,9 +25,10 @@ const MAX_ABANDONED: usize = 4_096;
 const BUSY_POLLS: u32 = 64;
 /// The time that the library is still polled after the last put has ended.
 const LINGER: Duration = Duration::from_millis(100);
-/// The longest tolerated stall of the thread with puts in flight (SIGSTOP, a suspended machine). A receiver declares a
-/// silent sender's connection dead after 5 s, and reuses the pages after `transfer.fence_max`, at least 10 s. This
-/// limit plus the waits in [`AbortTimeouts`] must elapse before the pages are reused.
+/// If the thread stalls for longer than this (SIGSTOP, a suspended machine), the puts in flight are failed, so that
+/// they cannot write to pages that the receiver has reused. A receiver declares a silent sender's connection dead after
+/// 5 s, and reuses the pages after `transfer.fence_max`, at least 10 s. This limit plus the waits in [`AbortTimeouts`]
+/// must elapse before the pages are reused.
 const MAX_STALL: Duration = Duration::from_secs(4);
 
 /// Logs a panic of the thread, after which every call fails.
@@ -302,8 +303,8 @@ impl<E: Engine> EventLoop<E> {
         }
     }
 
-    /// Handles a stall. Receivers may have declared this host dead and reused the target pages, so every started
-    /// transfer fails and its peer must be reconnected.
+    /// Fails every started transfer after this thread has stalled, and makes the peers of those transfers reconnect.
+    /// During the stall, receivers may have declared this host dead and reused the target pages.
     fn end_all(&mut self, gap: Duration) {
         let stalled_ms = gap.as_millis();
         let error = FabricError::Local(format!("this host stalled for {stalled_ms} ms during a {} transfer", E::NAME));

@@ -45,8 +45,8 @@ impl<T: Threaded> Fabric for T {
     fn welcome<'a>(&'a self, _peer: &'a NodeName, _greeting: Vec<u8>) -> BoxFuture<'a, Result<Welcome, FabricError>> {
         Box::pin(async {
             let worker = self.worker();
-            // A host that only sends must refuse, because a welcome gives the peer write access to the whole arena, and
-            // with some libraries read access too.
+            // Refuse the session if this host only sends, because the `Welcome` reply would give the peer write access
+            // to the whole arena, and with some libraries read access too.
             if !worker.receives {
                 return Err(FabricError::Local("this host only sends, and accepts no incoming transfers".to_owned()));
             }

@@ -229,8 +229,8 @@ impl<E: Engine> Transfer<E> {
     }
 
     fn end(&mut self) -> Step<E> {
-        // In the announce stage everything is in the peer's memory. In earlier stages, only a successful flush proves
-        // that nothing is in flight.
+        // Work out whether any write can still land. None can if nothing was posted, if a flush has succeeded, or if
+        // the put has reached the announce stage, where everything is already in the peer's memory.
         let flushed = !self.posted || self.stage == Stage::Flushing && !self.failed && self.in_flight.is_empty();
         let over = flushed || self.stage == Stage::Announcing;
         let result = self.aborted.take().map_or(Ok(()), |(error, _)| Err(error));

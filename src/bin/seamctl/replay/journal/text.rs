@@ -133,8 +133,8 @@ fn name(incarnation: &Overview) -> String {
     format!("{}, incarnation {}", incarnation.node, incarnation.generation)
 }
 
-/// Formats the heading of an incarnation. `gateways` lists the nodes whose decisions are counted in their routing logs
-/// instead.
+/// Formats the heading of an incarnation. For a node in `gateways`, a count of zero decisions is left out, because a
+/// gateway's decisions are counted in its routing log.
 fn heading(incarnation: &Overview, gateways: &[&NodeName]) -> String {
     let tally = &incarnation.tally;
     let segments = match (tally.first_segment, tally.last_segment) {

@@ -173,7 +173,7 @@ fn a_hung_peer_is_aborted_even_with_another_put_in_flight() {
     hangs.cancel.cancel();
     let put = bench.end(&mut hangs.put);
     assert_eq!((put.result, put.over), (Err(FabricError::Cancelled), false));
-    // The other put has been stuck as long as the cancelled one, so there is no reason to wait.
+    // The peer is aborted without waiting for the other put, which has been stuck as long as the cancelled one.
     while bench.aborted.borrow().is_empty() {
         bench.event_loop.step();
     }
@@ -196,7 +196,7 @@ fn a_completed_put_keeps_its_link_usable() {
 #[test]
 fn an_abandoned_request_that_ends_clears_the_stuck_timer() {
     let mut bench = Bench::new();
-    // Keep another put to this peer in flight, so that it is not aborted immediately.
+    // Keep another put to this peer in flight, so that the peer is not aborted immediately.
     bench.event_loop.timeouts = AbortTimeouts { drain: AMPLE, stuck: AMPLE };
     let _moves = bench.put(1);
     bench.event_loop.abandoned.push((1, 1));
