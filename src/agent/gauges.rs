@@ -65,7 +65,8 @@ struct PathGauges {
     pool: String,
     state: PathState,
     gfs: f64,
-    /// A failed transfer keeps the path excluded until a canary succeeds, regardless of the pool's exclusion limit.
+    /// Whether a transfer has failed on the path. The path then stays excluded until a canary (a large test probe)
+    /// succeeds, regardless of the pool's exclusion limit.
     on_trial: bool,
 }
 
@@ -118,7 +119,8 @@ async fn paths_and_pools(
         cores.metrics.set("seam_paths", &[state.as_str()], paths as f64);
     }
     excluded(cores, &lines, share, over_limit);
-    // Maintenance on a drained host must not worsen the scores of its partners. The drained host itself gets no score.
+    // Leave out the paths to drained hosts, so that maintenance on a host does not worsen the scores of its partners.
+    // If this host is drained itself, it gets no score.
     lines.retain(|line| !drained.contains(&line.path.destination));
     let scores = [("source", weighted_mean(&lines, &held)), ("destination", median(observers))];
     let scores = scores.into_iter().filter_map(|(perspective, gfs)| Some((vec![perspective.to_owned()], gfs?)));

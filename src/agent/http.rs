@@ -130,7 +130,7 @@ impl EngineClient {
             // Requests in flight continue; later ones open new connections.
             known.clear();
         }
-        // Errors are cached too, so that the system's CA files are not read for every request.
+        // Cache errors too, so that a failing configuration does not read the system's CA files for every request.
         known.entry(tls).or_insert_with_key(|tls| Ok(connections(tls.config()?, self.connect_timeout))).clone()
     }
 }

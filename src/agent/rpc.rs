@@ -43,7 +43,8 @@ pub(crate) enum Rpc {
     Cancel { request_id: RequestId },
     /// Reports that the requests of these leases have reached this decode host's engine: [`Ack`].
     Begun { leases: Vec<LeaseId> },
-    /// Timings of KV transfers from this prefill host to decode hosts, which gateways up to 0.5 send: [`Ack`].
+    /// Reports the timings of KV transfers from this prefill host to decode hosts: [`Ack`]. Only gateways up to version
+    /// 0.5 send this RPC.
     Handovers { to: Vec<(NodeName, Handover)> },
     /// Reports all pairs of this prefill host that a gateway considers gray: [`Ack`]. Agents of 0.5 do not know this
     /// RPC.

@@ -31,7 +31,8 @@ pub(in crate::agent) use origin::refuse_foreign_pages;
 pub(in crate::agent) use state::ServerState;
 pub(in crate::agent) use token::bearer;
 
-/// The connections that may wait to be accepted. With the default of 128, a burst would wait for TCP to retransmit.
+/// The number of connections that may wait to be accepted. With the default of 128, some connections of a burst would
+/// be dropped, and would have to wait for TCP to retransmit.
 const BACKLOG: i32 = 4_096;
 
 /// The sockets of a server, bound but not yet accepting.

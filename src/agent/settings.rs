@@ -42,8 +42,8 @@ pub(crate) fn health(config: &AgentConfig) -> health::Settings {
 pub(crate) fn probe(config: &Config, seed: u64) -> Rates {
     let bytes = |size: u64| u32::try_from(size).unwrap_or(u32::MAX);
     let (min_samples, bulk) = match config.policy.profile {
-        // The reference profile needs no minimum number of samples, and would mistake a bulk probe's longer duration
-        // for a slow path.
+        // Disable the minimum number of samples and the bulk probes. The reference profile needs no minimum, and would
+        // mistake a bulk probe's longer duration for a slow path.
         Profile::Reference => (0, 0),
         Profile::Mesh => (config.policy.thresholds.min_samples, config.probe.bulk),
     };

@@ -139,7 +139,8 @@ fn end_of(output_messages: &RawValue) -> End {
         message: String,
         tokens: Vec<u32>,
     }
-    // Parsing fails for gpt-oss, whose messages have another format. Its aborts are detected by their status instead.
+    // Treat the response as complete if parsing fails. That happens for gpt-oss, whose messages have another format.
+    // Aborts of that model are detected by the response's status instead.
     let Ok(mut outputs) = serde_json::from_str::<Vec<Output>>(output_messages.get()) else { return End::Whole };
     match outputs.pop().and_then(|Output { message, tokens }| Some((message, *tokens.last()?))) {
         Some((mut text, id)) => {

@@ -61,7 +61,8 @@ pub(crate) fn parse_models(body: &[u8], now_s: u64) -> Result<Vec<Model>, String
         data: Option<Vec<Value>>,
     }
     let list: List = serde_json::from_slice(body).map_err(|error| format!("not a list of models: {error}"))?;
-    // Servers agree only on `id`, so another field of an unexpected type counts as missing.
+    // Require only `id`, the one field on which all servers agree. Treat any other field as missing if it has an
+    // unexpected type.
     let model = |entry: &Value| {
         let text = |name| entry.get(name).and_then(Value::as_str).map(str::to_owned);
         Some(Model {

@@ -56,8 +56,8 @@ pub(crate) fn is_open(entries: &[ForwardEntry], path: &str) -> bool {
 pub(crate) fn goes_to_all(entries: &[ForwardEntry], path: &str) -> bool {
     entries.iter().filter(|entry| entry.opens(path)).any(|entry| match entry {
         ForwardEntry::Table { all_engines, .. } => *all_engines,
-        // Send voice changes to all engines. An engine that lacks a voice responds with 400, so the gateway could not
-        // search later for the engine that has it.
+        // Send voice changes to all engines, so that every engine has every voice. The gateway could not search later
+        // for the one engine that has a voice, because the other engines respond with 400, as for any invalid request.
         ForwardEntry::Path(_) => path == "/v1/audio/voices" || path.starts_with("/v1/audio/voices/"),
     })
 }

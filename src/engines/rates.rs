@@ -29,15 +29,15 @@ const MIN_DOUBLING_TOKENS: f64 = 64.0;
 /// If the step time's lower bound exceeds the last estimate by more than this factor, the step time is estimated from
 /// scratch. Merely raising the estimate to the lower bound would hide half of a slowdown.
 const MAX_DRIFT: f64 = 1.25;
-/// A prompt is counted when it begins, and is assumed to be computed in chunks of this many tokens. Engines use larger
-/// chunks, so a prompt is never considered done too early.
+/// The assumed number of prompt tokens that one step computes. The metrics count a prompt when it begins, so this size
+/// is used to estimate when the prompt is done. Real engines use larger chunks, so the estimate is never too early.
 const CHUNK_TOKENS: f64 = 512.0;
 /// The cap on unfinished prompt tokens. It limits how long the token time stays unmeasurable after a long overload.
 const MAX_UNFINISHED_TOKENS: f64 = 262_144.0;
 /// The share of the tokens that is assumed to come from steps without a prompt.
 const CLEAN_SHARE: f64 = 0.25;
-/// The last token time expires after this many milliseconds without new tokens. A slow engine gets few requests, and
-/// would otherwise look normal at once.
+/// The last token time stays valid for this many milliseconds without new tokens. It is kept this long because a slow
+/// engine gets few requests, and would look normal again at once if its token time were dropped.
 pub const TOKEN_TIME_HOLDS_MS: u64 = 30_000;
 /// A step counts as longer than another if it takes this many times as long.
 const LONGER: f64 = 2.0;
@@ -129,7 +129,8 @@ impl RecentRates {
         if let Some(last) = self.samples.front() {
             let latencies = (metrics.latencies() - last.metrics.latencies()).max(0.0);
             let steps = latencies / f64::from(metrics.running.max(last.metrics.running).max(1));
-            // These steps may all have come before the new prompts, so they count only against the earlier ones.
+            // Subtract the work of these steps only from the prompts that were already unfinished at the last sample.
+            // The steps may all have run before the new prompts began.
             let earlier = (last.unfinished_tokens - steps * CHUNK_TOKENS).max(0.0);
             let begun = (metrics.computed_tokens - last.metrics.computed_tokens).max(0.0);
             sample.steps = last.steps + steps;

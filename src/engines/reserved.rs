@@ -33,7 +33,8 @@ const HEADERS: [&str; 22] = [
     "routing-strategy",
     "x-portkey-custom-host",
     "x-portkey-config",
-    // Web frameworks that take the path or method from a header, which would open an engine's administrative routes.
+    // Some web frameworks take the path or the method from these headers, which would let a client reach an engine's
+    // administrative routes.
     "x-original-url",
     "x-original-uri",
     "x-rewrite-url",
@@ -105,7 +106,7 @@ fn filter_members(name: &str, value: &str, depth: u8) -> Option<String> {
     if !value.starts_with('{') || !CONTAINERS.contains(&name) {
         return None;
     }
-    // An engine's parser may accept what this one does not, so an object that cannot be checked is emptied.
+    // Empty an object that cannot be checked, because an engine's parser may accept JSON that this parser rejects.
     let members = if depth > 0 { serde_json::from_str::<BTreeMap<String, &RawValue>>(value).ok() } else { None };
     let Some(members) = members else {
         return Some("{}".to_owned());

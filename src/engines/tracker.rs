@@ -14,8 +14,8 @@ const NO_CONNECTOR: &str = "its metrics show no NixlConnector, so it gets no spl
 const MAX_TIMEOUTS: u32 = 3;
 /// After this many polls in a row without metrics, the last metrics expire.
 const MAX_MISSED_METRICS: u32 = 3;
-/// Extra time before a rank with only waiting requests counts as stuck, in milliseconds. They may be waiting for a KV
-/// cache that has expired.
+/// The extra time, in milliseconds, before a rank that has only waiting requests counts as stuck. Such requests may
+/// just be waiting for a KV cache that has expired.
 const KV_EXPIRY_MS: u64 = 60_000;
 /// The KV size of a token is estimated once this many tokens have been transferred.
 const MIN_TRANSFERRED_TOKENS: f64 = 512.0;

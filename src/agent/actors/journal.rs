@@ -154,8 +154,8 @@ impl Prepared {
         let wants_routing_snapshot = (has_routing_log && journal.is_some()).then(|| Arc::new(AtomicBool::new(true)));
         let routing_files = journal.as_mut().zip(wants_routing_snapshot.clone()).map(|(journal, wants_snapshot)| {
             journal.retain /= 2;
-            // The journal and the routing log must each have room for two files in their half of the limit. Otherwise a
-            // restart would delete the log of the previous run.
+            // Cap the segment size, so that the journal and the routing log each have room for two files in their half
+            // of the retention limit. Otherwise a restart would delete the log of the previous run.
             journal.segment_size = journal.segment_size.min(journal.retain / 2);
             RoutingFiles::new(journal.clone(), metrics.clone(), wants_snapshot)
         });

@@ -277,7 +277,7 @@ impl<E: Effects> Actor for CoreActor<E> {
                 reader(&state.core, now);
             }
             Message::Tick => {
-                // The alarm has fired, so it must be armed again even for the same deadline.
+                // Mark the alarm as unarmed. It has just fired, so it must be armed again even for the same deadline.
                 state.alarm.send_replace(None);
                 state.step(now, E::tick(), None);
             }

@@ -108,9 +108,10 @@ impl RouterHandle {
             let mut has_released = false;
             while state.router.next_waiter().is_some() {
                 state.is_handing_off = true;
-                // Yield the lock only after a request has left the queue. Most steps unblock all of the queue's lanes.
-                // If another thread stepped the router after every wake, a lane without capacity would be retried
-                // endlessly, and the lanes behind it would starve.
+                // Let other threads take the lock only if the last wake removed a request from the queue. The reason is
+                // that most steps make the router try all of the queue's lanes again. If another thread stepped the
+                // router after every wake, a lane without capacity would be retried endlessly, and the lanes behind it
+                // would starve.
                 state = if has_released { self.state.give_way(state) } else { self.state.relock(state) };
                 has_released = state.router.next_waiter().is_some_and(|request| self.wake(&mut state, request));
             }

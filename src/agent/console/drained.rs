@@ -14,7 +14,8 @@ pub(crate) struct Drained {
     /// Maps each drained host or engine to the name that the operator drained. For an engine, that is either its own
     /// name or its host's.
     names: BTreeMap<NodeName, NodeName>,
-    /// Whether this gateway only watches the engines. Clients then use another router, which ignores drains.
+    /// Whether this gateway only watches the engines, and routes no requests. In that case, clients use another router,
+    /// which ignores Seam's drains.
     is_watching: bool,
 }
 

@@ -98,7 +98,8 @@ impl Orders {
         }
     }
 
-    /// Passes the orders to the router, which then obeys them whether or not their hosts do.
+    /// Passes the orders to the router. The router then obeys each order, even if the host that the order names does
+    /// not.
     pub(crate) fn restrict_router(&self) {
         // The lock keeps a concurrent call from overwriting newer restrictions.
         let cores = &self.cores;

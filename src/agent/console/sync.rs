@@ -16,10 +16,12 @@ use crate::io::config::AgentConfig;
 
 /// The number of peers that a new agent asks at once. Some of them may have just restarted too.
 const FIRST_PEERS: usize = 4;
-/// How often this agent then polls another member for its orders: how many polls it sends at first, one per second,
-/// and the seconds between later polls. Polling finds orders whose issuer is gone, or was this host before a restart.
+/// The schedule on which this agent polls other members for their orders, as (number of initial polls, seconds between
+/// later polls). The initial polls are one second apart. Polling finds the orders whose issuer is gone, and those that
+/// this host issued before a restart.
 const ANTI_ENTROPY_PACE: (usize, u64) = (5, 30);
-/// How long a starting agent waits for its peers, which may not exist. Running peers reconnect to a seed within 1.5 s.
+/// How long a starting agent waits for its peers. The wait is short because there may be no peers. It is long enough
+/// because running peers reconnect to a seed within 1.5 s.
 const START_TIMEOUT: Duration = Duration::from_secs(2);
 /// How much longer a gateway holds its requests if no peer has responded yet. This applies only to a gateway that has
 /// seeds and no stored orders.

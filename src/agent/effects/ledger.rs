@@ -36,7 +36,8 @@ impl Effects for LedgerEffects {
         match output {
             Output::Reply { key, reply } => return Some((key, LedgerResponse::Call(reply))),
             Output::Opened { key, lease, result } => {
-                // Register in the step that opens the lease, so that a later step that voids it can cancel the write.
+                // Register the incoming write in the same step that opens the lease, so that a later step that voids
+                // the lease can cancel the write.
                 if result.is_ok() {
                     self.executor.inbound.landings.begin(&lease);
                 }

@@ -62,7 +62,8 @@ impl EngineAdmin {
         let as_http = format!("http://{name_or_url}");
         let name_or_url =
             if name_or_url.contains(':') && !name_or_url.contains("://") { &as_http } else { name_or_url };
-        // If an agent has taken over a direct engine, the router knows the engine by the name that the agent reports.
+        // Look up the name under which the router currently knows a direct engine. If an agent has taken over the
+        // engine, that is the name which the agent reports.
         let direct = self.direct.find(name_or_url);
         let current =
             direct.and_then(|name| cores.router.read(|fleet, _| Some(fleet.engines.contact(&name)?.name.clone())));

@@ -61,7 +61,8 @@ pub(crate) fn ask(
         let pool = EngineClient::default();
         let (status, body) = http::fetch((&pool, &credentials), request, MAX_RESPONSE_BYTES, TIMEOUT).await.ok()?;
         let response: Value = serde_json::from_slice(&body).unwrap_or_default();
-        // A rejection does not count as ignoring the ids, because it means that the engine serves no chats at all.
+        // The engine ignores the ids if it returns other prompt token ids than those that were sent. A rejected request
+        // does not count as ignoring the ids, because it means that the engine serves no chats at all.
         let ignores = response.get("prompt_token_ids").is_some_and(|ids| ids.is_array() && *ids != json!(IDS));
         (!matches!(status.as_u16(), 408 | 429 | 500 | 502..=504)).then_some(ignores)
     })

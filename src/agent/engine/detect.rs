@@ -77,7 +77,8 @@ fn why_undetected(errors: &[StatusError]) -> Health {
 
 /// The likely reason why a request to `url` got no response.
 fn hint(url: &str, cause: &str) -> &'static str {
-    // A server that refuses a client certificate sends an alert, or just closes the connection, as uvicorn does.
+    // The error texts which suggest that a server has refused the client certificate. Such a server sends a TLS alert,
+    // or just closes the connection, as uvicorn does.
     const REFUSALS: [&str; 7] =
         ["fatal alert", "closed", "canceled", "reset by peer", "Broken pipe", "handshake eof", "not ready"];
     if cause.contains("InvalidContentType") {
@@ -104,7 +105,7 @@ pub(crate) async fn list_models(client: &StatusClient<'_>) -> Result<Vec<Model>,
 /// Derives an engine's health from the request for its model list, for engines that have no other usable health check.
 pub(super) async fn health_by_models(client: &StatusClient<'_>, models: &Result<Vec<Model>, StatusError>) -> Health {
     match models {
-        // A server that asks for a key or limits the rate of polls is running.
+        // Treat 401 and 429 as healthy, because a server that asks for a key or limits the rate of polls is running.
         Ok(_) | Err(StatusError::Unauthorized(_) | StatusError::Status(_, StatusCode::TOO_MANY_REQUESTS)) => {
             Health::Well
         }

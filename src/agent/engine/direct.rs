@@ -92,8 +92,8 @@ impl DirectEngine {
         self.registration.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether a new entry with these settings may replace this one. That requires that this engine was added at run
-    /// time, and that its process has left the address.
+    /// Whether a new entry with these settings may replace this one. A replacement is allowed only if this engine was
+    /// added at run time, and its process has left the address.
     fn yields_to(&self, spec: &EngineSpec, credentials: &Credentials) -> bool {
         let differs = self.spec != *spec || self.credentials != *credentials;
         self.origin == Origin::Added && self.registration().is_replaceable(differs)

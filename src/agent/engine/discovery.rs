@@ -135,7 +135,7 @@ impl Watcher<'_> {
             tracing::info!("{NOTE_PREFIX}the pod watch has recovered");
         }
         cores.metrics.set("seam_discovery_up", &[], 1.0);
-        // Publishing again adds any engine that was skipped earlier because its name or address was in use.
+        // Publish the engines again, to add any that was skipped earlier because its name or address was in use.
         self.publish();
         while let Some(event) = watch.next().await? {
             self.silent_watches = 0;

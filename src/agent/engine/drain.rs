@@ -30,8 +30,8 @@ pub(crate) struct EngineWork {
     offers_kv: bool,
     /// The engine has reported its load before, but now its status routes fail or time out.
     is_unreadable: bool,
-    /// A drain does not wait for this field or `is_draining`. They are here so that a change in either restarts the
-    /// timer.
+    /// `token_time_ms` and `is_draining` do not count as work that a drain waits for. They are here only so that a
+    /// change in either restarts the timer.
     token_time_ms: Option<f64>,
     is_draining: bool,
 }
@@ -40,7 +40,8 @@ impl EngineWork {
     pub(crate) fn of_hosted(status: &EngineStatus, is_draining: bool) -> Self {
         let is_up = status.state == State::Up;
         let had_metrics = !status.ranks.is_empty();
-        // An engine that is down gets no requests anyway, so starting a drain must not restart its timer.
+        // Record `is_draining` only for an engine that is up. An engine that is down gets no requests anyway, so
+        // starting a drain must not restart its timer.
         let idle = Self { is_draining: is_draining && is_up, ..Self::default() };
         if !is_up || !status.load.is_read {
             return Self { is_unreadable: had_metrics && (is_up || status.is_late), ..idle };
@@ -58,10 +59,11 @@ impl EngineWork {
     pub(crate) fn of_direct(engine: &EngineView) -> Self {
         let ranks = || engine.ranks.iter().filter(|rank| rank.state == State::Up);
         Self {
-            // An engine that times out or is shutting down is marked dead, but may still be streaming responses.
+            // Count the requests of dead ranks too. An engine that times out or is shutting down is marked dead, but
+            // may still be streaming responses.
             requests: engine.ranks.iter().filter(|it| it.state != State::Stuck).map(|it| u64::from(it.requests)).sum(),
-            // A rank that reports no KV capacity has no metrics, so its request count comes from the gateways and is
-            // current. A count from an engine's metrics may be stale.
+            // Trust the request count only if no rank reports a KV capacity. Such ranks have no metrics, so their
+            // counts come from the gateways and are current, whereas a count from an engine's metrics may be stale.
             is_confirmed: engine.state == State::Up && ranks().all(|rank| rank.kv_tokens == 0),
             kv_tokens: ranks().map(|it| it.kv_tokens.saturating_sub(it.kv_tokens_free)).fold(0, u64::saturating_add),
             offers_kv: engine.role == EngineRole::Prefill,

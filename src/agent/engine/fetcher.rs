@@ -133,7 +133,8 @@ impl Fetcher {
             .zip(&results)
             .any(|(route, it)| *route == adapter.health_route && !is_closed(it));
         self.load_error = results.iter().find_map(|result| Some(result.as_ref().err()?.to_string()));
-        // llm-d's sidecar answers the health check itself. If its engine is gone, it returns 503 on all other routes.
+        // Detect a proxy that has lost its engine, because a passed health check then means nothing. llm-d's sidecar
+        // answers the health check itself, and returns 503 on all other routes if its engine is gone.
         let is_behind_proxy = |(route, it): (&&str, &Result<_, StatusError>)| {
             *route == adapter.health_route || it.as_ref().is_err_and(StatusError::is_from_proxy)
         };
@@ -147,8 +148,9 @@ impl Fetcher {
             Err(Health::Late(_)) if has_answered => Health::Well,
             checked => checked.err().unwrap_or(Health::Well),
         };
-        // An aggregated engine is usable even if its kind and settings are unknown. A prefill or decode engine is not,
-        // because the legs of a split request depend on them.
+        // Fail the poll of a prefill or decode engine that has an unknown kind and no readable model list, because the
+        // legs of a split request depend on the engine's kind and settings. An aggregated engine is usable without that
+        // knowledge.
         let is_pooled = spec.entry.role == EngineRole::Both;
         if let Err(error) = &models
             && (matches!(error, StatusError::Unauthorized(_)) || is_missing(error))
@@ -171,7 +173,8 @@ impl Fetcher {
         }
         let mut ranks = (adapter.read_load)(&responses, &mut self.settings);
         let connector = spec.entry.connector_for(Some(kind));
-        // Only NIXL connectors export metrics, so missing connector metrics matter only if NIXL is expected.
+        // Clear `keeps_kv`, which means that the metrics show no connector, unless the engine should use NIXL. Only
+        // NIXL connectors export metrics, so missing metrics say nothing about other connectors.
         let expects_nixl = connector.returns_parameters() && spec.entry.role != EngineRole::Both;
         ranks.iter_mut().for_each(|(_, metrics)| metrics.keeps_kv &= expects_nixl);
         self.pause.lacks_route &= !effort.detects;
@@ -219,7 +222,8 @@ impl Fetcher {
         listed: Result<Vec<Model>, StatusError>,
     ) -> Option<Vec<Model>> {
         self.models_error = listed.as_ref().err().map(ToString::to_string);
-        // An untrusted engine never gets clients' keys, so its models cannot be listed with those keys either.
+        // `hides_models` makes the gateway list the models with a client's key. Do not set it for an untrusted engine,
+        // which is never sent clients' keys.
         self.hides_models = matches!(listed, Err(StatusError::Unauthorized(_))) && !credentials.is_untrusted;
         if !listed.as_ref().is_err_and(StatusError::is_late) {
             self.lacks_model_list = listed.as_ref().is_err_and(is_missing);

@@ -265,8 +265,9 @@ impl LedgerFeed {
         self.updated_at = Instant::now();
         let is_blank = !decodes.iter().any(|(_, it)| has_reported(it));
         if std::mem::replace(&mut self.is_blank, is_blank) && is_blank {
-            // Only release the leases. An update would count as a report, and the ledger must notice that the engine
-            // has stopped reporting, so that other hosts are preferred.
+            // No engine has reported in this update or the previous one, so only release the leases, and send the
+            // ledger no load. A load would count as a report, but the ledger must notice that the reports have stopped,
+            // so that other hosts are preferred.
             let mut failed = Vec::new();
             for lease in leases {
                 let id = lease.clone();

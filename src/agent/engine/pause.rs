@@ -6,8 +6,8 @@ use super::client::{StatusClient, StatusError};
 use crate::engines::Health;
 use crate::engines::adapter::{PauseSignal, RankMetrics};
 
-/// The timeout for asking an engine whether it is paused. It can be short: the route waits for the engine's current
-/// step, and an engine that is running a step is not paused.
+/// The timeout for asking an engine whether it is paused. It can be short, because the response is slow only while the
+/// engine is running a step, and such an engine is not paused.
 const TIMEOUT: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Copy, Default)]

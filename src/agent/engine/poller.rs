@@ -135,7 +135,8 @@ impl Poller {
         let began = Instant::now();
         let process = self.fetcher.incarnation;
         let mut poll = self.fetch(spec, credentials, clock().mono).await;
-        // Metrics that arrive too late to be read still cost the engine CPU time, so they count for the pace of polls.
+        // Count metrics that arrived too late to be read as the metrics of one rank, so that they slow the pace of
+        // polls too. They still cost the engine CPU time.
         let has_late_metrics = poll.health == Health::Well && began.elapsed() >= TIMEOUT;
         let counts = poll.ranks.iter().filter_map(|(_, metrics)| Some(metrics.transfer_failures?.failed));
         if let Some(failed_fetches) = counts.reduce(u64::saturating_add) {
@@ -162,7 +163,8 @@ impl Poller {
             let configured =
                 if may_be_wide && spec.max_sessions.is_none() { 0 } else { session_limit(spec, rank_count) };
             let reported = self.fetcher.settings.max_sessions;
-            // Seam's default limit applies only to engines that report no limit, so it must not cap a reported one.
+            // Cap the limit that the engine reports only if the operator has configured a limit. Seam's default limit
+            // applies only to engines that report none.
             let cap = if spec.max_sessions.is_none() && configured > 0 { u32::MAX } else { configured };
             let limits = Limits {
                 stuck_after_ms: millis(spec.entry.stuck_after()),
@@ -302,8 +304,8 @@ impl Poller {
         let (fetcher, poll) = task.await.ok()?;
         match poll.health {
             Health::Well => {
-                // Do not compare token counters here, because later polls have already seen higher values than this
-                // fetch.
+                // Detect a new process only by its start, and not by its token counter. This fetch began before the
+                // latest polls, so its counter may be lower than theirs even for the same process.
                 if self.fetcher.incarnation.is_replaced_by(fetcher.incarnation) {
                     self.processes.observe(now, fetcher.incarnation);
                 }

@@ -37,7 +37,8 @@ impl Trial {
             match self.send(&pool).await {
                 Some(true) => return true,
                 Some(false) => {}
-                // An engine that rejects trials, such as one for embeddings, is judged by its metrics alone.
+                // Give up after any failure other than a timeout. An engine that rejects trials, such as one for
+                // embeddings, is then judged by its metrics alone.
                 None => {
                     tokio::time::sleep(INTERVAL).await;
                     return false;

@@ -24,8 +24,8 @@ use crate::engines::connector::Connector;
 /// The tracing target of the gateway's per-request log line.
 pub const REQUEST_LOG: &str = "seam::agent::serve::gateway::account";
 
-/// The maximum number of attempts in the record of a request that is served in parts. Failed attempts are kept up to
-/// twice this number.
+/// The maximum number of attempts in the record of a request that is served in parts. Failed attempts are still added
+/// until the record has twice this number.
 const MAX_ATTEMPTS: usize = 16;
 
 /// The maximum number of stages in a record.
@@ -334,8 +334,8 @@ impl Accounting {
             record.why = not_split;
         }
         if !self.is_subordinate() {
-            // A hedged copy that lost the race is recorded before the original request, so put the original's attempts
-            // in front of it.
+            // If none of the recorded attempts has responded, insert these attempts in front of them. The recorded ones
+            // then belong to a hedged copy, which lost the race and was recorded before the original request.
             let at = if record.responder().is_none() { 0 } else { record.tries.len() };
             record.tries.splice(at..at, attempts);
             return;
@@ -361,7 +361,8 @@ impl Accounting {
         self.complete_stages(&mut record.stage_ms, elapsed);
         let metrics = &self.gateway.cores.metrics;
         metrics.gateway_answered(&record.workload, record.status, record.way, record.why);
-        // A response that is not streamed begins when it is complete, which says nothing about its first token.
+        // Record the time to first token only for streams. A non-streamed response begins only when it is complete, so
+        // its first byte says nothing about its first token.
         let first_token = if status.is_success() && self.is_streamed { Some(elapsed) } else { None };
         if first_token.is_some() {
             metrics.gateway_first_token(&record.workload, elapsed);

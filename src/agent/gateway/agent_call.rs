@@ -13,7 +13,8 @@ use crate::cores::routing::Input;
 
 /// If a request has to wait for a call that is older than this, the router stops relying on that agent for a while.
 const SLOW_AFTER: Duration = Duration::from_millis(200);
-/// No request waits for a call that is older than this. It allows for one lease request that times out.
+/// A request stops waiting for a call when the call is this old. The limit leaves the agent time for one lease request
+/// that times out.
 const MAX_WAIT: Duration = Duration::from_millis(500);
 
 /// An RPC in flight. If this is dropped early, the RPC continues in the background, so that any lease in its late

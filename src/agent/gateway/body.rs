@@ -143,7 +143,8 @@ fn take_encoding(headers: &mut HeaderMap) -> Result<Option<Encoding>, GatewayErr
 }
 
 /// Collects a body into one buffer. Each frame is dropped once it is copied, so that no data is stored twice and the
-/// connection can reuse its buffer. Memory is charged as it arrives, because a declared length costs a client nothing.
+/// connection can reuse its buffer. Memory is charged as the data arrives, and not for the declared length, because a
+/// client could declare a large body and never send it.
 async fn collect(
     mut body: Body,
     declared: Option<usize>,

@@ -274,7 +274,8 @@ impl<'a> Call<'a> {
             (Reach::Unreached, _) => Cause::Connect,
             (Reach::Sent, _) => Cause::Disconnected,
             (Reach::Stale, Leg::Aggregated | Leg::Prefill | Leg::PrefillToCache) => {
-                // Retry once on a new connection. If that fails too, the first request may have crashed the engine.
+                // Retry once on a new connection. If that fails too, report a disconnect, because the first request may
+                // have crashed the engine.
                 let again = Box::pin(pool.send(self.build(leg, is_read_here, true)?, credentials)).await;
                 return again.map_err(|second| match second.reach {
                     Reach::NoResources => CallError::in_gateway(route, second),

@@ -27,7 +27,7 @@ pub(super) struct Caller {
     pub(super) line: Option<Arc<RequestLine>>,
     /// The name of the client's API key, if the gateway has keys. The key itself has been removed from `headers`.
     pub(super) name: Option<String>,
-    /// Whether engines get the gateway's key for them, if there is one, instead of the client's key.
+    /// Whether the gateway replaces the client's key with the key that is configured for the engine, if there is one.
     pub(super) uses_gateway_key: bool,
     /// The client's name in logs and metrics: the name of its key, its tenant, or both as `key/tenant`.
     pub(super) label: Option<String>,

@@ -104,7 +104,7 @@ pub(super) async fn serve(
             Err(error) => return choices.refuse(*error),
         }
     };
-    // The response began before the deadline, so the deadline does not apply to the remaining parts.
+    // Clear the deadline for the remaining parts, because the response has begun in time.
     Arc::make_mut(&mut choices.caller).deadline = None;
     head.headers.remove(CONTENT_LENGTH);
     let is_stream = headers::is_stream(&head.headers);

@@ -43,8 +43,8 @@ pub(super) struct EndGuard {
     held: Vec<u8>,
     doubt: Option<End>,
     has_call: bool,
-    /// Whether the engine sends usage with every event on its own. It would then have sent the final usage event even
-    /// if the gateway had not asked for it.
+    /// Whether the engine adds the usage to every event without the gateway's asking. Such an engine would also have
+    /// sent the final usage event anyway.
     has_running_usage: bool,
     is_overflowed: bool,
 }

@@ -36,7 +36,8 @@ pub(super) async fn confirm(gateway: &Gateway, engine: &Contact) -> Result<(), F
             }
             (Cause::Connect, "another process answers at its address".to_owned())
         }
-        // A busy engine is slow to render its metrics, and must not be ejected for that.
+        // Report a timeout as overload, because a busy engine is slow to render its metrics, and must not be ejected
+        // for that.
         Err(Health::Late(error)) => (Cause::Overloaded, format!("reading its metrics failed: {error}")),
         Err(Health::Broken(error)) => (Cause::Connect, format!("reading its metrics failed: {error}")),
         Err(Health::Well) => (Cause::Connect, "it has no metrics".to_owned()),

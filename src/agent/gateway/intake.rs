@@ -189,7 +189,9 @@ fn auxiliary(route: Route, line: &RequestLine, headers: &HeaderMap, body: Bytes)
     let invalid = |message| GatewayError::new(StatusCode::BAD_REQUEST, "invalid_body", message);
     let content_type = headers.get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
     let is_listed = [Route::LISTED, Route::LISTED_READ].contains(&route);
-    // Some servers parse JSON whatever the content type says, also after a byte order mark or in UTF-16.
+    // Reject a body that fails to parse but looks like JSON, because some servers parse JSON whatever the content type
+    // says. When looking for the opening brace, skip whitespace, byte order marks and the zero bytes of UTF-16, which
+    // those servers accept too.
     let is_padding = |byte: &&u8| byte.is_ascii_whitespace() || [0, 0xef, 0xbb, 0xbf, 0xfe, 0xff].contains(*byte);
     let (mut request, model) = match Request::parse(route, body.clone()) {
         Ok(request) => (request, None),

@@ -57,7 +57,8 @@ impl Keys {
     }
 
     pub(super) fn read(text: &str) -> Result<Self, String> {
-        // A CR ends a line. Releases up to 0.4 took it for a space, so a file that is only valid that way still loads.
+        // Treat a CR as the end of a line. If the file is invalid that way, parse it again with a CR as a space, as
+        // releases up to 0.4 did, so that their files still load.
         let with_lf = text.replace("\r\n", "\n").replace('\r', "\n");
         let entries = parse(&with_lf).or_else(|error| parse(text).map_err(|_| error))?;
         let key = hmac::Key::generate(hmac::HMAC_SHA256, &SystemRandom::new())
@@ -202,15 +203,15 @@ fn may_contain_key(name: &str) -> bool {
     looks_random(first) || rest.split(|it: char| !it.is_ascii_graphic()).any(|word| word.len() >= MIN_KEY)
 }
 
-/// Splits a line into name and key at a comma, semicolon or tab, or else at the last space, or else at a colon or
-/// equals sign.
+/// Splits a line into a name and a key. The split is at the first comma, semicolon or tab. A line without those is
+/// split at its last space, and a line without a space at its first colon or equals sign.
 fn parts(line: &str) -> Option<(&str, &str)> {
     const COLUMNS: [char; 3] = [',', ';', '\t'];
     let line = line.trim_end_matches(COLUMNS);
     let between = line.find(COLUMNS).or_else(|| line.rfind(char::is_whitespace)).or_else(|| line.find([':', '=']))?;
     let (name, key) = line.split_at(between);
     let is_around = |letter: char| is_separator(letter) || letter == '"';
-    // A trailing separator may be part of the key: many keys end with an equals sign.
+    // Do not trim separators from the end of the key, because many keys end with an equals sign.
     Some((name.trim_matches(is_around), key.trim_start_matches(is_around).trim_end_matches('"')))
 }
 

@@ -146,7 +146,8 @@ impl Leases {
     ) -> Result<HeldPlacement, NoPlacement> {
         let routed = response.ok_or(NoPlacement::Silent)?;
         if let Some(error) = routed.error {
-            // An error that names no field means that the agent is shutting down or overloaded, and made no decision.
+            // Treat an error that names no field like a missing response. It means that the agent is shutting down or
+            // overloaded, and made no decision.
             return Err(error
                 .field
                 .map_or(NoPlacement::Silent, |_| NoPlacement::Refused(format!("{prefill}: {}", error.detail))));

@@ -234,7 +234,8 @@ async fn subscribe(mut forwarder: Forwarder, console: Arc<Console>, own: NodeNam
         sleep(backoff).await;
         failures = failures.saturating_add(1);
         if has_engine && failures == MAX_FAILURES {
-            // Other members may still reach the agent, but its last report to this gateway is stale.
+            // Tell the router that the agent is gone. Other members may still reach the agent, but its last report to
+            // this gateway is stale.
             cores.router.report(Input::AgentGone(host.clone()));
         }
         backoff = (backoff * 2).min(if has_engine { MAX_BACKOFF_WITH_ENGINE } else { MAX_BACKOFF });

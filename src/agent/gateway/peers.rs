@@ -24,7 +24,8 @@ const MAX_BACKOFF: Duration = Duration::from_secs(30);
 const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Whether the gateway has just started, and may still learn from a peer that an engine gives wrong output. This
-/// matters for a gateway that polls engines itself, because it knows them before it has joined the mesh.
+/// matters for a gateway that polls engines itself, because such a gateway knows its engines before it has joined the
+/// mesh.
 pub(super) fn is_joining(gateway: &Gateway) -> bool {
     let polls_in_mesh = |config: &AgentConfig| {
         !config.base.mesh.seeds.is_empty() && (!config.engines.is_empty() || config.gateway_options.discovery.is_some())

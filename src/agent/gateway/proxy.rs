@@ -451,8 +451,8 @@ impl Proxy {
 
     fn reject(&mut self, rejection: Rejection) -> Response {
         match (rejection.reason, self.last_error.take()) {
-            // A kept response with status 200 is one that the engine aborted. It contains the tokens that were
-            // generated until then.
+            // Pass an aborted response on to the client, with the tokens that were generated before the abort. If
+            // `last_error` has a success status, it is always such a response.
             (_, Some(response)) if response.status().is_success() && self.is_abort_wanted() => {
                 return self.respond(call::to_client(*response), Ending::EngineAborted);
             }

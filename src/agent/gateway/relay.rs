@@ -116,8 +116,8 @@ impl Relay {
             // Send no heartbeat after an overflow, because the client may be in the middle of an event.
             _ if self.guard.as_ref().is_some_and(|guard| guard.is_overflowed()) => Poll::Pending,
             _ if proxy.gateway.option(GatewayOptions::keep_alive).is_zero() => Poll::Pending,
-            // Use a ping event only on this route. On `/v1/responses`, OpenAI's libraries reject an event of an unknown
-            // type.
+            // Use a ping event only on `/v1/messages`. On `/v1/responses`, OpenAI's libraries reject an event of an
+            // unknown type.
             (Withheld::Event, Route::Messages) => Poll::Ready(PING),
             _ => Poll::Ready(self.keep_alive),
         }

@@ -49,15 +49,16 @@ impl RequestLine {
         forms::model_of_query(self.query.strip_prefix('?')?)
     }
 
-    /// The values that distinguish this request from others with the same body. They include a WebSocket's random key,
-    /// because handshakes otherwise all look alike, and after two engine crashes the gateway would refuse every later
-    /// one.
+    /// The values that distinguish this request from others with the same body. For a WebSocket, they include the
+    /// handshake's random key. Without that key all handshakes would look alike, and after two of them had coincided
+    /// with engine crashes, the gateway would refuse every later one.
     pub(super) fn identity(&self) -> impl std::hash::Hash {
         (self.method.as_str(), &self.path, &self.query, self.handshake.as_ref().and(self.nonce.as_ref()))
     }
 }
 
-/// Removes a trailing slash. Engines respond to one with a redirect, but the gateway ignores it.
+/// Removes a trailing slash, so that the gateway treats the path the same with or without one. An engine would respond
+/// to the slash with a redirect.
 pub(super) fn without_trailing_slash(path: &str) -> &str {
     path.strip_suffix('/').filter(|path| !path.is_empty()).unwrap_or(path)
 }

@@ -35,8 +35,8 @@ use migrate::WarmUp;
 
 /// The limit on the token ids and kept fields of all streams, in KiB: 10,000 streams of 23,000 tokens.
 pub(super) const MAX_TRANSCRIPTS_KIB: usize = 1 << 20;
-/// Prompts' token ids are parsed into a compact form only when the free memory falls to this many KiB. Parsing saves a
-/// third of their memory, but costs a lot of CPU time.
+/// The prompts' token ids are parsed into a compact form only when the free part of `MAX_TRANSCRIPTS_KIB` falls to this
+/// many KiB. Parsing shrinks the ids by a third, but costs a lot of CPU time.
 const COMPACT_BELOW_FREE_KIB: usize = MAX_TRANSCRIPTS_KIB / 4 * 3;
 /// The limit on what one stream holds back: the events of some 50,000 tokens.
 const MAX_HELD_EVENT_BYTES: usize = 16 << 20;
@@ -100,8 +100,8 @@ impl State {
 
     fn moving(mut stream: Box<ResumableStream>, pause: Pause) -> Self {
         let (interval, withheld) = match &pause {
-            // The old engine is still generating, so the client needs heartbeats in place of the events that are held
-            // back.
+            // Send frequent heartbeats in place of the events that are held back, because the old engine is still
+            // generating during this kind of move.
             Pause::Move(granted) if granted.cause != MoveCause::Failure => (heartbeat::DELAY, Withheld::Event),
             _ => (stream.upstream.proxy.gateway.option(GatewayOptions::keep_alive), Withheld::Bytes),
         };
@@ -222,7 +222,8 @@ impl ResumableStream {
             self.abandon_warm_up("the response ended first");
         }
         if self.transcript.is_done() {
-            // Clients disconnect as soon as they have read the last event, which may be before the body ends.
+            // End the request now, without waiting for the end of the engine's body. Clients disconnect as soon as they
+            // have read the last event, which may be before the body ends.
             self.upstream.proxy.end(Ending::Complete);
         }
         result

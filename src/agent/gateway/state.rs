@@ -44,8 +44,8 @@ pub(super) struct Gateway {
     /// The counter from which abandoned legs get their ids.
     pub(super) abandoned_legs: AtomicU64,
     pub(super) handle: Arc<GatewayHandle>,
-    /// Limits the requests in flight. Each one uses a connection, so this also keeps one client from taking all
-    /// connections.
+    /// Limits the requests in flight. Each request uses a connection, so this limit also keeps one client from taking
+    /// all connections.
     pub(super) in_flight: Arc<Pool>,
     /// Limits the memory of request bodies, in KiB.
     pub(super) body_memory: Arc<Pool>,
@@ -110,7 +110,7 @@ impl Gateway {
         cached.1.clone()
     }
 
-    /// The class that a request is counted in if it is rejected before it has one.
+    /// The class under which a request is counted if the gateway rejects it before choosing its class.
     pub(super) fn default_workload(&self) -> WorkloadName {
         self.configured(|config| config.workload.clone())
     }

@@ -48,7 +48,8 @@ pub(super) fn stream_start(stream: &[u8]) -> StreamStart {
         } else if let Some(name) = sse::name(line) {
             event = str::from_utf8(name).unwrap_or_default().trim();
         } else if let Some(data) = sse::data(line) {
-            // Most events are output, so only those with the key `error` near their start are parsed.
+            // To save time, parse an event only if it has the name of an error, or the key `error` near its start. Most
+            // events are ordinary output.
             let is_named = ["error", "response.failed"].contains(&event);
             let may_be_error = is_named || data.windows(7).take(41).any(|text| text == b"\"error\"");
             if let Some(data) = may_be_error.then(|| serde_json::from_slice::<Value>(data).ok()).flatten()

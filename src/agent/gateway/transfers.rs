@@ -128,7 +128,8 @@ pub(super) async fn report(gateway: Weak<Gateway>) {
             repeated_at = Instant::now();
         }
         let recovered = reported.keys().filter(|host| !gray.contains_key(*host)).map(|host| (host, &[][..]));
-        // The figures change with each transfer, so only a new state or blame is sent at once.
+        // Send a report at once only if a pair's state or blame has changed. The measurements change with each
+        // transfer, so new values of those wait for the next periodic report.
         let states =
             |pairs: &Vec<GrayPair>| Vec::from_iter(pairs.iter().map(|it| (it.to.clone(), it.health.state, it.blame)));
         let news =

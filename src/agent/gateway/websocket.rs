@@ -23,7 +23,8 @@ use super::socket_frames::{Frames, close_frame};
 
 /// How often an open WebSocket checks whether the output check has excluded its engine.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
-/// The time that a client has to answer a close frame. Closing with its bytes unread would reset the connection.
+/// How long the gateway waits for a client to answer a close frame. It waits because closing the socket while the
+/// client's bytes are unread would reset the connection.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 const BUFFER_BYTES: usize = 8 << 10;
 /// The status codes of close frames (RFC 6455, section 7.4.1).

@@ -27,10 +27,12 @@ use crate::agent::repoll::Repoll;
 use crate::base::causes::with_causes;
 use crate::cores::routing::Pieces;
 
-/// The idle timeout. vLLM and SGLang close an idle connection after 5 s, and a request that races with that would fail.
+/// How long an idle connection stays in the pool. This is less than the 5 s after which vLLM and SGLang close an idle
+/// connection, because a request that is sent just as the engine closes would fail.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A reused connection that ends this soon after a request was probably closed before the request arrived.
+/// If a reused connection ends within this time after a request was sent, it counts as stale: the engine had probably
+/// closed it before the request arrived.
 const STALE_WITHIN: Duration = Duration::from_secs(1);
 
 type Sender = SendRequest<Full<Pieces>>;
@@ -87,7 +89,8 @@ impl Pool {
                 _ => {
                     let is_stale = is_reused && (sent.elapsed() < STALE_WITHIN || was_unread(error.error()));
                     if is_stale {
-                        // The other pooled connections have been idle even longer, so they are probably closed too.
+                        // Drop the other pooled connections. They have been idle even longer, so they are probably
+                        // closed too.
                         lock(&origin.idle).clear();
                     }
                     let reach = if is_stale { Reach::Stale } else { Reach::Sent };
@@ -125,7 +128,8 @@ impl Pool {
 }
 
 impl Origin {
-    /// The newest idle connection that is ready. Others may still be writing a request that got an early response.
+    /// Takes the newest idle connection that is ready. An idle connection may not be ready, because it can still be
+    /// writing a request to which the engine responded early.
     fn take(&self) -> Option<Sender> {
         let mut idle = lock(&self.idle);
         while idle.back().is_some_and(|(_, sender)| sender.is_closed()) {
@@ -186,7 +190,8 @@ impl Body for ResponseBody {
 
 impl Drop for ResponseBody {
     fn drop(&mut self) {
-        // If the body was incomplete, hyper closes the connection and it never becomes ready again.
+        // Return the connection to the pool even if the body is incomplete. This is safe, because hyper then closes the
+        // connection, so it never becomes ready for another request.
         if let Some((sender, origin)) = self.connection.take() {
             lock(&origin.idle).push_back((self.awaited, sender));
         }

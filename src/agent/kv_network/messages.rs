@@ -17,7 +17,7 @@ pub(crate) struct PortsRequest {
     pub(super) faults: Vec<PortFault>,
     /// Some link to the decode host is faulty, so requests avoid it.
     pub(super) has_faulty_link: bool,
-    /// The caller probes the decode host's rails, and so may ask about that host's stalls.
+    /// Whether the caller probes the decode host's rails. If so, the caller may ask that host whether it has stalled.
     pub(super) probes_rails: bool,
     /// A counter that increases whenever one of the caller's engines restarts.
     #[serde(default)]

@@ -30,9 +30,9 @@ use crate::io::transport::fabric::{self, FabricError};
 const REQUEST_INTERVAL_MS: (u64, u64) = (2_000, 100);
 /// A peer is reported as not measured after this many requests in a row that gave no link.
 const MAX_VAIN_REQUESTS: u32 = 5;
-/// How long a peer must fail to respond before that confirms a packet loss, in milliseconds. If mesh traffic uses the
-/// same dead link, the peer cannot confirm the loss itself. Its silence counts as confirmation because other members
-/// have kept it in the mesh for this long.
+/// If a peer fails to respond for this many milliseconds, its silence confirms a packet loss. This is needed because a
+/// peer cannot confirm the loss itself if mesh traffic uses the same dead link. The peer cannot simply have died,
+/// because other members have kept it in the mesh all this time.
 const SILENCE_MS: u64 = 6_000;
 
 /// The IP addresses of a link's local port and remote port.

@@ -146,8 +146,8 @@ impl KvNetwork {
             Basis::Configured | Basis::Observed => state.chosen.contains(&nic.name),
             _ => state.links.iter().any(|link| link.own.name == nic.name),
         };
-        // There may be no matching NIC, because the interface in use may be a VLAN or a bridge, which hides the NIC
-        // below it.
+        // Mark NICs as used or unused only if at least one of them is known to be in use. There may be none, because
+        // the interface in use may be a VLAN or a bridge, which hides the NIC below it.
         let is_known = nics.iter().any(is_used);
         let faults = state.own_faults.iter().chain(state.callers.values().flat_map(|caller| &caller.request.faults));
         let is_bypassed = state.do_all_transfers_bypass_nics();

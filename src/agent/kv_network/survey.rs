@@ -201,8 +201,8 @@ impl Survey {
         let count = ports.len();
         ports.retain(|name, _| wanted.contains(&name));
         if ports.len() < count {
-            // Open new ports in a later round. A new port may have the address of a closed one, whose task still holds
-            // the UDP port.
+            // A port has just been closed, so wait until a later round to open new ports. A new port may have the
+            // address of the closed one, whose task still holds the UDP port.
             return;
         }
         let used_addresses = Vec::from_iter(

@@ -86,8 +86,8 @@ impl Versions {
         Self { loaded: digest, last_seen: digest, failed: None }
     }
 
-    /// Whether to load the files. Two polls in a row must see the same contents, because a half-written file can look
-    /// valid.
+    /// Returns whether to load the files. They are loaded only after two polls in a row have seen the same contents,
+    /// because a half-written file can look valid.
     fn observe(&mut self, digest: blake3::Hash) -> bool {
         let is_stable = std::mem::replace(&mut self.last_seen, digest) == digest;
         self.failed.take_if(|failed| *failed != digest);
@@ -141,7 +141,8 @@ impl FileWatcher {
                     agent.parts.cores.metrics.reloaded("ok");
                     agent.parts.console.history.record(node, Kind::Reload, format!("{node} reloaded {what}"));
                 }
-                // Already logged, but still retried: a certificate may become valid, or a token file be fixed.
+                // Do not log the failure again for the same contents. The reload is still retried at every poll,
+                // because a certificate may become valid, or a token file may be fixed.
                 Err(_) if versions.failed == Some(digest) => {}
                 Err(error) => {
                     versions.failed = Some(digest);
@@ -184,8 +185,8 @@ fn digest(paths: &[PathBuf]) -> blake3::Hash {
     let mut all = blake3::Hasher::new();
     for path in paths {
         let mut bytes = Vec::new();
-        // Reading a pipe, such as `<(command)`, would consume it. An unreadable file counts as empty: loading reports
-        // why.
+        // Read only regular files, because reading a pipe, such as `<(command)`, would consume it. Treat an unreadable
+        // file as empty; the attempt to load it reports the error.
         if path.is_file() {
             let _ = File::open(path).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut bytes));
         }

@@ -177,7 +177,8 @@ pub(super) async fn serve(
         () = streams.admission.recalled(&place) => {}
     }
     connection.as_mut().graceful_shutdown();
-    // A stream's task ends before its last bytes are sent, so allow time to send them.
+    // Linger for longer if streams are still running. A stream's task ends before its last bytes are sent, so the
+    // connection needs time to send them.
     let linger = if streams.tasks.is_empty() { GOAWAY_TIMEOUT } else { DEAD_PEER };
     tokio::select! {
         _ = connection => {}

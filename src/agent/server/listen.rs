@@ -189,7 +189,8 @@ pub(super) async fn accept_tcp(listener: TcpListener, connections: Connections<i
     while let Some(stream) = next(&connections, &mut tasks, || listener.accept()).await {
         let stream: TcpStream = stream;
         let Some(place) = connections.admission.admit() else { continue };
-        // Responses are single writes, so disable Nagle. The TCP timeout frees the slot of a dead client.
+        // Disable Nagle's algorithm, because each response is a single write. Also set a TCP timeout, so that the slot
+        // of a dead client is freed.
         let _ = stream.set_nodelay(true);
         let _ = socket2::SockRef::from(&stream).set_tcp_user_timeout(Some(DEAD_PEER));
         tasks.spawn(Repoll::new(connections.clone().serve_tcp(stream, place)));

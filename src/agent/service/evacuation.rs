@@ -43,8 +43,8 @@ impl Service {
                 RpcResult::Unreachable => unconfirmed.push(node),
             }
         }
-        // An agent of 0.2 does not know `Evacuate`. Send it `News`, to which it responds with null if it has no
-        // gateway.
+        // An agent of 0.2 does not know `Evacuate`, so find out whether it has a gateway by sending it `News`. An agent
+        // without a gateway responds to that with null.
         for (node, result) in call_all::<Option<IgnoredAny>>(cores, own, older, &Rpc::News { hash_version: 0 }).await {
             if !matches!(result, RpcResult::Response(None)) {
                 unconfirmed.push(node);

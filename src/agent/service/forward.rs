@@ -18,8 +18,8 @@ const MAX_ATTEMPTS: usize = 3;
 const MAX_NAMED: usize = 8;
 
 impl ServiceInner {
-    /// Whether to forward the request: the caller names another source, or this node only routes, has no KV cache to
-    /// send, and knows a prefill host.
+    /// Whether to forward the request to a prefill host. There are two cases. Either the caller names another host as
+    /// the source, or this node knows a prefill host and only routes, so that it has no KV cache to send.
     pub(super) fn should_forward(&self, request: &RouteRequest) -> bool {
         let roles = &self.config.borrow().node.roles;
         if !roles.contains(&Role::Router) {

@@ -53,7 +53,8 @@ impl Service {
             order.map_err(|bad| ServiceError::BadInput { field: bad.field, detail: bad.detail })
         };
         let mut order = build(&request)?;
-        // A direct engine can be named as if it were a host, except that it has no mode.
+        // Let the order name a direct engine as if it were a host, unless the order is about a mode, which an engine
+        // does not have.
         let mut members = if order.action.end() == Action::Normal { Vec::new() } else { inner.nameable_engines() };
         let is_direct = members.iter().any(|it| order.host.iter().chain(&order.to).any(|name| *name == it.node));
         if is_direct && order.rail.take().is_some() {
@@ -145,7 +146,7 @@ impl ServiceInner {
     fn check_names(&self, order: &mut Order, members: &[MemberLine]) -> Result<(), ServiceError> {
         let alive = || members.iter().filter(|member| member.state != "down");
         let find = |field, node: &NodeName, what: &str, is: &dyn Fn(&MemberLine) -> bool| {
-            // A member that is down may return, and its roles are unknown, so it always matches.
+            // Accept a member that is down without checking its roles, because they are unknown and it may return.
             members.iter().find(|member| member.node == *node && (is(member) || member.state == "down")).ok_or_else(
                 || {
                     let allowed = names(alive().filter(|member| is(member)).map(|member| &member.node));

@@ -41,8 +41,8 @@ impl ServiceInner {
     pub(super) async fn engine_paths(&self, from: Option<&NodeName>, to: Option<&NodeName>) -> Vec<PathDetail> {
         let Pairs { mut pairs, .. } = self.all_pairs(None).await;
         pairs.retain(|it| from.is_none_or(|from| *from == it.prefill) && to.is_none_or(|to| *to == it.decode));
-        // A query for one destination also asks for the rules behind each path's state. The path between the agents has
-        // those rules, so leave out the pairs that it covers.
+        // In a query for one destination, leave out the engine pairs that a path between agents covers. Such a query
+        // also asks for the rules behind each path's state, and the agents' path has those rules.
         if to.is_some() {
             pairs.retain(|it| !it.is_covered_by_agents());
         }

@@ -133,7 +133,8 @@ impl Service {
         let mut paths = inner.path_details(to.clone()).await?;
         let Some(health) = cores.health.get() else { return Ok(paths) };
         if to.is_none() {
-            // The list has the engines' pair in a row of its own, so this row must not repeat that pair's fault.
+            // Show only the probed health in a rail's row, because the fault of an engine pair appears in that pair's
+            // own row.
             let probed = inner.probed_health().await;
             for detail in &mut paths {
                 if let Some(own) = probed.get(&detail.path) {

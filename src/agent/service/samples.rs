@@ -131,11 +131,11 @@ impl ServiceInner {
             bytes: if outcome == SampleOutcome::Ok { report.bytes } else { 0 },
             attempted_bytes: report.bytes,
             inflight_bytes: report.inflight_bytes.unwrap_or(0),
-            // The scheduling delay during this sample is unknown. The health core judges this host's lateness only from
-            // its own samples.
+            // Report no scheduling delay, because the delay during this sample is unknown. This is harmless: the health
+            // core judges this host's delay only from the samples that the agent has measured itself.
             late_ms: 0.0,
-            // A sample without an age is timestamped when the health core processes it, so it is never discarded as
-            // older than a probe.
+            // Leave the time unset if the report has no age. The health core then timestamps the sample when it
+            // processes it, so the sample is never discarded for being older than a probe.
             taken: report.age_ms.filter(|age_ms| *age_ms > 0).map(|age_ms| Mono(now.0.saturating_sub(age_ns(age_ms)))),
         };
         Ok((path, sample))

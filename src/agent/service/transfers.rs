@@ -48,8 +48,8 @@ impl Service {
     }
 
     /// Returns the transfers that have arrived and await adoption by the engine, oldest first, and a subscription to
-    /// later ones. The subscription may repeat some of the former. An engine that does not report its incarnation gets
-    /// each arrival only once.
+    /// later arrivals. A transfer may appear both in the list and in the subscription. An engine that does not report
+    /// its incarnation gets each arrival only once.
     ///
     /// # Errors
     /// The agent is overloaded or shutting down.

@@ -168,7 +168,7 @@ impl State {
 async fn send(traffic: Arc<TrafficState>, probe: Probe, has_hosted_engines: bool, actor: ActorRef<Message>) {
     let task = traffic.clone();
     let sent = probe.clone();
-    // A separate task catches a panic, which would otherwise leave the path waiting for ever.
+    // Measure in a separate task, so that a panic is caught. Otherwise the path would wait forever for this probe.
     let observation =
         tokio::spawn(async move { measure(&task, &sent, has_hosted_engines).await }).await.unwrap_or_else(|_| {
             let at = traffic.cores.clock.now().mono;
@@ -183,7 +183,7 @@ async fn send(traffic: Arc<TrafficState>, probe: Probe, has_hosted_engines: bool
             };
             Observation::Measured(measured, Interference::default())
         });
-    // Fails if the actor has restarted, and the new one does not know this probe.
+    // Ignore a failure. It means that the actor has restarted, and the new actor does not know this probe.
     let _ = actor.send_message(Message::Ended(Box::new((probe, observation))));
 }
 

@@ -150,7 +150,8 @@ impl State {
                             "chunk {} of {lease} was sent again, and the newer call gets the response",
                             chunk.index
                         );
-                        // Ignore a failure: the chunk was probably sent again because the earlier caller has gone away.
+                        // Ignore a failure to send. The earlier caller has probably gone away, which is why the chunk
+                        // was resent.
                         let _ = before.send(Err(ServiceError::Conflict(detail)));
                     }
                     return;

@@ -35,8 +35,8 @@ pub(crate) struct Adapter {
     pub(crate) may_have_model: fn(&str, &[Model]) -> bool,
     /// The message of the error that all requests get when the engine has crashed, if there is one.
     pub(crate) crash_message: Option<&'static str>,
-    /// When a decode engine that rejects a request is known to have its KV cache freed: the oldest version that does
-    /// so, and the routes on which it does.
+    /// The oldest version and the routes on which a decode engine that rejects a request is known to have the prefill
+    /// engine free the request's KV cache.
     pub(crate) frees_rejected_kv: Option<(Version, &'static [&'static str])>,
     /// The header with a request's priority, for routes whose bodies have no such field.
     pub(crate) priority_header: Option<&'static str>,

@@ -41,7 +41,7 @@ pub(super) const ADAPTER: Adapter = Adapter {
         routes: &["/v1/completions"],
         continues_text: Some(["<think>", "</think>"]),
         chat_ids_flag: None,
-        // SGLang holds back whole tokens instead, and only while they could be the start of a stop string.
+        // Unlike a fixed lag, SGLang holds back whole tokens, and only while they could be the start of a stop string.
         lags_by_stop_length: false,
         releases_partial_tokens: true,
         penalizes_prompt_tokens: false,
@@ -165,8 +165,9 @@ pub(crate) fn parse_loads(loads: &[u8], metrics: &str) -> Option<(RankMetrics, u
         let used = number(load, "/num_used_tokens");
         // SGLang's other queues are already counted as waiting.
         let waiting = number(load, "/num_waiting_reqs") + number(load, "/disaggregation/prefill_inflight_queue_reqs");
-        // A decode rank reserves memory for its running requests without counting it as used, so only these queues show
-        // that it is full.
+        // Count the requests in the preallocation and retraction queues as waiting for capacity. Only these queues show
+        // that a decode rank is full, because it reserves memory for its running requests without counting that memory
+        // as used.
         let unadmitted = load.pointer("/disaggregation/decode_prealloc_queue_reqs").and_then(Value::as_f64);
         let retracted = number(load, "/disaggregation/decode_retracted_queue_reqs");
         EngineMetrics {

@@ -15,8 +15,8 @@ pub(super) const ADAPTER: Adapter = Adapter {
     // The first version that exports the time per output token under its current name.
     oldest_version: Version(0, 11, 0),
     split_limits: &[
-        // The decode engine never computes the prompt's logits. Some versions crash, and later ones ignore the KV
-        // cache.
+        // A split request cannot return outputs for the prompt, because the decode engine never computes the prompt's
+        // logits. Given such a request, some versions crash, and later ones ignore the transferred KV cache.
         (Feature::PromptLogprobs, None),
         (Feature::PromptOutputs, None),
         (Feature::BestOf, None),
@@ -119,8 +119,8 @@ fn read_load(responses: &Responses, settings: &mut Settings) -> RankMetrics {
 /// use, and the series' value is the time at which that set was last in use. All ranks write to the same series. The
 /// labels for running and for waiting adapters each list both kinds.
 fn parse_adapter_slots(text: &str, ranks: &RankMetrics) -> Option<AdapterSlots> {
-    // With several API servers, a value is the sum of their timestamps, which does not show which set is the newest. A
-    // value this large must be a sum, since a single timestamp does not reach it until 2077.
+    // A value of at least this size is a sum of timestamps, since a single timestamp does not reach it until 2077. With
+    // several API servers, vLLM reports such sums, which do not show which set of adapters is the newest.
     const MIN_SUM_OF_TIMES: f64 = 3.4e9;
     let all = series::select(text, "vllm:", |name| name == "lora_requests_info");
     let newest = all.max_by(|one, other| one.value.total_cmp(&other.value))?;
@@ -159,8 +159,8 @@ struct Rank {
     metrics: EngineMetrics,
     has_request_count: bool,
     kv_usage: f64,
-    /// This vLLM version exports the external prefix cache metrics, so it would also export a connector's metrics if it
-    /// had one.
+    /// Whether the rank exports the external prefix cache metrics. A vLLM version that exports those also exports the
+    /// metrics of its connector, if it has one.
     would_show_connector: bool,
     /// The rank has looked up prompts in a KV connector.
     asks_connector: bool,
@@ -189,7 +189,8 @@ fn reader(name: &str) -> Option<fn(&mut Rank, &Series<'_>)> {
         "prefix_cache_queries_total" => |rank, series| *rank.queried_tokens.get_or_insert(0.0) += series.value,
         "prefix_cache_hits_total" => |rank, series| rank.cached_tokens += series.value,
         "kv_cache_usage_perc" => |rank, series| {
-            // Token counters move only when a whole prompt is done. Until then, growing usage is the only progress.
+            // Count KV cache usage as progress. The token counters move only when a whole prompt is done, so until
+            // then, growing usage is the only sign of progress.
             rank.metrics.work += series.value;
             rank.kv_usage = series.value.clamp(0.0, 1.0);
         },
@@ -286,7 +287,8 @@ pub(crate) fn parse_metrics(text: &str) -> (RankMetrics, Facts, bool) {
     let keeps_kv = ranks.values().any(|rank| rank.would_show_connector) && !ranks.values().any(|rank| rank.has_nixl);
     let finish =
         |(id, Rank { metrics, kv_usage, queried_tokens, cached_tokens, prompt_tokens, asks_connector, .. })| {
-            // Without prefix caching nothing is looked up, and a prompt is counted only when it is done.
+            // Count the prompt tokens that have begun by their prefix cache lookups. Without prefix caching there are
+            // no lookups, so fall back to `prompt_tokens`, which counts a prompt only when it is done.
             let begun = queried_tokens.map_or(0.0, |queried| if queried > 0.0 { queried } else { prompt_tokens });
             let computed_tokens = (begun - cached_tokens - metrics.fetched_tokens).max(0.0);
             let kv_tokens_free = (metrics.kv_tokens as f64 * (1.0 - kv_usage)) as u64;

@@ -26,8 +26,8 @@ pub(super) const PROTOCOL: Protocol = Protocol {
 fn legs(prefill: BootstrapServer<'_>, rank: Option<Rank>, random: u64) -> Option<ConcurrentLegs> {
     let BootstrapServer { host, port, .. } = prefill;
     let position = match rank {
-        // The bootstrap server lists either this node's ranks, by local index, or all ranks of the deployment, by
-        // global id.
+        // Find the rank in the bootstrap server's list. If the list has only this node's ranks, use the rank's local
+        // index. Otherwise it has all ranks of the deployment, so search for the rank's global id.
         Some(rank) if prefill.ranks.len() == rank.count as usize => rank.index as usize,
         Some(rank) => prefill.ranks.iter().position(|(id, _)| *id == rank.id)?,
         None => (random as usize).checked_rem(prefill.ranks.len())?,

@@ -76,7 +76,8 @@ pub struct Rank {
 pub(crate) struct ConcurrentLegs {
     pub(crate) prefill: LegFields,
     pub(crate) decode: LegFields,
-    /// The index of the rank that has to serve the prefill leg, if the router chose none and the connector did.
+    /// The index of the rank that has to serve the prefill leg. It is set if the connector chose the rank because the
+    /// router had chosen none.
     pub(crate) prefill_rank: Option<u32>,
 }
 

@@ -296,7 +296,8 @@ impl Generation {
                 rank.cache(prompt, options);
             }
             if index % self.request.choices == 0 {
-                // vLLM counts all that it has fetched as cached, unless NIXL's parameters have the true count.
+                // Report the prefill engine's cache hits, except with Mooncake. There, vLLM counts every fetched token
+                // as cached, because only NIXL's parameters carry the true count.
                 let is_told = options.vllm_connector() != Some(super::Connector::Mooncake);
                 let cached_tokens = if is_told { fetched.cached_tokens } else { usize::MAX };
                 self.cached_tokens.push(cached_tokens.min(prompt.tokens.len()));

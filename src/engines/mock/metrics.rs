@@ -65,7 +65,8 @@ pub(super) fn text(connection: &Connection) -> String {
     let page = |text, prefix| Page { text, prefix, ranks: &ranks };
     match options.kind {
         Kind::Vllm => {
-            // With data parallelism vLLM runs several API servers, whose shared registry knows no start times.
+            // Report the start time only for a single rank. With data parallelism, vLLM runs several API servers, whose
+            // shared metrics registry has no start time.
             let started = (options.ranks == 1).then(|| process.started.as_secs_f64());
             let line = |at| format!("# TYPE process_start_time_seconds gauge\nprocess_start_time_seconds {at:?}\n");
             let constant =

@@ -218,7 +218,8 @@ impl Options {
         (self.kind == Kind::Vllm && self.role != Role::Both).then_some(self.connector)
     }
 
-    /// Whether a chat may have token ids as its prompt. From 0.36 on, vLLM takes them by default only with a connector.
+    /// Whether a chat may have token ids as its prompt. From version 0.36 on, vLLM accepts the ids by default only if
+    /// it has a connector.
     pub(super) fn takes_chat_ids(&self) -> bool {
         let is_old = self.version.as_deref().and_then(Version::parse) < Some(Version(0, 36, 0));
         !self.rust_frontend && (self.vllm_connector().is_some() || is_old)

@@ -99,7 +99,8 @@ impl Rank {
     }
 
     pub(super) fn cached_tokens(&self, prompt: &Prompt, options: &Options) -> usize {
-        // The last token is always computed, because the first output token is sampled from it.
+        // Exclude the last token from the cache hits. It is always computed, because the first output token is sampled
+        // from it.
         let cacheable = prompt.tokens.len().saturating_sub(1) / options.block_tokens;
         lock(&self.cache).hits(&prompt.blocks).min(cacheable) * options.block_tokens
     }

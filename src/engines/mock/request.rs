@@ -163,7 +163,8 @@ impl Request {
             return Err(ApiError::new(StatusCode::NOT_FOUND, format!("The model `{model}` does not exist.")));
         }
         let tokenizer = Tokenizer { model, block_tokens: options.block_tokens };
-        // vLLM's decode leg can take the prefill leg's tokens in place of rendering the messages again.
+        // Use the prompt's token ids from the transfer parameters, if there are any. vLLM's decode leg can take these
+        // ids from the prefill leg instead of rendering the messages again.
         let rendered = tokenizer.ids(field(field(body, "kv_transfer_params"), "prompt_token_ids"));
         let rendered = if options.takes_chat_ids() { rendered } else { None };
         let is_rendered = rendered.is_some()

@@ -98,7 +98,8 @@ async fn serve(connection: Arc<Connection>, stream: TcpStream, _counted: GaugeGu
         // Boxed, so that an idle connection does not hold the memory of a request.
         Box::pin(async move {
             let response = handle(&connection, request).await;
-            // Another thread may have killed the engine and dropped its KV meanwhile. A dead process sends nothing.
+            // Drop the response if the process has exited, because a dead process sends nothing. Another thread may
+            // have killed the engine and dropped its KV while the response was being built.
             let is_dead = connection.process.exit.is_cancelled() && !connection.caused_exit.load(Ordering::Relaxed);
             if is_dead { Err("the engine has exited") } else { Ok(response) }
         })

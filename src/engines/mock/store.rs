@@ -166,8 +166,8 @@ impl KvStore {
         let Some(found) = state.open.get(&key).and_then(|open| open.kv.as_ref()).map(|kv| kv.rank.index) else {
             let is_second_use = match state.ended.get(&key) {
                 Some(Outcome::Fetched) => true,
-                // A fetch after the same leg's release is not a second use. A cancelled leg sends its release on a
-                // separate connection, so the release may overtake the fetch.
+                // Do not count a fetch as a second use if the same leg released the KV. A cancelled leg sends its
+                // release on a separate connection, so the release may overtake the fetch.
                 Some(Outcome::Released(releaser)) => *releaser != leg,
                 Some(Outcome::Dropped) | None => false,
             };

@@ -89,7 +89,8 @@ impl Control {
         self.changed.notify_all();
     }
 
-    /// Called when the writer is gone. Returns true if no close was requested, and logs that failure once.
+    /// Returns whether the writer has died, that is, ended although no close was requested. Logs the death once. Call
+    /// this only after the writer has ended.
     pub(super) fn has_died(&self) -> bool {
         let mut state = self.state();
         if state.closing || std::mem::replace(&mut state.death_logged, true) {

@@ -68,7 +68,8 @@ impl Output {
             return Ok(0);
         }
         if let Err(error) = self.file.write_all(&self.buffer) {
-            // Truncation works even on a full disk. If it fails, the file has a torn end.
+            // Roll back the partial write by truncating the file, which works even on a full disk. If the truncation
+            // fails too, the file ends in an incomplete entry.
             let _ = self.file.set_len(self.written);
             return Err(error);
         }
@@ -114,7 +115,8 @@ pub(super) fn discard(path: &Path) {
 /// Creates a file. If an empty file already exists, it was left by a failed attempt, and is reused.
 fn open_new(path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
-    // Append mode: after an external truncation, a write at the old offset would leave a hole of zeros.
+    // Open the file in append mode. Otherwise, if another program truncated the file, the next write would go to the
+    // old offset and leave a hole of zeros.
     options.append(true).mode(0o600);
     match options.clone().create_new(true).open(path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => match path.symlink_metadata()? {

@@ -22,7 +22,8 @@ pub(super) struct Recorder<C: Recorded> {
     take_costs: TakeCosts<C::Input>,
     /// The segment epoch at the core's last snapshot; 0 before the first.
     epoch: u64,
-    /// Steps that did not fit the queue. No further step is sent until a snapshot has been sent.
+    /// The steps that were dropped because they did not fit the queue. While this is set, the recorder must send a
+    /// snapshot before it sends another step.
     lost: Option<Lost>,
     /// The step in progress. If no queue capacity was reserved for it, it is recorded only if it panics.
     open: Option<(Now, C::Input, Option<Reservation>)>,

@@ -7,7 +7,7 @@ use std::path::Path;
 use crate::base::model::NodeName;
 use crate::io::journal::{Damage, JournalError, Reader, list};
 
-/// Truncates a torn end of this node's newest segment. Other damage is logged and left alone.
+/// Truncates this node's newest segment if it ends in an incomplete write. Other damage is logged and left alone.
 pub(super) fn repair(dir: &Path, node: &NodeName) {
     let newest = match list(dir) {
         Ok(segments) => segments.into_iter().rfind(|segment| segment.node == *node),

@@ -296,7 +296,8 @@ impl Segments {
         let first = !std::mem::replace(&mut self.has_tried_open, true);
         let path =
             self.folder.path().join(segment_name(&self.incarnation.node, self.incarnation.generation, self.next));
-        // A new epoch makes every core send a snapshot. For the first segment, they send one anyway.
+        // Start a new epoch, which makes every core send a snapshot. The first segment needs no new epoch, because each
+        // core begins with a snapshot anyway.
         if !first {
             next_epoch(&self.epoch);
         }

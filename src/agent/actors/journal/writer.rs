@@ -10,8 +10,9 @@ use super::records::RecordFiles;
 use super::routing_files::RoutingFiles;
 use super::segments::Segments;
 
-/// The poll interval after a write. While idle it doubles up to `MAX_POLL`, which is long enough to cost almost no
-/// CPU, and short enough that a burst of hundreds of thousands of steps a second does not fill the queue.
+/// The interval at which the writer polls the queue after a write. While the queue stays empty, the interval doubles up
+/// to `MAX_POLL`. That maximum is long enough to cost almost no CPU, and short enough that a burst of hundreds of
+/// thousands of steps a second does not fill the queue.
 const POLL: Duration = Duration::from_millis(10);
 const MAX_POLL: Duration = Duration::from_millis(40);
 
@@ -69,8 +70,10 @@ impl Pending {
     }
 }
 
-/// Makes the allocator keep freed memory. glibc trims the heap whenever 128 KiB are free at its top, until a larger
-/// block has been freed once. This thread frees the cores' entries in bursts, so the cores would otherwise fault in
+/// Allocates and frees one large block, so that glibc keeps freed memory. By default, glibc trims the heap whenever 128
+/// KiB are free at its top, but freeing a larger block raises that threshold.
+///
+/// This thread frees the cores' entries in bursts. If glibc trimmed the heap after each burst, the cores would fault in
 /// fresh pages on their next steps, which triples the cost of recording a step.
 fn keep_freed_memory() {
     drop(std::hint::black_box(vec![1_u8; FREED_ONCE]));

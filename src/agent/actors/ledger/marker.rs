@@ -48,8 +48,8 @@ impl LeaseMarker {
         Some(LongestLease { ttl_ms: MAX_LEASE_TTL_MS, fence_max_ms: 0 })
     }
 
-    /// Writes the marker atomically. A failure is only logged: it matters only if this process also crashes, which the
-    /// next incarnation would then mistake for a clean shutdown.
+    /// Writes the marker atomically. A failure is only logged, because it matters only if this process also crashes.
+    /// The next incarnation would then mistake the crash for a clean shutdown.
     pub(crate) fn write(&self, longest: LongestLease) {
         let Some(path) = &self.path else { return };
         let persist = || {

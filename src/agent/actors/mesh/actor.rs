@@ -132,7 +132,8 @@ impl Actor for Gossip {
                 }
             }
             Message::View(view, _permit) => {
-                // This query runs once a second, so also use it to pick up leave announcements that arrived late.
+                // Also pick up leave announcements that arrived late. This is done on the `Counts` query because that
+                // query runs once a second.
                 if matches!(view, View::Counts(_)) {
                     state.share_departures();
                 }

@@ -25,7 +25,8 @@ pub(super) async fn initiate(
 ) {
     if let Err(error) = attempt(&peers, &stats, &actor, exchange, &to, addr, bytes).await {
         tracing::debug!(peer = %to, %error, "exchange failed");
-        // Fails only if the actor has stopped. Few exchanges run at a time, so this needs no permit.
+        // Report the failure to the actor. The send fails only if the actor has stopped. It needs no mailbox permit,
+        // because few exchanges run at a time.
         let _ = actor.cast(Message::Input(Input::SyncFailed { exchange }, None));
     }
 }

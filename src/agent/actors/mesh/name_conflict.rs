@@ -18,8 +18,8 @@ use super::seeds::{OwnAddrs, hello};
 use crate::base::model::NodeName;
 use crate::io::net::Endpoint;
 
-/// The period after startup in which a node checks for an older process with its name. After that it assumes that it is
-/// the older one.
+/// The period after startup in which a node checks for an older process with the same name. After this period, the node
+/// assumes that any other process with its name is younger.
 const JOIN_PHASE: Duration = Duration::from_secs(120);
 /// Minimum interval between checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -176,7 +176,8 @@ impl Peers {
     /// Adds a new connection. After a simultaneous dial, both ends keep the one opened by the node whose name sorts
     /// first. Otherwise the newer one wins.
     pub(super) fn adopt(&self, connection: Connection, initiator: &NodeName) {
-        // The reader lives as long as the mesh, so this fails only if it is far behind. The peer will dial again.
+        // Hand the connection to the task that reads new connections. That task lives as long as the mesh, so the send
+        // fails only if the task is far behind. In that case, close the connection; the peer will dial again.
         if self.opened.try_send(connection.clone()).is_err() {
             self.stats.count_drop(Drops::Dial);
             self.mark_dial_failed(connection.peer());

@@ -28,8 +28,9 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(1);
 const HOLDER_TIMEOUT: Duration = Duration::from_millis(400);
 /// Initial and maximum backoff for a seed that does not respond.
 const RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
-/// The maximum backoff shortly after startup or after the last contact with the seed, and the length of that period.
-/// Retries start fast because a headless Service gets its addresses only as its pods start.
+/// A lower cap on the backoff, and the period for which that cap applies. The period counts from startup, or from the
+/// last contact with the seed. Early retries are fast because a headless Kubernetes Service gets its addresses only as
+/// its pods start.
 const EAGER_RETRY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(60));
 /// Interval between lookups of a connected seed.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(10);

@@ -96,7 +96,8 @@ impl Server {
 
     async fn serve_streams(self, connection: Connection) {
         let read_permits = Arc::new(Semaphore::new(MAX_READ));
-        // The semaphore is never closed. Streams without a permit wait unaccepted, within the connection's own limits.
+        // Take a permit before accepting each stream. Acquiring cannot fail, because the semaphore is never closed.
+        // While no permit is free, new streams wait unaccepted, and the connection's own limits bound their number.
         while let Ok(read_permit) = Arc::clone(&read_permits).acquire_owned().await {
             let Ok((send, receive)) = connection.quinn().accept_bi().await else { return };
             let server = self.clone();

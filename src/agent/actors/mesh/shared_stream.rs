@@ -70,8 +70,8 @@ impl SharedStream {
         (stream, driver)
     }
 
-    /// Sends a call, or returns `None` if the stream cannot take it. The response is empty if the server has none, and
-    /// the receiver fails if the stream closes.
+    /// Sends a call, and returns a receiver for its response. Returns `None` if the stream cannot take the call. The
+    /// receiver yields an empty response if the server has no response, and an error if the stream closes.
     pub(super) fn call(&self, call: &[u8]) -> Option<oneshot::Receiver<Vec<u8>>> {
         let mut in_flight = self.lock();
         let in_flight =

@@ -10,8 +10,8 @@ use rustix::time::{ClockId, clock_gettime};
 use crate::agent::supervisor::core_failed;
 use crate::io::metrics::LockTimes;
 
-/// How long a reading of the thread's CPU time is reused, because each reading costs a system call. The CPU time
-/// measured while the lock is held is therefore too high by at most this much.
+/// How long a reading of the thread's CPU time is reused. Readings are reused because each costs a system call. As a
+/// result, the CPU time that is measured while the lock is held can be too high by up to this much.
 const MAX_READING_AGE: Duration = Duration::from_millis(1);
 
 thread_local! {

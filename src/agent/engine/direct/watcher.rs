@@ -108,8 +108,9 @@ impl Watcher<'_> {
         self.direct.report(self.engine, status, poll_began);
     }
 
-    /// Whether an order drains the engine. Operators usually drain a host and then stop its agent, so an order that
-    /// names the former agent still drains the engine. The generation is 0 because an engine is not a mesh member.
+    /// Whether an order drains the engine, by naming either the engine or its former agent. The former agent counts
+    /// because operators usually drain a host and then stop its agent. The lookup uses generation 0, because an engine
+    /// is not a mesh member.
     fn is_drained(&self) -> bool {
         let former_agent = self.direct.cores.router.read(|fleet, _| fleet.engines.last_host_of(self.name()));
         let book = self.direct.console.orders.book();

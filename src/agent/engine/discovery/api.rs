@@ -76,8 +76,9 @@ impl Error {
         }
     }
 
-    /// Whether a watch from the same resource version would fail again. After etcd has been restored from a backup,
-    /// that version is in the future, which may give 504.
+    /// Whether the pods must be listed again, because a watch from the same resource version would fail again. This
+    /// includes status 504, which the API server may return for a resource version in the future, as happens after etcd
+    /// has been restored from a backup.
     pub(super) fn needs_list(&self) -> bool {
         matches!(self, Self::Expired | Self::Invalid(_) | Self::Status(400 | 500 | 504, _))
     }

@@ -69,8 +69,8 @@ impl Guard {
         spec: &EngineSpec,
         credentials: &Credentials,
     ) -> EngineStatus {
-        // A poll can also time out because the engine is merely busy. Its kernel then still accepts connections, so try
-        // to connect.
+        // Verify the engine's identity if it is in doubt or the last poll timed out. First try to connect, which tells
+        // a busy engine from one that is gone: the kernel of a busy engine still accepts connections.
         if (self.identity.doubt().is_some() || self.last.is_late) && self.accepts_connections().await {
             self.verify(cores, discovery, spec, credentials).await;
         }

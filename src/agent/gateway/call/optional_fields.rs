@@ -100,7 +100,8 @@ impl Call<'_> {
         Self { adds_optional_fields: false, ..*self }
     }
 
-    /// The added fields that may have caused this response; `None` if the request is not to be sent again.
+    /// Returns the added fields that may have caused the engine to reject the request, or `None` if the request should
+    /// not be resent. After a success, records the added fields as accepted.
     fn suspects(&self, leg: Leg<'_>, added: Names, response: &impl MayReject) -> Option<Vec<&'static str>> {
         let (status, body) = response.head();
         let added = added.into_iter().flatten();

@@ -27,7 +27,8 @@ impl Call<'_> {
         let upgraded = hyper::upgrade::on(&mut accepted).await.map_err(|_| broken())?;
         let mut socket = Box::new(EngineSocket { connection: TokioIo::new(upgraded), start: Vec::new() });
         let (mut parts, rest) = accepted.into_parts();
-        // The statuses set below are only for the request's record. The client gets 101 in both cases.
+        // The two statuses that are set below, 503 for a refusal and 200 otherwise, are only for the request's record.
+        // The client gets 101 in both cases.
         if self.request.demand.route == Route::REALTIME
             && timeout(GREETING_TIMEOUT, is_refused(&mut socket)).await.unwrap_or(Ok(false))?
         {

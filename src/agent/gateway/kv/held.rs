@@ -109,7 +109,7 @@ impl Leftover {
         if can_reject && call.gateway.cores.router.read(|fleet, _| fleet.troubled_path(from, to).is_some()) {
             return self.free_by_rejection(call).await;
         }
-        // The engine would reject such a request with a limit of one output token. Instead, open a stream and close it
+        // If the engine would reject this request with a limit of one output token, open a stream instead, and close it
         // after its first token.
         let needs_output = call.request.demand.features.intersects(Features::NEED_OUTPUT);
         if needs_output {

@@ -22,7 +22,7 @@ const ROUNDS_PER_SWEEP: u32 = 10;
 /// The connect timeout, which is long enough to retransmit one lost SYN.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of consecutive failures after which an engine is reported as unreachable. If the engine has simply died,
-/// its agent will have reported that by then.
+/// its agent reports the death before this number is reached.
 const FAILURES_TO_REPORT: u32 = 3;
 const MAX_CONNECTING: usize = 64;
 

@@ -112,8 +112,9 @@ impl ResumableStream {
                     unusable.detail()
                 })?;
                 target = old_tokens.load(Ordering::Relaxed);
-                // A move away from a slow engine must catch up, which only a faster engine can do. Other moves need
-                // not, because the old engine is about to go away.
+                // If the stream moves because its engine is slow, wait until the continuation has caught up with the
+                // old engine, which proves that the new engine is faster. Other moves do not wait for this, because the
+                // old engine is about to go away.
                 let transcript = &continuation.transcript;
                 if granted.cause != MoveCause::Slow || transcript.output_tokens() >= target || transcript.is_finished()
                 {

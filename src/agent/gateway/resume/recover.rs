@@ -46,7 +46,7 @@ impl ResumableStream {
         let proxy = &self.upstream.proxy;
         proxy.record_not_resumed(&breakage.detail, &why, result);
         match &breakage.event {
-            // The client gets the rest as the engine sends it, with the finish reason and the usage.
+            // Pass the abort on to the client as the engine sent it, with the finish reason and the usage.
             Some(aborted) if breakage.ending == Ending::EngineAborted => {
                 let mut events = Vec::new();
                 self.is_closed = self.transcript.relay_abort(aborted, &mut events).is_err();

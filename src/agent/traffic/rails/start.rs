@@ -118,8 +118,8 @@ fn verbs_config(rail: &RailConfig) -> VerbsConfig {
 fn device(config: &AgentConfig, rail: &RailConfig, advertised: &Addresses) -> Option<(String, Option<f64>)> {
     let needs_rate = !config.rails_with_bandwidth.contains(&rail.name);
     match rail.backend {
-        // The default rail has no known device. It uses the mesh's address, which is often on a management network that
-        // does not carry the engines' KV caches.
+        // Report no device for the default rail. That rail uses the mesh's address, which is often on a management
+        // network that does not carry the engines' KV caches.
         _ if !config.has_listed_rails => None,
         BackendKind::Quic => {
             let address = if rail.bind.ip().is_unspecified() { advertised.rails.get(&rail.name) } else { None };

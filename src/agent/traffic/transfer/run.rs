@@ -131,7 +131,7 @@ impl Source {
             let given = self.blocks.bytes_so_far();
             match self.blocks.waiting() {
                 Some(waiting) if waiting >= self.chunk_timeout => return,
-                // The transfer is waiting for its next chunk, so all blocks supplied so far have arrived.
+                // Count all blocks supplied so far as arrived, because the transfer is waiting for its next chunk.
                 Some(_) => {
                     arrived = given;
                     in_flight = None;
@@ -214,8 +214,8 @@ async fn attempt(
     if result.is_ok() {
         traffic.cores.metrics.moved(rail.kind, Direction::Sent, bytes);
     }
-    // Transfers that completed during this one shared the rail with it. Scale their bytes to exclude the time that this
-    // one spent waiting for chunks.
+    // Estimate how many bytes shared the rail with this transfer, from the other transfers that completed meanwhile.
+    // Scale those bytes down to exclude the time that this transfer spent waiting for chunks.
     let meanwhile = rail.landed(if result.is_ok() { bytes } else { 0 }).wrapping_sub(landed_before);
     let beside = if result.is_ok() { (meanwhile as f64 * elapsed.div_duration_f64(start.elapsed())) as u64 } else { 0 };
     let shared_here = shared_before.max(rail.in_flight_bytes()).max(beside);

@@ -117,7 +117,7 @@ fn only_steps_queued_before_rotation_precede_the_snapshot() {
     };
     turn(&mut fixture, Input::PathUp(spec()));
     for _ in 0..5 {
-        // All are queued at once, and fill several segments before the recorder sees a new epoch.
+        // Queue all steps at once, so that they fill several segments before the recorder sees a new epoch.
         (0..2_000).for_each(|number| turn(&mut fixture, sample(f64::from(number))));
         fixture.writer.round(Instant::now());
     }
