@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-/// Holds the large parts of the router. A snapshot for the journal then takes no time under the router's lock, and each
-/// later step copies only what it changes.
+/// A value that is shared between its clones until one of them changes it. The router keeps its large parts in this
+/// type, so that taking a snapshot for the journal under the router's lock is cheap. Each later step copies only what
+/// it changes.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct CopyOnWrite<T>(Arc<T>);

@@ -1,4 +1,4 @@
-//! Wires the components of routing together. Each owns its state, and none of them knows the others' inputs.
+//! Wires the components of routing together. Each component owns its state, and does not know the inputs of the others.
 //!
 //! ```text
 //! reports, outcomes ──▶ Health ── a verdict for each endpoint ──▶ Placer ── the cheapest, or "all are full" ──▶ Queue

@@ -44,7 +44,8 @@ pub(super) use verdict::{EndpointHealth, Problem};
 
 use crate::base::core::Mono;
 
-/// An operator's abort or pause shows on all engines within this many milliseconds: two polls, and some slack.
+/// The time within which an operator's abort or pause becomes visible on all engines, in milliseconds. It covers two
+/// polls and some slack.
 pub(crate) const ABORT_SETTLES_MS: u64 = 1_500;
 
 /// What the gateway has learned about its engines from their failures and their speed. Each endpoint also has its own
@@ -168,7 +169,8 @@ impl Health {
         BreakerKey::all(id, source).any(|key| self.breakers.has_errors(key))
     }
 
-    /// Records that a leg is sent. `source` is the prefill endpoint of a decode leg, here and below.
+    /// Records that a leg is sent. In this method and the following ones, `source` is the prefill endpoint if the leg
+    /// is a decode leg.
     pub(super) fn record_start(&mut self, now: Mono, target: &Target, source: Option<&Target>) {
         BreakerKey::of_leg(target, source).for_each(|key| self.breakers.start_request(now, key));
     }
@@ -186,7 +188,8 @@ impl Health {
         (fingerprint, sent_at, until, choices): (u64, Mono, Mono, u64),
         (engine, up_since, is_crash): (EngineId, Mono, bool),
     ) {
-        // The breaker alone does not show a restart, because the other requests of this crash have charged it again.
+        // Detect a restart by the time at which the engine came up. The breaker alone would miss the restart, because
+        // the other requests that failed in this crash have already added new errors to it.
         let has_restarted = self.poison.last_failure(fingerprint, engine).is_some_and(|at| at < up_since);
         let has_recovered = has_restarted || !self.breakers.has_errors(BreakerKey::Engine(engine));
         self.poison.record(fingerprint, Failure { engine, sent_at, at: now, choices, is_crash, until }, has_recovered);

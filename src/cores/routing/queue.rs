@@ -200,8 +200,9 @@ impl Queue {
         ticket
     }
 
-    /// A lane of the least urgent class that takes more of the queue than its reserve. Classes within their reserve are
-    /// spared, because a class needs some queue space to get its minimum share.
+    /// Finds the least urgent class that takes a larger share of the queue than its reserve, and returns one of its
+    /// lanes. Classes within their reserve are spared from shedding, because a class needs some queue space to get its
+    /// minimum share.
     fn lane_over_reserve(&self) -> Option<LaneId> {
         let mut kib_by_class = BTreeMap::<Reverse<u8>, u64>::new();
         for (id, lane) in self.lanes.iter().rev() {
@@ -214,7 +215,8 @@ impl Queue {
         None
     }
 
-    /// Sheds the last request of the largest backlog in the least urgent class over its reserve, and returns it.
+    /// Sheds one request, and returns it. It picks the least urgent class that is over its reserve, then the client
+    /// with the largest backlog in that class, and then that client's last request.
     pub(crate) fn shed_one(&mut self) -> Option<u64> {
         let of_class = self.lane_over_reserve().or(self.lanes.keys().next_back().copied())?;
         let &(.., lane, client) = self.backlogs.range(..=(of_class.urgency, u64::MAX, of_class, 0)).next_back()?;
@@ -331,7 +333,8 @@ impl Queue {
         }
     }
 
-    /// Whether the requests of a lane are below their minimum share. `claim` applies if the lane has none yet.
+    /// Whether the class of a lane's requests is below its minimum share. `claim` is used only if the lane does not
+    /// exist yet.
     pub(crate) fn is_owed(&self, id: LaneId, claim: Option<ShareClaim>) -> bool {
         let (claim, passed_over) = self.lanes.get(&id).map_or((claim, 0), |lane| (lane.claim, lane.passed_over));
         claim.is_some_and(|claim| self.shares.is_owed(claim, passed_over))
@@ -348,7 +351,8 @@ impl Queue {
         self.shed.first().copied().or_else(|| Some(head()?.1.request))
     }
 
-    /// Whether a request that needs the same engines is ahead of this one, and has yet to try.
+    /// Whether another request that needs the same engines is ahead of this one in the queue, and has not yet tried to
+    /// start.
     pub(crate) fn is_behind(&self, own: LaneId, ticket: Option<Ticket>, claim: Option<ShareClaim>) -> bool {
         if ticket.is_some_and(|it| it.lane != own) {
             return false;

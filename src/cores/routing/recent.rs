@@ -9,7 +9,8 @@ use super::copy_on_write::CopyOnWrite;
 
 use crate::base::core::Mono;
 
-/// The entries of one generation. At least this many are kept, and at most twice as many.
+/// The number of entries in one generation. The table keeps two generations, so it remembers at least this many of the
+/// newest entries, and at most twice as many.
 const GENERATION: usize = 65_536;
 /// An entry that is evicted within this many milliseconds of its last write counts as dropped early.
 const NEEDED_FOR_MS: u64 = 600_000;

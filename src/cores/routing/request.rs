@@ -44,8 +44,9 @@ pub use route::Route;
 
 use crate::engines::reserved::without_reserved_members;
 
-/// Engines share no cache between requests that differ in one of these, or in their model. Options of a chat template
-/// may change the very start of the prompt.
+/// The fields that are hashed into a prompt's blocks, together with its model. Engines share no cache between requests
+/// that differ in one of them. Options of a chat template are included because they may change the very start of the
+/// prompt.
 const CACHE_FIELDS: [&str; 7] = [
     "cache_salt",
     "extra_key",
@@ -123,8 +124,8 @@ pub struct Request {
     pub demand: RequestProfile,
     /// The response includes prompt logprobs, in a form that can be copied from the prefill into the decode response.
     pub(crate) needs_prompt_logprobs: bool,
-    /// The prompt can be replaced by its token ids, because it is only text. Engines that get token ids skip the
-    /// prompt's media and text.
+    /// The prompt is only text, so it can be replaced by its token ids. A prompt with media cannot, because an engine
+    /// that gets token ids ignores the original prompt, including its media.
     is_only_tokens: bool,
     /// For the continuation of a chat: the JSON list of token ids that replaces its messages.
     chat_token_ids: Option<Bytes>,
@@ -206,7 +207,8 @@ impl Request {
         };
         demand.lora_path = non_null("lora_path").and_then(first_name);
         let mut text = Prompt::with_capacity(if route.is_auxiliary() { 0 } else { text.len() });
-        // A request that generates nothing needs no free KV cache, and has no prefix worth following.
+        // Estimate the prompt's size and hash its blocks only if the request generates output. An auxiliary request
+        // needs no free KV cache, and gains nothing from being routed to a cached prefix.
         if !route.is_auxiliary() {
             let template = route.template_fields().iter().filter_map(|name| Some((*name, non_null(name)?)));
             let outline = outline.with_all_numbers();

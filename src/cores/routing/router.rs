@@ -34,7 +34,8 @@ const UPKEEP_MS: u64 = 250;
 pub enum Input {
     /// A timer tick. Send it a few times a second: it samples the autoscaling demand.
     Tick,
-    /// The configuration, at the start and after a reload. Requests in flight keep their rules, except weights.
+    /// The configuration, at the start and after a reload. Requests in flight keep their old rules, but new cost
+    /// weights apply to them too.
     Configure(Rules, Box<Thresholds>),
     /// A watcher reported an engine's status.
     Status(Box<StatusUpdate>),

@@ -145,8 +145,8 @@ impl Default for Rules {
 impl Rules {
     /// Whether a request for several choices is served as one request per choice, rather than by one engine.
     pub(crate) fn serves_in_parts(&self, fleet: &Fleet, demand: &RequestProfile, parts: &Parts) -> bool {
-        // Keep these on one engine: an engine that implements `best_of` or beam search ranks the choices against each
-        // other.
+        // Do not divide a request that uses `best_of` or beam search and cannot be split. An engine that implements
+        // these options ranks the choices against each other, so it needs all of them.
         if demand.features.intersects(Features::of(&[Feature::BestOf, Feature::BeamSearch]))
             && !fleet.engines.can_split(demand)
         {

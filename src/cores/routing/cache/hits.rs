@@ -85,8 +85,9 @@ impl Endpoint {
         }
     }
 
-    /// Records a cache hit on a prefix that the index does not list. If the index is full and the engine does not
-    /// report the size of its offload cache, such hits mean that the cache is larger than assumed.
+    /// Records a cache hit on a prefix that the index does not list. After several such hits, doubles the assumed size
+    /// of the cache, which must be larger than the index models. A hit counts only if the index is full and the engine
+    /// does not report the size of its offload cache.
     pub(crate) fn record_unexpected_hit(&mut self) {
         self.offload.unexpected_hits += u8::from(self.is_index_full() && self.offload.reported_tokens == Some(0));
         if self.offload.unexpected_hits >= MIN_UNEXPECTED_HITS {

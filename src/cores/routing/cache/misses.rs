@@ -6,8 +6,9 @@ use serde::{Deserialize, Serialize};
 /// asking for prompt logprobs.
 const MIN_MISSES: u8 = 3;
 
-/// Prefixes that an engine was expected to have cached but did not. The engine evicts in the same order as the index,
-/// so it has evicted all older prefixes too.
+/// Counts the prefixes that an engine was expected to have cached but did not, to decide how much of the index to
+/// evict. The engine evicts in the same order as the index, so if it lacks one prefix, it has evicted all older ones
+/// too.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Misses {
     count: u8,

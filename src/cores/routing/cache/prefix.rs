@@ -258,8 +258,9 @@ impl PrefixIndex {
         }
     }
 
-    /// Grows a full collection by a quarter. By default, both collections of a full index would double in size: the
-    /// list because a clone has no spare capacity, and the map because evictions leave tombstones.
+    /// Grows the list of uses or the map of blocks by a quarter if it is full. Otherwise each would double in size even
+    /// after the index has stopped growing: the list because a clone has no spare capacity, and the map because
+    /// evictions leave tombstones.
     #[cold]
     fn reserve(&mut self) {
         if self.uses.len() == self.uses.capacity() {
@@ -318,7 +319,8 @@ impl PrefixIndex {
         })
     }
 
-    /// An empty index with the same use count, because requests in flight refer to earlier uses.
+    /// Returns an empty index that continues this one's sequence numbers. The numbers must not restart, because
+    /// requests in flight still refer to earlier uses by number.
     pub(super) fn emptied(&self) -> Self {
         Self { use_count: self.use_count, ..Self::default() }
     }

@@ -80,7 +80,8 @@ impl Protection {
                     (age_ms > 0 && endpoint.knows_cache_size()).then(|| (capacity as f64 * usable).ceil() as u64);
                 let of_peers = endpoint.young_tokens_of_peers(0);
                 self.dropped += endpoint.young.expire(now, age_ms, capacity.saturating_sub(of_peers));
-                // The engine cannot evict a running prompt, so one that the index has evicted is put back.
+                // Put running prompts back into the index if the index has evicted them, because the engine cannot
+                // evict a prompt that is running.
                 let fits = endpoint.young.limit.is_some() && endpoint.young.tokens + of_peers <= capacity;
                 for _ in 0..if fits { endpoint.young.running.len() } else { 0 } {
                     let oldest = endpoint.young.running.front().filter(|it| endpoint.prefixes.matching(it) < it.len());
@@ -173,9 +174,9 @@ impl Protection {
             return;
         }
         self.models.entry(model).or_default().record_release(now, released, endpoint.fill_ms());
-        // Refresh the prompt in the index, because the engine counts its age from the end of the response, while the
-        // index has counted from the start. Skip this if the prompts waiting in the engine need all its memory, because
-        // they evict this prompt at once.
+        // Mark the prompt as just used in the index. The engine counts a prompt's age from the end of the response,
+        // whereas the index has so far counted from the start of the request. Skip this if the prompts waiting in the
+        // engine need all its memory, because the engine then evicts this prompt at once.
         let survives =
             endpoint.young.tokens + endpoint.young_tokens_of_peers(0) <= endpoint.cache_tokens() + released / 2;
         if survives && endpoint.young.limit.is_some() && endpoint.is_index_full() {

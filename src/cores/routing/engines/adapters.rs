@@ -14,8 +14,8 @@ use crate::cores::routing::request::{RequestProfile, key_of};
 
 use crate::engines::EngineStatus;
 
-/// The cost of taking an endpoint's last slot, in microseconds. It keeps an adapter on few endpoints until they are busy,
-/// so that other adapters find a slot.
+/// The cost of taking an endpoint's last adapter slot, in microseconds. This cost keeps each adapter on a few endpoints
+/// until those endpoints are busy, so that other adapters still find free slots.
 const LAST_SLOT_US: u64 = 300_000;
 /// The assumed time per output token until the endpoint's has been measured, in milliseconds.
 const DEFAULT_TOKEN_MS: f64 = 20.0;
@@ -117,8 +117,8 @@ impl Adapters {
         let response_us = (EXPECTED_TOKENS as f64 * token_ms.unwrap_or(DEFAULT_TOKEN_MS) * 1e3).min(1e9) as u64;
         let taken = self.in_use.len();
         match self.in_use.iter().position(|adapter| adapter.key == key) {
-            // Each new request makes a running adapter hold its slot for longer. Charge it the time that the next
-            // adapter has waited, so that waiting adapters do not starve.
+            // If the request's adapter already has a slot, the cost is the time that the next adapter in line has
+            // waited. Each new request keeps the slot taken for longer, so waiting adapters could otherwise starve.
             Some(at) if at < count => self.in_use.get(count).map_or(0, |next| now.ms_since(next.since) * 1_000),
             Some(at) => response_us * (at / count) as u64 - response_us / 2,
             None if taken < count => LAST_SLOT_US * (taken + 1) as u64 / count as u64,

@@ -1,5 +1,6 @@
-//! Corrects the estimates of the cost function by measurements: the size of prompts and what is cached, from the usage
-//! that engines report, and each endpoint's prefill speed.
+//! Corrects the cost function's estimates with measurements. The usage that engines report corrects two estimates: a
+//! prompt's size in tokens, and how much of it is cached. Measured prefill times correct a third: each endpoint's
+//! prefill speed.
 
 use std::collections::BTreeMap;
 
@@ -61,8 +62,9 @@ impl Engines {
         }
     }
 
-    /// Learns from reported usage. `computed_on` is the reporting endpoint, unless it fetched the KV cache from
-    /// another.
+    /// Corrects the estimates of prompt size and cache contents with the usage that an engine has reported.
+    /// `computed_on` is the endpoint that reported it, or `None` if that endpoint fetched the KV cache from another
+    /// instead of computing the prompt.
     pub(crate) fn record_usage(&mut self, demand: &RequestProfile, usage: Usage, computed_on: Option<&Target>) {
         let sample = usage.prompt_tokens as f64 / demand.block_tokens.max(1) as f64;
         if demand.is_text && demand.block_tokens >= MIN_SIZE_TOKENS && TOKEN_RATIOS.contains(&sample) {
@@ -77,7 +79,8 @@ impl Engines {
         let expected =
             demand.tokens.saturating_sub(target.uncached_tokens) * usage.prompt_tokens / demand.tokens.max(1);
         let Some(endpoint) = self.endpoint_mut(target.endpoint) else { return };
-        // Only whole blocks can be cache hits, and speculative decoding recomputes the last cached block.
+        // Round the expected hit down to whole blocks, because only whole blocks can be cache hits. Subtract one more
+        // block, because speculative decoding recomputes the last cached block.
         let block = endpoint.hit_alignment.or_else(|| target.engine.pairing.block_tokens()).unwrap_or(1).max(1);
         let certain = (expected / block).saturating_sub(1) * block;
         if certain >= MIN_MISS_TOKENS

@@ -14,8 +14,8 @@ impl Engine {
         Capacity { active_sessions: sum(Endpoint::batch_size), max_capacity, soft_fraction: 0.75 }
     }
 
-    /// The alternates to this engine, given counts of all and of available engines that include it. An engine with
-    /// several ranks counts as its own alternate.
+    /// Counts the engines that could replace this one. `total` and `available` include this engine, so it is subtracted
+    /// from them. An engine with several ranks is not subtracted, because its ranks can replace each other.
     pub(crate) fn alternates(&self, (total, available): (u32, u32)) -> Alternates {
         let own = u32::from(self.endpoints.len() <= 1);
         Alternates {

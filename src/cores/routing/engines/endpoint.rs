@@ -203,8 +203,8 @@ impl Endpoint {
         self.speed.tokens_per_step = rank.tokens_per_step;
         self.speed.report(now, &load, self.responses, is_generating);
         self.quiet_since = (!is_generating && load.is_read).then(|| self.quiet_since.unwrap_or(now));
-        // An agent repeats its last report as a heartbeat. A repeated report still counts the requests that have ended
-        // since.
+        // Do not reset the count of ended responses if the report is only a repeat. An agent repeats its last report as
+        // a heartbeat, and such a report still includes the requests that have ended since the original.
         let counts = |load: &Load| (load.running, load.waiting, load.kv_tokens_free);
         let is_repeated = self.has_agent && load.requests() > 0 && counts(&load) == counts(&self.load);
         if !is_repeated || self.reported_responses == 0 {
@@ -293,8 +293,8 @@ impl Endpoint {
         let Work { responses, cancelled, .. } = self.work();
         let staying = responses.saturating_add(cancelled).saturating_sub(outranked);
         let has_session = self.free_sessions() > 0 || self.has_default_limit && staying < self.load.max_sessions;
-        // If more requests are waiting than can be preempted, the engine lacks a resource that preemption does not
-        // free.
+        // Require fewer waiting requests than preemptible ones. A longer queue means that the engine lacks a resource
+        // that preemption does not free.
         self.queue.waiting(self.silence.unanswered()) < outranked && has_session && !self.is_backed_off(now)
     }
 
@@ -416,8 +416,8 @@ impl Endpoint {
     pub(crate) fn batch_size(&self) -> u32 {
         let work = self.work();
         let ended = self.ended_responses.min(self.reported_responses).saturating_add(self.ended_checks);
-        // The subtraction can go too far, because the report may not have included every request that has ended.
-        // Requests that bypass the gateways are still running, so use their number as a floor.
+        // Use the number of requests that bypass the gateways as a floor, because those requests are still running.
+        // Subtracting `ended` can go too far, since the report may not have included every request that has ended.
         let others = self.others_before.min(self.load.requests());
         self.load.requests().saturating_sub(ended).max(others).max(work.responses).saturating_add(work.cancelled)
     }

@@ -100,8 +100,8 @@ pub(crate) struct Engine {
     pub(crate) handshake_us: u64,
     /// The engine gets no prefill legs until this time, because an earlier leg returned no usable KV cache.
     pub(crate) no_kv_until: Option<Mono>,
-    /// The features that the engine's kind and version cannot split. Until `learned_until`, also the routes on which it
-    /// returned no KV cache.
+    /// The request features with which this kind and version of engine cannot serve a split request. Until
+    /// `learned_until`, the set also includes the routes on which the engine returned no KV cache.
     pub(crate) unsplittable: Features,
     pub(crate) learned_until: Option<Mono>,
     /// The time at which the engine went down; `None` if it is not down, or is still finishing its requests.
@@ -236,8 +236,8 @@ impl Engine {
         !self.status.models.is_empty() || self.status.hides_models || self.status.lacks_model_list
     }
 
-    /// Whether a prompt stays cached on the engine after it is served. A prefill or aggregated engine may have a cache
-    /// in its connector, even if its own prefix cache is off.
+    /// Whether a prompt may stay cached on the engine after it is served. This is true for a prefill or aggregated
+    /// engine even if its own prefix cache is off, because its connector may have a cache.
     pub(crate) fn keeps_prompts(&self) -> bool {
         !self.status.lacks_prefix_cache || self.status.aggregated_only || self.has_role(Role::Prefill)
     }
@@ -250,7 +250,8 @@ impl Engine {
     pub(crate) fn obeys_rank_on(&self, route: Route) -> bool {
         let is_rank_aware =
             |kind: EngineKind| kind.adapter().rank_selector_on(route.path(), &self.status.pairing.facts).is_some();
-        // An agent of Seam 0.2 reports no ranks, but the bootstrap server may list several.
+        // If the only endpoint has no rank number, also check the ranks that the bootstrap server lists. An agent of
+        // Seam 0.2 reports no ranks, even for an engine that has several.
         let has_one_rank = match &self.endpoints[..] {
             [only] => only.global_rank.is_some() || self.status.pairing.ranks.len() <= 1,
             _ => false,

@@ -12,8 +12,8 @@ use crate::base::core::Mono;
 
 /// The lower bound of the limit on requests that wait inside an endpoint.
 const MIN_WAITING: u32 = 2;
-/// If an endpoint has started every request that it was sent, it may be sent this many times as many before the next
-/// poll.
+/// If an endpoint has started every request that it was sent, it may be sent the number that it started, multiplied by
+/// this factor, before the next poll.
 const GROWTH: u32 = 4;
 /// The number of requests that an endpoint may be sent before a poll has shown them running. Applies to a backlog, and
 /// to classes that must leave a reserve.
@@ -95,8 +95,9 @@ impl EngineQueue {
         self.own_delay_us = 0;
     }
 
-    /// The expected wait of a new request, in microseconds. It uses the model's median delay, because an endpoint's own
-    /// delay per request falls as it is sent more requests, which would attract even more.
+    /// The expected wait of a new request, in microseconds. The delay per waiting request is the median over the
+    /// model's endpoints. The endpoint's own figure is unsuitable: it falls as the endpoint is sent more requests,
+    /// which would attract even more.
     #[inline]
     pub(super) fn backlog_us(&self, unanswered: u32) -> u64 {
         let delay_us = if self.own_delay_us > 0 { self.usual_delay_us.unwrap_or(self.own_delay_us) } else { 0 };

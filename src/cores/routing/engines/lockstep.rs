@@ -16,8 +16,8 @@ use crate::base::core::Mono;
 const SAME_STEP_MS: u64 = 25;
 /// Each pair of prompts that end together adds 1 to a group's score, and each overtaken prompt takes this much off.
 const OVERTAKEN_WEIGHT: i8 = 3;
-/// Ranks count as stepping together if the score is at least this, and as independent if it is at most minus this. The
-/// score is clamped to four times this value, in both directions.
+/// Ranks count as stepping together if the score is at least `DECISIVE_SCORE`, and as independent if it is at most
+/// `-DECISIVE_SCORE`. The score is clamped to four times this value, in both directions.
 const DECISIVE_SCORE: i8 = 6;
 
 /// The evidence from prefill legs on whether one group of sibling ranks runs in lockstep.

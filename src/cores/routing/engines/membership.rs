@@ -108,7 +108,8 @@ impl Engines {
     /// Finds or adds the engine that an agent reports. Returns `None` if the report is to be ignored.
     fn admit_agent(&mut self, now: Mono, host: NodeName, update: &StatusUpdate) -> Option<EngineId> {
         let known = self.by_agent_name.get(&update.name).and_then(|id| self.by_id(*id));
-        // A restarted agent that has not polled yet cannot confirm that the orphan is still the same process.
+        // Ignore a report without a state if the engine is an orphan (its agent was gone). The restarted agent has not
+        // polled yet, so it cannot confirm that the engine is still the same process.
         if update.status.state == State::Unknown && known.is_some_and(|engine| engine.orphan().is_some()) {
             return None;
         }
@@ -167,7 +168,8 @@ impl Engines {
             return None;
         }
         if let Some(gone) = engine.agent.take() {
-            // Only the address is known to be the same, so the orphan's status and key must not carry over.
+            // Discard the status and the name that the previous agent reported. Only the address is known to be the
+            // same, so this may be another process.
             engine.status = EngineStatus::default();
             engine.endpoints.iter_mut().for_each(Endpoint::reset);
             self.by_agent_name.remove(&gone.name);
@@ -279,8 +281,8 @@ impl Engines {
         }
     }
 
-    /// Frees the slots of cancelled requests that wait for this prefill engine, if the engine is idle. With no requests
-    /// and no KV cache, it can no longer write to those slots.
+    /// If this prefill engine is idle, frees the decode slots that cancelled requests hold while they wait for its KV
+    /// caches. An idle engine has no requests and no KV cache to send, so it can no longer write to those slots.
     pub(crate) fn free_cancelled_slots(&mut self, now: Mono, id: EngineId) {
         let Some(engine) = self.by_id(id) else { return };
         let holds_slots = engine.status.pairing.connector.protocol().holds_cancelled_slots;

@@ -89,7 +89,8 @@ impl Engines {
         self.listed_models().find(|it| it.is_selected_by(lora_path) && (is_any_base || it.parent.as_deref() == model))
     }
 
-    /// The key of the base model that all engines have, if some of them would serve it under the unlisted `name`. An
+    /// Decides whether the unlisted `name` can be treated as an alias, and if so returns the key of its base model.
+    /// That requires that all engines have the same base model, and that some engine would serve it under `name`. An
     /// engine that has not listed its models yet may have a different base model, so it makes the result `None`, unless
     /// the name `was_served` before.
     fn only_base_model(&self, name: &str, was_served: bool) -> Option<u64> {
@@ -130,7 +131,8 @@ impl Engines {
         self.iter().filter(move |it| it.id == own || base.is_some() && it.base_model() == base).map(|it| it.id)
     }
 
-    /// Records that `target` has begun to serve a request, in case no engine lists its model.
+    /// Records that `target` has begun to serve a request. If no engine lists the request's model, the name is
+    /// remembered as an alias, or as an adapter that engines load on demand.
     pub(crate) fn record_model(&mut self, demand: &RequestProfile, target: &Target) {
         let base = || Some(key_of(self.by_id(target.endpoint.engine)?.base_model()?.as_bytes()));
         let lookup = match demand.lookup {

@@ -17,8 +17,9 @@ impl Restrictions {
         self.taken_out.iter().any(|pair| names_pair(pair, prefill, decode))
     }
 
-    /// Whether orders have taken out every path between the two engines. An open rail counts only if both have agents,
-    /// because only agents can choose a rail.
+    /// Whether operators' orders have taken out every path between the two engines. A rail (one of a host's KV
+    /// networks) that the orders leave open counts as a path only if both engines have agents, because only agents can
+    /// choose a rail.
     fn separates(&self, prefill: &Engine, decode: &Engine) -> bool {
         let has_agents = prefill.live_agent().is_some() && decode.live_agent().is_some();
         let mut pairs = self.taken_out.iter().filter(|pair| names_pair(pair, prefill, decode));

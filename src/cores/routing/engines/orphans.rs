@@ -35,8 +35,8 @@ const REPORT_VALID_MS: u64 = 1_500;
 const PROOF_VALID_MS: u64 = 3_000;
 /// How long a request that has no other engine waits for a proof or for the agent, in milliseconds.
 const AWAITED_MS: u64 = 10_000;
-/// An orphan is abandoned after this many milliseconds without a proof. Any longer, and a replacement engine could
-/// serve enough tokens for its counter to pass as the orphan's.
+/// An orphan is abandoned after this many milliseconds without a proof. A check recognizes the process partly by its
+/// token counter, and in a longer time a replacement engine could serve enough tokens to pass as the orphan.
 const MAX_UNPROVEN_MS: u64 = 30_000;
 /// How long the abandoned engine of a host that died stays listed, in milliseconds.
 const LISTED_MS: u64 = 600_000;
@@ -147,7 +147,8 @@ impl Engine {
         })
     }
 
-    /// Records that a check has timed out. The engine's requests then go elsewhere as they do after late polls.
+    /// Marks the engine as dead and late because a check has timed out. Its requests then go elsewhere, as they do when
+    /// an engine answers its polls too late.
     fn mark_late(&mut self, now: Mono) {
         self.status.state = State::Dead;
         self.status.is_late = true;
@@ -172,7 +173,8 @@ impl Engine {
             agent.orphan = Some(Box::new(Orphan { has_left: false, standing: standing.clone() }));
         }
         self.set_orphan_state(standing);
-        // No agent reports the engine's load any more, so only the gateways' own counts apply.
+        // Clear the reported load, because no agent updates it any more. From now on, only the gateways' own counts
+        // apply.
         for endpoint in &mut self.endpoints {
             let load = &mut endpoint.load;
             load.is_read = false;
@@ -276,8 +278,8 @@ impl Engines {
         lost.filter_map(|engine| Some(&engine.agent.as_ref()?.host))
     }
 
-    /// The engines whose process the gateway on the host `own` has to check. The agent on that host reports only
-    /// changes, so its silence is no reason for a check.
+    /// The engines whose process this gateway has to check. `own` is the gateway's host. The agent on that host reports
+    /// only changes, so its engines are not checked merely because it has sent no report.
     pub(crate) fn engines_to_check(&self, now: Mono, own: &NodeName) -> impl Iterator<Item = EngineId> {
         let is_silent = move |it: &Engine| it.live_agent() != Some(own) && it.has_silent_agent(now);
         self.iter().filter(move |engine| engine.is_provable() || is_silent(engine)).map(|engine| engine.id)
@@ -297,7 +299,8 @@ impl Engines {
     /// Applies the result of a check. Returns the status of an orphan that the check has also polled.
     pub(crate) fn record_proof(&mut self, now: Mono, id: EngineId, proof: Proof) -> Option<EngineStatus> {
         if let Some(engine) = self.by_id_mut(id).filter(|engine| engine.has_silent_agent(now)) {
-            // A host that is short of CPU time may still serve, so its engine stays a last resort.
+            // If the check timed out or the engine is not ready, only mark the engine as late, which keeps it as a last
+            // resort. Its host may just be short of CPU time, and still able to serve.
             if proof == Proof::Missing {
                 engine.mark_late(now);
                 return None;
@@ -313,8 +316,9 @@ impl Engines {
             Proof::Shown { incarnation, .. } if !engine.status.incarnation.is_continued_by(incarnation) => {
                 engine.abandon(now, REPLACED);
             }
-            // The same process may have renamed its model. But without a start time, only the token counter identifies
-            // the process, which is too little evidence to assume a rename.
+            // Abandon the orphan if it no longer lists its base model and reports no start time. The same process may
+            // merely have renamed its model, but without a start time only the token counter identifies the process,
+            // which is too little evidence.
             Proof::Shown { incarnation, models, .. }
                 if incarnation.start == 0
                     && engine.base_model().is_some_and(|base| models.iter().all(|it| it != base)) =>

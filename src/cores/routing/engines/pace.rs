@@ -17,7 +17,8 @@ use crate::base::core::Mono;
 const DEFAULT_US: u64 = 100;
 const MAX_US: f64 = 1e6;
 const MAX_SAMPLES: usize = 16;
-/// Samples expire after this many milliseconds. A slow endpoint gets no requests, so it could not otherwise recover.
+/// Samples expire after this many milliseconds. Without expiry, an endpoint that was once slow would count as slow for
+/// ever, because it gets no requests that could give new samples.
 const SAMPLE_EXPIRY_MS: u64 = 30_000;
 /// The minimum size of a sample, in tokens. The time of a smaller one is mostly the fixed cost of a request.
 const MIN_TOKENS: u64 = 256;
@@ -25,8 +26,8 @@ const MIN_TOKENS: u64 = 256;
 const SHORT_SAMPLES: usize = 5;
 /// Endpoints are compared only by samples of at least this many tokens, in which the fixed cost is small.
 const COMPARABLE_TOKENS: u64 = 2_048;
-/// The smallest speed ratio between endpoints that counts as real. Less is noise, because attention makes the tokens of
-/// long prompts slower.
+/// An endpoint counts as faster or slower than the median only if it differs by more than this factor. Smaller
+/// differences may be due to the prompts alone, because attention makes each token of a long prompt slower.
 const MIN_RATIO: f64 = 1.5;
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

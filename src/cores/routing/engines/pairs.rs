@@ -18,8 +18,9 @@ use crate::engines::{Feature, Features, Load};
 const MAX_MISMATCHES: usize = 5;
 
 impl Engines {
-    /// The longest prompt, in tokens, that an engine or a pair accepts for this request; `u64::MAX` if they check that
-    /// themselves. Engines that are down count too, since that is not the client's fault.
+    /// The longest prompt, in tokens, that any engine or pair accepts for this request; `u64::MAX` if the engines check
+    /// the length themselves. Engines that are down count too, so that an outage is not reported to the client as a
+    /// prompt that is too long.
     pub(crate) fn max_prompt_tokens(&self, demand: &RequestProfile) -> u64 {
         self.largest(demand, |_| true, Engine::max_prompt_tokens, Engine::max_prompt_tokens)
     }
@@ -102,7 +103,7 @@ impl Engines {
     }
 
     /// Whether one of the [`paired_decodes`](Self::paired_decodes) passes `test`. A partner of the first prefill engine
-    /// usually does, which saves grouping the others.
+    /// is tried first. It usually passes, which saves the work of grouping all prefill engines.
     pub(crate) fn any_paired_decode(&self, demand: &RequestProfile, test: impl Fn(&Engine) -> bool) -> bool {
         let context = self.needed_context(demand);
         let Some(first) = self.iter().find(|engine| engine.can_prefill(demand, context)) else { return false };

@@ -62,7 +62,8 @@ impl Prompts {
         let at = self.position(id).filter(|at| self.queue.get(*at).is_some_and(|(prompt, _)| prompt.is_observed));
         let Some(at) = at else { return self.cancel(now, id).and(None) };
         if at > 0 {
-            // Overtaken prompts wait for something else, such as a download, so their times are not valid samples.
+            // Stop timing the earlier prompts that this one has overtaken. They are waiting for something else, such as
+            // a download, so their times are not valid samples.
             self.queue.range_mut(..at).for_each(|(prompt, _)| prompt.is_observed = false);
             self.spoil_runs();
         }

@@ -21,8 +21,9 @@ impl Engine {
 }
 
 impl Engines {
-    /// Finds each engine's siblings. If ranks are spread over several URLs, nothing says which URLs belong together, so
-    /// all with one model and role are one group.
+    /// Assigns each engine to its group of siblings: the ranks that may run in lockstep. If a deployment's ranks are
+    /// spread over several URLs, nothing says which URLs belong together, so all engines with the same model and role
+    /// form one group.
     pub(crate) fn group_siblings(&mut self) {
         let kind = |engine: &Engine| (engine.model_key(), engine.role() == EngineRole::Prefill);
         let spread =

@@ -56,8 +56,8 @@ impl Engine {
     fn changes(&self, new: &EngineStatus) -> Changes {
         let old = &self.status;
         let has_recovered = old.state != State::Up && new.state == State::Up;
-        // An engine that was down has restarted or lost its state, unless the same process was merely unready for a
-        // while.
+        // Assume that an engine that comes back after being down has lost its state, unless its polls were only late,
+        // or the same process was merely unready for a while.
         let is_same_process = old.incarnation.start != 0 && old.incarnation.is_continued_by(new.incarnation);
         let was_only_unready = old.is_late || old.state == State::Dead && !old.is_paused && is_same_process;
         let has_lost_state = has_recovered && old.state.is_down() && !was_only_unready;

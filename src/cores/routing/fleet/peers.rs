@@ -52,7 +52,8 @@ pub struct PeerUpdate {
     /// due.
     #[serde(skip_serializing_if = "Option::is_none")]
     check_ticket: Option<u64>,
-    /// The checks since the last update. They reach the router as inputs of their own, without their texts.
+    /// The output checks that have run since the last update. The receiving gateway passes each to its router as a
+    /// separate input, without the check's text.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) checks: Vec<SharedCheck>,
     /// All current verdicts of wrong output, so that a gateway that joined later learns of them.
@@ -138,7 +139,8 @@ impl Fleet {
             }
         }
         for engine in self.engines.iter_mut() {
-            // A peer that does not know the engine's agent yet still uses the configured name.
+            // Look up the peer's work under the engine's configured name first. A peer that does not know the engine's
+            // agent yet still uses that name.
             let direct_name = engine.direct_name.as_ref().filter(|name| update.work.contains_key(*name));
             let name = direct_name.unwrap_or(&engine.contact.name);
             let count = engine.endpoints.len();

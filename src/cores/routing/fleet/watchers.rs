@@ -84,9 +84,9 @@ impl Fleet {
         })
     }
 
-    /// Whether routing needs a fresh poll of the engine with this name. There are three reasons. The engine was sent a
-    /// burst of requests that may exceed its capacity. Or its counters are needed to find the sender whose KV fetches
-    /// fail. Or some engine has aborted requests, which may mean that an operator has paused all engines.
+    /// Whether routing needs a fresh poll of the engine with this name. That is so in three cases: the engine was sent
+    /// a burst of requests that may exceed its capacity; its counters are needed to find the sender whose KV fetches
+    /// fail; or any engine has aborted requests, which may mean that an operator has paused all engines.
     pub fn needs_poll(&self, name: &NodeName) -> bool {
         let is_untried =
             |rank: &Endpoint| rank.load.is_read && rank.queue.has_unknown_capacity(rank.silence.unanswered());

@@ -21,8 +21,8 @@ const MAX_BREAKERS: usize = 4_096;
 pub(crate) enum BreakerKey {
     Engine(EngineId),
     Rank(EndpointId),
-    /// The KV transfer between two engines, which may both work well with others. The last variant, so that pairs sort
-    /// last.
+    /// The KV transfer between two engines, each of which may work well with other partners. This must be the last
+    /// variant, so that pairs sort last.
     Pair {
         prefill: EngineId,
         decode: EngineId,
@@ -99,7 +99,8 @@ impl Breakers {
         })
     }
 
-    /// Starts a trial if the breaker's open period has ended: it stays open until the outcome, for up to `OPEN_MS`.
+    /// Makes this request the breaker's trial request if the open period has ended. The breaker then stays open to
+    /// other requests until the trial's outcome is known, for at most `OPEN_MS`.
     pub(super) fn start_request(&mut self, now: Mono, key: BreakerKey) {
         if let Some(breaker) = self.0.get_mut(&key).filter(|it| it.times_opened > 0 && it.open_until <= now) {
             breaker.open_until = now.plus_ms(OPEN_MS);

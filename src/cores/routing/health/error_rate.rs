@@ -38,15 +38,15 @@ impl ErrorRate {
         (self.errors / self.attempts.max(1.0)).min(1.0)
     }
 
-    /// Whether the endpoint has gone without an error for so many attempts that its error rate would have predicted
-    /// five.
+    /// Whether the endpoint has recovered: at its error rate, the attempts since its last error should have included at
+    /// least five errors, but there were none.
     pub(crate) fn has_recovered(self) -> bool {
         f64::from(self.since_error) * self.share() >= 5.0
     }
 
-    /// Whether this error rate is significantly higher than the peers'. The peers count as having had at least as many
-    /// attempts, because this endpoint may have attracted all the traffic. Subtracting half an error is Yates's
-    /// correction.
+    /// Whether this error rate is significantly higher than the peers'. The test treats the peers as having had at
+    /// least as many attempts as this endpoint, because this endpoint may have attracted all the traffic. It subtracts
+    /// half an error, which is Yates's continuity correction.
     pub(super) fn stands_out_from(self, peers: Self) -> bool {
         let others = peers.attempts.max(self.attempts);
         let pooled = (self.errors + peers.share() * others) / (self.attempts + others);

@@ -44,15 +44,17 @@ impl Outliers {
         });
     }
 
-    /// Counts an error, and returns whether its endpoint is an outlier. The outlier is skipped only if the error
-    /// `is_final`. As long as retries hide its errors from clients, its capacity is still useful.
+    /// Counts an error, and returns whether its endpoint is an outlier. An outlier is skipped only if the error
+    /// `is_final`, meaning that it is not retried. As long as retries hide an outlier's errors from clients, the
+    /// outlier's capacity is still useful.
     pub(crate) fn record_error(&mut self, engines: &mut Engines, id: EndpointId, is_final: bool) -> bool {
         engines.endpoint_mut(id).into_iter().for_each(|rank| rank.error_rate.record_error());
         let is_outlier = engines.outlier_against(id).is_some();
         if is_outlier && is_final {
             let attempts = ROUNDS * (engines.peer_error_rates(id).count() + 1);
             let left = self.0.entry(id).or_default();
-            // The errors of a burst must not keep an endpoint idle long after it has recovered.
+            // Cap the number of attempts to skip, so that a burst of errors does not keep an endpoint idle long after
+            // it has recovered.
             *left = (*left + attempts).min(ROUNDS * attempts);
         }
         is_outlier

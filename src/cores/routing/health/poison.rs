@@ -73,7 +73,8 @@ impl Poison {
     /// the table is full.
     pub(crate) fn admit(&mut self, fingerprint: u64, choice: u64) -> bool {
         match self.by_fingerprint.get(&fingerprint) {
-            // Identical requests that were in flight together count as one outage, however many engines failed.
+            // Ignore the failure if the request was routed before a recorded crash of an identical request. Identical
+            // requests that were in flight together count as one outage, however many engines failed.
             Some(known) => !known.iter().any(|it| it.is_crash && it.choices >= choice),
             None if self.by_fingerprint.len() >= MAX_FINGERPRINTS => {
                 self.dropped += 1;

@@ -38,8 +38,9 @@ impl Engines {
         engines.any(|it| (it.is_resting() && is_worth_waiting(it) || it.is_awaited(now)) && it.serves(demand))
     }
 
-    /// Before a request is refused, each engine that is down must be polled again. Returns the time after which those
-    /// polls must begin; `None` if each engine has been polled both since it went down and since the request arrived.
+    /// Returns the time after which new polls of the engines that are down must begin, before a request may be refused.
+    /// `None` if no such poll is needed, because each of those engines has been polled both since it went down and
+    /// since the request `arrived`.
     pub(crate) fn wanted_polls(&self, arrived: Mono) -> Option<Mono> {
         let is_down = |it: &&Engine| matches!(it.status.state, State::Dead | State::Unknown) && it.is_watched();
         let due = |it: &Engine| {

@@ -19,7 +19,8 @@ const MIN_EXCESS_MS: f64 = 5.0;
 /// A slowdown counts once it has lasted this many milliseconds, or at once if it is `SEVERE_FACTOR` times the threshold.
 const MIN_SLOW_MS: u64 = 3_000;
 const SEVERE_FACTOR: f64 = 1.5;
-/// A healthy engine's step takes twice as long with this many requests, or with this share of its KV memory in use.
+/// The load at which a healthy engine's step is assumed to take twice as long, given as a number of running requests
+/// and as a share of KV memory in use. Either one is enough.
 const DOUBLING_LOAD: (f64, f64) = (32.0, 0.33);
 
 /// One rank's time per token, and how it compares.
@@ -31,8 +32,9 @@ pub(crate) struct Speed {
     measured_at: Mono,
     /// The factor by which the load at `measured_at` would slow down a healthy rank.
     strain: f64,
-    /// The strain when the current value of `ms` was first reported. It is kept as a lower bound, because an old value
-    /// is also repeated while prefills prevent a new measurement.
+    /// The value of `strain` when the current value of `ms` was first reported. `strain` does not fall below it. An
+    /// engine repeats an old `ms` while prefills prevent a new measurement, and that `ms` must not be judged against a
+    /// lighter load than it was measured under.
     first_strain: f64,
     slowdown: Option<f64>,
     /// The time at which `slowdown` rose above the threshold.
@@ -59,7 +61,8 @@ impl Speed {
     pub(crate) fn report(&mut self, now: Mono, load: &Load, responses: u32, is_generating: bool) {
         let running = if load.is_read { load.running } else { load.running.max(responses) };
         let strain = 1.0 + (f64::from(running) / DOUBLING_LOAD.0).max(load.kv_use() / DOUBLING_LOAD.1);
-        // An idle engine repeats its last value, which belongs to the load that it had then.
+        // Ignore an unchanged time per token if the engine is not generating. An idle engine repeats its last value,
+        // which was measured under an earlier load.
         if std::mem::replace(&mut self.ms, load.token_time_ms) != load.token_time_ms {
             // If nothing is running, keep the previous strain, because the measured requests may have just ended.
             self.first_strain = if running == 0 { self.strain.max(1.0) } else { strain };
@@ -89,7 +92,8 @@ impl Speed {
     /// Updates the rank's slowdown. `usual` holds the medians of the time per token, the time per step, and the strain.
     fn compare(&mut self, usual: Option<[f64; 3]>, threshold: f64) {
         self.slowdown = self.ms.zip(usual).map(|(ms, [usual_ms, usual_step_ms, usual_strain])| {
-            // With speculative decoding, text that is hard to predict takes more steps, on any rank.
+            // Raise the expected time per token if this rank gets fewer tokens per step than usual. With speculative
+            // decoding, text that is hard to predict takes more steps even on a healthy rank.
             let usual_ms = usual_ms.max(usual_step_ms / self.tokens_per_step());
             let expected_ms = ms.clamp(usual_ms, usual_ms * (self.strain / usual_strain).max(1.0));
             if (ms - expected_ms).abs() < MIN_EXCESS_MS { 1.0 } else { ms / expected_ms }

@@ -8,8 +8,8 @@ use crate::cores::routing::paths::{Ending, Owner};
 
 /// An engine's metrics show a leg within this many milliseconds.
 const SHOWS_WITHIN_MS: u64 = 1_000;
-/// The limit, for each prefill rank, on abandoned legs whose prefill legs still wait for the KV transfer. Such legs
-/// delay the rank's other transfers.
+/// The maximum number of abandoned decode legs that stay open for one prefill rank, with connectors whose prefill leg
+/// waits for the KV transfer. The limit is needed because such legs delay the rank's other transfers.
 const MAX_ON_PREFILL_RANK: usize = 16;
 
 impl Dispatcher<'_> {

@@ -164,8 +164,9 @@ impl Dispatcher<'_> {
         }
     }
 
-    /// Suspends prefill legs on an engine that returned no usable KV cache. `demand` is set if the request's route may
-    /// be the cause: engines added KV transfer to some routes later than to others.
+    /// Suspends prefill legs on an engine that returned no usable KV cache. If `demand` is set, the request's route may
+    /// be the cause, because engines added KV transfer to some routes later than to others. If it is one of those
+    /// routes, only that route is suspended.
     pub(crate) fn mark_no_kv(&mut self, prefill: &Target, demand: Option<&RequestProfile>) {
         let Some(engine) = self.fleet.engines.by_id_mut(prefill.endpoint.engine) else { return };
         match demand.map(|demand| demand.features.intersection(Features::ROUTES)).filter(|it| it.first().is_some()) {

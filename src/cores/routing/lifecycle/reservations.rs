@@ -149,8 +149,8 @@ impl Dispatcher<'_> {
         }
     }
 
-    /// Records a request cancelled while its KV cache may have been in transit. With some connectors its slot stays
-    /// taken.
+    /// Keeps counting the decode slot of a request that was cancelled while its KV cache may have been in transit. This
+    /// applies only to connectors with which the engine keeps such a slot taken.
     pub(crate) fn hold_cancelled_slot(&mut self, prefill: &Target, decode: &Target) {
         if prefill.engine.pairing.connector.protocol().holds_cancelled_slots
             && let Some(endpoint) = self.fleet.engines.endpoint_mut(decode.endpoint)

@@ -399,8 +399,8 @@ impl RequestState {
             (self.rules.retries, self.rules.wait_ms) = limits;
         }
         match &self.stage {
-            // These responses do not count as successes. An engine that cannot generate may still reject requests and
-            // count tokens.
+            // Do not count a rejection, or a response that only needed the tokenizer, as a success. An engine that
+            // cannot generate may still be able to reject requests and count tokens.
             _ if self.outcome == Outcome::Invalid || self.demand.route.only_tokenizes() => {}
             Stage::Decoding { prefill, decode } => fleet.record_success(decode, Some(prefill)),
             Stage::Aggregated { target } => fleet.finish_prompt(target),

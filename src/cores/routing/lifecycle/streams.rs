@@ -16,14 +16,15 @@ use crate::cores::routing::rules::Policy;
 use crate::base::core::Mono;
 use crate::engines::{Incarnation, State};
 
-/// An engine that is reported as down may only be late with its status, so its stream must also have been silent for
-/// this many milliseconds.
+/// A stream on an engine that is reported as down counts as failed only after this many milliseconds of silence,
+/// because the engine may only be late with its status.
 const DOWN_SILENCE_MS: u64 = 1_000;
 /// A stream is stalled after this many milliseconds in which its whole endpoint has generated nothing.
 const STALL_MS: u64 = 5_000;
 /// The prefill time that each endpoint may have queued for moves, in milliseconds.
 const ALLOWANCE_MS: u64 = 500;
-/// The request to evacuate an engine may arrive this many milliseconds before the status that shows its drain.
+/// How long a request to evacuate an engine is kept while the engine is not draining, in milliseconds. The request may
+/// arrive before the status that shows the drain.
 const EVACUATION_GRACE_MS: u64 = 5_000;
 /// The maximum number of engines that are tried in turn to convert token ids to text.
 const MAX_TOKENIZERS: usize = 3;
@@ -51,8 +52,9 @@ pub(crate) enum Trouble {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct SuspectedFailure {
     endpoint: EndpointId,
-    /// The engine's process, if its polls were late. `None` if the engine answered polls but made no progress. The
-    /// request may have caused such a stall, even if the engine recovers afterwards.
+    /// The engine's process, if the suspicion arose from late polls. It is used to recognize a false alarm. `None` if
+    /// the engine answered polls but made no progress. That never counts as a false alarm, even if the engine recovers,
+    /// because the request may have caused the stall.
     late_process: Option<Incarnation>,
 }
 
@@ -91,7 +93,8 @@ impl Engine {
 }
 
 impl Fleet {
-    /// A few engines that can turn the token ids of a stream on `origin` into text. `turn` spreads the calls.
+    /// A few engines that can turn the token ids of a stream on `origin` into text. The list is rotated by `turn`, so
+    /// that different callers start with different engines.
     pub(crate) fn tokenizers(&self, demand: &RequestProfile, origin: &Target, turn: u64) -> Vec<Arc<Contact>> {
         let fits = |engine: &&Engine| {
             (engine.is_up() || engine.is_available()) && engine.serves(demand) && self.engines.is_alike(origin, engine)

@@ -11,8 +11,8 @@ use crate::cores::routing::request::RequestProfile;
 use crate::cores::policy::limits::Limits;
 
 impl Dispatcher<'_> {
-    /// Takes a half-open permit for a request whose prefill endpoint has just been chosen, if one is on offer. Returns
-    /// the gray part that the request may try.
+    /// Takes a trial permit, if one is available, for a request whose prefill endpoint has just been chosen. As in a
+    /// half-open circuit breaker, the permit lets the request try a gray part of a KV path. Returns that part.
     pub(crate) fn take_permit(&mut self, prefill: &Target, limits: Limits) -> Option<Part> {
         let Fleet { now, engines, paths, .. } = &mut *self.fleet;
         if paths.estimates.is_all_clear() {
@@ -63,8 +63,8 @@ impl Dispatcher<'_> {
 
     pub(crate) fn charge_stall(&mut self, stall: StallCost) {
         let budget = self.fleet.paths.remedies.budget_mut(stall.model);
-        // A stall beyond the budget is an unavoidable cost of the fault. It is not charged, because the debt would
-        // outlast the fault.
+        // Charge the stall only while some budget is left. A stall beyond the budget is an unavoidable cost of the
+        // fault, and charging it would leave a debt that outlasts the fault.
         if budget.allows_stall() {
             budget.charge_stall(stall.mean_s);
         }

@@ -46,7 +46,8 @@ impl Affinity {
         self.sessions.insert_for(demand.client, now, key, session);
     }
 
-    /// Ends the affinity of a request's session and cached prefix to an outlier that has failed it.
+    /// Stops routing a request's session and cached prefix to this endpoint. Called when the endpoint has failed the
+    /// request and has an unusually high error rate.
     pub(crate) fn sever(&mut self, now: Mono, demand: &RequestProfile, rank: (EndpointId, &Endpoint)) {
         demand.session.into_iter().for_each(|key| self.sessions.remove(key));
         prefix_key(demand, rank).into_iter().for_each(|key| self.severed.insert(now, key, ()));

@@ -53,9 +53,9 @@ impl Engines {
             && best.is_none_or(|pick| pick.engine.responsive_agent(now).is_some() && !pick.verdict.is_failing())
     }
 
-    /// Whether the request may run into an operator's session limit. All its decode engines must have such a limit. In
-    /// addition, their agents' ledgers must possibly be full, which is assumed if there are other gateways or if over
-    /// half of the sessions are taken.
+    /// Whether the request may run into an operator's session limit. Two conditions must hold: all its decode engines
+    /// have such a limit, and their agents may have no session left to lease. The latter is assumed if there are other
+    /// gateways, or if over half of the sessions are taken.
     pub(crate) fn may_meet_session_limit(&self, demand: &RequestProfile, has_peers: bool) -> bool {
         let claimed = u64::from(self.claimed_sessions(demand));
         // Check all decode ranks first, which is much cheaper than finding the engines that can serve this request.

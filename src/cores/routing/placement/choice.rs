@@ -92,8 +92,8 @@ impl<'a> Placer<'a> {
         self.best(Search { purpose: Purpose::Prefill, policy, demand, excluded }, candidates)
     }
 
-    /// The best verdict among these decode engines, and whether the running prefills will fill all the endpoints that
-    /// have that verdict.
+    /// Returns the best verdict among these decode engines. Also returns whether the requests that are now in prefill
+    /// will take all free sessions on the endpoints with that verdict.
     fn outlook<'e>(
         self,
         decodes: impl Iterator<Item = &'e Engine>,

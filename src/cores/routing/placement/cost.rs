@@ -24,8 +24,8 @@ pub(crate) const SPLIT_US: u64 = 20_000;
 pub(crate) enum Work {
     /// Compute the prompt.
     Prefill,
-    /// Fetch the KV cache over a path that takes this long per token, and generate the response. With `takes_headroom`,
-    /// a tolerant request uses capacity that strict ones need.
+    /// Fetch the KV cache over a path that takes `transfer_us` per token, and generate the response. `takes_headroom`
+    /// is set if the request could tolerate a gray path, but would use capacity that strict requests need.
     Decode { transfer_us: u64, takes_headroom: bool },
     /// Prefill and decode, on an aggregated engine.
     Aggregated,

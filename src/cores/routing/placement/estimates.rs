@@ -57,7 +57,9 @@ impl<'a> Placer<'a> {
                 None => self.unavailable(search, engine, Unavailable::Unknown),
             };
             let mut offered_ms = self.cost_for(&estimate, &search.excluded.limits);
-            // Mark the cheaper engine as full, because only the router knows that its queue is at the limit.
+            // Offer only engines whose path is in the same condition as that of the router's own choice. If an engine
+            // that is left out is cheaper than that choice, mark it as full, because only the router knows that its
+            // queue is at the limit.
             if offered_ms.take_if(|_| state(engine) != wanted).is_some_and(|ms| ms < own_ms) {
                 estimate.unavailable = Some(Unavailable::Full);
             }

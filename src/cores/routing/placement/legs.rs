@@ -44,7 +44,8 @@ impl Placer<'_> {
         hosts.dedup_by_key(|it| it.host);
         let exclude = hosts.iter().filter(|it| it.offered_ms.is_none()).map(|it| it.host.clone());
         let costs = hosts.iter().filter_map(|it| Some((it.host.clone(), it.offered_ms?)));
-        // An agent chooses no host that lacks an estimate, so the unavailable ones are the first to be left out.
+        // If there are too many hosts for one query, leave out the unavailable ones. That changes nothing, because an
+        // agent never chooses a host for which it has no estimate.
         let listed = hosts.iter().filter(|it| hosts.len() <= MAX_QUERY_HOSTS || it.estimate.unavailable.is_none());
         PlacementQuery {
             kv_bytes: self.engines.kv_bytes(search.demand),

@@ -121,7 +121,8 @@ impl<'a> Placer<'a> {
                 (Some(path), if handshake_us == 0 || transfers.is_connected(self.now, path) { 0 } else { handshake_us })
             }
         };
-        // For an engine with a single rank, the engine's path penalty already includes the rank's NIC.
+        // Add the penalty of the rank's NIC only if the engine has several ranks. With a single rank, the engine's path
+        // penalty already includes it.
         if end.has_siblings {
             wait_us + rank.path_us(self.paths.penalty_of_rank(end, path, needs), demand)
         } else {
@@ -135,8 +136,8 @@ impl<'a> Placer<'a> {
         tokens * usual_us + self.paths.assess(path, needs).penalty.total_us(tokens)
     }
 
-    /// Whether a tolerant request would use some of the last capacity behind a healthy path, although it could take a
-    /// gray path.
+    /// Whether a request that could tolerate a gray path would instead use a healthy path to a decode engine that is
+    /// nearly full. Strict requests need that remaining capacity.
     #[inline]
     pub(super) fn takes_headroom(self, prefill: EndpointId, decode: &Engine, limits: Limits) -> bool {
         !self.paths.is_all_clear()

@@ -75,7 +75,8 @@ impl Pick<'_> {
             choice: self.placer.history.choices + 1,
             prefix_use: prefix_use.filter(|number| !self.endpoint.prompts.is_pending(*number)),
         };
-        // The size is an estimate, so a prompt that seems too long may still be computed.
+        // Assume that the prompt may fit unless it is too long even at the lowest plausible token ratio. Its size is
+        // only an estimate, so the engine may accept a prompt that seems too long.
         let may_fit = demand.tokens as f64 * TOKEN_RATIOS.start() <= self.engine.max_model_len as f64;
         let is_cached_there = self.engine.obeys_rank(demand) && self.engine.keeps_prompts() && may_fit;
         let remembers_prompt = self.policy == Policy::Seam && is_cached_there && !demand.blocks.is_empty();

@@ -39,7 +39,8 @@ pub(super) struct Candidate<'a> {
     pub(super) path_us: u64,
     /// All decode endpoints that can pair with this prefill engine are full.
     pub(super) is_stranded: bool,
-    /// The request holds a lease on the engine's host, so a drain waits for it.
+    /// The request holds a lease on the engine's host. It may then still use the engine during a drain, because a drain
+    /// waits for existing leases.
     pub(super) is_leased: bool,
 }
 
@@ -88,9 +89,10 @@ impl<'a> Placer<'a> {
         let mut may_join_queue = search.policy == Policy::Seam
             && matches!(search.excluded.admission, Admission::Normal | Admission::Backlog);
         let mut found = self.scan(search, (0, may_join_queue), engines.clone())?;
-        // Prefer an open endpoint, unless the full one has more of the prompt cached or is healthier. In a large fleet
-        // some costly endpoint is always open, so the gateway holds no request back. If each request then queued on a
-        // cheaper full endpoint, the backlog would wait inside the engines, where classes and fairness do not apply.
+        // If the cheapest endpoint is full, switch to an open one, unless the full one has more of the prompt cached or
+        // is healthier. In a large fleet some costly endpoint is always open, so the gateway holds no request back.
+        // Without this switch, each request would queue on a cheaper full endpoint, and the backlog would wait inside
+        // the engines, where classes and fairness do not apply.
         let is_decode = matches!(search.purpose, Purpose::Decode { .. });
         if found.is_over_limit && !found.pick.is_in_session {
             let open = self.scan(search, (0, false), engines.clone())?;
@@ -114,8 +116,8 @@ impl<'a> Placer<'a> {
                 return Some(Pick { prefix_use: Some(PrefixUse::Spread { last_block }), ..other });
             }
         }
-        // A single conversation must not make its own prefix hot. Its turns share a prefix if they add no block, but a
-        // second cached copy would not help it.
+        // Do not count the wait toward making the prefix hot if only this conversation uses the prefix. Turns that add
+        // no new block look like requests that share a prefix, but a second cached copy would not help them.
         let blocks = &search.demand.blocks;
         let is_unshared = || {
             (search.purpose == Purpose::Aggregated && blocks.last() == Some(&last_block))

@@ -13,7 +13,8 @@ use crate::base::core::Mono;
 
 /// A prefill backlog counts as the number of engines needed to clear it in this many microseconds.
 const BACKLOG_HORIZON_US: f64 = 5e6;
-/// The demand for a role without engines. Yields one replica at any usual autoscaler target.
+/// The demand that is reported for a role that has requests but no engines. With any usual target value, it makes an
+/// autoscaler start one replica.
 const FIRST_ENGINE: f64 = 0.5;
 /// The time for which a rejected request counts as demand, in milliseconds.
 const REJECTED_MS: u64 = 30_000;
@@ -134,7 +135,8 @@ impl Deployment<'_> {
 }
 
 impl Endpoint {
-    /// The rank's prefill utilisation. Averaged over time, the first term is the share of time spent computing prompts.
+    /// The rank's prefill utilisation: 1 if it is computing any prompt, plus a term for its backlog. Averaged over
+    /// time, the first term gives the share of time spent computing prompts.
     fn prefill_use(&self) -> f64 {
         let tokens = self.queued_tokens();
         f64::from(u8::from(tokens > 0)) + tokens as f64 * self.pace.own_us as f64 / BACKLOG_HORIZON_US

@@ -62,9 +62,9 @@ impl Shares {
         has_share_of(self.total_with_next(claim.pool)) || own == 0 && has_share_of(f64::from(passed_over) + 1.0)
     }
 
-    /// The share that a class must leave free even when it is owed a turn. This is only the unused part of the more
-    /// urgent classes' reserves. If it had to leave their whole reserves free, it could never start while they kept the
-    /// engines almost full.
+    /// The share of capacity that a class must leave free even when it is owed a turn. This is only the unused part of
+    /// the more urgent classes' reserves. If the class had to leave those reserves free in full, it could never start
+    /// while the more urgent classes kept the engines almost full.
     pub(crate) fn unused_reserve(&self, claim: ShareClaim) -> f64 {
         let total = self.total_with_next(claim.pool);
         let unused = |leaves: f64| {

@@ -225,8 +225,8 @@ impl Fleet {
         all
     }
 
-    /// Reports the pairs in use whose speed has not been measured. The gateway cannot see another router's transfers,
-    /// so only its own long prompts measure them.
+    /// Reports the pairs that another router uses, and whose transfer speed has not been measured. The gateway cannot
+    /// see that router's transfers, so it can measure these pairs only with long check prompts of its own.
     fn untimed_pairs(&self) -> Option<Diagnosis> {
         let checker = self.checker();
         let views = self.pair_views();

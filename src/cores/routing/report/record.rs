@@ -51,7 +51,8 @@ pub struct RequestRecord {
     pub ts: u64,
     /// The gateway that served the request.
     pub gateway: NodeName,
-    /// The name of the client's key if the gateway has keys, then that of its tenant if `gateway.tenant_header` is set.
+    /// The name of the client's key if the gateway has keys, followed by the name of the client's tenant if
+    /// `gateway.tenant_header` is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client: Option<String>,
     /// The request's URL path.
@@ -104,7 +105,8 @@ pub struct Attempt {
     pub choice: Option<usize>,
     /// The engine of the prefill leg.
     pub prefill: Option<NodeName>,
-    /// The rank, if there are several, and why it was chosen; or why the request was not split.
+    /// Why the prefill endpoint was chosen, with its rank if the engine has several. For a request that was not split,
+    /// the reason for that.
     pub prefill_why: String,
     /// The engine that generated the response.
     pub decode: Option<NodeName>,

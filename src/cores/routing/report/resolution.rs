@@ -19,8 +19,8 @@ impl Fleet {
         self.paths.transfers.models().filter_map(of_model).collect()
     }
 
-    /// Returns a hint that lists the classes in use whose limits are so tight that an undetectably short stall could
-    /// exceed them.
+    /// Returns a hint that lists the classes in use whose limits the gateway cannot verify, because a stall that is too
+    /// short to measure could already exceed them.
     pub(crate) fn unseen_limits(&self, classes: &[(WorkloadName, Limits)]) -> Option<Diagnosis> {
         let (model, resolution) = self.resolutions().into_iter().max_by_key(|(_, it)| it.least_stall_ms)?;
         let Resolution { usual_ms, least_stall_ms } = resolution;

@@ -21,8 +21,8 @@ struct UnsplitRun {
     prompts: u64,
     last_at: Mono,
     reason: String,
-    /// The last failure of a split attempt. Such a failure stops later requests from trying to split, so it also
-    /// explains why they were not split.
+    /// The last failure of a split attempt. It is reported as the cause, because such a failure stops later requests
+    /// from even trying to split.
     failure: Option<String>,
 }
 

@@ -16,7 +16,7 @@ const OTHER_ENDINGS: [&str; 4] = ["stop", "stop_token_ids", "include_stop_str_in
 /// The additions that a client has not asked for itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Extras {
-    /// A last event with the usage, which counts the output of a stream that has no token ids.
+    /// A final event with the usage. The gateway needs it to count the output tokens of a stream that has no token ids.
     pub(crate) final_usage: bool,
     /// The usage in every event, which is needed to resume a chat without token ids.
     pub(crate) running_usage: bool,

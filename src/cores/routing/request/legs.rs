@@ -23,7 +23,8 @@ const OUTPUT_FIELDS: [&str; 7] = [
     "min_tokens",
     "return_token_ids",
 ];
-/// Fields that could make the first token stop the response, in which case the engine would offer no KV cache.
+/// Fields that can be left out of a prefill leg so that its first token does not stop the response. If the response
+/// stopped there, the engine would offer no KV cache.
 const STOP_FIELDS: [&str; 4] = ["ignore_eos", "stop", "stop_token_ids", "stop_sequences"];
 const PARAMETERS: &str = r#""kv_transfer_params":"#;
 /// The start of transfer parameters that replace a chat's messages with token ids.

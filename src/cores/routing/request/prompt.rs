@@ -25,7 +25,8 @@ const VIDEO_TOKENS: u64 = 8 * MEDIA_TOKENS;
 const MAX_MEDIA_BYTES: usize = 1 << 20;
 /// Objects nested deeper than this keep the order of their fields, because sorting copies their text at each level.
 const MAX_SORTED_DEPTH: u8 = 4;
-/// Claude Code starts `system` with this line, which differs in each request. vLLM drops it.
+/// The start of a line that is left out of the prompt's text. Claude Code begins `system` with this line, which differs
+/// in each request. vLLM drops it too.
 const BILLING_HEADER: &str = "x-anthropic-billing-header";
 /// Fields of messages and their parts that no template renders.
 const UNREAD: [&str; 5] = ["cache_control", "status", "annotations", "signature", "detail"];

@@ -28,7 +28,8 @@ const GRAMMARS: [&str; 9] = [
     "guided_choice",
     "guided_grammar",
 ];
-/// Options with which a continuation would differ from the rest of an unbroken response, and why.
+/// The options that prevent a stream from being resumed, each group with the reason. With any of them, a continuation
+/// would differ from the rest of an unbroken response.
 const OBSTACLES: [(&[&str], &str); 2] = [
     (
         &["bad_words", "stop_regex", "repetition_detection", "thinking_token_budget", "thinking"],
@@ -226,7 +227,8 @@ impl ResumePlan {
     #[must_use]
     pub fn remaining_tokens(&self, output_tokens: usize) -> Option<u64> {
         let output = output_tokens as u64;
-        // If the output has already reached the usual default limit, the engine must have a different default.
+        // Assume the usual default limit of a completion only while the output is below it. If the output has already
+        // reached that limit, the engine must have a different default.
         let has_default = self.demand.route == Route::Completions && output < DEFAULT_COMPLETION_TOKENS;
         Some(self.max_tokens.or(has_default.then_some(DEFAULT_COMPLETION_TOKENS))?.saturating_sub(output))
     }
@@ -265,8 +267,9 @@ impl ResumePlan {
     pub fn continuation_from(&self, text: &str, prompt_tokens: usize, output_tokens: usize) -> Result<Request, String> {
         let list = self.messages.as_deref().and_then(|list| serde_json::from_slice::<Vec<&RawValue>>(list).ok());
         let mut messages: Vec<&str> = list.iter().flatten().map(|message| message.get()).collect();
-        // SGLang treats a final assistant message as the user's. After the generated text has been appended, that message
-        // is no longer the last, so the continuation would get another prompt.
+        // Refuse a chat whose last message is the assistant's. SGLang treats such a final message as the user's. Once
+        // the generated text is appended, that message is no longer the last, so the continuation would get a different
+        // prompt.
         if messages.last().and_then(|last| member(last, "role")).is_none_or(|role| string(role) == "assistant") {
             return Err("its last message is the assistant's".to_owned());
         }

@@ -118,7 +118,8 @@ impl Route {
         if matches!(self, Self::Auxiliary(REALTIME | VOICES)) { "GET" } else { "POST" }
     }
 
-    /// Whether the route needs no more than the engine's server and tokenizer, which work in any mode.
+    /// Whether the route needs only the engine's HTTP server and tokenizer, and so works even on an engine that cannot
+    /// generate.
     pub(crate) fn only_tokenizes(self) -> bool {
         const ENDS: [&str; 6] =
             ["tokenize", "/count_tokens", "render", "/parse_function_call", "/separate_reasoning", VOICES];

@@ -24,8 +24,8 @@ impl Usage {
                 let prompt_tokens = tokens + cached_tokens.unwrap_or(0) + u64::from(counts.cache_written);
                 Self { prompt_tokens, cached_tokens }
             }
-            // On this route vLLM always sends `cached_tokens`, but fills it in only with
-            // `--enable-prompt-tokens-details`. So the value cannot be trusted.
+            // Ignore `cached_tokens` on this route. vLLM always sends the field, but fills it in only with
+            // `--enable-prompt-tokens-details`.
             Route::Responses => Self { prompt_tokens: tokens, cached_tokens: None },
             _ => Self { prompt_tokens: tokens, cached_tokens: counts.cached.map(u64::from) },
         }

@@ -106,8 +106,8 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
         let Some((first, _)) = failed.first() else { return false };
         let is_partner = |it: &&Engine| if is_prefill { engine.sends_to(it) } else { it.sends_to(engine) };
         let partners = Vec::from_iter(self.engines.iter().filter(is_partner));
-        // The partners could all be faulty themselves. That is ruled out if one of them has since passed with another
-        // engine.
+        // Check whether a partner has since passed with another engine. If one has, the failures cannot be explained by
+        // all the partners being faulty themselves.
         let has_right_partner = failed.iter().any(|(other, it)| passed_at(*other, !is_prefill, it) > it.at);
         let fails_with_all =
             self.check_partners(engine, is_prefill).all(|it| failed.iter().any(|(other, _)| other.engine == it.id));

@@ -92,7 +92,7 @@ impl Checkpoint {
 }
 
 impl Engine {
-    /// The path or repository that its base model was loaded from; empty if it names none.
+    /// The path or repository that the engine's base model was loaded from; empty if the engine reports none.
     fn root(&self) -> &str {
         let base = self.status.models.iter().find(|model| model.parent.is_none());
         self.status.weights.as_deref().or_else(|| base?.root.as_deref()).unwrap_or_default()

@@ -51,8 +51,9 @@ impl Checker<'_, &mut Checks> {
         };
         let control = result.control.as_ref().and_then(|(name, grade)| outcome((name, *grade)));
         let own = outcome((&result.subject, result.grade)).map(|own| {
-            // The subject's own checkpoint must have passed before. A control with different weights does not show that
-            // these weights can pass.
+            // Count a failure as confirmed only if the control passed, and the subject's own checkpoint has passed this
+            // kind of prompt before. The control may have different weights, so its pass alone does not show that the
+            // subject's weights can pass.
             let engine = self.engines.by_id(own.subject.target.engine);
             let is_confirmed = control.is_some_and(|control| control.grade == Grade::Right)
                 && engine.is_some_and(|engine| self.checkpoint(engine).trials[kind].has_passed);
@@ -140,8 +141,8 @@ impl Checker<'_, &mut Checks> {
     }
 
     fn judge(&mut self, model: &str, outcome @ Outcome { subject, kind, grade, began, is_own, .. }: Outcome) {
-        // A case's checks run concurrently. A failed check does not count against the subject if another has passed
-        // since it began.
+        // Do not count a failed check against the subject if another check has passed since the failed one began. That
+        // can happen because a case's checks run concurrently.
         if grade == Grade::Wrong && began < self.last_pass(subject, kind) && !self.checks.is_convicted(subject, kind) {
             self.checks.models.entry(model.to_owned()).or_default().rates[kind].prompts += 1;
             return;
@@ -364,7 +365,8 @@ impl Checker<'_, &mut Checks> {
             let is_recent = case.conviction.is_some() || now.ms_since(case.checked_at) < EXPIRY_MS;
             is_on && is_recent && subject.endpoints().all(is_there)
         });
-        // A model is remembered through a rollout, so that its new engines are judged by the pass rate of the old ones.
+        // Keep a model's record until no engine has listed the model for `EXPIRY_MS`. The record thus survives a
+        // rollout, and the new engines are judged by the pass rate of the old ones.
         for model in engines.iter().filter_map(Engine::base_model) {
             checks.models.get_mut(model).into_iter().for_each(|record| record.listed_at = *now);
         }

@@ -136,7 +136,8 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
 }
 
 impl Checker<'_, &Checks> {
-    /// The report, without texts and requests. With an `engine`, only its checks count as pending.
+    /// Builds the report of the output check, leaving out response texts and request ids. If `engine` is given, only
+    /// that engine's checks count as pending.
     pub(crate) fn check_report(&self, now: Mono, engine: Option<&NodeName>) -> CheckReport {
         let mut results = Vec::new();
         for engine in self.engines.iter().filter(|engine| engine.is_listed()) {

@@ -139,7 +139,8 @@ impl Finding {
         match self.part {
             Part::Engine => is_prefill || is_decode,
             Part::Sending => is_prefill,
-            // The engine caches what it has received, and may then use that for an aggregated request too.
+            // A fault in receiving also affects aggregated requests, because the engine caches the KV data that it has
+            // received and may reuse it for them.
             Part::Receiving => is_decode,
             Part::Pair => is_prefill && decode == self.decode.as_ref(),
             Part::Model => true,

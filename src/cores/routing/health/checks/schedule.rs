@@ -34,8 +34,8 @@ const BUDGET_SHARE: f64 = 0.001_5;
 const FOLLOWER_DELAY_MS: u64 = 3_000;
 /// The additional wait before a routine check, so that the first gateway's check has finished or timed out by then.
 const FOLLOWER_ROUTINE_DELAY_MS: u64 = 13_000;
-/// `seamctl check` waits for the cached and long prompts for this long after an operator's request or an engine's
-/// start.
+/// How long the checks with cached and long prompts count as pending after an operator's request or an engine's start,
+/// in milliseconds. `seamctl check` waits for pending checks.
 const AWAITED_MS: u64 = 120_000;
 /// After this many confirmed failures, a case runs its remaining checks in parallel. Healthy endpoints rarely reach
 /// this number.
@@ -126,7 +126,8 @@ impl Checker<'_, &Checks> {
 
     /// Whether any gateway has a check to make that is not routine, for this engine or for any.
     pub(super) fn has_pending_checks(&self, now: Mono, engine: Option<EngineId>) -> bool {
-        // Checks are held back until a poll has shown whether the last ones have crashed their engines.
+        // Checks also count as pending while they are held back, which lasts until a poll has shown whether earlier
+        // checks have crashed their engines.
         let checkpoint = engine.and_then(|id| self.engines.by_id(id)).map(|it| it.checkpoint());
         let is_held = self.checks.suspects.iter().any(|it| checkpoint.is_none_or(|own| own == it.checkpoint));
         is_held || !self.plan(now, &[], 0, Wanted::Pending(engine)).is_empty()
@@ -290,9 +291,10 @@ impl Planner<'_> {
         }
     }
 
-    /// Whether another router may have sent requests for this model since `checked_at`. An engine that hangs or fails
-    /// generates no tokens, so it looks idle even while that router keeps sending to it. Traffic on its peers therefore
-    /// counts too, and one more check runs after all traffic has ended.
+    /// Whether another router may have sent requests for this model since `checked_at`. Traffic on any engine of the
+    /// model counts, because an engine that hangs or fails generates no tokens, and so looks idle even while that
+    /// router keeps sending to it. Traffic counts for one further interval, so that one more check runs after it has
+    /// ended.
     fn may_have_outside_traffic(&self, model: &str, checked_at: Mono) -> bool {
         self.outside_traffic_at.get(model).is_some_and(|at| at.plus_ms(INTERVAL_MS) > checked_at)
     }
@@ -435,7 +437,8 @@ impl Planner<'_> {
         }
     }
 
-    /// The rank whose turn it is to take part in a pair's check; `None` while the engine has a split check.
+    /// The rank of `engine` whose turn it is to take part in a pair's check; `None` while one of the engine's ranks is
+    /// already in a running split check.
     fn next_rank<'e>(&self, engine: &'e Engine) -> Option<(EndpointId, &'e Endpoint)> {
         let is_fit = |(id, rank): &(EndpointId, &Endpoint)| {
             let is_in_doubt = self.checker.checks.has_active_case(CheckTarget::aggregated(*id));

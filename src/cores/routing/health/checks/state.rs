@@ -102,8 +102,8 @@ pub(crate) struct CheckState {
     /// The pass rate of the endpoint's peers. Set only while the endpoint fails far more often than they do.
     #[serde(default)]
     pub(super) worse_than: ByKind<Option<PassRate>>,
-    /// The extra prompt (cached or long) to send next. `extra_at` is the time at which that prompt, or else the next
-    /// round of both, is due.
+    /// The extra prompt (cached or long) to send next. `extra_at` is the time at which that prompt is due. If `extra`
+    /// is `None`, it is the time at which the next round of both prompts is due.
     pub(super) extra: Option<PromptKind>,
     pub(super) extra_at: Mono,
     /// The start of the endpoint's last split check. `timed_at` is the start of the last long check in which it was the
@@ -144,8 +144,8 @@ pub(super) struct PairRecord {
     pub(super) passed_at: ByKind,
 }
 
-/// How often the healthy endpoints of a model pass one kind of prompt. An endpoint's failures are added at its next
-/// pass, which shows that it is healthy.
+/// How often the healthy endpoints of a model pass one kind of prompt. An endpoint's failures are added only when it
+/// next passes, because only that pass shows that the endpoint is healthy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct PassRate {
     pub(super) passed: u32,

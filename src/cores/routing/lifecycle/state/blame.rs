@@ -55,7 +55,8 @@ impl RequestState {
         }
     }
 
-    /// Prolongs the wait after a second failure if the poll is late. The failure's record expires, which ends the wait.
+    /// After a request's second failure, extends its wait if the poll that would show a crash has not arrived yet. The
+    /// wait cannot last for ever, because the record of the failure expires.
     pub(super) fn await_late_poll(&mut self, fleet: &Fleet) {
         let has_waited = self.failures > 1 && self.sent_at < self.not_before && self.not_before <= fleet.now;
         if has_waited && fleet.awaits_crash_report(self.demand.fingerprint) {
@@ -70,8 +71,8 @@ impl RequestState {
             return None;
         }
         let seconds = fleet.health.poison.refused_until(self.demand.fingerprint)?.ms_since(fleet.now).div_ceil(1_000);
-        // In a rolling restart, a harmless request can run into two crashes. Retry it on the first engine, which puts
-        // no third engine at risk.
+        // Instead of refusing the request, retry it on the first engine that crashed, if that engine has restarted. In
+        // a rolling restart, a harmless request can run into two crashes, and this retry puts no third engine at risk.
         let restarted = || fleet.restarted_after(self.demand.fingerprint, self.sent_at);
         self.confined_to = if self.is_pooled && self.failures > 1 { self.confined_to.or_else(restarted) } else { None };
         if let Some(engine) = self.confined_to {

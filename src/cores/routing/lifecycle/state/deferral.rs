@@ -50,8 +50,9 @@ impl RequestState {
             false => fleet.placer().choose_aggregated(demand, Policy::Seam, &excluded),
         };
         let other = other.filter(|other| !other.is_held)?;
-        // The other endpoint may have space only because it is very slow. In that case use `best` at once, because no
-        // request should wait while an endpoint is idle.
+        // Use `best` at once if `other` costs more than `best` plus the rest of the deferral. `other` may have cache
+        // space only because it is very slow. Deferring is not an option here, because no request should wait while an
+        // endpoint is idle.
         Some(if other.cost.total_us() <= best.cost.total_us().saturating_add(left_ms * 1_000) { other } else { best })
     }
 }

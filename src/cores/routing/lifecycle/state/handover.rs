@@ -93,8 +93,8 @@ impl RequestState {
         if !fleet.paths.estimates.has_gray() || !fleet.placer().has_cut_off_prefill(&self.demand, &self.failed_decode) {
             return None;
         }
-        // A request that can tolerate a slow path should take it, because an unsplit prompt would stall the streams of
-        // strict requests.
+        // Keep splitting a request that can tolerate a slow path, unless its prefill endpoint has a large fault cost.
+        // An unsplit prompt would stall the streams of strict requests.
         let is_urgent = self.limits().is_strict() && fleet.paths.refuses_any(self.limits());
         if !is_urgent && prefill.cost.fault_us() < SUSPICION_US {
             return None;
@@ -103,14 +103,15 @@ impl RequestState {
         let (local, stall) = self.unsplit_candidate(fleet, (prefill.id, decode.id))?;
         let mut prefill_cost = prefill.cost;
         let mut decode_cost = decode.cost;
-        // A faulty sender makes its healthy receivers suspect too. Transfers from another sender are what clears them,
-        // so a mere suspicion must not stop those transfers.
+        // Waive the path's penalty unless the path is known to be gray. A faulty sender makes its healthy receivers
+        // suspect too, and only transfers from another sender can clear them, so a mere suspicion must not stop those
+        // transfers.
         if fleet.troubled_path(prefill.id, decode.id).is_none_or(|it| it.condition != PathCondition::Gray) {
             prefill_cost.waive_path_penalty();
             decode_cost.waive_path_penalty();
         }
-        // Only queueing or a fault justifies not splitting. A difference between the two engines' estimated speeds does
-        // not, because it may be noise.
+        // Keep splitting unless the costs of load and faults on the split route outweigh the stall. The two engines'
+        // estimated speeds are left out of this comparison, because their difference may be noise.
         if prefill_cost.handicap_us() + decode_cost.path_us() < stall.total_us {
             return None;
         }
@@ -179,8 +180,8 @@ impl RequestState {
         let Some(path) = fleet.engines.path(ends.0, ends.1) else { return self.decode(fleet, prefill, choice) };
         let assessment = fleet.paths.assess(path, self.needs());
         if self.is_hedged && self.is_copy() && assessment.is_late() {
-            // The copy would only slow down the transfers already on that path, which may include the original
-            // request's.
+            // Give up the hedged copy. Its transfer would only slow down those already on the late path, which may
+            // include the original request's.
             return self.reject(RejectReason::NoPair, "the copy's own KV path has turned bad".to_owned());
         }
         let may_leave = self.limits().is_strict() && self.attempt_count == 1 && !self.is_copy();
@@ -202,7 +203,8 @@ impl RequestState {
             self.local_costs = Some(((detour.delay_us + detour.harm_us) / 1_000, stay_us / 1_000));
             return self.aggregate(fleet, NotSplit::NoPath);
         }
-        // The prefill engine has not failed the request, so a later retry may use it.
+        // Apply the exclusions in `others` to this attempt only. The prefill engine has not failed the request, so a
+        // later retry may use it.
         let earlier = std::mem::replace(&mut self.failed_prefill, others);
         let step = self.proceed(fleet, NextAttempt::Split);
         self.failed_prefill = earlier;
@@ -222,7 +224,8 @@ impl RequestState {
         if !is_wanted || !is_first || !self.can_be_copied() || !fleet.queue.is_empty() {
             return None;
         }
-        // Unless the path is known to be gray, a handshake or a busy engine is the more likely cause of the delay.
+        // Do not hedge if the delay is brief or a handshake may explain it, unless the path is known to be gray. A busy
+        // engine or the handshake is then a more likely cause than the path.
         let may_be_healthy = overdue.handshake.is_some() || overdue.is_brief(fleet.now);
         if may_be_healthy && fleet.paths.estimates.condition(overdue.path) != PathCondition::Gray {
             return None;

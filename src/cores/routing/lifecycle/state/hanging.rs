@@ -40,8 +40,9 @@ impl RequestState {
         self.proceed(fleet, next)
     }
 
-    /// Excludes the two ranks if their engines have other ranks, since each rank has its own NIC. Otherwise, or after
-    /// an earlier failure, excludes the pair.
+    /// Keeps the retry off this path. Each of the two ranks is excluded if its engine has other ranks, since each rank
+    /// has its own NIC. The pair of engines is excluded if neither has other ranks, or if the request has failed
+    /// before.
     pub(super) fn exclude_path(&mut self, prefill: &Target, decode: &Target) {
         if prefill.has_siblings() {
             self.failed_prefill.add(prefill, true);

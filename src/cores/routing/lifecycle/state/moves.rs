@@ -20,12 +20,12 @@ use crate::cores::routing::rules::ResumeMode;
 use crate::base::core::Mono;
 
 const MAX_MOVES: u8 = 8;
-/// The limit on moves away from slow endpoints. If a request is slow on this many endpoints, the request itself is the
-/// cause. Its remaining moves are kept for failures.
+/// A stream that has moved this many times is no longer moved away from a slow endpoint. If a request is slow on so
+/// many endpoints, the request itself is the cause. Its remaining moves are kept for failures.
 const MAX_MOVES_FOR_SPEED: u8 = 2;
 /// A move away from a slow endpoint must save this many times the delay that it causes.
 const GAIN_FACTOR: f64 = 2.0;
-/// A drain that is not urgent waits for streams that end within this many milliseconds.
+/// During a drain that is not urgent, a stream is not moved if it is expected to end within this many milliseconds.
 const DRAIN_PATIENCE_MS: f64 = 10_000.0;
 /// If a move would pause the stream for more than this many milliseconds, the new endpoint's cache is warmed first
 /// while the stream continues.

@@ -1,7 +1,7 @@
 //! Handles an agent's response to a placement query.
 //!
-//! The router takes the agent's host, unless the agent passed over a better one without proof. If the agent found no
-//! host, the router chooses among those that no order and no limit rules out.
+//! The router uses the host that the agent chose, unless the agent rejected a better host without firm evidence. If the
+//! agent found no host, the router chooses among the hosts that are not ruled out by an operator's order or limit.
 
 use super::RequestState;
 use super::split::DecodeChoice;
@@ -80,7 +80,8 @@ impl RequestState {
             why.text = format!("the agent chose {}, {reason}; {}", placement.node, why.text);
             return Ok(DecodeChoice { choice: other.choice(&self.demand), why, placement: None });
         }
-        // Concurrent legs have computed nothing yet, so the request can wait for a healthy endpoint that is full.
+        // With concurrent legs, refuse a failing endpoint if a healthy one is merely full. Nothing has been computed
+        // yet, so the request can wait for the healthy one.
         let best = || fleet.placer().best_decode(DecodeSearch { scope: Scope::Any, ..search });
         if pick.verdict.is_failing()
             && prefill.engine.pairing.connector.is_concurrent()
@@ -89,7 +90,9 @@ impl RequestState {
             return Err(format!("the agent chose {}, which has since shown a fault", placement.node));
         }
         let outcome = std::mem::take(&mut placement.why);
-        // The agent's record has the other hosts. Only the gateway can describe the faults of their KV paths.
+        // Add the router's own explanation only if it had several endpoints to choose from, or some KV path has a
+        // fault. The agent's record already covers the other hosts, but only the gateway can describe the faults of
+        // their KV paths.
         let has_news = pick.has_alternatives() || !fleet.paths.is_all_clear();
         let mut why = if has_news { self.explain(&pick) } else { Explanation::default() };
         why.text = if pick.has_alternatives() { format!("{outcome}; {}", why.text) } else { outcome };
@@ -119,8 +122,8 @@ impl RequestState {
         };
         let other = fleet.placer().choose_decode(self.decode_search(prefill, &excluded, Scope::Any))?;
         if placed.is_held && !has_failed {
-            // The lease guarantees a session, so waiting on the leased host is better than taking a worse path or a
-            // host without a free session.
+            // Leave the full host only for an endpoint that has a free session and is no less healthy. The lease
+            // guarantees a session, so waiting on the leased host is better than any other alternative.
             let is_better = !placed.is_only_out_of_leases(excluded.admission)
                 && other.has_slot(excluded.admission)
                 && other.verdict <= placed.verdict

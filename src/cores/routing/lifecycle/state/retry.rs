@@ -73,7 +73,8 @@ impl RequestState {
         }
         self.update_attempt(|attempt| attempt.failed = Some(format!("{target}: {failure}")));
         if let (Cause::KvHangs, Some(prefill)) = (failure.cause, source) {
-            // A copy gets only one attempt. The path is at fault, so neither engine is blamed.
+            // Reject a copy, because it gets only one attempt, and retry any other request. Neither engine is blamed,
+            // because the path is at fault.
             if self.is_copy() {
                 return self.reject(RejectReason::EnginesFailed, failure.detail.clone());
             }
@@ -90,7 +91,8 @@ impl RequestState {
             _ => None,
         };
 
-        // An engine's ranks share its server, routes and connector, so only some causes concern a single rank.
+        // Decide whether the failure uses up a retry, and whether it concerns only one rank. Many causes concern the
+        // whole engine, because its ranks share one server, with the same routes and connector.
         let (is_retry, is_rank_fault) = match failure.cause {
             Cause::Overloaded => {
                 fleet.mark_overloaded(target);
@@ -102,8 +104,8 @@ impl RequestState {
                 }
                 return self.proceed(fleet, NextAttempt::split_if(split));
             }
-            // The engine is paused or asleep, which is not a failure. Its state already keeps the next attempt away
-            // from it.
+            // Try again without counting a failure, because the engine is only paused or asleep. Its state already
+            // keeps the next attempt away from it.
             Cause::Lost if fleet.engines.is_resting(target) && self.is_copy() => {
                 return self.proceed(fleet, NextAttempt::split_if(split));
             }
@@ -111,8 +113,8 @@ impl RequestState {
                 self.suspect_crash(fleet, leg, failure.cause);
                 return self.proceed(fleet, NextAttempt::split_if(split));
             }
-            // Placement already avoids the faulty part. The retry only adds load that the other endpoints would get
-            // anyway.
+            // Retry without charging a breaker, because placement already avoids the endpoint or pair that gives wrong
+            // output. The retry only adds load that the other endpoints would get anyway.
             Cause::WrongOutput if self.failures < self.rules.retries => {
                 // Avoid the decode engine if possible, because it has cached the bad KV data and would reuse it.
                 let mut others = self.failed_decode.clone();
@@ -154,7 +156,8 @@ impl RequestState {
                 fleet.eject_engine(target);
                 (true, false)
             }
-            // The engine has done no work, so this uses a retry only once no better engine is left.
+            // The engine has done no work, so the attempt does not use up a retry. The exception is an engine that was
+            // already known to be failing, because then no better one is left.
             Cause::KeyRejected => {
                 fleet.eject_engine(target);
                 (target.is_failing, false)
@@ -268,8 +271,8 @@ impl RequestState {
             let has_failed = |prefill, decode| self.unusable_decodes(fleet, prefill).covers_engine(decode);
             fleet.engines.exclude_cut_off(&self.demand, has_failed, &mut excluded);
         }
-        // A copy gets only one attempt, so waiting for a full prefill engine is better than taking a path that is known
-        // to hang.
+        // For a copy, exclude each prefill engine whose paths are all known to hang or fail. A copy gets only one
+        // attempt, so it is better to wait for another prefill engine, even a full one.
         if self.is_copy() && fleet.paths.estimates.has_gray() {
             let context = fleet.engines.needed_context(&self.demand);
             for prefill in fleet.engines.iter().filter(|it| it.can_prefill(&self.demand, context)) {

@@ -124,9 +124,9 @@ impl RequestState {
         self.expected_on.take().into_iter().for_each(|id| fleet.expect_decode(id, -1));
     }
 
-    /// Whether cost decides between splitting and serving aggregated on a decode engine. That applies only to a
-    /// request's first attempt. After that, a decode engine's prefix index may list the prompt although its KV cache
-    /// never arrived.
+    /// Whether the request may be served aggregated on a decode engine if that costs less than splitting. This is
+    /// allowed only on the first attempt, because after a failed attempt a decode engine's prefix index may list the
+    /// prompt although its KV cache never arrived.
     fn may_stay_local(&self, fleet: &Fleet) -> bool {
         let Rules { splits_by_cost, policy, prefill_policy, decode_policy, .. } = self.rules;
         splits_by_cost
@@ -193,7 +193,8 @@ impl RequestState {
         }
     }
 
-    /// Reports whether a response that has begun was split, unless its prompt was not worth splitting.
+    /// Records in the fleet whether a response that has begun was split. An unsplit response is not recorded if its
+    /// prompt was not worth splitting.
     pub(super) fn record_mode(&self, fleet: &mut Dispatcher<'_>) {
         match (&self.stage, self.mode()) {
             (Stage::Decoding { decode, .. }, _) => fleet.record_split(decode),

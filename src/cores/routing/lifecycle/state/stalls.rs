@@ -60,7 +60,8 @@ impl RequestState {
             return Some(Remedy::Reroute(KV_HANGS.to_owned()));
         }
         let loss = loss.or_else(|| self.is_copy().then(is_ignored)?.map(str::to_owned));
-        // Abandoning a copy or an optional move loses nothing, because the original is still running.
+        // Abandon a lost leg at once if the operator has set a limit, or if it belongs to a copy or an optional move.
+        // In the latter two cases nothing is lost, because the original is still running.
         if loss.is_some()
             && (self.is_copy() || self.history.is_optional || fleet.engines.gives_up_requests(target.endpoint))
         {
@@ -74,8 +75,8 @@ impl RequestState {
                     .offer(&self.demand, may_aggregate, &self.without(fleet, target))
                     .is_some_and(|offer| offer.makes_progress && (may_wait || !offer.is_held))
         };
-        // Abandoning a leg is final, so count on a full endpoint for the retry only if the request may wait long
-        // enough.
+        // Abandon a leg only if the retry has somewhere to go, because abandoning cannot be undone. A full endpoint
+        // qualifies only if the request is allowed to wait long enough for it.
         let abandon = |why| can_go_elsewhere(self.rules.wait_ms >= DEFAULT_WAIT_MS).then_some(Remedy::Abandon(why));
         if self.stalled_leg().is_none() {
             if loss.is_none() && is_responder && self.can_leave_hanging_path(fleet) {
@@ -84,7 +85,8 @@ impl RequestState {
             return abandon(loss?);
         }
         let why = loss.as_deref().or_else(is_ignored)?;
-        // The first copy may try other ranks of the same pair. Save the remaining retries until a healthy path exists.
+        // Make no further copy while only gray paths exist, and save the remaining retries for a healthy path. The
+        // first copy is still allowed, because it may try other ranks of the same pair.
         if hangs && loss.is_none() && self.failures > 0 && self.has_only_gray_paths(fleet) {
             return None;
         }
@@ -158,7 +160,8 @@ impl RequestState {
 
         self.failures += 1;
         let awaits_kv = fleet.overdue_handover(self.number).is_some() || fleet.waits_on_failing_path(self.number);
-        // A KV transfer that hangs is no sign of a crash, unless the engine has stopped too.
+        // Suspect the request of crashing the engine, unless it is only waiting for its KV transfer. A transfer that
+        // hangs is a sign of a crash only if the engine has stopped too.
         if !awaits_kv || fleet.engines.has_hung(fleet.now, &target) {
             self.suspect_crash(fleet, FailedLeg::Aggregated(&target), Cause::Lost);
         }

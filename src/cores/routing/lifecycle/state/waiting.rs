@@ -50,7 +50,8 @@ impl RequestState {
         }
     }
 
-    /// The limit on the request's wait. A client's time to live must not cut short a retry, or the move of a stream.
+    /// The limit on the request's wait, in milliseconds. The client's time to live applies only until the request is
+    /// first admitted, so that it does not cut short a retry or the move of a stream.
     pub(super) fn wait_ms(&self) -> u64 {
         match self.terms.ttl_ms {
             Some(ttl_ms) if !self.was_admitted => ttl_ms.min(self.rules.wait_ms),
@@ -85,8 +86,8 @@ impl RequestState {
         }
         self.await_late_poll(fleet);
         if fleet.now < self.not_before {
-            // This wait protects the engines, so `gateway.wait` does not shorten it. Free capacity does not shorten it
-            // either, so leave the queue, which would otherwise keep waking the request.
+            // Wait until `not_before` outside the queue, which would otherwise wake the request whenever capacity is
+            // freed. This wait protects the engines, so neither free capacity nor `gateway.wait` shortens it.
             self.leave_queue(fleet, false);
             self.stage = Stage::Waiting(next);
             return Step::Wait(self.deadline.into_iter().fold(self.not_before, Mono::min));

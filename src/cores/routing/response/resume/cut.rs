@@ -128,12 +128,15 @@ impl CutSearch {
     /// Takes the text of [`tokens`](Self::tokens). Returns `None` if the search goes on.
     pub fn advance(&mut self, text: &str) -> Option<Result<Cut, &'static str>> {
         let has_half_char = text.ends_with(char::REPLACEMENT_CHARACTER);
-        // Most engines release nothing of a token that ends in half a character, and count their lag from before it.
+        // Align with the client's text only once the detokenized text ends in a whole character, unless the engine
+        // releases partial tokens. Most engines send no text for a token that ends in half a character, and count the
+        // characters that they withhold from before that token.
         if self.alignment.is_none() && (!has_half_char || self.withholding.releases_partial_tokens) {
             let Some(alignment) = self.align(text) else { return Some(Err(NO_CUT)) };
             self.alignment = Some(alignment);
         }
-        // Engines look for stop strings only in their own output, and so would miss one that began before the cut.
+        // Do not cut inside a character, or inside what may be the start of a stop string. Engines look for stop
+        // strings only in their own output, and so would miss one that began before the cut.
         let is_clean = !has_half_char && (self.candidate == 0 || !self.has_open_stop(text));
         let fits = |it: &&Alignment| is_clean && text.len() <= it.limit && it.text.starts_with(text);
         if let Some(Alignment { text: all, delivered, .. }) = self.alignment.as_ref().filter(fits) {
@@ -154,8 +157,9 @@ impl CutSearch {
         let Withholding { lag_chars, is_plain, .. } = self.withholding;
         let released = text.strip_suffix(last_chars(text, lag_chars))?;
         let [long, short] = MATCHED_CHARS.map(|count| last_chars(&self.tail, count));
-        // The stream omits special tokens, but the detokenized text includes them. The long match may therefore fail,
-        // or be found too early.
+        // Find how much of `text` the client already has. That is all of it if the engine withholds nothing. Otherwise
+        // search for the end of the client's text, first by the long match and then by the short one. The long match
+        // may fail, or be found too early, because the detokenized text includes special tokens that the stream omits.
         let is_complete = is_plain && lag_chars == 0 && text.ends_with(last_chars(&self.tail, 1));
         let unique = || released.rfind(short).filter(|at| released.find(short) == Some(*at)).map(|at| at + short.len());
         let delivered =

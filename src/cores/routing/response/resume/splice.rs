@@ -84,7 +84,8 @@ impl Splice {
         self.has_prompt = is_right.map_or(Ok(false), |is_right| is_right.then_some(true).ok_or(Mismatch::Prompt))?;
         let has_swallowed = |splice: &Self| splice.silent_tokens > splice.max_silent_tokens;
         let first_text = event.texts().next().map(|(channel, _)| channel);
-        // vLLM's parser for gpt-oss returns the tokens that it could not place as raw text, with their control token.
+        // Treat a final text that ends in a control token as a parser failure. vLLM's parser for gpt-oss returns the
+        // tokens that it could not place as raw text, including their control token.
         let is_raw = || event.finish_reason().is_some() && event.texts().any(|(_, text)| text.get().ends_with("|>\""));
         match (self.channel, first_text) {
             // Nothing has gone to the client yet, so this is an ordinary response.

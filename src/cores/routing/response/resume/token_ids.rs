@@ -169,7 +169,8 @@ impl TokenIds {
     }
 }
 
-/// The position after `start`, which ends with a bracket or a line break before the prompt's ids.
+/// Where the stream stands relative to the list of prompt ids after the bytes in `start`. `start` ends with an opening
+/// bracket or a line break, and contains none of the prompt's ids.
 fn position_after(start: &[u8]) -> Position {
     fn last_data(text: &[u8]) -> Option<&[u8]> {
         sse::data(text.get(memrchr(b'\n', text).map_or(0, |at| at + 1)..)?)

@@ -368,8 +368,9 @@ impl Transcript {
         self.text.is_some()
     }
 
-    /// A parser or a grammar cannot start in the middle of a tool call or of structured output. Once either begins,
-    /// this holds its events back from the client, or else marks the stream as not resumable.
+    /// Once a tool call or structured output begins, holds its events back from the client, or else marks the stream as
+    /// not resumable. Another engine could not continue from the middle of either, because its parser or grammar has to
+    /// start at the beginning.
     fn watch_for_unrepeatable(&mut self, event: &Event<'_>) {
         let is_structured = self.options.has_grammar && event.texts().any(|(channel, _)| channel == Channel::Content);
         if self.held.is_some() || !is_structured && !event.has_tool_call() {
@@ -436,7 +437,8 @@ impl Transcript {
         change("/prompt_tokens", &|_| prompt);
         change("/completion_tokens", &|own| own.saturating_add(inherited));
         change("/prompt_tokens_details/cached_tokens", &|cached| cached.min(prompt));
-        // The engine has not seen the reasoning begin, so its own count is of no use.
+        // Replace the count of reasoning tokens with the gateway's own. The continuing engine has not seen the
+        // reasoning begin, so its count is wrong.
         for path in ["/completion_tokens_details/reasoning_tokens", "/reasoning_tokens"] {
             change(path, &|_| self.reasoning_tokens as u64);
         }

@@ -19,7 +19,8 @@ impl Transcript {
         let ids = self.ids.all().map_err(|_| NO_IDS)?;
         let options = &self.options;
         let sent = self.sent_tokens();
-        // A client that gets token ids or logprobs would see a token twice if it were generated again.
+        // If the client gets token ids or logprobs, the cut must keep every token that was sent. The client would
+        // otherwise see a regenerated token twice.
         let must_keep_all = options.wants_each_token() && sent > 0;
         let Some(tail) = &self.tail else { return if must_keep_all { Err(NO_CUT) } else { Ok(None) } };
         if let Some(text) = &self.text {
