@@ -91,6 +91,11 @@ impl Suspect {
         }
     }
 
+    /// Whether the part was steadily late, but its last transfer was timely.
+    fn seems_repaired(&self) -> bool {
+        self.is_steady() && self.timely_since > 0
+    }
+
     /// Whether the suspicion justifies a test. A single brief, unconfirmed delay does not, because the next poll
     /// usually shows that the engine caused it.
     fn is_worth_testing(&self) -> bool {
@@ -177,8 +182,11 @@ impl<'a> Planner<'a> {
     fn busy_paths(&self, running: &[CheckTarget]) -> Vec<Path> {
         let mut busy = Vec::from_iter(running.iter().filter_map(|it| self.engines.path(it.prefill?, it.target)));
         let is_overdue = |it: &&Transfer| {
-            let is_gray = self.paths.estimates.condition(it.path) == PathCondition::Gray;
-            self.now.since(it.due()) >= if is_gray { Duration::from_millis(HANGS_AFTER_MS) } else { UNSURE_INTERVAL }
+            let estimates = &self.paths.estimates;
+            // On a path that seems repaired, an overdue test is probably only waiting in the engine's queue.
+            let seems_repaired = estimates.worst(it.path).is_some_and(|it| it.suspect.seems_repaired());
+            let is_slow = estimates.condition(it.path) == PathCondition::Gray && !seems_repaired;
+            self.now.since(it.due()) >= if is_slow { Duration::from_millis(HANGS_AFTER_MS) } else { UNSURE_INTERVAL }
         };
         for test in self.paths.transfers.all_in_flight().rev().take_while(|it| it.is_test()).filter(is_overdue) {
             if let Some(at) = busy.iter().position(|path| *path == test.path) {
@@ -199,7 +207,7 @@ impl<'a> Planner<'a> {
             }
             Aim::Part(part, suspect) => {
                 let is_gray = |it: Exposure<'_>| it.part == part && it.condition == PathCondition::Gray;
-                suspect.is_steady() && suspect.timely_since > 0 && self.paths.estimates.exposures(path).any(is_gray)
+                suspect.seems_repaired() && self.paths.estimates.exposures(path).any(is_gray)
             }
             Aim::Path(_) => false,
         }
