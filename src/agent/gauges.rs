@@ -128,8 +128,8 @@ async fn paths_and_pools(
     headroom(cores, &loads);
 }
 
-/// This node's Gray Failure Score as a source: the mean over its paths, weighted by this node's sessions on each, or
-/// unweighted if it has none.
+/// This node's Gray Failure Score as a source, which is the mean score of its paths. Each path is weighted by the
+/// sessions that this node holds on the path's destination. If it holds none, all paths have the same weight.
 fn weighted_mean(lines: &[PathGauges], held: &BTreeMap<NodeName, u32>) -> Option<f64> {
     let sessions = |line: &PathGauges| f64::from(held.get(&line.path.destination).copied().unwrap_or(0));
     let total: f64 = lines.iter().map(sessions).sum();

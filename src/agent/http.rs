@@ -191,7 +191,8 @@ fn connections(tls: ClientConfig, connect_timeout: Duration) -> Pool {
 /// The error for an engine URL that points at a Seam gateway.
 pub(crate) const NAMES_GATEWAY: &str = "that address is a Seam gateway: point engine.url at the engine itself";
 
-/// Whether a response body is a Seam gateway's error for a route that only engines have.
+/// Whether a response body shows that the server is a Seam gateway and not an engine. It looks for the error that a
+/// gateway returns for a route that only engines have.
 pub(crate) fn is_gateway(body: &[u8]) -> bool {
     memchr::memmem::find(body, b"unknown_url").is_some() && memchr::memmem::find(body, b"api.bind").is_some()
 }

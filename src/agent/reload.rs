@@ -101,7 +101,8 @@ impl Agent {
             Ok::<_, ReloadError>((new, config, access, clients, engines, identity))
         });
         let (new, config, access, clients, (hosted_credentials, direct), identity) = read.await?;
-        // Pause orders during the reload: applying one would send the policy settings from the old configuration.
+        // Pause orders during the reload. Applying an order sends settings to the policy core, and those would still
+        // come from the old configuration.
         let _paused = self.parts.console.orders.paused().await;
         if let Some(identity) = identity {
             self.set_identity(&identity)?;
@@ -227,7 +228,7 @@ fn leaves(config: &AgentConfig) -> BTreeMap<String, toml::Value> {
     found
 }
 
-/// Names the changed keys in a few words. The name of a list stands for the keys of all its entries.
+/// Lists the changed keys briefly. Keys inside the entries of a list are replaced by the name of that list.
 fn summary(changed: &[String]) -> String {
     let mut keys = Vec::from_iter(changed.iter().map(|key| key.split_once('[').map_or(key.as_str(), |(list, _)| list)));
     keys.sort_unstable();

@@ -54,12 +54,13 @@ pub(crate) enum Rpc {
     KvPorts(PortsRequest),
     /// A queue pair for RDMA probes: [`ConnectResponse`](super::kv_network::messages::ConnectResponse).
     KvConnect(ConnectRequest),
-    /// Samples of KV fetches from this prefill host, by a decode engine whose scheduler steps take `step_ms`: a
-    /// [`SampleVerdict`](crate::base::api::SampleVerdict) for each.
+    /// Reports samples of the KV fetches that a decode engine has made from this prefill host. `step_ms` is the
+    /// duration of that engine's scheduler step. The response has a [`SampleVerdict`](crate::base::api::SampleVerdict)
+    /// for each sample.
     Pulls { reports: Vec<SampleReport>, step_ms: f64 },
-    /// This gateway's placements: a stream of [`PeerUpdate`](crate::cores::routing::PeerUpdate), or null if the agent
-    /// has no gateway. In this RPC and in `CachedOnRank`, prompts are left out unless the caller has the same
-    /// `hash_version`.
+    /// Subscribes to this gateway's placements of requests. The response is a stream of
+    /// [`PeerUpdate`](crate::cores::routing::PeerUpdate), or null if the agent has no gateway. In this RPC and in
+    /// `CachedOnRank`, the response leaves out prompts unless the caller has the same `hash_version`.
     News {
         #[serde(default)]
         hash_version: u32,
@@ -69,7 +70,8 @@ pub(crate) enum Rpc {
     /// The RPC with which older gateways ask for the prefix index of an engine with one rank. They hash prefixes
     /// differently, so the response is always empty.
     Cached,
-    /// This gateway's prefix index of one rank of the engine named `node`: each block with its tokens.
+    /// Asks for the prefix index that this gateway keeps for one rank of the engine named `node`. The response lists
+    /// each block with its tokens.
     CachedOnRank {
         node: NodeName,
         rank: u16,
@@ -88,8 +90,8 @@ pub(crate) enum Rpc {
     Order { order: Order, left_ms: u64 },
     /// The orders to share with peers, each with its remaining milliseconds.
     Orders,
-    /// Announces whether the calling host has a local drain: [`Ack`], with 1 if the announcement ends such a drain.
-    /// Agents of 0.6 do not know this RPC.
+    /// Announces whether the calling host has a local drain. The response is an [`Ack`], which holds 1 if the
+    /// announcement ends such a drain. Agents of 0.6 do not know this RPC.
     LocalDrain { host: NodeName, generation: Generation, is_on: bool },
     /// Moves the streams of a drained host or engine to other engines: [`Ack`], with 1 if the agent has a gateway and 0
     /// if not. Agents of 0.2 do not know this RPC.
@@ -175,8 +177,8 @@ pub(crate) struct RouteResponse {
     pub(crate) node: Option<NodeName>,
     pub(crate) lease: Option<LeaseId>,
     pub(crate) ttl_ms: u64,
-    /// The agent's objections to decode hosts. They are set if it chose no host, or a host that is not the cheapest for
-    /// the gateway. Agents before 0.6 never set them.
+    /// The agent's objections to decode hosts. They are set if the agent chose no host, or chose one that is not the
+    /// cheapest by the gateway's costs. Agents before 0.6 never set them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) objections: Option<Vec<(NodeName, Objection)>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -191,7 +193,8 @@ pub(crate) struct RouteResponse {
 pub(crate) struct RouteError {
     pub(crate) field: Option<String>,
     pub(crate) detail: String,
-    /// The request itself is valid, so the caller may retry on another host.
+    /// Whether the caller may retry on another host. It is set if this agent is overloaded or shutting down, so that
+    /// the request itself is not at fault.
     pub(crate) ask_another: bool,
 }
 

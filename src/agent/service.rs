@@ -158,8 +158,8 @@ impl Service {
         }
     }
 
-    /// Releases a lease: on behalf of the engine or operator if this host granted it, or on behalf of the holder if
-    /// this host holds it or requested it through a prefill host.
+    /// Releases a lease. If this host granted the lease, it is released on behalf of the engine or an operator. If this
+    /// host holds the lease, or requested it through a prefill host, it is released on behalf of the holder.
     ///
     /// # Errors
     /// The agent is overloaded or shutting down. An unknown lease is not an error.

@@ -16,10 +16,12 @@ pub(crate) const MAX_SESSIONS: u32 = 1_000_000;
 /// How far an engine's report may be timestamped ahead of this host's clock, in milliseconds.
 pub(crate) const MAX_AHEAD_MS: u64 = 60_000;
 
-/// A sample is discarded if this host's scheduling delay during it exceeded this, in milliseconds.
+/// The longest scheduling delay that this host may have during a sample, in milliseconds. A sample with a longer delay
+/// is discarded.
 const MAX_LATE_MS: f64 = 5.0;
-/// The minimum canary size, unless the failed transfer was smaller. It applies even if bulk probes are small or
-/// disabled, and is twice the largest `probe.payload`, so that no small probe counts as a canary.
+/// The minimum size of a canary (the large probe that tests a path after a failed transfer), unless that transfer was
+/// smaller. The minimum applies even if bulk probes are small or disabled. It is twice the largest `probe.payload`, so
+/// that no small probe counts as a canary.
 const MIN_CANARY_BYTES: u64 = 2 << 20;
 const MAX_PATHS: usize = 4_096;
 const MAX_LEASES: usize = 65_536;

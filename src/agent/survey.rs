@@ -21,8 +21,9 @@ use crate::engines::copy_prompt::PromptKind;
 use crate::io::config::{AgentConfig, OPEN_GATEWAY};
 use crate::io::metrics::Metrics;
 
-/// The fraction of the time limit by which the first polls must end. `CHECKS_SHARE` is the same for the output check.
+/// The first polls must end within this fraction of the survey's time limit.
 const POLLS_SHARE: f64 = 0.2;
+/// The output check must end within this fraction of the survey's time limit.
 const CHECKS_SHARE: f64 = 0.7;
 const REFRESH_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -37,7 +38,8 @@ pub(crate) struct Survey {
     pub(crate) busy: BTreeSet<NodeName>,
     pub(crate) checks: CheckReport,
     pub(crate) log: ProbeLog,
-    /// The kinds of prompts that all engines of a model fail, although they pass short ones.
+    /// Each model and kind of prompt for which all engines of the model fail the check, although they pass it with
+    /// short prompts.
     pub(crate) failing_kinds: BTreeSet<(String, PromptKind)>,
     /// The number of KV fetches that failed during the survey, for each engine that had failures.
     pub(crate) failed_fetches: BTreeMap<NodeName, u64>,

@@ -167,8 +167,9 @@ fn limit_of<T: Wire>() -> usize {
 
 /// Decodes one value from the front of `bytes`, and returns it with its length.
 ///
-/// The decoder may allocate eight times the input's size. bincode counts eight bytes against its limit for each number,
-/// even if the number is encoded in one byte, and one byte for each byte of a string.
+/// The decoder's allocation limit is eight times the input's size. That factor is needed because bincode counts eight
+/// bytes against the limit for each number, even for a number that is encoded in one byte. A string counts only its own
+/// length.
 fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), String> {
     let allowed = bytes.len().saturating_mul(8).max(MIN_ALLOCATION_LIMIT);
     let spent = MAX_ALLOCATION_LIMIT.checked_sub(allowed);
@@ -179,8 +180,9 @@ fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), String
     }
 }
 
-/// The smallest and the largest allocation limit of a message, in bytes.
+/// The allocation limit for decoding a message is at least this many bytes.
 const MIN_ALLOCATION_LIMIT: usize = 1024;
+/// The allocation limit for decoding a message is at most this many bytes.
 const MAX_ALLOCATION_LIMIT: usize = 1 << 30;
 
 /// Gives bincode an allocation limit that is chosen at run time. bincode's own limit is a const parameter, so each

@@ -1,4 +1,5 @@
-//! The signal with which a leg tells its request that the router wants a hedged copy.
+//! The signal that tells a request that one of its legs has stalled, and that the router wants a second (hedged) copy
+//! to be sent.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -24,7 +25,8 @@ impl Stall {
         self.0.raised.notify_waiters();
     }
 
-    /// Completes at the next signal after this call, even if that comes before the first poll.
+    /// Returns a future that completes when the signal is next raised, even if that happens before the future is first
+    /// polled.
     pub(super) fn raised(&self) -> Notified<'_> {
         self.0.raised.notified()
     }

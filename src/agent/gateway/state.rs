@@ -37,7 +37,7 @@ pub(super) struct Gateway {
     pub(super) classes: Mutex<(Weak<AgentConfig>, Arc<[Workload]>)>,
     pub(super) pool: EngineClient,
     pub(super) leases: Arc<Leases>,
-    /// Wakes the task of the test transfers when a handover is overdue.
+    /// Wakes the task that runs test transfers when the handover of a KV cache is overdue.
     pub(super) overdue: Arc<Notify>,
     /// Limits the abandoned decode legs that are open.
     pub(super) abandoned_permits: Arc<Semaphore>,
@@ -74,7 +74,7 @@ impl Gateway {
         self.requests.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// The name of the request with this number, which is unique across all gateways.
+    /// Returns the name of the request with this number. The name is unique across all gateways.
     pub(super) fn request_name(&self, number: u64) -> String {
         [self.name_prefix.as_str(), &number.to_string()].concat()
     }

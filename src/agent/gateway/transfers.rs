@@ -1,4 +1,5 @@
-//! Runs the test transfers that the router finds due, and tells the prefill hosts' agents which of their pairs are gray.
+//! Runs test transfers when the router says that they are due. Also tells each prefill host's agent which of that
+//! host's engine pairs are gray.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Weak};
@@ -18,8 +19,9 @@ use crate::agent::rpc::{Ack, Rpc};
 use crate::base::model::NodeName;
 use crate::cores::routing::{CheckTarget, Input, Route, Target, TestEvent, TransferTest};
 
-/// How often the router is asked which tests are due while all pairs are healthy. Otherwise `TROUBLE_INTERVAL` applies.
+/// How often the router is asked which test transfers are due, while all pairs are healthy.
 const CLEAR_INTERVAL: Duration = Duration::from_millis(250);
+/// How often the router is asked which test transfers are due, while some pair is suspect or faulty.
 const TROUBLE_INTERVAL: Duration = Duration::from_millis(50);
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 /// The words of the test prompt. With a leading space, each word is a single token in nearly every tokenizer.
@@ -88,7 +90,8 @@ fn request_of(decode: &Target, model: &str, tokens: u64) -> (Route, Value) {
     (Route::Completions, body)
 }
 
-/// Reports an event that belongs to no timed transfer, and so needs no number.
+/// Reports a test event to the router. The event belongs to no timed transfer, so 0 is passed in place of a transfer's
+/// number.
 fn report_test(gateway: &Gateway, event: TestEvent) {
     gateway.cores.router.step(Input::Test(0, event));
 }

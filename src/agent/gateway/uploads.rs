@@ -11,8 +11,8 @@ use tokio_util::sync::CancellationToken;
 
 /// The request bodies that are arriving.
 pub(super) struct Uploads {
-    /// Uploads are shed while less than this many KiB are free. This is more than the share that the memory pool
-    /// reserves for small clients.
+    /// Uploads are shed while less than this many KiB of the memory pool are free. The threshold is larger than the
+    /// part of the pool that is reserved for clients that hold little.
     min_free_kib: usize,
     /// No upload is shed while all uploads together hold at most this many KiB, because they are then not the cause of
     /// the shortage.

@@ -15,7 +15,8 @@ use crate::agent::http::ResponseBody;
 use crate::cores::routing::{Input, Route, Signs, Usage};
 use crate::engines::signals::{CacheHitEditor, Scanner};
 
-/// After this long without a byte, the engine's status is checked. Equals the minimum value of `engine.stuck_after`.
+/// The engine's status is checked when a response has delivered no byte for this long. This equals the smallest allowed
+/// value of `engine.stuck_after`.
 const STALL: Duration = Duration::from_secs(1);
 
 /// The result of waiting for an engine.

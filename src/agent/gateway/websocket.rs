@@ -34,13 +34,15 @@ const INTERNAL_ERROR: u16 = 1011;
 type Socket = TokioIo<Upgraded>;
 
 impl Handshake {
-    /// Completes the handshake that an engine has accepted with `accepted`, and relays the socket afterwards.
+    /// Completes the client's handshake, and then relays the socket. `accepted` is the head of the response with which
+    /// the engine accepted the handshake.
     pub(super) fn complete(self, accepted: response::Parts, engine: EngineSocket, proxy: Box<Proxy>) -> Response {
         self.handoff.continue_with(Box::pin(relay(self.connection, engine, proxy)));
         switch_protocols(accepted)
     }
 
-    /// Ends a handshake that no engine serves. A [`Refusal`] reaches the client as the engine has sent it.
+    /// Responds to a handshake that no engine has accepted. If `error` carries a [`Refusal`], the connection is
+    /// upgraded anyway, so that the client receives the engine's refusal frames unchanged.
     pub(super) fn refuse(self, mut error: Response) -> Response {
         let Some(Refusal(frames)) = error.extensions_mut().remove() else { return error };
         self.handoff.continue_with(Box::pin(async move {
@@ -77,7 +79,8 @@ async fn exchange(client: &mut Client, engine: EngineSocket, proxy: &mut Proxy) 
     };
     let has_engine_ended = tokio::select! {
         result = client.writer.copy(engine.start.as_slice().chain(from_engine)) => result.is_ok(),
-        // If a write to the engine fails, its last frames are still read.
+        // A failed write to the engine does not match this pattern, so the branch above goes on relaying the engine's
+        // last frames.
         Ok(()) = to_engine.copy(&mut client.reader) => false,
         () = found_wrong => return Ending::WrongOutput,
     };

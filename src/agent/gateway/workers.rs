@@ -21,8 +21,9 @@ use crate::engines::State;
 
 const MAX_BODY: usize = 64 << 10;
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long `/add_worker` waits for an engine's first status, and how often it checks for that status.
+/// How long `/add_worker` waits for an engine's first status.
 const FIRST_STATUS_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often `/add_worker` checks whether an engine's first status has arrived.
 const FIRST_STATUS_POLL: Duration = Duration::from_millis(20);
 
 /// The body of `POST /workers`, or the query of `/add_worker`. Additional fields that other routers accept are ignored.

@@ -161,7 +161,7 @@ fn set_engine_faults(
     cores.metrics.replace("seam_engine_fault", hosted.chain(routed));
 }
 
-/// The worst fault that routing knows of. Wrong output has a gauge of its own.
+/// The engine's worst fault that the router knows of. Wrong output is left out, because it has a gauge of its own.
 fn fault_of(engine: &EngineView) -> Option<&'static str> {
     let has_rank = |is_so: fn(&RankView) -> bool| engine.state == State::Up && engine.ranks.iter().any(is_so);
     if engine.agent.is_none() && state_of_direct(engine).is_down() {

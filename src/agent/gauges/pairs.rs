@@ -11,7 +11,7 @@ use crate::cores::routing::PathFinding;
 pub(super) struct Previous {
     findings: Vec<PathFinding>,
     hedges: u64,
-    /// The state of each pair that no agent counts among its paths.
+    /// The state of each engine pair that has no agents, and so is not counted among any agent's paths.
     pub(super) states: Vec<PathState>,
 }
 
@@ -52,8 +52,8 @@ pub(super) fn update(parts: &Parts, previous: &mut Previous) {
             record(new, new.headline());
         }
     }
-    // Match findings by overlap, because a finding about a pair may have turned into one about its host, or the
-    // reverse.
+    // An old finding is resolved only if no new finding covers any of the same pairs. An exact match is not required,
+    // because a finding about one pair may have become a finding about a whole host, or the reverse.
     let overlaps = |old: &PathFinding, new: &PathFinding| {
         let covers = |one: &Option<_>, other: &Option<_>| one.is_none() || other.is_none() || one == other;
         covers(&old.prefill, &new.prefill) && covers(&old.decode, &new.decode)

@@ -38,8 +38,8 @@ const STALE_WITHIN: Duration = Duration::from_secs(1);
 type Sender = SendRequest<Full<Pieces>>;
 type Origins = Mutex<BTreeMap<Box<str>, Arc<Origin>>>;
 
-/// The connections of one scheme that trust the same CAs. Clones share them. Their number never exceeds the peak of
-/// requests in flight within [`IDLE_TIMEOUT`].
+/// A pool of connections that use the same URL scheme and trust the same CAs. Clones of a pool share its connections. A
+/// pool never has more connections than the peak number of concurrent requests during the last [`IDLE_TIMEOUT`].
 #[derive(Clone)]
 pub(super) struct Pool {
     connector: Arc<HttpsConnector<HttpConnector>>,

@@ -16,8 +16,8 @@ use crate::cores::kv_network::train::Train;
 use crate::io::net::trains::{Egress, Responder, Sender};
 use crate::io::transport::fabric::Fabric;
 
-/// How long a responder waits after the first packet of a probe train, so that it can acknowledge the whole train in
-/// one wakeup.
+/// How long a responder waits after the first packet of a train (a burst of UDP probes), so that it can acknowledge the
+/// whole train in one wakeup.
 const BATCH_DELAY: Duration = Duration::from_millis(1);
 /// How often a port without packet loss switches to new UDP source ports, so that its probes eventually cover every
 /// route through the network.
@@ -50,7 +50,8 @@ pub(super) struct Duties {
 }
 
 impl OpenPort {
-    /// Opens the sockets if the port's address has changed, and renews the flows when they are due.
+    /// Opens new sockets if the port's address or settings have changed. If the port has no packet loss, also replaces
+    /// the sending sockets after `FLOW_LIFETIME`, so that the probes get new UDP source ports.
     pub(super) fn refresh(&mut self, egress: &Egress, duties: Duties, links: &mut Links) -> io::Result<()> {
         let has_changed = self.egress.as_ref() != Some(egress);
         let is_old = self.sender.as_ref().is_some_and(|(_, since)| since.elapsed() >= FLOW_LIFETIME);

@@ -24,15 +24,17 @@ use crate::cores::kv_network::ports::{Basis, MAX_PORTS, Port, pair};
 use crate::io::config::AgentConfig;
 use crate::io::transport::fabric::{self, FabricError};
 
-/// The interval between requests to one peer, in milliseconds, as (minimum, time per peer). The second value is
-/// multiplied by the number of peers. A peer without links is asked twice as often, and a peer that has to confirm a
-/// packet loss is asked at once.
+/// How often each peer is asked for its KV ports, in milliseconds, as (minimum, time per peer). The interval is the
+/// time per peer multiplied by the number of peers, but at least the minimum. A peer without links is asked twice as
+/// often, and a peer that has to confirm a packet loss is asked at once.
 const REQUEST_INTERVAL_MS: (u64, u64) = (2_000, 100);
-/// A peer is reported as not measured after this many requests in a row that gave no link.
+/// A peer is reported as not measured after this many consecutive requests for its ports have produced no link to
+/// probe.
 const MAX_VAIN_REQUESTS: u32 = 5;
-/// If a peer fails to respond for this many milliseconds, its silence confirms a packet loss. This is needed because a
-/// peer cannot confirm the loss itself if mesh traffic uses the same dead link. The peer cannot simply have died,
-/// because other members have kept it in the mesh all this time.
+/// Normally a peer confirms a packet loss by responding over the mesh, but it cannot respond if mesh traffic uses the
+/// same dead link. So a loss on that link also counts as confirmed once the peer has been silent for this many
+/// milliseconds. The silence does not mean that the peer has died, because other members have kept it in the mesh all
+/// this time.
 const SILENCE_MS: u64 = 6_000;
 
 /// The IP addresses of a link's local port and remote port.

@@ -54,8 +54,8 @@ pub(super) struct Write {
 }
 
 impl Write {
-    /// Performs the write, and returns the connection and the write's duration. After a failure the next write needs a
-    /// new connection, so a peer whose agent has died causes one failure at most.
+    /// Performs the write, and returns the connection and the write's duration. A failed write drops the connection. If
+    /// the peer's agent has died, no new connection can be made, so at most one write counts as failed.
     pub(super) async fn run(mut self) -> Result<(Arc<dyn Link>, Duration), FabricError> {
         let connection = match self.connection.take() {
             Some(connection) => connection,

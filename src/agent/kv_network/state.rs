@@ -22,7 +22,8 @@ use crate::io::transport::fabric::{Entry, FabricError};
 
 /// The maximum number of addresses that are kept for one caller.
 pub(super) const MAX_ADDRESSES: usize = 256;
-/// The time after which a caller's faults expire unless it repeats them, as (minimum, time per member of the mesh).
+/// How long the faults that a caller has reported stay in effect unless it repeats them, as (minimum, time per member).
+/// The duration is the time per member multiplied by the size of the mesh, but at least the minimum.
 const FAULT_EXPIRY: (Duration, Duration) = (Duration::from_secs(30), Duration::from_millis(300));
 
 #[derive(Default)]
@@ -81,7 +82,8 @@ pub(super) struct Route {
 pub(super) struct Caller {
     pub(super) request: PortsRequest,
     received_at: Instant,
-    /// The receiving queue pairs, each with the caller's port and this host's.
+    /// The queue pairs that receive this caller's RDMA probes. Each is stored with the names of the two ports that it
+    /// connects: the caller's, and then this host's.
     queue_pairs: Vec<((String, String), Arc<dyn Entry>)>,
 }
 

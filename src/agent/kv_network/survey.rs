@@ -63,7 +63,8 @@ struct Survey {
     /// `interfaces`, sorted by preference. An RDMA port with several addresses chooses one in this order.
     preferred: Vec<Interface>,
     nics: Vec<Nic>,
-    /// Each RDMA port, and whether it was up when it was looked up.
+    /// The RDMA ports by name. Each entry says whether the port was up when its device was looked up, and holds that
+    /// device.
     rdma: BTreeMap<String, (bool, Option<RdmaDevice>)>,
     usage: Usage,
 }

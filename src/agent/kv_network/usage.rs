@@ -84,7 +84,7 @@ impl Usage {
             self.detector.lacks_rdma_counters =
                 rdma_ports(nics).any(|nic| nic.is_up && nic.rdma_received_bytes.is_none());
             // Note whether there are new peers, because the first reading of their connections includes all their past
-            // traffic. `compare` uses such a reading only if the engine reports its own byte count.
+            // traffic. `compare` skips such a reading, unless the engines report how many bytes they have fetched.
             let has_new_peers = std::mem::replace(&mut self.peers, state.callers.len()) < self.peers;
             self.compare(&hosted.report(), received, has_new_peers);
             if let Some(carrier) = &mut self.detector.verdict {
@@ -121,8 +121,9 @@ impl Usage {
     fn compare(&mut self, report: &EngineReport, received: Vec<(Channel, u64)>, has_new_peers: bool) {
         let total = report.engines().map(|it| it.status.fetched_bytes).fold(0, u64::saturating_add);
         let increase = total.saturating_sub(std::mem::replace(&mut self.fetched_bytes, total));
-        // Use the engines' count of fetched bytes if they export one. A total of zero is a real count if an engine
-        // exports its failed transfers, because such an engine also exports its fetched bytes.
+        // Use the engines' count of fetched bytes if they export one. A total of zero could also mean that they export
+        // none. In that case, look for the count of failed transfers: an engine that exports it also exports its
+        // fetched bytes.
         if total > 0 || report.engines().any(|it| it.status.transfer_failures.is_some()) {
             self.detector.update(Some(increase), received);
         } else if !has_new_peers && report.engines().any(|it| it.status.load.requests() > 0) {

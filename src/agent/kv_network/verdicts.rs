@@ -31,7 +31,7 @@ const READ_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(super) struct Verdicts {
-    /// This host's paths. A path that its own probes show as degraded comes with that health.
+    /// This host's paths. Each has its health attached only if the path's own probes show that it is degraded.
     paths: Vec<(PathSpec, Option<PathHealth>)>,
     read_at: Option<Instant>,
     senders: Vec<NodeName>,
@@ -132,7 +132,8 @@ impl Verdicts {
         self.announce(parts, node, state);
     }
 
-    /// The degraded paths on the configured rails that KV caches may take, each with its link if it has one.
+    /// Returns the degraded paths whose rail is configured and may carry KV caches. Each path comes with its health,
+    /// and with the probed link to the same address, if there is one.
     fn bad_rails<'a>(
         &'a self,
         config: &AgentConfig,
@@ -148,7 +149,8 @@ impl Verdicts {
             let link = links.clone().find(|link| link.theirs.address() == address_of(path));
             let is_used = link.is_some_and(|link| !link.theirs.is_bypassed)
                 && links.clone().any(|link| link.own.address() == Some(rail.bind.ip()));
-            // Where links are measured, they show which rails the KV caches take.
+            // If any link to this peer is measured, the links show which rails carry KV caches, so keep the path only
+            // if its rail is in use. Otherwise any rail may carry them.
             if is_used || !links.clone().any(Link::is_measured) { Some((path, health, link)) } else { None }
         };
         self.paths.iter().filter_map(with_link).collect()

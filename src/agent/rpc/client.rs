@@ -16,7 +16,8 @@ use crate::base::model::NodeName;
 /// The timeout of a call to an agent. It allows for a route decision that requests a lease from up to eight hosts in
 /// turn.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-/// The members' deadline, chosen so that the caller waits less than a second in total.
+/// How long to wait for responses when many members are called at once. It is chosen so that the caller waits less than
+/// a second in total.
 const FAN_OUT_TIMEOUT: Duration = Duration::from_millis(850);
 
 /// The result of an RPC to one member.

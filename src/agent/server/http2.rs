@@ -56,7 +56,8 @@ struct Streams {
 }
 
 impl Streams {
-    /// Returns when there has been no request for between one and two periods.
+    /// Returns once the connection has had no request for a whole `period`. It checks only once per period, so the
+    /// connection may have been idle for up to two periods by then.
     async fn idle_for(&self, period: Duration) {
         loop {
             self.is_recently_used.store(!self.tasks.is_empty(), Ordering::Relaxed);
@@ -168,7 +169,8 @@ pub(super) async fn serve(
         .max_send_buf_size(SEND_BUFFER_BYTES)
         .serve_connection(TokioIo::new(transport), service);
     let mut connection = std::pin::pin!(connection);
-    // During the shutdown notice, send GOAWAY only after the first request, or the client would reconnect in a loop.
+    // When the server is stopping but still accepts connections, send GOAWAY only after the connection's first request.
+    // Otherwise the client would reconnect in a loop.
     let notice = async { tokio::join!(stopping.cancelled(), streams.is_used.cancelled()) };
     tokio::select! {
         _ = connection.as_mut() => return,

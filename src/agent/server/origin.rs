@@ -27,7 +27,8 @@ pub(in crate::agent) fn refuse_foreign_pages(headers: &HeaderMap, has_token: boo
     if !is_own {
         return Err("cross-origin browser requests are refused");
     }
-    // DNS rebinding: the owner of any name can point it at this machine.
+    // Guard against DNS rebinding. The owner of any domain can point it at this machine, and that owner's pages then
+    // pass the same-origin check above.
     if !has_token && !is_loopback(host) {
         return Err("without api.token_file a browser must call this agent by localhost, 127.0.0.1 or [::1]");
     }

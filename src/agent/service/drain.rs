@@ -8,9 +8,9 @@ use crate::base::model::Action;
 use crate::cores::console::{Kind, OrderLine, OrderRequest};
 
 impl Service {
-    /// Starts or ends the local drain of a decode host, a host with an engine, or a gateway. If the host has a local
-    /// drain, even one from before a restart, ending the drain leaves any drain order in effect. If it has no local
-    /// drain, the order that drains it is ended instead.
+    /// Starts or ends the local drain of a decode host, a host with an engine, or a gateway. A host can also be drained
+    /// by an order, and one call ends only one of the two drains. It ends the local drain if there is one, even one
+    /// from before a restart, and otherwise it ends the order.
     ///
     /// # Errors
     /// This node is none of these.

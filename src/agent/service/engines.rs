@@ -13,7 +13,8 @@ use crate::cores::console::failures::WrongOutput;
 use crate::cores::console::{Condition, Host, Report};
 use crate::cores::routing::{Diagnosis, EngineRole, EngineView, Topic};
 
-/// How long to wait for a direct engine's drain order to apply. It exceeds the poll interval plus one poll timeout.
+/// How long to wait for a drain order to take effect on a direct engine. An order is applied at the engine's next poll,
+/// so this is longer than the poll interval plus one poll timeout.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Service {
@@ -38,7 +39,8 @@ impl ServiceInner {
         self.cores.router.read(|fleet, now| fleet.views(now))
     }
 
-    /// Waits until the watcher of an engine has applied an order, which it does at its next poll.
+    /// Waits until the engine's drain state equals `is_draining`, and returns `false` on a timeout. The task that
+    /// watches the engine applies a drain or undrain order at its next poll.
     pub(super) async fn await_draining(&self, engine: &NodeName, is_draining: bool) -> bool {
         let mut changes = self.cores.router.subscribe();
         let is_applied = || self.engine_views().iter().any(|it| it.name == *engine && it.draining == is_draining);
@@ -65,7 +67,8 @@ impl ServiceInner {
         direct.map(member).collect()
     }
 
-    /// Adds what only the router knows to the hosts of an overview: that an engine fails, or serves both legs.
+    /// Adds what only the router knows to the hosts of an overview: that a host's engine is failing, or that it serves
+    /// both prefill and decode.
     pub(super) fn add_routing_state(&self, hosts: &mut [Host]) {
         for engine in self.engine_views() {
             let Some(host) = hosts.iter_mut().find(|host| host.node == engine.name) else { continue };

@@ -76,8 +76,8 @@ impl ServiceInner {
                 "{host} has no engine of its own, so it has no streams to move; name an engine or its host"
             )));
         }
-        // Check the local state and the orders too, because a new drain appears there before any status shows it. An
-        // engine's generation is 0.
+        // Check the local state and the orders too, because a new drain appears there before any status shows it.
+        // Orders are looked up by generation, which is 0 if `host` names an engine and not a member.
         let now = self.cores.clock.now().mono;
         let generation = member.map_or(0, |member| member.generation);
         let is_drained = (is_own && self.cores.drain.is_operator_drained())

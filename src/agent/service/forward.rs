@@ -18,8 +18,9 @@ const MAX_ATTEMPTS: usize = 3;
 const MAX_NAMED: usize = 8;
 
 impl ServiceInner {
-    /// Whether to forward the request to a prefill host. There are two cases. Either the caller names another host as
-    /// the source, or this node knows a prefill host and only routes, so that it has no KV cache to send.
+    /// Whether to forward the request to a prefill host. Only a node with the `router` role forwards, in two cases. In
+    /// the first, the caller names another host as the source. In the second, the caller names no source, and this node
+    /// has no KV cache to send but knows a prefill host.
     pub(super) fn should_forward(&self, request: &RouteRequest) -> bool {
         let roles = &self.config.borrow().node.roles;
         if !roles.contains(&Role::Router) {
@@ -127,7 +128,8 @@ impl Service {
             }
             if let Some(refused) = routed.error {
                 return Err(match refused.field.as_deref().and_then(known_field) {
-                    // The error prints the field itself, so strip it from the detail.
+                    // `BadInput` prints the field's name before the detail, so strip the name from the detail to avoid
+                    // printing it twice.
                     Some(field) => {
                         let detail = refused.detail.strip_prefix(&format!("{field}: ")).unwrap_or(&refused.detail);
                         ServiceError::BadInput { field, detail: detail.to_owned() }

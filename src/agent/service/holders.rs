@@ -14,7 +14,8 @@ pub(crate) struct Holders {
     pub(super) requests: HolderMap<RequestId>,
 }
 
-/// A bounded map to the holding host. When it is full, the entry that was inserted least recently is evicted.
+/// A bounded map from a lease or a request to the prefill host that holds it. When the map is full, the entry that was
+/// inserted least recently is evicted.
 pub(super) struct HolderMap<K>(Mutex<Lru<K, NodeName>>);
 
 impl<K: Ord> Default for HolderMap<K> {

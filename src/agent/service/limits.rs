@@ -29,7 +29,8 @@ impl ServiceInner {
     }
 
     fn class_diagnosis(&self, class: &Workload, paths: &[PathDetail]) -> Option<Diagnosis> {
-        // Check the limit first, because finding a class's newest decision may read all stored decisions.
+        // Return early unless the class has a latency limit that the paths do not meet. This comes first because the
+        // search for the class's newest decision, below, may read all stored decisions.
         unmet_latency_limit(&self.node, class, paths, false)?;
         let since = Some(self.cores.clock.now().wall_ms.saturating_sub(IN_USE_MS));
         let filter = DecisionFilter { class: Some(class.name.clone()), since, limit: 1, ..DecisionFilter::default() };

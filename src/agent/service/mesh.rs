@@ -21,8 +21,9 @@ use crate::cores::routing::Diagnosis;
 
 /// The time for which a cached overview is reused.
 const CACHE_TTL: Duration = Duration::from_millis(200);
-/// Sets the interval between streamed overviews: (time per member, time per cell of the path matrix, minimum interval).
-/// The first two are a few hundred times the CPU time needed to collect the data.
+/// The terms of the interval between streamed overviews, as (time per member, time per cell of the path matrix,
+/// minimum). The interval is the sum over all members and cells, but at least the minimum. The times per member and per
+/// cell are a few hundred times the CPU time needed to collect their data.
 const PACE: (Duration, Duration, Duration) =
     (Duration::from_millis(15), Duration::from_micros(200), Duration::from_secs(1));
 
@@ -39,7 +40,7 @@ struct MeshBody {
     kv_network: BTreeMap<NodeName, String>,
     /// The overview's questions whose answers report no problem.
     all_clear: Vec<String>,
-    /// The parts of each finding's text, in the order of the findings.
+    /// For each finding in the overview, in the same order, its text split into parts.
     diagnoses: Vec<Diagnosis>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     readings: Readings,

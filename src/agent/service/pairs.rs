@@ -41,8 +41,8 @@ impl ServiceInner {
     pub(super) async fn engine_paths(&self, from: Option<&NodeName>, to: Option<&NodeName>) -> Vec<PathDetail> {
         let Pairs { mut pairs, .. } = self.all_pairs(None).await;
         pairs.retain(|it| from.is_none_or(|from| *from == it.prefill) && to.is_none_or(|to| *to == it.decode));
-        // In a query for one destination, leave out the engine pairs that a path between agents covers. Such a query
-        // also asks for the rules behind each path's state, and the agents' path has those rules.
+        // A query for one destination also asks for the rules behind each path's state. If a path between agents covers
+        // an engine pair, that path has the rules, so leave the pair out.
         if to.is_some() {
             pairs.retain(|it| !it.is_covered_by_agents());
         }
@@ -74,8 +74,8 @@ impl ServiceInner {
                     |name: &NodeName| BTreeMap::from_iter(fleet.engines.engines_named_by(&[name.clone()].into()));
                 (engines(&ends.0), engines(&ends.1), fleet.engines.restrictions.with_open_rails.contains(&ends))
             });
-            // If the order leaves another rail open, a pair with agents stays in service. Only agents can choose
-            // another rail.
+            // If the order leaves another rail open, a pair whose engines have agents stays in service, because the
+            // agents can choose that rail. A pair without agents cannot, so it is taken out.
             let is_named = |it: &&mut EnginePair| {
                 from.contains_key(&it.prefill) && to.contains_key(&it.decode) && !(has_open_rail && it.hosts.is_some())
             };

@@ -15,8 +15,8 @@ use crate::cores::policy::explain::explain_candidate;
 use crate::cores::routing::{Coverage, Diagnosis, Topic};
 use crate::engines::State;
 
-/// Milliseconds for which a refused request is reported as an ongoing problem. If no later decision was made, it is
-/// reported for a full minute.
+/// For this many milliseconds, a refused request is reported as an ongoing problem even if later decisions were made.
+/// If no later decision was made, it counts as ongoing for a full minute.
 const REFUSED_FOR_MS: u64 = 10_000;
 const MINUTE_MS: u64 = 60_000;
 

@@ -24,7 +24,8 @@ impl Service {
         let mut found = TimedFound::default();
         let mut known: Vec<String> = Vec::new();
         let mut pending = vec![name.to_owned()];
-        // Gateways return the attempt names, under which prefill hosts store the decisions.
+        // Search in rounds, because one result can lead to another: a gateway returns the names of the request's
+        // attempts, and prefill hosts store their decisions under those names.
         while !pending.is_empty() {
             found.merge(inner.parts.find_requests(&pending));
             let hosts = cores.hosts(|record| !found.not_asked.contains(&record.node)).into_keys();

@@ -174,8 +174,9 @@ async fn stream_engine_reports(parts: &Parts, responses: mpsc::Sender<Vec<u8>>) 
     }
 }
 
-/// Moves the gateway's forecast into the costs. An order that sets the mode of a class also overrides the class
-/// definition that the gateway sent with the forecast.
+/// Replaces the RPC's costs with the gateway's forecast, if it has a valid one. The forecast includes the gateway's
+/// definition of the request's class. If an order sets the mode of that class, the order's mode replaces the one in
+/// that definition.
 fn with_forecast(inner: &ServiceInner, mut rpc: RouteRpc) -> RouteRpc {
     if let Some(mut forecast) = rpc.forecast.take().filter(Forecast::is_valid) {
         let now = inner.cores.clock.now().mono;

@@ -41,9 +41,10 @@ impl Service {
         Ok(verdicts)
     }
 
-    /// Accepts samples of another engine's fetches from this host. Engines never approach line rate, so a successful
-    /// fetch is submitted as a [`Handover`], not as a sample. Up to two engine steps (`step_ms`) of its duration may
-    /// have been spent polling for completion.
+    /// Accepts samples of the KV fetches that another host's engine has made from this host. Engines never approach
+    /// line rate, so a successful fetch is submitted as a [`Handover`], not as a sample. The engine may have spent up
+    /// to two steps (of `step_ms` each) polling for completion, so the handover's shortest possible duration is the
+    /// reported one minus two steps.
     pub(crate) async fn pulls(
         &self,
         reports: &[SampleReport],

@@ -240,7 +240,8 @@ async fn measure(traffic: &TrafficState, probe: &Probe, has_hosted_engines: bool
     if !probe.expected.is_some_and(|expected| expected.needs_explanation(probe.kind, &measured)) {
         return Observation::Measured(measured, Interference::default());
     }
-    // After a timeout, wait only the minimum for the responder's load, so that the loss is reported promptly.
+    // Ask the responder about its load. If the probe timed out, wait as briefly as possible for the answer, so that the
+    // loss is reported promptly.
     let round_trip = if measured.ended == Ended::TimedOut { Duration::ZERO } else { elapsed };
     let remote = responder_load(rail, probe, start, round_trip).await.unwrap_or_default();
     tracing::debug!(

@@ -57,8 +57,8 @@ struct State {
     oldest_first: VecDeque<LeaseId>,
 }
 
-/// The stop signal of a running transfer: the attempt's lease, and whether its request is cancelled. It is a watch
-/// channel, so that an attempt that is about to start sees it too.
+/// The signal that stops a running transfer. Its value names the lease of the attempt to stop, and says whether the
+/// request is cancelled. It is a watch channel, so that an attempt that is about to start sees the signal too.
 type Control = watch::Sender<Option<(LeaseId, bool)>>;
 
 impl Actor for TransferActor {
@@ -132,7 +132,7 @@ impl State {
         let Some((_, reply)) = self.running.get_mut(&key) else { return };
         let chunks = Chunks::begun(key.0.clone(), kv_bytes, feed, first);
         if let Some(reply) = reply.take() {
-            // The caller may have gone away; the next chunk's timeout detects that.
+            // Ignore a failure to send. If the caller has gone away, the wait for its next chunk will time out.
             let _ = reply.send(Ok(TransferAnswer::Taken(chunks.so_far())));
         }
         self.chunks.insert(key.0.clone(), (key, chunks));

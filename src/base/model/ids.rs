@@ -153,8 +153,8 @@ impl NodeName {
     }
 }
 
-/// In a text format, an overlong name is shortened. In a binary format it is rejected, because Seam writes only names
-/// that are already shortened to binary formats.
+/// In a text format, an overlong name is shortened. In a binary format it is rejected, because Seam always shortens a
+/// name before writing it in such a format.
 impl<'de> Deserialize<'de> for NodeName {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let is_text = deserializer.is_human_readable();

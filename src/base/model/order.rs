@@ -43,8 +43,8 @@ impl Action {
         }
     }
 
-    /// Returns the action that cancels this one. Actions that are cancelled by the same action are mutually exclusive:
-    /// for example, a new mode replaces the previous mode.
+    /// Returns the action that cancels this one. Two actions with the same result here cannot both be in effect. For
+    /// example, `Normal` cancels every mode, so a new mode replaces the previous mode.
     #[must_use]
     pub fn end(self) -> Self {
         match self {

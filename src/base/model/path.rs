@@ -120,8 +120,9 @@ impl PathHealth {
             && [self.p99_latency_ms, self.jitter_ms].iter().all(|ms| (0.0..=86_400_000.0).contains(ms))
     }
 
-    /// Like [`limited_by`](Self::limited_by), but also raises the latency and the jitter to those of `limit`. Do not
-    /// compare the result with a class's limits for probes, because transfer delays would exceed all of those limits.
+    /// Like [`limited_by`](Self::limited_by), but also raises the latency and the jitter to those of `limit`. The
+    /// result may then hold the delays of whole transfers. Do not compare it with a class's latency and jitter limits:
+    /// those are meant for probes, and any transfer would exceed them.
     pub(crate) fn shown_with(self, limit: &Self) -> Self {
         Self {
             p99_latency_ms: self.p99_latency_ms.max(limit.p99_latency_ms),

@@ -45,7 +45,8 @@ pub struct Workload {
     /// The size of a checkpoint in mebibytes, at least 0. Recorded, but not scored.
     #[serde(default)]
     pub checkpoint_size_mb: f64,
-    /// The class is on a release path: its results are released externally. Raises the criticality to at least 0.90.
+    /// Whether the class is on a release path, which means that its results are released externally. If so, its
+    /// criticality is raised to at least 0.90.
     #[serde(default)]
     pub is_release_path: bool,
     /// Prefill and decode are tightly synchronised. Raises the criticality to at least 0.60.

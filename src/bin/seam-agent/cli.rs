@@ -182,7 +182,8 @@ impl Cli {
         }
         settings.extend(self.discovery.settings().map_err(usage_error)?);
         settings.extend(self.allow_worker_changes.then(|| "gateway.allow_worker_changes=true".to_owned()));
-        // Quoted, so that a name such as 2026 or true stays a path.
+        // Quote the directory as a TOML string, so that a name such as `2026` or `true` is not parsed as a number or a
+        // boolean.
         settings.extend(self.journal.as_deref().map(|dir| format!("journal.dir={}", toml::Value::from(dir))));
         // `--set` comes last, so it overrides the keys that other flags imply.
         for setting in settings.iter().chain(&self.set) {

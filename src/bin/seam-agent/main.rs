@@ -111,10 +111,10 @@ fn run(config: AgentConfig, banner: &Banner) -> anyhow::Result<()> {
     result
 }
 
-/// Builds the tokio runtime. Unless `TOKIO_WORKER_THREADS` is set, it has one worker per CPU, less one CPU that is left
-/// for the mesh. If that makes one worker, the runtime is single-threaded, which avoids the handoffs between threads
-/// that are a quarter of a request's cost. If Seam moves KV bytes itself, the default is at least two workers, because
-/// a transfer on the only worker would delay probes too much to measure any path.
+/// Builds the tokio runtime. Unless `TOKIO_WORKER_THREADS` is set, it has one worker fewer than there are CPUs, which
+/// leaves a CPU for the mesh. With only one worker, a single-threaded runtime is used, because handoffs between threads
+/// make up a quarter of a request's cost. If Seam moves KV bytes itself, the default is at least two workers, because a
+/// transfer on the only worker would delay probes too much to measure any path.
 fn runtime(moves_bytes: bool) -> std::io::Result<Runtime> {
     let least = if moves_bytes { NonZero::<usize>::MIN.saturating_add(1) } else { NonZero::<usize>::MIN };
     let threads = match std::env::var("TOKIO_WORKER_THREADS") {

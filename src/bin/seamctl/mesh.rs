@@ -71,8 +71,8 @@ fn overview(diagnosed: &Diagnosed, traffic: &str) -> String {
     let mut text = first.map_or_else(|| format!("{}\n", mesh.headline), |it| format!("{}\n{}", it.line, it.details));
     text.push('\n');
     text.push_str(traffic);
-    // The overview is a list of questions and answers. Without agents, those about hosts and paths do not apply, so
-    // show only the last, which says what has changed.
+    // The overview is a list of questions and answers. If the mesh has no agents, the questions about hosts and paths
+    // do not apply, so show only the last answer, which says what has changed.
     let has_agents = !mesh.rows.is_empty() || mesh.hosts.iter().any(|host| host.pool.is_some());
     let answers = mesh.answers.iter().skip(if has_agents { 0 } else { mesh.answers.len().saturating_sub(1) });
     text.extend(

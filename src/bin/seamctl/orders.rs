@@ -22,8 +22,8 @@ use crate::query::QueryFlags;
 
 /// The polling interval while waiting for a drain.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Delay before the first poll. An agent polls its engine twice a second, so by then its status includes all work that
-/// began before the drain.
+/// How long to wait before first checking whether a drain has finished. An agent polls its engine twice a second, so
+/// after this delay the agent's status includes all work that began before the drain.
 const FIRST_POLL_DELAY: Duration = Duration::from_millis(1_500);
 
 /// The duration and reason of an order.
@@ -266,7 +266,8 @@ impl Drain {
 /// output is JSON.
 async fn evacuate(client: &Client, host: Option<&NodeName>, is_json: bool) -> Result<Evacuation, Failure> {
     let body = json!({ "host": host });
-    // The result is wrapped so that `with_timeout` leaves its errors to this function.
+    // Wrap the call's result in `Ok`, so that `with_timeout` fails only on a timeout and the call's own errors are
+    // handled below.
     let call = async { Ok::<_, ClientError>(client.post::<Evacuation>("/v1/evacuations", &body).await) };
     let evacuation = with_timeout(call).await?.map_err(|error| {
         let cause = if is_unknown_route(&error) {

@@ -125,8 +125,8 @@ fn engine_problem<'a>(member: &'a MemberLine, host: Option<&'a Host>) -> Option<
     Some(engine.state.as_str()).filter(|state| *state != "up" && member.state != "down")
 }
 
-/// Describes a member's state, such as `alive, engine dead`. `MemberLine::draining` is also set for a host whose engine
-/// is down.
+/// Describes a member's state, such as `alive, engine dead`. `MemberLine::draining` alone is not enough to show the
+/// member as draining, because that flag is also set for a host whose engine is down.
 fn state(member: &MemberLine, host: Option<&Host>) -> String {
     let problem = engine_problem(member, host);
     let has_engine = member.engine_url.is_some() || member.engine.is_some();

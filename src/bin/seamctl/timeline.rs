@@ -175,7 +175,8 @@ fn closing(picture: &Picture, out: &Path, journals: &str) -> String {
         out.display(),
     );
     text.push_str(&note_on_limit(picture));
-    // `replay --at` needs a request ID too, so without an example suggest `--verify`.
+    // Suggest a `replay` command to run next. `--at` needs a request ID as well as a time, so suggest `--verify` if the
+    // timeline has no example request.
     let next = match &picture.example {
         Some(Example { request, at }) => format!("--at {at} --explain {request}"),
         None => "--verify".to_owned(),

@@ -12,14 +12,16 @@ use crate::base::model::NodeName;
 use crate::cores::health::Handover;
 use crate::engines::Load;
 
-/// How long a finished transfer takes to appear in the decode engine's status, in milliseconds. If the engine has no
-/// status, the transfer's sample is dropped after `POLLED_WITHIN_MS`.
+/// How long a finished transfer takes to appear in the decode engine's status, in milliseconds.
 const POLLED_AFTER_MS: u64 = 1_000;
+/// If the decode engine has no status this many milliseconds after a transfer has finished, the transfer's sample is
+/// dropped.
 const POLLED_WITHIN_MS: u64 = 5_000;
 /// The maximum number of unreported transfers per pair. It equals the number of samples that determine a path's state.
 const MAX_UNREPORTED: usize = crate::cores::health::live::BULK_SAMPLES;
-/// The factor by which the estimated decode time may be too high or too low. That estimate is subtracted from the
-/// elapsed time. It is uncertain because the engine's time per token is only a mean, and is read a second later.
+/// A transfer's time is the elapsed time minus an estimate of the decode time, and this is the factor by which that
+/// estimate may be too high or too low. The estimate is uncertain because the engine's time per token is only a mean,
+/// and is read a second after the transfer.
 const TOKEN_TIME_UNCERTAINTY: f64 = 2.0;
 
 /// A KV transfer from one engine to another.
@@ -89,7 +91,8 @@ impl TransferTimer {
         }
     }
 
-    /// Takes the samples that are ready, by prefill engine. `load` returns the status of a decode engine.
+    /// Removes the samples that are ready, and returns them grouped by prefill engine. `load` returns the status of a
+    /// decode engine.
     pub fn due<'a>(
         &mut self,
         now: Mono,

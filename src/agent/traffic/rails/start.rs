@@ -95,8 +95,9 @@ pub(crate) fn start(
     }
 }
 
-/// Opens a rail's endpoint. If the engines transfer the KV caches themselves, the agent starts even if this host lacks
-/// the rail's address. That is reported as a fault, but is no reason to keep the engine from the gateways.
+/// Opens a rail's endpoint. If the engines transfer the KV caches themselves, this succeeds even if this host lacks the
+/// rail's address. The missing address is reported as a fault, but the agent still starts, so that gateways can use its
+/// engine.
 fn bind(config: &Config, rail: &RailConfig, identity: &NodeIdentity, traffic: Traffic) -> Result<Endpoint, NetError> {
     let options = EndpointOptions { segmentation_offload: rail.segmentation_offload };
     match Endpoint::bind_with(rail.bind, identity, traffic, options) {

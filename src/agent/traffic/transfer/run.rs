@@ -20,7 +20,8 @@ use crate::cores::policy::{Input, Plan, TransferProblem};
 use crate::io::metrics::{Direction, MoveResult};
 use crate::io::transport::{Blocks, PathError, Write, ended};
 
-/// Interval for telling the policy that a transfer is waiting for chunks, short enough that no lease expires meanwhile.
+/// How often the policy is told that a transfer is waiting for chunks. The interval is short enough that no lease
+/// expires between two reports.
 const WAIT_REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Waits for a stop signal for the attempt on `lease`. Returns whether the request is cancelled.
@@ -131,7 +132,8 @@ impl Source {
             let given = self.blocks.bytes_so_far();
             match self.blocks.waiting() {
                 Some(waiting) if waiting >= self.chunk_timeout => return,
-                // Count all blocks supplied so far as arrived, because the transfer is waiting for its next chunk.
+                // The transfer is waiting for its next chunk, so count all blocks supplied so far as arrived and none
+                // as in flight.
                 Some(_) => {
                     arrived = given;
                     in_flight = None;
@@ -144,7 +146,8 @@ impl Source {
         }
     }
 
-    /// Reports the waiting time since the last report, which does not count as transfer time.
+    /// Tells the policy how long the transfer has waited for chunks since the last report. That time does not count as
+    /// transfer time.
     fn report_waiting(&self, traffic: &TrafficState, lease: &LeaseId) {
         let waited_ms = u64::try_from(self.blocks.waited().as_millis()).unwrap_or(u64::MAX);
         let ms = waited_ms.saturating_sub(self.reported_ms.swap(waited_ms, Ordering::Relaxed));

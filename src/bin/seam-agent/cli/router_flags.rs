@@ -143,8 +143,8 @@ impl RouterFlags {
         (!flags.is_empty()).then(|| format!("ignoring {}: {instead}", flags.join(", ")))
     }
 
-    /// Returns a warning that lists what `round_robin` or `random` turns off. The user may simply have copied the
-    /// policy from another router's command line.
+    /// Returns a warning that lists the features which the policy `round_robin` or `random` turns off. The user may not
+    /// intend that, and may simply have copied the policy from another router's command line.
     pub(super) fn blind_policy_warning(&self) -> Option<String> {
         let blind = self.policies().filter(|(_, policy)| OWN_POLICIES.contains(policy) && *policy != "seam");
         let flags: Vec<_> = blind.map(|(name, policy)| format!("--{name} {policy}")).collect();

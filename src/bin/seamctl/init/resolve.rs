@@ -17,7 +17,8 @@ use crate::exit::Failure;
 pub(super) const DEFAULT_ENGINE: &str = "http://127.0.0.1:8000";
 /// The state directory of system-wide agents.
 const STATE: &str = "/var/lib/seam";
-/// Keys that other keys are derived from, and the flags that must be used to set them.
+/// The configuration keys that may be set only with their own flag, each with that flag. Other keys are derived from
+/// their values.
 const BY_FLAG: [(&str, &str); 4] =
     [("node.name", "--name"), ("node.cluster", "--cluster"), ("node.roles", "--role"), ("mesh.seeds", "--seed")];
 
@@ -105,7 +106,8 @@ impl Init {
         }
     }
 
-    /// The address to advertise: loopback if no other host is specified, and the host name if there is no route.
+    /// The address to advertise. Unless a flag gives it, this is loopback for a mesh on a single host, and otherwise
+    /// the detected address. If no address is detected, it is the host name.
     pub(super) fn own_address(&self, host: &str) -> Advertised {
         let has_certs = self.certs.is_some() || self.out.join(CA_CERT).exists();
         let is_single_host =

@@ -13,7 +13,7 @@ pub(super) fn note() -> String {
     format!("Strict classes have an effective criticality of {STRICT_FROM} or more. All others are tolerant.\n")
 }
 
-/// As [`note`], with the exception for the classes of the published trace.
+/// Like [`note`], but adds which classes are always strict or always tolerant in a trace.
 pub(super) fn note_for_traces() -> String {
     format!(
         "{}In a trace, {TOLERANT_CLASS} is always tolerant, and these are strict: {}.\n",

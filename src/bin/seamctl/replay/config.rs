@@ -18,7 +18,7 @@ pub(super) struct Rules {
     /// The profile from `--profile` if given, otherwise from the file.
     pub(super) profile: Profile,
     pub(super) policy: PolicyConfig,
-    /// The keys that the file sets explicitly, if it contains only this table.
+    /// The keys that the file sets explicitly. `None` unless the file contains only the `policy` table.
     pub(super) said: Option<Said>,
     pub(super) classes: ClassChanges,
 }

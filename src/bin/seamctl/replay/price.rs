@@ -1,6 +1,6 @@
-//! Describes the benefit and the latency cost of Seam's choices in a replay. Each count here covers more requests than
-//! the related column of the policy comparison table. The text therefore also quotes that column's count, and explains
-//! the difference.
+//! Describes the benefit and the latency cost of Seam's choices in a replay. The counts in this text have a wider
+//! definition than the similar columns of the table that compares the policies, so the numbers can differ. The text
+//! therefore also quotes each column's count, and says which requests that column covers.
 
 use seam::replay::Summary;
 use seam::rivals::Policy;

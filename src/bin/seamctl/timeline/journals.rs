@@ -12,7 +12,8 @@ pub(super) fn feed(history: &History, timeline: &mut Timeline) -> Vec<String> {
 }
 
 fn feed_incarnation(incarnation: &Life, timeline: &mut Timeline, problems: &mut Vec<String>) {
-    // Damage before the first readable header causes no gap in the drawing.
+    // Whether a segment header has been read yet. Damage before the first readable header is reported, but is not drawn
+    // as a gap in the timeline.
     let mut begun = false;
     for Item { place, what, .. } in incarnation.items() {
         let mut report = |message: String| problems.push(format!("{}: {message}", place.path.display()));
@@ -35,7 +36,8 @@ fn feed_incarnation(incarnation: &Life, timeline: &mut Timeline, problems: &mut 
             }
             What::Broken(broken) => {
                 report(broken.fault.to_string());
-                // A torn end is normal for a process that was killed during a write.
+                // Do not draw a gap for a segment that merely ends in the middle of an entry. That is normal for a
+                // process that was killed during a write.
                 if begun && !broken.is_torn_end() {
                     timeline.interrupted(Lack::Damaged);
                 }
