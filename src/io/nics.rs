@@ -28,8 +28,8 @@ const MAX_PORTS: usize = 256;
 #[derive(Default)]
 pub(crate) struct Selection {
     pub(crate) ignored: Vec<String>,
-    /// The ports that are configured for engines and rails. They are read even if they would normally be skipped. For
-    /// example, virtual functions are normally skipped on a host.
+    /// The ports that the configuration names for engines and rails. They are read even if they would normally be
+    /// skipped, as SR-IOV virtual functions are on a host.
     pub(crate) listed: Vec<String>,
 }
 
@@ -125,8 +125,8 @@ fn rdma_ports(root: &Path, selection: &Selection, devices: &mut Vec<String>) -> 
             };
             let own = own_devices.iter().map(|name| net.join(name)).find(is_of_port);
             let mut reading = rdma_port(name, &folder, &port_folder);
-            // Treat a bond as one port only if it has a single RDMA port. In a software bond, each member keeps its own
-            // RDMA port.
+            // Treat a bond as one port only if exactly one of its members has an RDMA port. In a software bond, each
+            // member keeps its own RDMA port, and those ports are reported separately.
             let is_one_port = |bond: &Bond| bond.members.iter().filter(|it| with_rdma.contains(it)).count() == 1;
             if let Some(bond) = own.as_ref().and_then(|own| Bond::of(&net, own)).filter(is_one_port) {
                 bond.apply(&mut reading);
@@ -165,8 +165,9 @@ fn network_ports(net: &Path, selection: &Selection, devices: Vec<String>) -> Vec
     found
 }
 
-/// Caps each card's best possible PCIe link at what its slot supports. If sysfs does not show the slot and the host has
-/// several cards of that model, the fastest of them gives the expected speed.
+/// Lowers the PCIe link that each card is expected to reach to what the card's slot supports. If sysfs does not show
+/// the slot and the host has several cards of the same model, the expected speed is the highest current speed among
+/// those cards.
 fn limit_by_slots(ports: &mut [Found]) {
     let speeds = ports.iter().filter_map(|it| Some((it.reading.model.clone(), it.reading.pcie?.0.gt_per_s)));
     let speeds = Vec::from_iter(speeds);

@@ -129,7 +129,8 @@ pub struct Written {
     pub hash: [u8; 32],
     /// The time from the first byte sent to the peer's confirmation, excluding idle time spent waiting for the source.
     pub elapsed: Duration,
-    /// Bytes of other writes that the peer received on the same rail meanwhile; 0 if the backend cannot tell.
+    /// The bytes of other writes that the peer received on the same rail during this write, or 0 if the backend cannot
+    /// tell.
     pub shared_bytes: u64,
 }
 

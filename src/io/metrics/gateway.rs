@@ -115,7 +115,8 @@ impl Metrics {
         self.registry.counter("seam_gateway_hedges_total", Vec::new()).increment(count);
     }
 
-    /// Counts how a decode leg ended after the gateway had abandoned it.
+    /// Counts a decode leg (the part of a request that goes to the decode engine) that the gateway had abandoned.
+    /// `result` says how the leg ended.
     pub(crate) fn gateway_abandoned_leg(&self, result: &'static str) {
         self.registry.counter("seam_gateway_abandoned_legs_total", vec![Label::new("result", result)]).increment(1);
     }

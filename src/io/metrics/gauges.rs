@@ -1,4 +1,4 @@
-//! Gauges with transient series: stored as values, and rendered at scrape time.
+//! Gauges whose series can disappear again. This module stores their values, and renders them at each scrape.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -32,8 +32,8 @@ pub(super) struct Gauges {
 #[derive(Default)]
 struct Values {
     paths: BTreeMap<PathId, (Option<PoolName>, PathSeries)>,
-    /// The upper limit on each path's exported health, which is the health observed in the engines' own transfers.
-    /// There is at most one entry for each entry of `paths`.
+    /// For each path, the health that was observed in the engines' own transfers. The health exported for the path is
+    /// never better than this. There is at most one entry for each entry of `paths`.
     limits: BTreeMap<PathId, PathHealth>,
     pairs: Vec<PairView>,
     drained: BTreeSet<NodeName>,
@@ -177,8 +177,8 @@ impl Gauges {
     }
 }
 
-/// Renders the path metrics of each pair, and the node metrics of each engine in a pair. A pair's latency is the delay
-/// that it adds to a transfer.
+/// Renders the path metrics of each prefill/decode pair, and the node metrics of the engines in those pairs. The
+/// latency reported for a pair is the delay that the pair adds to a transfer.
 fn render_pairs(registry: &Registry, pairs: &[PairView], drained: &BTreeSet<NodeName>) {
     let mut scores = BTreeMap::<(&NodeName, &'static str), Vec<f64>>::new();
     for PairView { prefill: source, decode: peer, health, has_agents, .. } in pairs {
@@ -197,8 +197,8 @@ fn render_pairs(registry: &Registry, pairs: &[PairView], drained: &BTreeSet<Node
             continue;
         }
         registry.gauge("seam_path_severity", labels).set(health.state.severity());
-        // Score only engines without agents. Agents score their own hosts, and their pairs appear here only if
-        // individual ranks are gray.
+        // Compute a node score only for engines without agents. An agent reports the score of its own host, and a pair
+        // with agents is in `pairs` only if some of its ranks have a gray failure.
         if !has_agents {
             for end in [(source, "source"), (peer, "destination")] {
                 scores.entry(end).or_default().push(health.gfs);

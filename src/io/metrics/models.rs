@@ -111,7 +111,8 @@ impl Metrics {
         }
     }
 
-    /// Drops the series of the models and clients that have been gone for a while. `elapsed` is the time since the last call.
+    /// Drops the series of models and clients whose retention time has passed. `elapsed` is the time since the last
+    /// call.
     pub(crate) fn expire_models(&self, elapsed: Duration, is_served: impl Fn(&str) -> bool) {
         self.usage.expire(elapsed);
         self.models.lock().retain(|model, series| {

@@ -17,7 +17,7 @@ impl Registry {
     pub(super) fn new() -> Self {
         let mut builder = PrometheusBuilder::new();
         for definition in DEFINITIONS.iter().filter(|definition| definition.kind == Kind::Histogram) {
-            // This fails only for an empty bucket list, which the table does not have.
+            // This call fails only for an empty list of buckets, and no histogram in `DEFINITIONS` has one.
             builder = builder
                 .set_buckets_for_metric(Matcher::Full(definition.name.to_owned()), definition.buckets)
                 .unwrap_or_else(|_| PrometheusBuilder::new());

@@ -1,4 +1,5 @@
-//! Running totals for the console, kept separately because the recorder exposes its values only as text.
+//! Running totals for the console. They are kept apart from the Prometheus recorder, because the recorder exposes its
+//! values only as text.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

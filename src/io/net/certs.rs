@@ -98,8 +98,8 @@ pub fn init_ca(dir: &Path, cluster: &str) -> Result<Issued, CertsError> {
     make_ca(dir, cluster, CA_URI)
 }
 
-/// Like [`init_ca`], but for a directory shared with agents of the first release, which read the cluster from the CA's
-/// URI.
+/// Like [`init_ca`], but also puts the cluster's name into the CA's URI. Use it for a directory that is shared with
+/// agents of Seam's first release, because they read the name from that URI.
 pub(crate) fn init_shared_ca(dir: &Path, cluster: &str) -> Result<Issued, CertsError> {
     make_ca(dir, cluster, &format!("{CA_URI}/{cluster}"))
 }

@@ -78,7 +78,8 @@ pub(crate) fn bind(socket: &Socket, address: SocketAddr, binding: Binding) -> io
 }
 
 /// Makes a socket send through one interface. Unlike with `SO_BINDTODEVICE`, the socket still accepts packets that
-/// arrive on other interfaces. Packets can arrive there if the host answers ARP requests on all of its interfaces.
+/// arrive on other interfaces. That matters on a host that answers ARP requests on all of its interfaces, where a
+/// packet can arrive on any of them.
 pub(crate) fn pin(socket: &Socket, interface: &Interface) -> io::Result<()> {
     let (level, option) = match interface.subnet.address {
         IpAddr::V4(_) => (libc::IPPROTO_IP, libc::IP_UNICAST_IF),
@@ -104,8 +105,8 @@ fn set_option(socket: &Socket, level: i32, option: i32, value: [u8; 4]) -> io::R
     }
 }
 
-/// Pins a socket to the interface that has `address`, if another interface is in the same subnet. Linux routes by
-/// destination, so the sockets of both interfaces would otherwise send through the first one.
+/// Pins a socket to the interface that has `address`, if another interface is in the same subnet. Linux chooses a route
+/// by the destination alone, so without pinning, all packets for that subnet would leave through the same interface.
 pub(crate) fn pin_if_ambiguous(socket: &Socket, address: IpAddr) {
     if let Some(own) = ambiguous(&interfaces(), address)
         && let Err(error) = pin(socket, own)

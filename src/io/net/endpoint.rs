@@ -31,7 +31,8 @@ pub use tuning::{EndpointOptions, Traffic};
 
 /// Maximum connections of one endpoint, inbound and outbound together.
 const MAX_CONNECTIONS: usize = 4_096;
-/// Maximum concurrent inbound handshakes; half of them may be from unvalidated addresses.
+/// The maximum number of concurrent inbound handshakes. Once more than half of them are in use, a new client must first
+/// prove that it owns its source address.
 const MAX_HANDSHAKES: usize = 256;
 /// Maximum verified connections queued for `accept`.
 const MAX_UNACCEPTED: usize = 256;
@@ -84,8 +85,8 @@ impl Connection {
         self.quinn.close_reason().is_none()
     }
 
-    /// Whether the peer sent a stateless reset, which means that it has restarted since this connection was opened. Its
-    /// new process has received nothing that was sent on this connection.
+    /// Whether this connection led to an earlier process of the peer. A stateless reset from the peer shows that it has
+    /// restarted. The peer's new process has received nothing that was sent on this connection.
     #[must_use]
     pub fn is_of_earlier_life(&self) -> bool {
         matches!(self.quinn.close_reason(), Some(ConnectionError::Reset))
@@ -155,8 +156,8 @@ impl Credentials {
         let name = cert.and_then(|cert| identity.member_name(&cert));
         let peer = name.inspect_err(|detail| quinn.close(CODE_IDENTITY, detail.as_bytes()))?;
         let connection = Connection { peer, quinn: Arc::new(quinn) };
-        // Register before checking. If a secret is removed during the handshake, either this check or
-        // `recheck_connections` then catches it.
+        // Register the connection before checking its secret. If that secret is removed during the handshake, the
+        // connection is then closed either by the check below or by `recheck_connections`.
         self.open.insert(&connection);
         recheck::refuse_if_dropped(&connection, identity, &self.get().identity)?;
         Ok(connection)
@@ -300,7 +301,8 @@ impl Endpoint {
         let result = timeout(HANDSHAKE_TIMEOUT, dial).await.unwrap_or_else(|_| {
             Err(NetError::Unreachable { addr, detail: format!("timeout after {} s", HANDSHAKE_TIMEOUT.as_secs()) })
         });
-        // Without `expected` the peer is a seed, and the caller logs the failure.
+        // Log a refused certificate only if a particular node was expected. Otherwise the peer is a seed (an address
+        // for joining the mesh), and the caller logs the failure.
         if let (Err(NetError::Identity { detail, .. }), Some(_)) = (&result, expected) {
             self.inner.counters.refusal_log.report(addr, detail);
         }

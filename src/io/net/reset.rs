@@ -66,8 +66,8 @@ impl ResetSecret {
         }
     }
 
-    /// Sets keys derived for the endpoint at `addr` with `alpn`. No two endpoints share keys, so that one cannot leak
-    /// the reset tokens of another's connections.
+    /// Puts the keys for stateless resets and connection ids into `config`. They are derived from this secret, `alpn`
+    /// and `addr`, so each endpoint has its own keys and cannot leak another endpoint's reset tokens.
     pub(super) fn apply(&self, config: &mut EndpointConfig, alpn: &[u8], addr: SocketAddr) {
         let secret = hmac::Key::new(hmac::HMAC_SHA256, &self.0);
         let derive = |purpose: &str| {

@@ -33,8 +33,9 @@ pub(crate) fn read(keep: &dyn Fn(&Connection) -> bool) -> io::Result<Vec<Connect
             while !rest.is_empty() {
                 let (kind, body) = next_message(&mut rest).ok_or(ErrorKind::InvalidData)?;
                 if kind != SOCK_DIAG_BY_FAMILY {
-                    // Any other message is either the end of the dump or an error. Both begin with a negated errno, so
-                    // read that to tell them apart. An error is returned only for IPv4.
+                    // Any other message is either the end of the dump or an error. Both begin with a status code, which
+                    // is a negated errno on failure. Only a failure of the IPv4 dump is returned to the caller; one of
+                    // the IPv6 dump is ignored.
                     match bytes(body, 0).map_or(0, i32::from_ne_bytes) {
                         code if code < 0 && family == libc::AF_INET => return Err(io::Error::from_raw_os_error(-code)),
                         _ => break 'dump,

@@ -18,7 +18,8 @@ use super::device::{self, Binding, Interface};
 use crate::cores::kv_network::train::{Ack, FLOWS, PACKETS, TIMED_PACKETS, Train, is_large};
 
 const HEADER_BYTES: usize = 26;
-/// The packet types, stored in a packet's first byte. If the packet layout changes, it must use new values.
+/// The packet type of a probe, stored in the packet's first byte. If the packet layout ever changes, `PROBE` and `ACK`
+/// must get new values.
 const PROBE: u8 = 1;
 const ACK: u8 = 2;
 /// The maximum number of packets that one call reads from a socket, so that a flood cannot hold its thread.
@@ -70,8 +71,8 @@ struct Header {
     token: u64,
     link: u64,
     train: u32,
-    /// The time at which the probe was sent, in microseconds. In an acknowledgement, the receiver adds its own
-    /// processing time, so that the round-trip time excludes it.
+    /// The time at which the probe was sent, in microseconds. The receiver adds its own processing time to this value
+    /// when it acknowledges the probe, so that the sender's round-trip time excludes that processing.
     sent_us: u32,
 }
 
@@ -102,7 +103,7 @@ impl Header {
 fn receive(socket: &UdpSocket, kind: u8, each: &mut dyn FnMut(Header, SocketAddr)) -> bool {
     let mut bytes = [0; HEADER_BYTES];
     for _ in 0..MAX_READS {
-        // The kernel discards the rest of a large packet without copying it.
+        // Read only the header. The kernel discards the rest of a larger packet without copying it.
         let Ok((length, from)) = socket.recv_from(&mut bytes) else { return true };
         let header = Header::read(&bytes);
         if length == HEADER_BYTES && header.kind == kind && header.packet < PACKETS {

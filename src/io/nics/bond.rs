@@ -38,8 +38,8 @@ impl Bond {
             port.gbps = Some(fastest);
             return;
         }
-        // While all members are up, the port reports the rate of a single member. That may be lower than what the
-        // members report, so use it to cap each member's rate.
+        // While all members are up, the bond's port reports the rate of a single member. That rate may be lower than
+        // the rates that the members themselves report, so use it as a cap on each of them.
         let limit = if self.rates.len() == self.members.len() { port.gbps.unwrap_or(fastest) } else { fastest };
         port.gbps = Some(self.rates.iter().map(|rate| rate.min(limit)).sum());
         port.bonded_gbps = Some(fastest * self.members.len() as f64);

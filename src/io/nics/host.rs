@@ -49,8 +49,8 @@ impl HostNics {
         }
         let required = Vec::from_iter(required.iter().chain(self.gpus.keys()).cloned());
         let mut nics = self.monitor.update(now, &readings, &required);
-        // Read the ordinals at every poll. They can change while the ports stay the same, when the GPU driver is loaded
-        // or a GPU is partitioned.
+        // Read the GPUs' device ordinals at every poll. Loading the GPU driver or partitioning a GPU can change them,
+        // even though the ports stay the same.
         let ordinals = ordinals::read(sysfs, &self.gpu_folders).unwrap_or_default();
         for nic in &mut nics {
             nic.gpus = self.gpus.get(&nic.name).cloned().unwrap_or_default();
@@ -69,8 +69,8 @@ impl HostNics {
         let (in_use, unused): (Vec<_>, Vec<_>) = placed.partition(|(name, _)| self.inventory.contains(name));
         if self.placed.each_ref() != [&in_use, &unused] {
             self.gaps = topology::gaps(sysfs, &in_use, &unused);
-            // Name the placeholders after the required ports that match no device, if there are equally many of each.
-            // Those required ports are probably the missing ones.
+            // If the number of required ports that match no device equals the number of placeholders, those ports are
+            // probably the missing ones. In that case, give their names to the placeholders.
             let unknown = BTreeSet::from_iter(
                 required.iter().filter(|name| !self.inventory.contains(name) && !exists(sysfs, name)),
             );
@@ -84,8 +84,9 @@ impl HostNics {
     }
 }
 
-/// Returns the names of the placeholders in `gaps`, except those that correspond to an ignored port. An ignored port
-/// that no longer exists accounts for one placeholder, if its name follows the pattern of the host's RDMA ports.
+/// Returns the names of the placeholders in `gaps`, except those that stand for a port that the operator ignores. An
+/// ignored port that no longer exists has no PCI location to match. It is taken to explain one placeholder if its name,
+/// apart from the digits, equals that of one of the host's RDMA ports.
 fn unexplained_gaps(sysfs: &Path, gaps: &[PlacedPort], ignored: &[String], ports: &[Reading]) -> Vec<String> {
     let stem = |name: &str| name.replace(char::is_numeric, "");
     let is_rdma_name =

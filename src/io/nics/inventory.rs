@@ -68,15 +68,15 @@ impl Inventory {
         let is_read = |name: &String| ports.iter().any(|port| port.name == *name);
         for port in ports.iter().filter(|port| port.is_up || required.contains(&port.name)) {
             let entry = Entry::read(sysfs, port);
-            // Keep the known entry if the PCI location is unchanged or unreadable. A device that is being removed has
-            // already lost its location.
+            // Keep the known entry if the port's PCI location is unchanged or unreadable. The location is unreadable
+            // while a device is being removed.
             if self.0.get(&port.name).is_some_and(|known| entry.place.is_none() || known.place == entry.place) {
                 continue;
             }
             let is_replaced =
                 |name: &String, old: &Entry| !is_read(name) && !required.contains(name) && entry.replaces(old);
-            // A new port replaces the missing ports of one card, preferably the card in the same slot. It replaces all
-            // of them, because a hardware bond merges a card's ports into one.
+            // Treat a new port as the replacement for one card whose ports are missing, preferably the card in the same
+            // slot. Forget all of that card's missing ports, because a hardware bond merges a card's ports into one.
             let cards = self.0.iter().filter(|(name, old)| is_replaced(name, old)).map(|(_, old)| old.card());
             if let Some(card) = cards.min_by_key(|card| *card != entry.card()) {
                 self.0.retain(|name, old| !is_replaced(name, old) || old.card() != card);

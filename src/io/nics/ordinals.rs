@@ -19,7 +19,8 @@ pub(super) fn read(sysfs: &Path, gpus: &[PathBuf]) -> Option<Vec<Vec<u16>>> {
     let position = |address: String| gpus.iter().position(|gpu| gpu.ends_with(&address));
     let mut ordinals = vec![Vec::new(); gpus.len()];
     for (ordinal, node) in (0..=u16::MAX).zip(gpu_nodes(sysfs)?) {
-        // For a partition, KFD stores the partition's number in the bits of the PCI function, so also try function 0.
+        // For a GPU partition, KFD stores the partition's number in place of the PCI function number. So if no GPU has
+        // the node's address, try the same address with function 0.
         if let Some(gpu) = position(node.address(node.location & 7)).or_else(|| position(node.address(0))) {
             ordinals.get_mut(gpu)?.push(ordinal);
         }

@@ -23,9 +23,9 @@ pub(super) fn are_near(one: &Path, other: &Path) -> bool {
     shared_bridges(one, other) > 0
 }
 
-/// Returns placeholders, named like `gpu3-nic`, for the ports that are missing if the host is symmetric. A PCIe switch
-/// is missing a port if it has fewer ports than GPUs, and at least three quarters of the host's GPUs have more ports
-/// nearby than this switch has.
+/// Returns placeholders, named like `gpu3-nic`, for RDMA ports that appear to be missing, assuming that all GPUs of a
+/// host are equipped alike. A PCIe switch is taken to lack a port if two conditions hold: the switch has fewer ports
+/// than GPUs, and at least three quarters of the host's GPUs have more ports nearby than this switch has.
 pub(super) fn gaps(sysfs: &Path, in_use: &[PlacedPort], unused: &[PlacedPort]) -> Vec<PlacedPort> {
     let count = |gpu: &Path, ports: &[PlacedPort]| ports.iter().filter(|(_, port)| are_near(gpu, port)).count();
     let gpus = Vec::from_iter(gpus(sysfs));

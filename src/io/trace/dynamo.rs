@@ -13,7 +13,7 @@ pub(crate) use segment::Remainder;
 use segment::Segment;
 pub use workers::WorkerNames;
 
-/// The maximum number of segments that overlap in time. Each frontend contributes one.
+/// The maximum number of segments that may overlap in time. Each frontend writes one segment at a time.
 const MAX_OPEN_SEGMENTS: usize = 256;
 
 /// The files of one trace, from any number of frontends.

@@ -11,7 +11,7 @@ use super::{Lines, TraceError};
 /// The supported separators and their names.
 const SEPARATORS: [(char, &str); 3] = [('\t', "tab"), (';', "semicolon"), (',', "comma")];
 
-/// The maximum number of lines of titles and comments that are skipped.
+/// The maximum number of title and comment lines that are skipped before the header.
 const MAX_LINES_ABOVE_HEADER: usize = 1_000;
 
 /// The fields of one line. The buffers are reused for the next line.
@@ -66,7 +66,8 @@ impl Fields {
         Ok(any)
     }
 
-    /// Chooses the line's most frequent separator, because a column name may contain one of the other separators.
+    /// Chooses the one of `SEPARATORS` that occurs most often in the line. The others may occur too, inside column
+    /// names.
     fn detect_separator(&mut self) {
         let count = |(separator, _): &(char, &str)| self.line.matches(*separator).count();
         self.separator = SEPARATORS.into_iter().max_by_key(count).map_or(',', |(separator, _)| separator);

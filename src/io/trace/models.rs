@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-/// A model and its KV cache in bf16, from its published configuration.
+/// A model and the size of its KV cache in bf16, computed from the model's published configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KvModel {
     /// The model's name, lower case.

@@ -16,7 +16,8 @@ const FORMATS: [(TraceFormat, [&str; 3]); 6] = [
     (TraceFormat::ServeGen, ["arrival_s", "input_tokens", "output_tokens"]),
     (TraceFormat::ServeGen, ["timestamp", "prompt_tokens", "completion_tokens"]),
 ];
-/// Columns that add to `text_tokens`: lists of the tokens of each image, audio clip and video in the prompt.
+/// The columns that list a token count for each image, audio clip and video in the prompt. These counts are added to
+/// `text_tokens` to give the prompt's length.
 const MEDIA: [&str; 3] = ["image_tokens", "audio_tokens", "video_tokens"];
 
 /// The upper limit on an arrival time in seconds. It catches Unix timestamps that are in milliseconds.

@@ -13,7 +13,8 @@ pub struct Traffic {
     pub model: KvModel,
     /// The factor by which arrivals are sped up.
     pub speedup: f64,
-    /// The factor applied to KV sizes, for hosts smaller than the model needs.
+    /// The factor by which KV sizes are multiplied. It lets a trace run on hosts that are too small for the model's
+    /// real KV caches.
     pub kv_scale: f64,
     /// The mix of classes.
     pub mix: Mix,

@@ -7,7 +7,8 @@ use super::TraceRequest;
 
 /// The maximum number of sessions tracked; turns of further ones count as independent requests.
 const MAX_SESSIONS: usize = 1 << 20;
-/// The maximum number of bytes of buffered turns. Beyond it, the earliest is released even if it is not due.
+/// The maximum total size of the buffered turns, in bytes. Beyond this size, the earliest turn is released even if it
+/// is not due yet.
 const MAX_WAITING_BYTES: usize = 64 << 20;
 
 /// A buffer that puts turns into arrival order. The trace already lists two kinds of request in that order: the first

@@ -12,9 +12,9 @@ use super::PathError;
 use crate::base::model::Extent;
 use crate::io::arena::{Arena, Run};
 
-/// Extra time that `Deadline::within` sleeps while the write is waiting for more blocks from its source. Such a wait
-/// does not count against the deadline, so the remaining time stays constant. If almost none remained, the loop would
-/// spin without this extra sleep.
+/// Extra time that `Deadline::within` adds to each sleep while the write is waiting for more blocks from its source.
+/// The deadline's clock is paused during such a wait. Without the extra time, a deadline that was paused just before it
+/// expired would make the loop spin.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The maximum number of blocks to read at a time. The chunks of a long prompt can add up to millions of blocks.
@@ -74,7 +74,8 @@ impl Blocks {
         self.supplied.borrow().bytes
     }
 
-    /// Subscribes to whether a write is waiting for its source; `None` if all blocks were given up front.
+    /// Returns a channel that tells whether a write is currently waiting for more of these blocks. Returns `None` if
+    /// all blocks were given up front.
     #[must_use]
     pub fn waits(&self) -> Option<watch::Receiver<bool>> {
         self.waits.as_ref().map(|waits| waits.is_waiting.subscribe())

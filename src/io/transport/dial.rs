@@ -35,9 +35,10 @@ impl Dialer {
         Self { endpoint, cached: Slots::new(MAX_CONNECTIONS) }
     }
 
-    /// Runs `work` on the connection to `peer` for `purpose`, dialling first if needed, all within `deadline`. Retries
-    /// once on a new connection if the cached one led to an earlier incarnation of the peer. If `work` times out and
-    /// nothing at all arrived meanwhile, the connection is dropped: the peer may have restarted.
+    /// Runs `work` on the connection to `peer` for `purpose`, dialling first if needed, all within `deadline`. If the
+    /// peer turns out to have restarted since the cached connection was opened, `work` is retried once on a new
+    /// connection. If `work` times out and no datagram arrived while it ran, the connection is dropped, because the
+    /// peer may have restarted.
     pub(super) async fn run<T>(
         &self,
         peer: &Peer,

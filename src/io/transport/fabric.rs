@@ -42,7 +42,8 @@ pub use rail::FabricRail;
 /// The maximum size of a handshake message (a greeting or a welcome), in bytes.
 pub const MAX_GREETING: usize = 64 * 1024;
 
-/// The size of the probe memory registered beside the arena. Probes read from one half; peers write to the other.
+/// The size in bytes of the scratch memory, which is registered in addition to the arena and used only for probes. This
+/// host's probes read from one half of it, and peers' probes write to the other half.
 pub(crate) const SCRATCH_BYTES: u64 = 2 * 1024 * 1024;
 
 /// A library's error, classified by what it means for the path.

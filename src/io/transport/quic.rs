@@ -28,8 +28,8 @@ use load::{LoadLog, ResponderLoad};
 const SMALL_PROBE_BYTES: u32 = 64 * 1024;
 /// The time that [`Backend::close`] waits for its streams to end.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The time that [`Backend::close`] first waits for incoming writes, so that the sender of a delivered write still gets
-/// its response.
+/// How long [`Backend::close`] waits for incoming writes before it closes the connections, so that the sender of a
+/// delivered write still gets its response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Counters of the requests that a rail has served and refused.

@@ -1,4 +1,4 @@
-//! An LRU cache whose values are created by one task at a time per key. Holds connections and links.
+//! An LRU cache for connections and links. For each key, only one task at a time may create the value.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 /// The base timeout for starting a library.
 const LIMIT: Duration = Duration::from_secs(30);
-/// The extra time per GiB of arena: registering untouched memory makes the kernel zero it.
+/// The extra start-up time that a library gets for each GiB of arena. Registering memory that has never been touched
+/// takes time, because the kernel must zero it.
 const LIMIT_PER_GIB: Duration = Duration::from_secs(1);
 
 /// Returns the start-up result from the thread of `library`, or an error if it times out or exits.

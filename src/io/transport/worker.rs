@@ -134,8 +134,9 @@ pub(super) trait Engine: Sized + 'static {
         announcement: &Announcement,
     ) -> Result<Option<Self::Request>, FabricError>;
 
-    /// Drives the library's progress and delivers received announcements; `expects_announcements` says that some are
-    /// expected. Returns whether anything progressed.
+    /// Lets the library make progress, and delivers the announcements that it has received. `expects_announcements` is
+    /// true while an announcement is awaited, and for a short time after the last put. Returns whether anything
+    /// progressed.
     fn poll(&mut self, members: &Members, expects_announcements: bool) -> bool;
 
     /// Whether the library has internal work pending.
@@ -252,8 +253,9 @@ pub(super) struct Worker<E: Engine> {
 }
 
 impl<E: Engine> Worker<E> {
-    /// Starts the thread, on which `make` loads the library of `version` and registers memory. `receives` says whether
-    /// peers will put into the arena. `system` wraps local system errors.
+    /// Starts the worker thread, and calls `make` on it to load the library and register memory. `version` is the
+    /// library's version. `receives` says whether peers will put into the arena. `system` converts the message of a
+    /// local system error into the caller's error type.
     pub(super) fn start<X: Send + 'static>(
         arena: Arc<Arena>,
         receives: bool,

@@ -26,10 +26,12 @@ use crate::base::lru::Lru;
 /// minutes after it has recovered.
 const TAU_MS: f64 = 10_000.0;
 
-/// The initial estimate for a pool without samples. This is the default RTT in Linkerd's proxy; tower has no default,
-/// and its documentation uses one second. It exceeds a healthy path's latency, so that new pools are not flooded. If
-/// the other pools take 3 ms, a new pool loses every draw for up to τ · ln(30 / 3) = 23 s. With an initial estimate of
-/// one second, that would be 58 s.
+/// The initial estimate in milliseconds for a pool without samples. It exceeds a healthy path's latency, so that a new
+/// pool is not flooded.
+///
+/// The value is the default RTT in Linkerd's proxy. The tower library has no default, and its documentation uses one
+/// second. A higher value leaves a new pool unused for longer: if the other pools take 3 ms, the new pool loses every
+/// draw for up to τ · ln(30 / 3) = 23 s with this value, and for 58 s with one second.
 const UNSEEN_MS: f64 = 30.0;
 
 /// The slowdown of an idle, healthy path. A slowdown estimate starts at this value and decays back to it.

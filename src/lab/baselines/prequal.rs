@@ -187,7 +187,7 @@ mod tests {
             baseline.probe(0.0, &sight("f", 1.0, 0));
             baseline
         };
-        // The stored probe counts, although f has become as slow as the others.
+        // Pool f is now as slow as the others. It still wins as long as its earlier, fast probe has not been replaced.
         let mut unprobed = 0;
         for seed in 0..20 {
             let mut baseline = kept(seed);

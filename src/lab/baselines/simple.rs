@@ -8,7 +8,8 @@ use std::cmp::Ordering;
 use super::interface::{Ask, Rival, Sight};
 use crate::base::model::PathState;
 
-/// Picks the pool with the smallest key (p99 latency in ms, GFS, utilization).
+/// Picks the pool with the lowest p99 latency. Ties are broken by the lowest gray failure score (GFS), and then by the
+/// lowest utilization.
 pub(super) struct LowestLatency;
 
 impl Rival for LowestLatency {
@@ -29,8 +30,9 @@ impl Rival for BinaryHealthOnly {
     }
 }
 
-/// Picks the pool with the smallest key (−free sessions, p99 latency). The prototype's replay picks the largest key
-/// (free sessions, −p99 latency), which is equivalent.
+/// Picks the pool with the most free sessions, and breaks ties by the lowest p99 latency. The key here is (−free
+/// sessions, p99 latency). The prototype's replay makes the same choice by taking the largest (free sessions, −p99
+/// latency).
 pub(super) struct CapacityOnly;
 
 impl Rival for CapacityOnly {

@@ -85,8 +85,8 @@ impl Balancers {
     }
 
     fn choose(&mut self, run: &Run<'_>, request: &Request, failed: &[Route]) -> Option<Route> {
-        // These policies never choose a full host. Prequal has no leases, but its probes would show that a host is
-        // full.
+        // These policies never choose a full host. Prequal is among them although it has no leases, because its probes
+        // would show that a host is full.
         let leases = matches!(self.policy, Contender::P2cSlowdownLease | Contender::Prequal | Contender::Oracle);
         let is_eligible = |route: &Route| {
             run.engines.get(route.decode).is_some_and(|engine| engine.is_open)
@@ -117,7 +117,7 @@ impl Balancers {
         slowdowns.sort_by(f64::total_cmp);
         // Round the slowdown, so that healthy hosts tie on it and requests in flight break the tie.
         let latency_ms = slowdowns.get(slowdowns.len() / 2).map_or(1.0, |median| libm::round(*median));
-        // Queued requests count as load, and a balancer never sees a host as full.
+        // Count queued requests as load. Report an unlimited capacity, so that a baseline never sees a host as full.
         let load = Load::of(&Capacity { active_sessions, max_capacity: u32::MAX, soft_fraction: 1.0 });
         Sight { name, state: PathState::Healthy, gfs: 0.0, latency_ms, load }
     }
@@ -158,8 +158,9 @@ impl Balancers {
         let token_ms = run.engines.get(route.decode)?.token_ms();
         let idle_ms = run.fleet.token_ms(1);
         let elapsed_ms = at_ms - attempt.chosen_ms + token_ms;
-        // Cap the ideal time, so that the reported slowdown is at least the slowdown of the engine's time per token.
-        // This lets the baseline see a slow engine, as it would in the response to a lease request.
+        // A baseline computes the slowdown as `elapsed_ms / ideal_ms`. Cap `ideal_ms`, so that this ratio is at least
+        // the factor by which the engine is slower per token than an idle one. The baseline then sees a slow engine, as
+        // it would in the response to a lease request.
         let ideal_ms = (run.request(attempt.request)?.wire_ms + idle_ms).min(elapsed_ms * idle_ms / token_ms);
         if self.policy == Contender::Prequal {
             let recent = self.recent.entry((route.decode, route.rail)).or_default();

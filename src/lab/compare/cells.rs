@@ -1,4 +1,5 @@
-//! Aggregates a plan's runs: each cell's means, and differences between policies paired by seed.
+//! Aggregates a plan's runs into cells, one for each combination of case, class and policy. It computes each cell's
+//! means, and compares two policies by the differences between their runs with the same seed.
 
 use std::collections::BTreeMap;
 
@@ -115,7 +116,8 @@ pub(super) fn minus(one: &BySeed, other: &BySeed) -> BySeed {
     one.iter().zip(other).map(|(one, other)| Some((*one)? - (*other)?)).collect()
 }
 
-/// Averages several cases, seed by seed. Runs with the same seed use the same part of the trace.
+/// Averages several cases, separately for each seed. Runs with the same seed belong together, because they use the same
+/// part of the trace.
 pub(super) fn pooled(cases: impl Iterator<Item = BySeed>) -> BySeed {
     let cases: Vec<BySeed> = cases.collect();
     let of = |seed| Mean::of(cases.iter().map(|case| *case.get(seed)?)).map(|mean| mean.value);

@@ -14,8 +14,9 @@ use crate::lab::sim::Fault;
 const FIRST_REQUEST_MS: f64 = 5_000.0;
 const SILENCE_MS: f64 = 30_000.0;
 const FLAP_MS: Range<f64> = 5_000.0..60_000.0;
-/// In milliseconds: the interval between bursts, the duration of a burst's background load, and the delay from the
-/// start of a burst to its extra requests.
+/// The timing of load bursts, as three values in milliseconds. The first is the interval between two bursts. The second
+/// is how long a burst's background load lasts. The third is how long after the start of a burst its extra requests
+/// arrive.
 const BURST_MS: (f64, f64, f64) = (15_000.0, 500.0, 10.0);
 
 /// A path, as indexes of its prefill host, decode host and rail.

@@ -31,8 +31,8 @@ const HEADERS: usize = 66;
 const STEP_MS: u64 = 20;
 /// The timeout after which a measurement is reported as missing.
 const TIMEOUT_MS: u64 = 60_000;
-/// In milliseconds: the interval at which a host republishes its load, and the time in which every record is refreshed
-/// once.
+/// Two periods in milliseconds. The first is the interval at which a host republishes its load. The second is the time
+/// within which every record is refreshed once, and is the period over which resting traffic is measured.
 const REPUBLISH_MS: (u64, u64) = (24_000, 120_000);
 /// The duration of each packet-loss phase in milliseconds, and the number of load updates tracked during the phase.
 const LOSSY: (u64, u64) = (15_000, 15);
@@ -68,10 +68,11 @@ struct Experiment {
     world: World,
     outputs: Receiver<(usize, Output)>,
     sent: Sent,
-    /// The number of hosts that declared each member down, by name and renewal count.
+    /// For each member that was declared down, the number of hosts that declared it so. The key is the member's name
+    /// and its renewal count.
     downs: BTreeMap<(NodeName, u64), usize>,
-    /// For each load update, the time that it took to reach each host so far. The key is the update's revision, which
-    /// is also the time it was published.
+    /// For each load update, the delays with which it has reached other hosts so far. The key is the update's revision,
+    /// which equals the time at which the update was published.
     updates: BTreeMap<u64, Vec<f64>>,
 }
 

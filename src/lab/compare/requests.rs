@@ -77,7 +77,8 @@ impl Case<'_> {
         Ok(requests)
     }
 
-    /// Takes rows until the busiest resource (prefill hosts, links or sessions) reaches the target load.
+    /// Takes trace rows until their work, spread over `lasts_ms`, puts the target load on the busiest resource: the
+    /// prefill hosts, the links or the decode sessions.
     fn take_until_loaded(&self, rows: &mut impl Iterator<Item = Row>, lasts_ms: f64) -> Result<Vec<Row>, CompareError> {
         let fleet = self.fleet();
         let mut taken = Vec::new();

@@ -75,8 +75,8 @@ impl Run<'_> {
         ]
     }
 
-    /// Whether the mean time per token met the class's limit, relative to a healthy, full engine. `None` if the
-    /// response is incomplete.
+    /// Whether the mean time per token met the class's limit. That limit is a multiple of the time per token of a
+    /// healthy engine with all of its sessions in use. Returns `None` if the response is incomplete.
     fn met_token_time_limit(&self, request: &Request, outcome: &Outcome) -> Option<bool> {
         let max_ms =
             self.script.case.plan.classes.get(request.class)?.slowdown * self.fleet.token_ms(self.fleet.max_sessions);

@@ -17,8 +17,8 @@ use super::{CODE_IDENTITY, Connection, Endpoint, HANDSHAKE_TIMEOUT, SERVER_NAME,
 use crate::base::model::NodeName;
 use crate::io::net::NodeIdentity;
 
-/// The ALPN protocol of a recheck. It tells the peer that the connection exists only for its handshake, and must not be
-/// used.
+/// The ALPN protocol of a recheck. It tells the peer that this connection is opened only to make a handshake, and that
+/// the peer must not use the connection for anything else.
 pub(super) const ALPN: &[u8] = b"seam-recheck/1";
 const MAX_CONCURRENT: usize = 128;
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);

@@ -105,8 +105,9 @@ impl Traffic {
                 idle(&mut config, 10_000);
                 let mut cubic = CubicConfig::default();
                 cubic.initial_window(u64::from(MIB));
-                // Make the connection's receive window several times as large as a stream's. A stream that is not being
-                // read, because it waits for the ledger, then does not block the other streams.
+                // Make the connection's receive window several times as large as a stream's. A stream is not read while
+                // its write waits for the lease ledger, and with the larger window such a stream does not block the
+                // others.
                 config
                     .keep_alive_interval(Some(Duration::from_secs(3)))
                     .max_concurrent_bidi_streams(VarInt::from_u32(64))

@@ -74,8 +74,9 @@ impl NodeIdentity {
         id_in(parsed.issuer()).is_some_and(|id| secrets.iter().any(|secret| secret.id() == id))
     }
 
-    /// A new certificate, if this one is self-issued and at least `interval` old. Age is measured on the wall clock,
-    /// which peers check too, so setting the clock back or suspending the host also triggers a renewal.
+    /// Returns a renewed identity if the current certificate is self-issued and at least `interval` old. The age is
+    /// measured on the wall clock, because peers check validity against theirs. Setting the clock back or suspending
+    /// the host can therefore trigger a renewal too.
     pub(crate) fn renew_if_due(&self, interval: Duration) -> Option<Result<Self, TlsError>> {
         let SelfIssued { secrets, at } = self.self_issued.as_ref()?;
         let is_fresh = at.elapsed().is_ok_and(|age| age < interval);

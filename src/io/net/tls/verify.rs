@@ -12,7 +12,7 @@ use webpki::{EndEntityCert, KeyUsage};
 use crate::base::model::NodeName;
 use crate::io::net::secret::id_in;
 
-/// The prefix of a refusal when the peer is a member, but not the expected one.
+/// The text with which a refusal message begins if the peer belongs to the cluster, but is not the expected node.
 pub(crate) const OTHER_NODE: &str = "this is ";
 const MAX_REFUSAL_CHARS: usize = 256;
 

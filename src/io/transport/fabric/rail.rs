@@ -27,7 +27,8 @@ pub(super) const MAX_SESSIONS: usize = 1_024;
 pub(super) const MAX_PEER_SESSIONS: usize = 8;
 /// The time that [`Backend::close`] waits for the rail's tasks to end.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The time that [`Backend::close`] then waits for the library, which can be slow with dead peers (2 s for UCX).
+/// How long [`Backend::close`] waits for the library to shut down, after it has waited for the rail's tasks. A library
+/// can be slow to shut down if a peer is dead (2 s for UCX).
 const LIBRARY_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Counters of incoming writes and streams.

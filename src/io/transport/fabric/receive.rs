@@ -22,11 +22,12 @@ use crate::io::transport::stream::{CODE_CANCELLED, CODE_MALFORMED, CODE_RESPONDE
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The cap on the deadline that a sender may ask for.
 const MAX_DEADLINE: Duration = Duration::from_secs(3_600);
-/// Added to the sender's deadline. The sender normally cancels at its own deadline, so the receiver times out only if
-/// the sender is dead or stalled.
+/// The time that the receiver adds to the sender's deadline. The sender normally cancels at its own deadline, so the
+/// receiver times out only if the sender is dead or stalled.
 const GRACE: Duration = Duration::from_millis(500);
-/// How long to wait for a sender to stop after its lease is voided or its deadline passes. It is slightly longer than a
-/// sender waits for its transfer library. It also limits the wait for that library's notice that the bytes have arrived.
+/// How long to wait for a sender to stop after its lease is voided or its deadline passes. This is slightly longer than
+/// the sender itself waits for its transfer library to stop. The same timeout applies when the receiver waits for the
+/// library's notice that the bytes have arrived.
 const STOP_TIMEOUT: Duration = Duration::from_secs(6);
 /// The delay before hashing the arena again after a mismatch. It is far longer than a NIC's last bytes take to reach
 /// memory.
@@ -41,8 +42,8 @@ pub(super) struct Session {
     over: CancellationToken,
 }
 
-/// Serves every connection of `endpoint` until it closes. Streams per connection and connections
-/// per endpoint are limited by the endpoint.
+/// Serves every connection of `endpoint` until the endpoint closes. No limit is needed here, because the endpoint
+/// limits both its connections and the streams on each of them.
 pub(super) async fn serve(endpoint: Endpoint, shared: Arc<Shared>) {
     while let Some(connection) = endpoint.accept().await {
         shared.tasks.spawn(serve_connection(connection, Arc::clone(&shared)));
@@ -280,8 +281,8 @@ async fn hash(arena: &Arena, mut run: Run) -> Result<[u8; 32], OutOfArena> {
     Ok(hasher.finalize().into())
 }
 
-/// Whether the arena's hash matches `sent`. With relaxed ordering on the bus, a device's last bytes may land after its
-/// completion, so a mismatch is checked once more.
+/// Whether the hash of the bytes in the arena matches `sent`. After a mismatch, the bytes are hashed once more, because
+/// with relaxed PCIe ordering a device's last bytes may reach memory after it has reported completion.
 async fn hash_matches<E>(
     sent: [u8; 32],
     [first, second]: [impl Future<Output = Result<[u8; 32], E>>; 2],

@@ -24,8 +24,8 @@ const HASH_CHUNK_BYTES: u64 = 256 * 1024;
 const NO_GRACE: Duration = Duration::ZERO;
 /// The time that an aborted put has to drain.
 const DRAIN: Duration = Duration::from_secs(5);
-/// The extra time that the libraries at both ends get to set up a link, after the deadline of the operation that needs
-/// the link.
+/// The extra time that the libraries at both ends get to set up a link. It starts when the operation that needs the
+/// link reaches its deadline.
 const SETUP_GRACE: Duration = Duration::from_secs(10);
 
 /// A link to a peer, and the session that it is part of.
@@ -243,8 +243,8 @@ impl Job {
         })
     }
 
-    /// Puts each batch as the source supplies it; the last put announces `number`. Waits for the source only while
-    /// nothing is in flight.
+    /// Puts each batch of blocks as the source supplies it. The last put also announces `number`, which tells the peer
+    /// that the write is complete. The source is waited for only while no put is in flight.
     async fn put(
         &self,
         outbound: &Outbound,
@@ -342,7 +342,8 @@ async fn outbound(shared: &Arc<Shared>, peer: &Peer, deadline: &Deadline) -> Res
     setup.await.unwrap_or_else(|error| Err(PathError::Local(format!("setting up a link failed: {error}"))))
 }
 
-/// Opens a session with a peer, which must send something within `limit`.
+/// Opens a session with a peer and sets up its link. This fails if the peer sends nothing within `limit`. A peer that
+/// has sent something gets `SETUP_GRACE` more to finish its reply.
 async fn set_up(shared: &Shared, peer: &Peer, limit: Duration) -> Result<Arc<Outbound>, PathError> {
     let node = &peer.node;
     let local = |error: FabricError| path_error(node, &limit.into(), error);

@@ -29,8 +29,8 @@ impl NixlEngine {
     ) -> Result<(Self, Vec<u8>), NixlError> {
         let mut random = [0; 8];
         getrandom::fill(&mut random).map_err(|error| NixlError::System(error.to_string()))?;
-        // Give the NIXL agent a new random name at each start, so that peers do not use the stale metadata that they
-        // hold for the previous name.
+        // Give the NIXL agent a new random name at each start. Peers store an agent's metadata under its name, so with
+        // the old name they would use stale metadata.
         let name = format!("{node}.{:016x}", u64::from_le_bytes(random));
         let api = Rc::new(library::load(found)?);
         let agent = Rc::new(Agent::new(api, &name, receives, config)?);

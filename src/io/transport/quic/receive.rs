@@ -23,17 +23,18 @@ use crate::io::transport::stream::{CODE_CANCELLED, CODE_MALFORMED, CODE_RESPONDE
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The cap on the deadline that a sender may ask for.
 const MAX_DEADLINE: Duration = Duration::from_secs(3_600);
-/// Added to the sender's deadline. The sender normally cancels at its own deadline, so the receiver times out only if
-/// the sender is dead or stalled.
+/// The time that the receiver adds to the sender's deadline. The sender normally cancels at its own deadline, so the
+/// receiver times out only if the sender is dead or stalled.
 const GRACE: Duration = Duration::from_millis(500);
 /// Stream chunks read at a time.
 const PIECES: usize = 16;
-/// Bytes written before they are read back and hashed; few enough to still be in the CPU cache.
+/// The number of bytes that are written to the arena before they are read back and hashed. It is small enough that the
+/// bytes are still in the CPU cache by then.
 const READ_BACK_BYTES: u64 = 256 * 1024;
 const HASH_BYTES: usize = 32;
 
-/// Serves every connection of `endpoint` until it closes. Streams per connection and connections
-/// per endpoint are limited by the endpoint.
+/// Serves every connection of `endpoint` until the endpoint closes. No limit is needed here, because the endpoint
+/// limits both its connections and the streams on each of them.
 pub(super) async fn serve(endpoint: Endpoint, shared: Arc<Shared>, tasks: TaskTracker) {
     while let Some(connection) = endpoint.accept().await {
         tasks.spawn(serve_connection(connection, Arc::clone(&shared), tasks.clone()));
@@ -67,8 +68,8 @@ async fn serve_stream(shared: &Shared, peer: &NodeName, mut out: SendStream, mut
         }
         Request::Probe { payload_bytes, deadline_ms } => {
             // Count large probes as load on this host, except screening probes (the 256 KiB probes that look for a
-            // bandwidth collapse). Those are brief and frequent, so probers would blame real network delays on that
-            // load.
+            // bandwidth collapse). Screening probes are brief and frequent. If they counted, probers would blame this
+            // host's load for delays that the network caused.
             let is_bulk = payload_bytes > SMALL_PROBE_BYTES && payload_bytes != SCREENING_BYTES;
             let bulk = is_bulk.then(|| shared.load.track_bulk_probe(peer));
             match timeout(limit(deadline_ms), echo(&mut out, &mut incoming, payload_bytes)).await {
@@ -93,7 +94,8 @@ async fn serve_stream(shared: &Shared, peer: &NodeName, mut out: SendStream, mut
             let streams = IncomingWrite { incoming: &mut incoming, parts: None };
             write(shared, peer, streams, &lease, bytes, limit(deadline_ms)).await
         }
-        // A streamed write takes an unknown time, so allow the maximum. It is stopped when its lease expires.
+        // A streamed write takes an unknown time, so give it the longest deadline. The write is still stopped when its
+        // lease expires.
         Request::Parts { lease, bytes } => {
             let streams = IncomingWrite { incoming: &mut incoming, parts: Some(&mut out) };
             write(shared, peer, streams, &lease, bytes, MAX_DEADLINE).await

@@ -18,8 +18,8 @@ use crate::io::transport::{PathError, Peer, Write, Written, check_probe};
 
 /// Bytes that are read, hashed and handed to the connection at a time.
 const CHUNK: usize = 256 * 1024;
-/// The probe payload repeats after this many bytes. The number is odd while chunk sizes are powers of two, so
-/// neighbouring chunks differ and a misplaced chunk is detected.
+/// The probe payload repeats after this many bytes. The number is odd and chunk sizes are powers of two, so
+/// neighbouring chunks have different contents, and a misplaced chunk is detected.
 const PATTERN_PERIOD: usize = 251;
 static PATTERN: LazyLock<Bytes> =
     LazyLock::new(|| (0..=u8::MAX).take(PATTERN_PERIOD).cycle().take(CHUNK + PATTERN_PERIOD).collect());
@@ -160,8 +160,9 @@ impl Stream<'_> {
     }
 }
 
-/// Runs both halves of an exchange. The response takes precedence: it may arrive before everything is sent, and if the
-/// peer stops the stream, its refusal is returned rather than the send error.
+/// Sends a request and reads its response concurrently. The response takes precedence over the result of sending,
+/// because it may arrive before everything is sent. If the peer stops the stream, the peer's refusal is returned rather
+/// than the send error.
 async fn both<S, R>(
     send: impl Future<Output = Result<S, PathError>>,
     receive: impl Future<Output = Result<R, PathError>>,

@@ -31,7 +31,7 @@ pub(super) enum Reply {
     /// The response to a probe; the echoed bytes follow.
     Echo,
     /// The write succeeded: all bytes are in memory, the hash matches, and the ledger has recorded the delivery.
-    /// `shared_bytes` of other writes arrived on this rail meanwhile.
+    /// `shared_bytes` counts the bytes of other writes that arrived on this rail during this write.
     Landed { shared_bytes: u64 },
     /// The write failed: the hash of the received bytes does not match.
     Corrupt,

@@ -18,7 +18,8 @@ use crate::io::transport::worker::{Announcement, Area, Ends, Engine, Members, Me
 
 /// The timeout for closing all endpoints at shutdown.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The time given to incoming connection handshakes before the worker is destroyed.
+/// The minimum time for which the worker keeps running at shutdown, so that incoming connection handshakes can finish
+/// before the worker is destroyed.
 const SETTLE: Duration = Duration::from_millis(50);
 
 /// A UCX worker with mapped memory, and its endpoints. The field order is the drop order.
@@ -93,7 +94,8 @@ impl Engine for UcxEngine {
 
     const NAME: &'static str = "UCX";
     const WELCOME: &'static str = "UCX welcome";
-    // UCX wakes the thread on progress, so this only bounds the delay in noticing a cancellation or deadline.
+    // UCX wakes the thread whenever it has work, so this sleep limits only how late the thread notices a cancellation
+    // or a deadline.
     const BUSY_SLEEP: Duration = Duration::from_millis(1);
     const IDLE_SLEEP: Duration = Duration::from_millis(1);
 

@@ -75,8 +75,8 @@ pub(super) fn open(configured: Option<&Path>) -> Result<(Api, Found), LibraryErr
 
 fn load(path: &Path) -> Result<Api, LibraryError> {
     Api::load(path).map_err(|detail| {
-        // The loader's message starts with the name of the missing file. Use that to tell a missing library from a
-        // missing dependency. A configured path has already been checked to exist.
+        // If a file is missing, the loader's message starts with that file's name. Use the name to tell whether the
+        // library itself or one of its dependencies is missing. A configured path has already been checked to exist.
         let is_missing = detail.contains("No such file") && detail.starts_with(&*path.to_string_lossy());
         if is_missing {
             LibraryError::Missing { looked_in: "the dynamic loader's search path".to_owned() }
@@ -90,8 +90,8 @@ fn fits(major: u32, minor: u32) -> bool {
     major == OLDEST.0 && minor >= OLDEST.1
 }
 
-/// Whether two versions may be connected. This must be checked before connecting, because 1.13 aborts its process when
-/// 1.23 connects to it.
+/// Whether two UCX versions may connect to each other. This must be checked before connecting, because UCX 1.13 aborts
+/// its process when UCX 1.23 connects to it.
 pub(super) fn are_compatible(ours: &str, theirs: &str) -> bool {
     fn minor(version: &str) -> Option<(&str, &str)> {
         let mut parts = version.split('.');

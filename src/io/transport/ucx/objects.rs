@@ -24,10 +24,14 @@ use crate::io::transport::worker::{Announcement, Area, Memory, Progress, Region}
 pub(super) const ANNOUNCES: u32 = 0x5EA;
 /// The maximum number of announcements buffered between polls. Further ones are lost, and their puts fail.
 const MAX_RECEIVED: usize = 65_536;
-/// Seam's default settings, which the environment and the configuration override. Keepalives are enabled, because a
-/// dead peer on the same host would otherwise go unnoticed. Rendezvous is disabled, because with it UCX puts only over
-/// transports that can invalidate a remote key. TCP and shared memory cannot, so every put would be copied through
-/// small messages (openucx/ucx, issue 11929). Seam's messages are only a few bytes, so it needs no rendezvous.
+/// Seam's default UCX settings, which the environment and the configuration override.
+///
+/// Keepalives are enabled, because a dead peer on the same host would otherwise go unnoticed.
+///
+/// The rendezvous protocol, which UCX uses for large messages, is disabled. While it is enabled, UCX writes directly
+/// only over transports that can invalidate a remote key. TCP and shared memory cannot do that, so over them every put
+/// would be copied through small messages (openucx/ucx, issue 11929). Seam's own messages are only a few bytes long, so
+/// they do not need rendezvous.
 const SETTINGS: [(&str, &str); 2] = [("KEEPALIVE_INTERVAL", "250ms"), ("RNDV_THRESH", "inf")];
 /// The maximum number of progress calls in a row before other work runs.
 const STEPS: u32 = 64;

@@ -1,5 +1,5 @@
-//! The event loop of the thread that owns the connected queue pairs. A call that waits for one peer would
-//! stall the writes to all others, so it must not be made here.
+//! The event loop of the thread that owns the connected queue pairs. This thread must never make a call that waits for
+//! a peer, because that would stall the writes to all other peers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,7 +25,7 @@ const MAX_COMMANDS_PER_ITERATION: usize = 64;
 const MAX_WRITE_BYTES: u64 = 256 * 1024;
 /// The maximum number of scatter/gather entries per write.
 const MAX_GATHER_ENTRIES: usize = 16;
-/// The pause after a wake-up from the device that yields no event.
+/// How long the thread pauses when the device wakes it but has no event to report.
 const EMPTY_PAUSE: Duration = Duration::from_millis(10);
 
 /// Logs a panic of the thread, after which every call fails.
@@ -135,7 +135,7 @@ impl EventLoop {
                 self.busy.remove(&number);
             }
             [_, is_readable] = wait([self.shared.waker.as_fd(), self.channel.events()], self.sleep_limit());
-            // Clear the signal before polling, so that a later one wakes the next iteration.
+            // Clear the waker before polling, so that a signal that arrives from now on triggers another iteration.
             self.shared.waker.clear();
         }
     }
@@ -204,8 +204,8 @@ impl EventLoop {
             Command::Add(mut pair, reply) => {
                 let number = pair.queue_pair().tag();
                 self.pairs.insert(number, *pair);
-                // If the caller is gone, destroy the pair now. The caller's release may have been processed before this
-                // command.
+                // If the caller is gone, destroy the pair now. The caller's request to release the pair may have been
+                // processed before the pair was added, and then nothing else would destroy it.
                 if reply.send(()).is_err() {
                     self.destroy(number);
                 }

@@ -99,7 +99,8 @@ impl Sending {
             if completion.status == status::SUCCESS {
                 self.window.end(completion.request);
             } else if self.failed.is_none() {
-                // All earlier writes succeeded. Later completions only report that the pair has failed.
+                // This is the first failed write, so all earlier writes succeeded. Ignore the errors of later
+                // completions, which only repeat that the queue pair has failed.
                 self.window.end(completion.request.saturating_sub(1));
                 self.fail(status::error(completion.status, completion.vendor));
             }
@@ -191,8 +192,8 @@ impl Transfer {
         let Job { plan, source, target, immediate, .. } = &mut self.job;
         let step = match plan.next() {
             Some(step) => step,
-            // Post an empty write, to carry the announcement or to get a completion for an aborted put whose last write
-            // was unsignalled.
+            // No data is left, but an empty write is needed in two cases: to carry the announcement, or to get a
+            // completion for an aborted put whose last write did not request one.
             None if immediate.is_some() || !window.is_signalled(self.last) => Default::default(),
             None => return Ok(false),
         };

@@ -80,7 +80,7 @@ pub(super) struct QueuePair {
 // SAFETY: libibverbs ties neither a queue pair nor a completion queue to the thread that created it.
 unsafe impl Send for QueuePair {}
 
-/// A queue pair's identity within its port, and its share of the port's limit.
+/// The tag that identifies a queue pair, and the permit that counts it against the limit on open queue pairs.
 pub(super) struct Slot {
     /// The number that its completion events carry.
     pub(super) tag: u64,

@@ -30,7 +30,8 @@ pub(super) struct Region {
 }
 
 impl Region {
-    /// Registers memory. `all` is the total that this rail registers, for the error about the locked-memory limit.
+    /// Registers memory. `all` is the total number of bytes that this rail registers. It is used only in the error that
+    /// reports too low a locked-memory limit.
     ///
     /// # Safety
     /// The memory must stay mapped, with no Rust reference into it, while the region lives.

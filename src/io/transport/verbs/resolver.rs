@@ -14,8 +14,9 @@ const MAX_THREADS: usize = 32;
 
 type PeerLock = tokio::sync::Mutex<()>;
 
-/// Limits the threads to [`MAX_THREADS`], and to one for each peer, so that one unreachable peer cannot take them all.
-/// Further calls wait. Each of them holds a queue pair, so the limit on queue pairs bounds their number.
+/// Runs at most [`MAX_THREADS`] calls at once, and at most one for each peer, so that one unreachable peer cannot take
+/// all the threads. Further calls wait. Each waiting call holds a queue pair, so the limit on queue pairs also limits
+/// the number of waiting calls.
 pub(super) struct Resolver {
     threads: Arc<Semaphore>,
     /// The lock of each GID that has calls running or waiting.

@@ -11,8 +11,9 @@ use super::VerbsConfig;
 
 /// The devices' directory, relative to the root.
 const DEVICES: &str = "sys/class/infiniband";
-/// Limits on the ports read per host and the GIDs read per port.
+/// The maximum number of ports that are read on one host.
 const MAX_PORTS: usize = 256;
+/// The maximum number of GIDs that are read for one port.
 const MAX_GIDS: usize = 1_024;
 /// The GID type that is routable between Ethernet networks.
 const ROCE_V2: &str = "RoCE v2";
@@ -91,8 +92,8 @@ pub struct Address {
 pub(crate) enum GidSelector {
     /// The GID at this index, and no other.
     Index(u8),
-    /// The GID of this IP address. A rail may use an address of another device for its control messages, so the
-    /// selector falls back to `Any` if the port does not have this address.
+    /// Selects the GID of this IP address, or falls back to `Any` if the port does not have the address. That can
+    /// happen because a rail may send its control messages from an address of another device.
     Address(IpAddr),
     /// The first GID of the most widely routable kind: IPv4, then IPv6, then link-local.
     Any,

@@ -104,7 +104,8 @@ impl Monitor {
             }
             for (name, count) in errors {
                 let base = before.get(name).copied().unwrap_or_default();
-                // Never lower a count, because a device that was reset counts from 0 again.
+                // A device that was reset counts from 0 again. Keep the highest count seen, so that the reported count
+                // never falls.
                 let counted = monitor.errors.entry(name).or_default();
                 *counted = (*counted).max(count.saturating_sub(base));
             }

@@ -10,9 +10,10 @@ pub(super) const MAX_WRITES: u32 = 128;
 /// The maximum bytes in flight; once it is reached, no further write is posted. This bounds how long a probe waits
 /// behind a put, and how many bytes must drain after an abort.
 const MAX_BYTES: u64 = 4 * 1024 * 1024;
-/// A write is signalled after this many writes or bytes. Both are well below the window's limits, so a full window
+/// A write is signalled after this many writes. The number is well below the window's limit on writes, so a full window
 /// always holds a signalled write.
 const SIGNAL_WRITES: u64 = 16;
+/// A write is also signalled after this many bytes. The number is well below `MAX_BYTES`, for the same reason.
 const SIGNAL_BYTES: u64 = MAX_BYTES / 4;
 
 /// A write's number and whether it is signalled.

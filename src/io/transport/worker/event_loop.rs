@@ -19,16 +19,18 @@ use crate::io::transport::waker::Waker;
 
 /// The maximum number of puts in flight; further ones are refused.
 const MAX_TRANSFERS: usize = 4_096;
-/// The maximum number of abandoned chunks tracked until they end; the oldest are dropped.
+/// The maximum number of abandoned chunks that are tracked until they end. Beyond this limit, the oldest are dropped.
 const MAX_ABANDONED: usize = 4_096;
 /// Idle polls in a row before the thread starts sleeping between polls.
 const BUSY_POLLS: u32 = 64;
 /// The time that the library is still polled after the last put has ended.
 const LINGER: Duration = Duration::from_millis(100);
 /// If the thread stalls for longer than this (SIGSTOP, a suspended machine), the puts in flight are failed, so that
-/// they cannot write to pages that the receiver has reused. A receiver declares a silent sender's connection dead after
-/// 5 s, and reuses the pages after `transfer.fence_max`, at least 10 s. This limit plus the waits in [`AbortTimeouts`]
-/// must elapse before the pages are reused.
+/// they cannot write to pages that the receiver has reused.
+///
+/// A receiver declares a silent sender's connection dead after 5 s, and reuses the pages after `transfer.fence_max`,
+/// which is at least 10 s. `MAX_STALL` plus the waits in [`AbortTimeouts`] must be shorter than the time until that
+/// reuse.
 const MAX_STALL: Duration = Duration::from_secs(4);
 
 /// Logs a panic of the thread, after which every call fails.
@@ -102,7 +104,7 @@ impl<E: Engine> EventLoop<E> {
         let _panic_logger = PanicLogger(E::NAME);
         let mut idle_polls = 0;
         let closed = loop {
-            // Clear the signal before polling, so that a later one wakes the next iteration.
+            // Clear the waker before polling, so that a signal that arrives from now on triggers another iteration.
             waker.clear();
             self.begin_iteration(Instant::now());
             let mut moved = match self.run_commands(commands) {
@@ -133,7 +135,8 @@ impl<E: Engine> EventLoop<E> {
         }
     }
 
-    /// Starts an iteration. A long sleep with nothing in flight is not a stall.
+    /// Records the start of an iteration for the stall detector. If nothing is in flight, the time since the last
+    /// iteration does not count as a stall, because the thread may simply have slept.
     fn begin_iteration(&mut self, now: Instant) {
         if self.transfers.is_empty() && self.abandoned.is_empty() {
             self.stall_detector.last = now;

@@ -12,16 +12,18 @@ use super::{Announcement, Area, Ends, Engine, Memory, Progress, Span};
 use crate::io::arena::Segment;
 use crate::io::transport::fabric::{FabricError, Piece, Put};
 
-/// The limits on a chunk's bytes and spans. They are small enough that copying a chunk on this thread blocks other puts
-/// for only a few milliseconds.
+/// The maximum size of a chunk, in bytes. It is small enough that copying a chunk on this thread blocks other puts for
+/// only a few milliseconds.
 const CHUNK_BYTES: u64 = 4 * 1024 * 1024;
+/// The maximum number of spans in a chunk. It is kept small for the same reason.
 const CHUNK_PIECES: usize = 512;
 /// The maximum number of chunks in flight per put.
 const WINDOW: usize = 4;
 /// The timeouts for aborted requests to end.
 #[derive(Clone, Copy)]
 pub(super) struct AbortTimeouts {
-    /// The time for a put's last chunks to drain. Also the time without progress after which a put counts as stuck.
+    /// How long an aborted put waits for its chunks in flight to end. A put that makes no progress for this long also
+    /// counts as stuck.
     pub(super) drain: Duration,
     /// The additional time after `drain` until the peer is aborted, even if other puts to it are in flight. Both
     /// timeouts must end well before `transfer.fence_max`, when the receiver reuses its memory. Config validation
@@ -185,7 +187,8 @@ impl<E: Engine> Transfer<E> {
         moved
     }
 
-    /// Starts a stage. If it has nothing to wait for, the next step moves on.
+    /// Enters `stage`, and starts its flush or announcement. If that leaves no request to wait for, the next step of
+    /// the put leaves the stage again.
     fn enter(&mut self, stage: Stage, engine: &mut E) -> Step<E> {
         let begun = match (stage, &self.announcement) {
             (Stage::Flushing, _) => engine.flush(&self.peer),

@@ -6,8 +6,9 @@ use super::scale::{Scale, decimals, fixed};
 use super::svg::{AXIS, Anchor, LABEL, tenth};
 use super::{BarChart, ChartError, text};
 
-/// The height of a row of bars: `PLOT` if it is the only row, `PLOT_ROW` if there are several.
+/// The height of a row of bars if the chart has only one row.
 const PLOT: f64 = 240.0;
+/// The height of each row of bars if the chart has several rows.
 const PLOT_ROW: f64 = 150.0;
 /// Space below the plot for the labels of negative bars.
 const VALUE_MARGIN: f64 = 18.0;
@@ -21,9 +22,9 @@ struct Plot<'a> {
     chart: &'a BarChart,
     y: Scale,
     left: f64,
-    /// `slot` is the width of one bar including its value label. `group` is the width of one group including the space
-    /// around it.
+    /// The width of one bar, including its value label.
     slot: f64,
+    /// The width of one group of bars, including the space around it.
     group: f64,
     /// Groups per row.
     per_row: usize,

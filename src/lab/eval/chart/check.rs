@@ -97,7 +97,7 @@ fn axis(field: &str, axis: &Axis) -> Result<(), ChartError> {
     if let Some((from, to)) = axis.range {
         number(&format!("{field}, from"), from)?;
         number(&format!("{field}, to"), to)?;
-        // A narrower range has no round ticks that can be told apart.
+        // Reject a range that is too narrow for its tick labels to be told apart.
         if to - from < 1e-9 {
             return Err(misfit(&format!("{field}, range"), &format!("{from} to {to}"), "at least 0.000000001 wide"));
         }

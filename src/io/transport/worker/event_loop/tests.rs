@@ -10,7 +10,8 @@ use crate::io::transport::fabric::{Piece, scratch};
 use crate::io::transport::worker::put::{Caller, Job};
 use crate::io::transport::worker::{Announcement, Area, Ends, Span};
 
-/// Long enough for a few steps on a busy machine. Tests keep stepping until it has passed.
+/// Timeouts that are short, but leave time for a few steps of the event loop on a busy machine. The tests keep stepping
+/// the loop until the timeouts have passed.
 const SHORT: AbortTimeouts = AbortTimeouts { drain: Duration::from_millis(20), stuck: Duration::from_millis(60) };
 
 const AMPLE: Duration = Duration::from_secs(600);
