@@ -107,14 +107,14 @@ pub struct Ledger {
     draining: bool,
     /// Set while the leases of an earlier incarnation are unknown.
     recovery: Option<Recovery>,
-    /// The maximum lease duration that was last output for the caller to persist.
+    /// The maximum lease duration that the ledger last asked its caller to persist.
     noted: LongestLease,
     /// The number of the next lease.
     next_number: u64,
     /// Every lease that is not free, by its number.
     held: BTreeMap<u64, Held>,
-    /// The latest lease for each lease request, for idempotency: a repeated request gets the same lease while that is
-    /// still granted, and a new one afterwards.
+    /// The latest lease that was granted for each lease request. This makes requests idempotent: a repeated request
+    /// gets the same lease as long as that lease is in the granted stage, and a new lease afterwards.
     asks: BTreeMap<(NodeName, Generation, u64), u64>,
     /// One entry for each lease that can expire.
     #[serde(skip)]
@@ -257,10 +257,11 @@ impl Ledger {
         }
     }
 
-    /// Returns `now` with a wall time derived from the monotonic clock, so that a wall-clock jump cannot affect the
-    /// comparison of delivery times with engine reports. Also converts a report's timestamp to that clock, keeping its
-    /// age and capping it at the present. Otherwise a report dated in the future would appear to include leases that
-    /// the engine has not seen, and would block later reports.
+    /// Returns `now` with its wall time derived from the monotonic clock, so that a jump of the wall clock cannot
+    /// affect the comparison of delivery times with engine reports. If `input` is an engine report, also converts the
+    /// report's timestamp to the derived time, so that the report keeps its age. A timestamp in the future is replaced
+    /// with the present. Such a report would otherwise appear to include leases that the engine has not seen, and would
+    /// block later reports.
     fn steady_time(&mut self, now: Now, input: &mut Input) -> Now {
         let passed_ms = now.mono.ms_since(Mono(0));
         let epoch_ms = *self.epoch_ms.get_or_insert(now.wall_ms.saturating_sub(passed_ms));

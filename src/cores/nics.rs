@@ -21,18 +21,22 @@ const SATURATED_HOLD_MS: u64 = 600_000;
 /// The rate at which link errors count as a fault. It is far above the background rate of a healthy link, which is a
 /// few errors an hour.
 const MAX_ERRORS_PER_S: f64 = 5.0;
-/// Sequence errors count as a fault if they reach both this rate per second and this share of the data packets. Each
-/// error causes a whole window to be resent, so the share is far lower than a threshold for lost packets would be.
+/// Sequence errors count as a fault if they reach both the first value, in errors per second, and the second value, as
+/// a share of the data packets. Each error causes a whole window to be resent, so this share is far lower than a
+/// threshold for lost packets would be.
 const MAX_SEQUENCE_ERRORS: (f64, f64) = (5.0, 0.000_1);
-/// The same two thresholds for adaptive retransmissions. They are higher, because a healthy network also causes some of
-/// these.
+/// The rate per second and the share of the data packets that adaptive retransmissions must both reach to count as a
+/// fault. They are higher than for sequence errors, because a healthy network also causes some of these
+/// retransmissions.
 const MAX_EARLY_RETRANSMISSIONS: (f64, f64) = (100.0, 0.01);
-/// The rates at which timeouts and broken connections count as a fault. They do not scale with traffic, because each
-/// timeout stalls a transfer, however busy the port is. Both are above the rates that the agent's own probes of
-/// unreachable peers cause.
+/// The rate at which timeouts count as a fault. It does not scale with traffic, because each timeout stalls a transfer,
+/// however busy the port is. It is above the rate that the agent's own probes of unreachable peers cause.
 const MAX_TIMEOUTS_PER_S: f64 = 20.0;
+/// The rate at which broken connections count as a fault. Like the limit for timeouts, it does not scale with traffic,
+/// and is above the rate that the agent's own probes cause.
 const MAX_BROKEN_CONNECTIONS_PER_S: f64 = 5.0;
-/// The minimum number of ports of the same model for their majority to define the expected rate.
+/// A port's expected rate is inferred from the majority of the host's ports of the same model only if there are at
+/// least this many of them.
 const MIN_SIBLINGS: usize = 3;
 
 /// The NICs of each host that has any.
@@ -213,9 +217,11 @@ struct Port {
     peak_gbps: Option<f64>,
     /// The last two times that the link went down, the earlier first.
     downs: [Option<Mono>; 2],
-    /// The numbers of consecutive bad and good readings, and the wall time of the first bad reading.
+    /// The number of consecutive bad readings.
     bad: u32,
+    /// The number of consecutive good readings.
     good: u32,
+    /// The wall time of the first of the consecutive bad readings.
     bad_since_ms: u64,
     fault: Option<(Problem, u64)>,
     /// The last bad reading had link errors.
@@ -251,7 +257,8 @@ impl Reading {
     }
 }
 
-/// The rate that a majority of the active ports with the same model and link layer as `port` have, if there is one.
+/// Returns the rate at which most active ports like `port` run, if there is such a majority. Ports are alike if they
+/// have the same model and link layer.
 fn usual_gbps(port: &Reading, all: &[Reading]) -> Option<f64> {
     let is_alike = |it: &&Reading| port.model.is_some() && it.model == port.model && it.rdma_layer == port.rdma_layer;
     let rates: Vec<f64> = all.iter().filter(is_alike).filter_map(Reading::rate).collect();

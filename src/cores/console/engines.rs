@@ -38,8 +38,8 @@ fn member(node: &NodeName, role: Role, state: &str) -> MemberLine {
     }
 }
 
-/// Presents an engine as a member, with the report that an agent beside it would send. The report lacks only the
-/// progress of a drain.
+/// Describes an engine as if it were a mesh member. Also builds the report that an agent on the engine's host would
+/// send, except that this report does not show the progress of a drain.
 pub(crate) fn as_member(engine: &EngineView, now_ms: u64) -> (MemberLine, Report) {
     let sum = |of: fn(&RankView) -> u64| engine.ranks.iter().map(of).fold(0, u64::saturating_add);
     let kv_tokens = sum(|rank| rank.kv_tokens);

@@ -1,4 +1,5 @@
-//! The data that members send in addition to their [`Report`](super::Report), whose set of fields is fixed.
+//! The data that members send in addition to their [`Report`](super::Report). It is separate because the set of fields
+//! in `Report` is fixed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +15,7 @@ pub(crate) struct Evidence {
     pub(crate) wrong: Vec<WrongOutput>,
     pub(crate) nics: NicsByHost,
     pub(crate) diagnoses: Vec<Diagnosis>,
-    /// Diagnoses of faults that are already in `diagnoses`, as other members worded them.
+    /// The diagnoses that describe a fault already in `diagnoses`, but came from another member.
     pub(crate) repeated: Vec<Diagnosis>,
     /// Each gateway's summary of which engines it has measured.
     pub(crate) coverage: Vec<Coverage>,

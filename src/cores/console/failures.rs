@@ -1,4 +1,5 @@
-//! The requests that failed at a gateway in the last minute, and the findings of wrong output that may explain them.
+//! The requests that failed at a gateway in the last minute, and the gateway's findings that an engine produces wrong
+//! output. Such a finding may explain the failures.
 
 use serde::{Deserialize, Serialize};
 

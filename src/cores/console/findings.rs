@@ -105,8 +105,8 @@ impl<'a> Findings<'a> {
     /// concerns a drained host. If a drain would help, the advice also says how to move traffic off the host in this
     /// deployment.
     fn warn(&mut self, mut diagnosis: Diagnosis) {
-        // Note the drained hosts, which downgrades the finding to a notice. Skip this for a finding of wrong output,
-        // because only the gateway knows whether that output still reaches clients.
+        // Record which of the blamed hosts are drained, because a finding about a drained host is only a notice. Skip
+        // this for a finding of wrong output, because only the gateway knows whether that output still reaches clients.
         if diagnosis.topic != Topic::Output {
             diagnosis.drained.extend(self.drained_among(&diagnosis.parts));
         }
@@ -160,8 +160,8 @@ impl<'a> Findings<'a> {
         cells.peek().is_some() && cells.all(|(_, cell)| cell.is_bad() && cell.only_rail.is_none())
     }
 
-    /// Raises the likeliest cause of the failed requests to critical, so that it is listed before the finding that
-    /// counts them.
+    /// Marks as critical the finding that most likely explains the failed requests. That cause is then listed before
+    /// the finding that only says how many requests failed.
     fn raise_likely_cause(&mut self) {
         let faults =
             self.all.iter_mut().filter(|(it, finding)| it.topic <= Topic::Host && finding.level != Level::Notice);
@@ -239,8 +239,9 @@ impl<'a> Findings<'a> {
         let evidence = self.evidence;
         let mut seen = BTreeSet::new();
         let known = self.all.len();
-        // Sort the most severe diagnoses first, so that they are the ones kept when several members send the same line.
-        // A gray path is only a hint for a gateway whose classes all tolerate it.
+        // Several members may send the same summary line with different severities. For example, a gray path is only a
+        // hint for a gateway whose classes all tolerate it. Only the first diagnosis with each line is kept, so sort
+        // the most severe ones first.
         let mut diagnoses = Vec::from_iter(&evidence.diagnoses);
         diagnoses.sort_by_key(|it| (!it.is_critical, it.topic == Topic::Hint));
         for diagnosis in diagnoses.into_iter().filter(|it| seen.insert(&it.line)) {
@@ -334,7 +335,7 @@ impl<'a> Findings<'a> {
         }
     }
 
-    /// Adds one warning for a problem that each of these hosts has. It is a notice if all of them are drained.
+    /// Adds a single warning for a problem that all of `nodes` have. If all of them are drained, adds a notice instead.
     fn warn_of(&mut self, nodes: &[&NodeName], mut diagnosis: Diagnosis) {
         if nodes.iter().all(|node| self.is_drained(node)) {
             diagnosis.drained.extend(nodes.iter().copied().cloned());

@@ -17,7 +17,8 @@ pub(crate) const ANNOUNCE_INTERVAL_MS: u64 = 10_000;
 const VALID_MS: u64 = 4 * ANNOUNCE_INTERVAL_MS;
 /// A host that stopped while it was drained is expected back within this many milliseconds.
 const ABSENCE_MS: u64 = 3_600_000;
-/// An `undrain` is matched to a local drain if that drain was last announced within this many milliseconds.
+/// An `undrain` command applies to a local drain only if the host last announced that drain within this many
+/// milliseconds.
 const REMEMBERED_MS: u64 = 24 * ABSENCE_MS;
 
 /// The incarnation and the time of each host's last announcement. The incarnation is `None` once the host has

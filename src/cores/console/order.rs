@@ -117,8 +117,9 @@ impl OrderRequest {
         order.for_ms = match ttl_ms {
             Some(ms @ 1_000..=MAX_OVERRIDE_TTL_MS) => ms,
             None if self.action.is_end() => {
-                // Make the cancellation last as long as any wider order of which it cancels only a part, such as one
-                // host of a mesh-wide mode. Otherwise the wider order would apply again when the cancellation expires.
+                // A cancellation may undo only part of a wider order, for example by exempting one host from a
+                // mesh-wide mode. Make it last as long as that wider order, which would otherwise apply again when the
+                // cancellation expires.
                 let is_wider = |known: &Order| known.overlaps(&order) && !order.covers(known) && !known.action.is_end();
                 let wider = book.holding(now.mono).filter(|(known, _)| is_wider(known));
                 wider.map(|(_, ends)| ends.ms_since(now.mono) + 1).fold(END_MS, u64::max)
@@ -183,8 +184,8 @@ pub struct OrderLine {
 }
 
 impl OrderLine {
-    /// The orders in effect, given each order's remaining milliseconds. A cancellation is listed only while it is an
-    /// exception to another order.
+    /// Lists the orders in effect. `orders` pairs each order with its remaining time in milliseconds. A cancellation is
+    /// listed only while it overlaps an order that is still in effect, and so makes an exception to that order.
     #[must_use]
     pub fn all(orders: &[(Order, u64)], now_ms: u64) -> Vec<Self> {
         let holding = || orders.iter().filter(|(_, left_ms)| *left_ms > 0);

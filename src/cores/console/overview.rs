@@ -11,7 +11,7 @@ use crate::base::api::MemberLine;
 use crate::base::model::{Action, NodeName, Role};
 use crate::cores::routing::{Diagnosis, Topic};
 
-/// Maximum number of path events in the history, and separately of all other events.
+/// The history shows at most this many path events, and at most this many other events.
 const MAX_SHOWN: usize = 1_000;
 /// Number of events listed under "What changed?".
 const NEWEST: usize = 4;

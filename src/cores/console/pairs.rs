@@ -90,8 +90,8 @@ impl TransferTimes {
 /// The worst part of a path that is suspect or gray.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PairFault {
-    /// The measurements of the faulty part. The latency is the delay that the part adds to a transfer. The state is
-    /// degraded if the part is gray.
+    /// The measurements of the faulty part. Their latency is the delay that this part adds to a transfer. Their state
+    /// is a degraded one if the part is gray.
     pub health: PathHealth,
     /// The start of its first late transfer, in milliseconds since the Unix epoch.
     pub since_ms: Option<u64>,
@@ -132,7 +132,8 @@ impl Pairs {
 }
 
 impl EnginePair {
-    /// The path's id, as in decision records. The rail `to-rank2` stands for all paths to that rank.
+    /// The path's id, in the form that decision records use. If the pair names a rank at only one end, the id has a
+    /// rail name such as `to-rank2`, which stands for all paths to rank 2.
     #[must_use]
     pub fn path(&self) -> PathId {
         let end = |engine: &NodeName, rank| EndpointName { engine: engine.clone(), rank };
@@ -165,8 +166,8 @@ impl EnginePair {
         self.fault.as_ref().map(|fault| fault.health.gfs)
     }
 
-    /// Whether a list can omit this pair and show only the path between its agents. This is the case if both engines
-    /// have agents and the pair is not degraded.
+    /// Whether a list of paths can omit this pair of engines, and show only the path between their agents. This is the
+    /// case if both engines have agents and the pair is not degraded.
     pub(crate) fn is_covered_by_agents(&self) -> bool {
         self.hosts.is_some() && self.health().is_none_or(|health| !health.state.is_degraded())
     }

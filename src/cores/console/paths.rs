@@ -45,7 +45,8 @@ pub struct PathDetail {
     /// Its latency samples, oldest first. Only set when the query names a destination.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub samples: Vec<Point>,
-    /// The rules behind its state and each class's latest verdict, as text. Set together with `samples`.
+    /// Text that explains which rules led to the path's state, and gives each class's latest verdict on the path. Like
+    /// `samples`, it is set only when the query names a destination.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rules: Vec<String>,
 }
@@ -123,7 +124,8 @@ pub struct Cell {
     /// All paths of the pair are taken out.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub taken_out: bool,
-    /// The worst path's rail, if that path is degraded and another of the pair is not.
+    /// The rail of the worst path. It is set only if that path is degraded while another path between the same two
+    /// hosts is not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub only_rail: Option<String>,
 }

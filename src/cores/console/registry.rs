@@ -9,9 +9,9 @@ use crate::base::model::{Action, Generation, Mode, NodeName, Order, PathId, Work
 /// Maximum number of orders in effect at a time.
 pub const MAX_ORDERS: usize = 1_024;
 
-/// The [`Order::life`] of a drain that outlives restarts. Every release applies a drain to all incarnations up to the
-/// one that the drain names, so a very large number covers them all. This is the largest integer that all JSON parsers
-/// represent exactly.
+/// The value of [`Order::life`] for a drain that stays in effect when its host restarts. In every Seam release, a drain
+/// applies to all of the host's incarnations up to the number in that field, so a very large number covers them all.
+/// This value is the largest integer that all JSON parsers represent exactly.
 pub(crate) const EVERY_INCARNATION: Generation = (1 << 53) - 1;
 
 /// The result of adding an order.
@@ -25,8 +25,8 @@ pub enum Taken {
     Full,
 }
 
-/// The order registry, with each order's expiry on this host's clock. An expired order stays until its slot is needed,
-/// so that an old mesh record cannot bring back the order or the one it replaced.
+/// The orders that this agent knows, each with its expiry time on this host's clock. An expired order is kept until its
+/// slot is needed. Otherwise an old mesh record could bring back that order, or an order that it had replaced.
 #[derive(Clone, Debug, Default)]
 pub struct Book(Vec<(Order, Mono)>);
 

@@ -50,7 +50,7 @@ pub struct Report {
     pub cells: Vec<Cell>,
     /// Its traffic in the last minute.
     pub traffic: Traffic,
-    /// The last request in that minute for which it found no decode host.
+    /// The last request in the past minute for which this host found no decode host.
     pub refusal: Option<Refusal>,
     /// Its events, newest first.
     pub history: Vec<Happening>,

@@ -14,9 +14,10 @@ pub(super) const INTERVAL_MS: u64 = 5_000;
 const MAX_MODELS: usize = 256;
 /// An interval that starts this far in the future is dropped, because it was recorded before the clock was set back.
 const FUTURE_MS: u64 = 60_000;
-/// The smallest duration in a histogram, in milliseconds, and the number of buckets per doubling. Quantiles are
-/// accurate to within 5 %.
+/// The smallest duration in a histogram, in milliseconds.
 const SMALLEST_MS: f64 = 0.1;
+/// The number of histogram buckets between a duration and twice that duration. With this many, quantiles are accurate
+/// to within 5 %.
 const BUCKETS_PER_DOUBLING: f64 = 8.0;
 
 /// A histogram of durations with logarithmic buckets. It holds the index and the count of each non-empty bucket, sorted

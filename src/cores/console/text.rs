@@ -10,7 +10,8 @@ pub fn clock(ms: u64) -> String {
     format!("{:02}:{:02}", ms % DAY_MS / 3_600_000, ms % 3_600_000 / 60_000)
 }
 
-/// The time of day, plus the number of days from `now_ms` if that is at least one.
+/// Formats `ms` as a time of day. If it is a day or more away from `now_ms`, adds the distance in days, as in `18:09, 2
+/// days ago`.
 pub(super) fn when(ms: u64, now_ms: u64) -> String {
     match ms.abs_diff(now_ms) / DAY_MS {
         0 => clock(ms),

@@ -14,8 +14,9 @@ const MINUTE_MS: u64 = 60_000;
 pub const MAX_MINUTES: u64 = super::HISTORY_MS / MINUTE_MS;
 /// The most points in a range.
 const MAX_POINTS: u64 = 120;
-/// The maximum numbers of failed requests and of other requests in a list.
+/// The maximum number of failed requests in a list of notable requests.
 const MAX_FAILED: usize = 10;
+/// The maximum number of requests that have not failed in a list of notable requests.
 const MAX_OTHERS: usize = 20;
 
 /// The sort key for listing the requests that have not failed. The highest value comes first.
@@ -105,8 +106,8 @@ pub struct MeshTraffic {
     pub points: Vec<(u64, Figures)>,
     /// Each model's figures in the last minute. `""` stands for requests without a known model.
     pub models: BTreeMap<String, Figures>,
-    /// For each class, the mean milliseconds that its streams in the range have spent in each stage before their first
-    /// token. Gateways up to Seam 0.7 do not count here.
+    /// For each class, the mean time that its streams spent in each stage before their first token, in milliseconds. It
+    /// covers the queried time range, and does not include the traffic of gateways up to Seam 0.7.
     #[serde(default)]
     pub stage_ms_by_class: BTreeMap<WorkloadName, BTreeMap<String, f64>>,
     /// The engines of all gateways.

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use crate::base::model::{NodeName, RailName};
 
-/// Free KV bytes above this are a placeholder. A host whose KV capacity is neither configured nor reported announces 64
-/// TiB, so that no lease is refused for its size.
+/// A count of free KV bytes above this value is a placeholder, not a measurement. A host whose KV capacity is neither
+/// configured nor reported announces 64 TiB, so that no lease is refused for being too large.
 const MAX_REAL_KV_BYTES: u64 = 32 << 40;
 
-/// For each host, its rails without a configured bandwidth, and the Gb/s that it assumes for them.
+/// For each host, the rails that have no configured bandwidth, each with the bandwidth in Gb/s that the host assumes
+/// instead.
 pub type AssumedGbps = BTreeMap<NodeName, BTreeMap<RailName, f64>>;
 
 /// The free KV bytes that a host has announced; `None` if it does not know its capacity.

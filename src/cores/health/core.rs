@@ -161,8 +161,8 @@ impl HealthCore {
         let share = if checks_timing && sample.kind == SampleKind::Probe { rail.share(now) } else { None };
         let validated = validation::validate(&self.settings, tracked.bandwidth_gbps * share.unwrap_or(1.0), &sample);
         let is_late = validation::is_late(&self.settings, &sample);
-        // Leave a transfer during which this host stalled out of freeze detection. The transfer itself may have caused
-        // the stall, so it is no evidence that the host cannot time small probes.
+        // If this host stalled during a transfer, do not count that stall when deciding whether the host is frozen. The
+        // transfer itself may have caused the stall, so it is no evidence that the host cannot time small probes.
         let is_self_inflicted = is_late && self.settings.discounts_stalls(&sample);
         if checks_timing && !is_self_inflicted && validated != Err(Discard::Invalid) {
             out.extend(self.stall.record(now, is_late).map(Output::Frozen));
@@ -195,8 +195,9 @@ impl HealthCore {
                 let is_due_to_freeze = matches!(reason, Discard::Late | Discard::Frozen)
                     && self.stall.frozen()
                     && tracked.track.newest().is_some();
-                // Otherwise, report a discarded sample only if it changed the canary's due time. That happens when the
-                // sample clears a failure: even with unreliable timing, it shows that its bytes arrived.
+                // Unless the host is frozen, a discarded sample leads to a path report only if it changed the time at
+                // which the next canary is due. That happens when the sample clears an earlier failure, which it can do
+                // because even a sample with unreliable timing shows that its bytes arrived.
                 if !is_due_to_freeze && tracked.track.canary_due() == due {
                     return;
                 }

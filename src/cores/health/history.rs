@@ -5,7 +5,8 @@ use super::{ProfileTrack, Settings, Thresholds};
 use crate::base::core::Mono;
 use crate::base::model::{PathHealth, Profile};
 
-/// The nominal current time: large enough for an age of a day, plus a second for each of 100,000 samples.
+/// The value that stands for the current time. It is large enough to date a sample a day earlier, and 100,000 more
+/// samples at one-second intervals before that.
 const NOW: Mono = Mono(200_000_000_000_000);
 /// Assumed interval between samples that have no times, in milliseconds; agents probe once a second.
 pub const SAMPLES_APART_MS: u64 = 1_000;

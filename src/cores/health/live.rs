@@ -176,8 +176,9 @@ impl MeshTrack {
         Ok(health)
     }
 
-    /// Updates silence detection with a small probe; `result` comes from `add_sample`. A frozen host normally discards
-    /// probes, but accepts one that shows that the path has stopped answering, or has resumed.
+    /// Updates silence detection with a small probe. `result` is what `add_sample` returned for that probe. A frozen
+    /// host normally discards probes, but here it accepts a probe if it shows that the path has stopped answering or
+    /// has started to answer again.
     pub(super) fn detect_silence(
         &mut self,
         settings: &Settings,

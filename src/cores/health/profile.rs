@@ -19,14 +19,16 @@ impl Settings {
         }
     }
 
-    /// Whether this host's stalls are subtracted from a successful sample, instead of discarding it. Moving bytes keeps
-    /// an agent busy, so nearly every long transfer overlaps a stall.
+    /// Whether `sample` is kept if this host stalled during it, with the stall subtracted from its time. The mesh
+    /// profile does this for successful transfers and bulk probes. Moving bytes keeps an agent busy, so nearly every
+    /// long transfer overlaps a stall and would otherwise be discarded.
     pub(super) fn discounts_stalls(&self, sample: &Sample) -> bool {
         self.profile == Profile::Mesh && sample.kind != SampleKind::Probe && sample.outcome == SampleOutcome::Ok
     }
 
-    /// Returns the multiple of the declared bandwidth above which a sample is implausible. The mesh profile trusts its
-    /// own clock more than a declaration, and rejects only an engine's report that probably has the wrong unit.
+    /// Returns the highest plausible speed for `sample`, as a multiple of the declared bandwidth. The mesh profile
+    /// trusts Seam's own timing more than the declared bandwidth, so it sets no limit for Seam's own samples. It
+    /// rejects an engine's report only if that is so fast that it probably uses the wrong unit.
     pub(super) fn plausible_speed(&self, sample: &Sample) -> f64 {
         match self.profile {
             Profile::Reference => 2.0,

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 /// Number of samples kept per path.
 pub const WINDOW_SAMPLES: usize = 60;
 
-// With so few samples the 99th percentile lies between the two largest, which saves a sort.
+// In a window of at most 100 samples, the 99th percentile lies between the two largest values. The code relies on this
+// to avoid sorting.
 const _: () = assert!(WINDOW_SAMPLES <= 100);
 
 /// A validated sample, normalised for size.

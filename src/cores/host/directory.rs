@@ -32,8 +32,8 @@ pub struct Peer {
 }
 
 impl Directory {
-    /// An empty directory. `rails` are this node's outgoing rails, empty unless it is a sender. `grants` is whether it
-    /// has a ledger.
+    /// Creates an empty directory. `rails` are this node's outgoing rails, and are empty unless the node sends KV
+    /// caches. `grants` is true if the node has a ledger and so grants leases.
     #[must_use]
     pub fn new(node: NodeName, rails: Vec<RailRecord>, grants: bool) -> Self {
         Self { node, rails, grants, peers: BTreeMap::new(), receiving: BTreeSet::new(), version: 0 }

@@ -3,8 +3,8 @@
 use crate::base::model::{LeaseAsk, LeaseCall, LeaseCallReply, LeaseId, LeaseRefusal, LeaseReply, NodeName};
 use crate::cores::policy;
 
-/// Extra time after the policy's own timeout in which a grant is still received, in milliseconds. A late grant is then
-/// given up, instead of occupying a session for its whole TTL.
+/// How long a lease request keeps waiting for a grant after the policy's own timeout, in milliseconds. A grant that
+/// arrives in this time is given up, so that it does not occupy a session for its whole TTL.
 const LATE_GRANT_MS: u64 = 5_000;
 /// Number of attempts without backoff for a call about an existing lease.
 const IMMEDIATE_ATTEMPTS: u32 = 3;

@@ -33,16 +33,18 @@ pub use hints::Hints;
 use screening::Screening;
 pub(crate) use verdict::Verdict;
 
-/// The shares of the probe budget for the active set, and for the rotation over the other paths. The rest is for
+/// The share of the probe budget for the active set of paths. What this share and `EXPLORE_SHARE` leave over is for
 /// unproven paths and bulk probes.
 const ACTIVE_SHARE: f64 = 0.85;
+/// The share of the probe budget that rotates over the paths outside the active set.
 const EXPLORE_SHARE: f64 = 0.05;
 /// How long the rotation stays on one group of paths, in milliseconds: long enough to collect `min_samples`.
 const EXPLORE_TERM_MS: u64 = 30_000;
 /// Minimum interval between recomputations of the active set, in milliseconds.
 const REVIEW_MS: u64 = 1_000;
-/// The number of initial bulk probes that a host sends only [`EARLY_SPACING_MS`] apart on each path, if the budget
-/// allows it. They build a baseline quickly. Without one, the probe of a collapsed path could be mistaken for normal.
+/// A path's first bulk probes, up to this number, are sent only [`EARLY_SPACING_MS`] apart if the budget allows it.
+/// This builds a baseline quickly. Without a baseline, a slow probe on a collapsed path could be mistaken for a normal
+/// one.
 const EARLY_BULK_PROBES: u32 = 8;
 const EARLY_SPACING_MS: u64 = 1_000;
 
@@ -143,8 +145,9 @@ struct ProbedPath {
     in_use: bool,
     due: Mono,
     bulk_due: Mono,
-    /// The sequence number of the small probe in flight. `bulk` is the same for the bulk probe.
+    /// The sequence number of the small probe in flight, if there is one.
     small: Option<u64>,
+    /// The sequence number of the bulk probe in flight, if there is one.
     bulk: Option<u64>,
     /// Responses and losses since the path became active, excluding losses before the first response.
     responses: u32,

@@ -9,8 +9,8 @@ use crate::base::model::{LeaseId, PathId, PathSpec};
 use crate::cores::health::{Sample, SampleKind, SampleOutcome};
 use crate::cores::policy::Input;
 
-/// A transfer's timeout counts against the path only if it was at least this many milliseconds plus twice the wire
-/// time. Even a healthy path could miss a shorter one.
+/// A transfer that timed out counts against its path only if the timeout was at least this many milliseconds plus twice
+/// the wire time. Even a healthy path could miss a shorter timeout.
 const MIN_FAIR_DEADLINE_MS: f64 = 100.0;
 
 /// The outcome of a transfer attempt or a probe.

@@ -11,8 +11,8 @@ use crate::base::model::NodeName;
 
 /// The minimum number of recent bytes that is needed for a verdict.
 const MIN_BYTES: f64 = 1_048_576.0;
-/// The minimum numbers of bytes over RDMA and over TCP if the engine reports no byte count. The RDMA minimum is higher
-/// than the traffic that probes cause.
+/// If the engine reports no byte count, RDMA and TCP each count as carrying KV caches only from this many recent bytes.
+/// The first value is for RDMA, and is higher than the traffic that probes cause. The second is for TCP.
 const MIN_UNCOUNTED_BYTES: (f64, f64) = (256.0 * MIN_BYTES, 16.0 * MIN_BYTES);
 /// A port, an interface or a peer counts as a carrier if it has at least this share of the busiest channel's bytes.
 const MIN_SHARE: f64 = 0.02;
@@ -127,8 +127,9 @@ impl Detector {
         self.idle_readings >= READINGS_TO_CHANGE && self.verdict.as_ref().is_some_and(|it| it.kinds() == (true, true))
     }
 
-    /// Records an engine restart, after which the engine may use other ports. If a link is faulty, the verdict is
-    /// suspended. Otherwise requests would keep avoiding the link, and no transfer would reveal the new ports.
+    /// Records an engine restart, after which the engine may use other ports. If a link is faulty, the verdict on what
+    /// carries the KV caches is suspended. If it stayed in force, requests would keep avoiding the link, and no
+    /// transfer would reveal the new ports.
     pub(crate) fn record_restart(&mut self) {
         self.forget_bytes();
         self.is_outdated = true;
@@ -225,8 +226,8 @@ impl Detector {
         if !self.has_faulty_link {
             self.was_network_used = !is_idle;
         }
-        // Do not count an idle reading if the network was in use before, because it also falls idle when requests avoid
-        // a faulty link.
+        // Count an idle reading only if the network was not in use before. A network that was in use may have fallen
+        // idle merely because requests avoid a faulty link.
         self.idle_readings = if is_idle && !self.was_network_used { self.idle_readings.saturating_add(1) } else { 0 };
     }
 

@@ -15,17 +15,23 @@ use crate::base::model::NodeName;
 const MAX_LINKS: usize = 8_192;
 /// The maximum number of faulty links that are remembered after their removal.
 const MAX_GONE: usize = 256;
-/// The interval between a link's trains if the budget allows it, and between its RDMA writes, in milliseconds.
+/// The interval between two trains (bursts of UDP probes) on one link, in milliseconds. The real interval is longer if
+/// the host's limit on probes per second does not allow this rate on all links.
 pub(crate) const TRAIN_INTERVAL_MS: u64 = 250;
+/// The minimum interval between two RDMA writes that probe one link, in milliseconds.
 const WRITE_INTERVAL_MS: u64 = 500;
-/// The longest backoff of writes over links that have never worked, in milliseconds.
+/// RDMA writes are retried with exponential backoff on a link where none has ever succeeded. This is the longest
+/// backoff, in milliseconds.
 const MAX_WRITE_BACKOFF_MS: u64 = 60_000;
-/// If the budget is tight, suspect links and faulty links are probed this many times as often as healthy links.
+/// When the host cannot probe all links at the full rate, it probes a suspect link this many times as often as a
+/// healthy link.
 const SUSPECT_WEIGHT: u64 = 64;
+/// When the host cannot probe all links at the full rate, it probes a faulty link this many times as often as a healthy
+/// link.
 const FAULTY_WEIGHT: u64 = 8;
 /// This many consecutive failed RDMA writes mark a link as faulty. Twice as many successful writes clear the fault.
 const WRITES_TO_FAIL: u32 = 3;
-/// After this many writes that could not be sent, the earlier results no longer count.
+/// If more than this many RDMA writes in a row could not be sent on a link, its earlier write results no longer count.
 const MAX_UNSENT_WRITES: u32 = 20;
 
 #[derive(Debug)]
@@ -245,18 +251,20 @@ impl Links {
         }
     }
 
-    /// Treats the losses up to `until` as confirmed on the links that `is_meant` selects, even though the peer has not
-    /// confirmed them.
+    /// Lost packets normally count only after the peer has confirmed that it did not drop them itself. This waives that
+    /// confirmation for the trains sent up to `until`, on the links that `is_meant` selects.
     pub(crate) fn confirm(&mut self, now: Mono, until: Mono, is_meant: &dyn Fn(&Link) -> bool) {
         self.all.values_mut().filter(|link| is_meant(link)).for_each(|link| link.trains.confirm(now, until));
     }
 
-    /// The milliseconds between two turns. Spreading them evenly keeps one train from queueing behind another.
+    /// The time between two turns, in milliseconds. In each turn, one link is probed. Spreading the turns evenly keeps
+    /// one train from queueing behind another.
     pub(crate) fn turn_interval_ms(&self, budget_per_s: u32) -> u64 {
         TRAIN_INTERVAL_MS.div_ceil(self.all.len().max(1) as u64).max(1_000_u64.div_ceil(budget_per_s.max(1).into()))
     }
 
-    /// Starts the turn of the due link with the longest weighted waiting time.
+    /// Starts the next turn. Of the links that are due, it probes the one whose waiting time, multiplied by its weight,
+    /// is the greatest.
     pub(crate) fn next_turn(&mut self, now: Mono) -> Option<Turn> {
         // Allow 10 % of slack, so that timer jitter does not make a link miss its turn.
         let due = self.all.iter().filter(|(_, link)| now.ms_since(link.probed_at) >= TRAIN_INTERVAL_MS * 9 / 10);
@@ -274,9 +282,9 @@ impl Links {
         Some(Turn { link: id, train, writes })
     }
 
-    /// Whether the link should send an RDMA write now. A failed write adds timeouts to its port's counters, which other
-    /// monitors also read. Each port therefore has at most one write in flight. Those of its links that have never
-    /// worked take turns, and share one exponential backoff.
+    /// Whether the link should send an RDMA write now. Writes are limited because a failed one adds timeouts to the
+    /// port's counters, which other monitoring tools also read. Each port has at most one write in flight. The port's
+    /// links on which no write has ever succeeded take turns, and share one exponential backoff.
     fn is_write_due(&self, now: Mono, link: &Link) -> bool {
         let of_port = self.iter().filter(|other| other.own.name == link.own.name).map(|other| &other.writes);
         if !link.has_verbs() || of_port.clone().any(|it| it.is_in_flight) {

@@ -14,23 +14,23 @@ use super::fault::{Cause, Fault};
 use super::train::{Ack, FLOWS, PACKETS, large_packets};
 use crate::base::core::Mono;
 
-/// A train with missing acknowledgements is judged only when two waits are over: at least this many milliseconds since
-/// it was sent, and a quarter of this time since the peer's confirmation.
+/// A train with missing acknowledgements is judged no earlier than this many milliseconds after it was sent. In
+/// addition, a quarter of this time must have passed since the peer confirmed that it had read all packets.
 const PATIENCE_MS: u64 = 1_000;
-/// The maximum number of judged trains that are kept, and separately of pending trains.
+/// A link keeps at most this many judged trains, and at most this many trains that are waiting to be judged.
 const WINDOW: usize = 120;
 /// A fault must appear in this many trains, so that a single burst of loss does not count as a fault.
 const MIN_BAD_TRAINS: usize = 6;
 /// Random loss counts as a fault once this many packets in the window are lost, which is 0.3 % of a full window.
 const MIN_LOST: u32 = 12;
-/// The minimum number of consecutive lossless trains for a link to recover. There must also be enough of them that the
-/// fault, at its loss rate, would have lost `MIN_LOST` of their packets.
+/// The minimum number of consecutive lossless trains for a link to recover. A low loss rate needs more: so many trains
+/// that they would have lost `MIN_LOST` packets if the fault were still there.
 const MIN_GOOD_TRAINS: usize = 12;
 /// A train counts as queued if its round trip exceeds the shortest round trip both by a quarter and by this many
 /// microseconds.
 const MIN_QUEUE_US: u32 = 100;
-/// The loss is blamed on specific flows if the probability that random loss would spare all other flows is below this
-/// value.
+/// If only some flows lose packets, that may be chance. The loss is blamed on those flows only if the probability of
+/// random loss sparing all the other flows is below this value.
 const MAX_CHANCE: f64 = 1e-12;
 
 #[derive(Clone, Copy, Debug)]
@@ -131,7 +131,8 @@ impl LossTrack {
         }
     }
 
-    /// Drops the trains whose gaps may be the fault of either host's sockets.
+    /// Drops the trains with missing acknowledgements that the peer has not confirmed yet. Their packets may have been
+    /// lost in either host's sockets, and not in the network.
     pub(super) fn excuse(&mut self) {
         self.pending.retain(|train| !train.is_unconfirmed());
     }
@@ -191,7 +192,7 @@ impl LossTrack {
         self.base_round_trip_us().map_or(u32::MAX, |base| base.saturating_add(MIN_QUEUE_US.max(base / 4)))
     }
 
-    /// Whether more trains were delayed by a queue than the hosts' own jitter explains.
+    /// Whether so many trains were delayed by a queue that the hosts' own timing jitter cannot explain it.
     pub(super) fn is_busy(&self) -> bool {
         let limit_us = Some(self.queue_limit_us());
         self.judged.iter().filter(|train| train.round_trip_us > limit_us).count() >= MIN_BAD_TRAINS
@@ -293,7 +294,8 @@ impl Tally {
         tally
     }
 
-    /// The number of flows that have nearly all of the loss, if chance cannot explain that.
+    /// Returns the number of bad flows, if nearly all lost packets belong to those flows and chance cannot explain
+    /// that.
     fn bad_flows(&self) -> Option<u32> {
         let bad = self.of_flows.into_iter().filter(|lost| *lost > 1);
         let flows = bad.clone().count() as u32;

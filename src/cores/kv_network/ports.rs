@@ -22,7 +22,8 @@ impl Subnet {
         self.difference(other).is_some_and(|bits| bits.leading_zeros() >= self.prefix.into())
     }
 
-    /// The bits in which the addresses differ, aligned to the left; `None` for another family.
+    /// The XOR of this address and `other`, with an IPv4 result shifted into the highest bits. Returns `None` if the
+    /// two addresses are of different IP families.
     fn difference(self, other: IpAddr) -> Option<u128> {
         match (self.address, other) {
             (IpAddr::V4(own), IpAddr::V4(other)) => Some(u128::from(own.to_bits() ^ other.to_bits()) << 96),
@@ -124,8 +125,9 @@ pub(crate) fn choose(clues: &Clues<'_>) -> (Basis, Vec<String>) {
     let observed = clues.carrier.map(|carrier| {
         let is_near = |nic: &&Nic| !nic.gpus.is_empty();
         let near = Vec::from_iter(rdma_ports(clues.nics).filter(is_near).map(|nic| nic.name.clone()));
-        // If any port near the GPUs has carried traffic, choose exactly the ports near the GPUs. A port's counters
-        // cannot tell KV caches from storage traffic, and some ranks may not have fetched anything yet.
+        // If any port near the GPUs has carried traffic, choose all ports near the GPUs and no others. Traffic on other
+        // ports may be storage traffic, which the counters cannot tell from KV caches. An idle port near the GPUs may
+        // belong to a rank that has not fetched anything yet.
         let rdma = if near.iter().any(|name| carrier.rdma.contains(name)) { near } else { carrier.rdma.clone() };
         rdma.into_iter().chain(carrier.tcp.iter().map(|(interface, _)| interface.clone())).collect()
     });

@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 /// Below this port are system services, such as SSH and Lustre.
 const FIRST_USER_PORT: u16 = 1_024;
 const NFS_PORT: u16 = 2_049;
-/// Retransmissions are excessive if they reach this share (the first value) of the recent segments, and there are at
-/// least this many segments (the second value).
+/// Retransmissions are excessive if they make up at least the first value, as a share of the recent segments. The
+/// second value is the minimum number of recent segments for this test to apply.
 const MAX_RESENT: (f64, f64) = (0.01, 2_000.0);
 /// Retransmissions must recur in this many readings before they are reported. The wait avoids a false report after a
 /// burst of load, which causes retransmissions before the probes have had time to detect the full queue.

@@ -31,8 +31,8 @@ pub(crate) struct Ack {
     pub(crate) round_trip_us: Option<u32>,
 }
 
-/// A bit for each large packet of a train. Successive trains alternate between sending them on the even and on the odd
-/// flows.
+/// Returns a bit mask of the large packets in train number `train`. Successive trains alternate between sending their
+/// large packets on the even flows and on the odd flows.
 pub(super) fn large_packets(train: u32) -> u32 {
     0x5555_0000 << (train % 2)
 }

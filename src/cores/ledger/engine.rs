@@ -52,9 +52,9 @@ impl Ledger {
                 if report.started_ms.is_some() {
                     self.on_idle_report(now, number, out);
                 } else if named.is_some() && self.held.get(&number).is_some_and(|held| held.has_run && !held.taken_up) {
-                    // Free the lease, because the engine ran its request, is idle now, and never listed it as adopted.
-                    // This is the only case in which an idle report without a start time frees a lease: an engine that
-                    // sends no start time may not count sessions, or may keep a lease without a session.
+                    // Free the lease, because the engine ran its request, is idle now, and never listed the lease as
+                    // adopted. In all other cases, an idle report frees nothing if it lacks the engine's start time. An
+                    // engine that omits its start time may not count sessions, or may keep a lease without a session.
                     self.free(number, out);
                 }
             }
@@ -108,8 +108,8 @@ impl Ledger {
         }
     }
 
-    /// Marks a lease whose request has reached the engine. Seam will not write to the lease, and counts it until a
-    /// polled engine status includes the request.
+    /// Records that a lease's request has reached the engine. Seam will not write into this lease. The ledger keeps
+    /// counting the lease until a polled engine status includes the request.
     pub(super) fn mark_begun(&mut self, now: Now, lease: &LeaseId, out: &mut Vec<Output>) {
         let waits = |held: &&Held| held.stage == Stage::Granted && !held.open;
         if self.find(lease).filter(waits).is_some() {

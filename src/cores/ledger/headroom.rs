@@ -4,8 +4,8 @@ use super::{Ledger, Output};
 use crate::base::core::Now;
 use crate::base::model::{LoadRecord, Quote};
 
-/// Published inbound bytes are rounded up by less than 1 / `INBOUND_PARTS` of their value. Coarser rounding would
-/// distort the transfer times that peers predict from them.
+/// Sets how finely the published count of inbound bytes is rounded up: the error is less than 1 / `INBOUND_PARTS` of
+/// the count. Coarser rounding would distort the transfer times that peers predict from that count.
 const INBOUND_PARTS: u64 = 8;
 
 impl Ledger {

@@ -44,11 +44,11 @@ impl PolledSessions {
         self.running.len() as u32 + self.ended
     }
 
-    /// The part of the engine's last count that is still in use.
+    /// Returns how many of the `reported` sessions, the engine's count at the last poll, are still in use.
     ///
-    /// A gateway's checks and tests have no lease, and end long before the next poll. So while the engine also has
-    /// leased sessions, a session without a lease counts only once it has appeared in two polls. The gateway itself
-    /// counts such a session from the first poll.
+    /// A gateway's own check and test requests have no lease, and end long before the next poll. So while the engine
+    /// also has leased sessions, the ledger counts a session without a lease only once it has appeared in two polls.
+    /// The gateway differs in this: it counts such a session from the first poll.
     pub(super) fn in_use(&self, reported: u32) -> u32 {
         if self.leased() == 0 {
             return reported;

@@ -17,7 +17,8 @@ const REPEATS: u32 = 3;
 const REGULAR_INTERVALS: u32 = 8;
 /// Shorter intervals, in milliseconds, are treated as a burst of changes.
 const MIN_INTERVAL_MS: u64 = 50;
-/// An engine is silent after this multiple of its longest interval, and at least `MIN_SILENT_MS` milliseconds.
+/// An engine counts as silent once it has not reported for this many times its longest interval between reports, and
+/// for at least `MIN_SILENT_MS` milliseconds.
 const SILENT_AFTER_INTERVALS: u64 = 5;
 const MIN_SILENT_MS: u64 = 10_000;
 
@@ -29,9 +30,9 @@ pub(super) struct ReportCadence {
     last: Option<Mono>,
     /// Number of consecutive identical reports; latches at `REPEATS`.
     repeats: u32,
-    /// The last interval between reports, in milliseconds. `beats` scores how regular the recent intervals were; an
-    /// irregular interval lowers the score but does not reset it.
+    /// The interval between the last two reports, in milliseconds.
     beat_ms: u64,
+    /// A score of how regular the recent intervals were. An irregular interval lowers the score but does not reset it.
     beats: u32,
     /// Its longest recent interval, in milliseconds.
     pause_ms: u64,
@@ -45,9 +46,9 @@ impl ReportCadence {
         self.last.map_or(0, |last| now.ms_since(last))
     }
 
-    /// Returns the time at which the engine will count as silent. An engine that reports on change can have regular
-    /// intervals too. So regularity counts only while sessions are running, because then either kind of engine must
-    /// report again.
+    /// Returns the time at which the engine will count as silent. Regular intervals do not prove that an engine is
+    /// periodic, because one that reports on change can have them too. They are therefore relied on only while sessions
+    /// are running, because then either kind of engine must report again.
     fn silent_at(&self, has_sessions: bool) -> Option<Mono> {
         let is_regular = self.repeats >= REPEATS || (has_sessions && self.beats >= REGULAR_INTERVALS);
         if !is_regular {

@@ -41,7 +41,8 @@ pub struct MeshCore {
     departures: Departures,
     /// The time of the last message from any peer.
     last_contact: Option<Mono>,
-    /// The members known when this node stopped hearing any peer; set until it hears one again.
+    /// The members that this node knew when it stopped hearing from all of its peers. It is `None` while the node is
+    /// not isolated.
     members_before_isolation: Option<Vec<foca::Member<Member>>>,
     left: bool,
     /// The core has taken at least one step.
@@ -166,8 +167,9 @@ impl MeshCore {
             return;
         }
         match kind {
-            // Nothing to do: a live member keeps its leases even if its records expire. Its public key expires with its
-            // node record, so its new records are rejected and its headroom goes stale.
+            // Nothing needs to be done, because a live member keeps its leases even if its records expire. When its
+            // node record expires, so does the public key in that record. The member's new records are then rejected,
+            // and its headroom goes stale.
             RecordKind::Node | RecordKind::Load => {}
             // Reset the host record to its defaults.
             RecordKind::Host => {
@@ -376,7 +378,8 @@ impl MeshCore {
     }
 
     fn leave(&mut self, now: Now, out: &mut Vec<Output>) {
-        // Tell each member directly: only a node's own claim to be down is accepted at once.
+        // Tell each member directly. A member accepts at once that a node is down only if it hears this from that node
+        // itself.
         let farewell = |member: &Member| Some((member.clone(), self.membership.farewell(member, 0).ok()?));
         let farewells: Vec<_> = self.live.values().filter_map(farewell).collect();
         let mut effects = Effects::default();

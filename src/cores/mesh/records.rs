@@ -36,8 +36,8 @@ pub(crate) struct Records {
     ca_der: Vec<u8>,
     origins: BTreeMap<NodeName, Origin>,
     expiries: BTreeSet<(Mono, NodeName, RecordKind)>,
-    /// The hash summary of only those unexpired records whose kind 0.1 agents understand. `summary` covers all
-    /// unexpired records.
+    /// The hash summary to compare with 0.1 agents. It covers only the unexpired records of the kinds that they
+    /// understand, whereas `summary` covers all unexpired records.
     first: Summary,
     summary: Summary,
 }
@@ -354,9 +354,10 @@ fn understands(form: Form, kind: RecordKind) -> bool {
     form == Form::Named || kind.form() == Form::First
 }
 
-/// Returns the age to use for a relayed record, at most half its TTL, because the relay's claim cannot be verified. The
-/// origin refreshes the record within the remaining half (`core/own.rs`). A record that is claimed to be expired is
-/// rejected without storing its version, so another peer can still supply it.
+/// Returns the age to assume for a relayed record. The age that the relay claims cannot be verified, so it is capped at
+/// half the TTL. The origin refreshes the record within the remaining half (`core/own.rs`). If the relay claims that
+/// the record has expired, the record is rejected without storing its version, so that another peer can still supply
+/// it.
 fn counted_age_ms(age_ms: u32, ttl_ms: u32) -> Result<u64, Refusal> {
     let ttl_ms = u64::from(ttl_ms).min(MAX_TTL_MS);
     let age_ms = u64::from(age_ms);

@@ -25,7 +25,7 @@ crate::base::model::coded!(
         UnknownKey = "unknown_key",
         /// A record in this node's own name that it never wrote.
         OwnName = "own_name",
-        /// An observation of a path of which the observer is neither end.
+        /// The record reports on a path, but its origin is neither the source nor the destination of that path.
         ForeignPath = "foreign_path",
         /// A record that does not fit its limit.
         TooLarge = "too_large",

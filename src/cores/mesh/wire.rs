@@ -21,7 +21,7 @@ pub const MAX_RECORD: usize = 16 * 1024;
 /// An exchange's message has at most this many bytes; what does not fit waits for the next one.
 pub const MAX_SYNC: usize = 1024 * 1024;
 
-/// The limit for the named form, in which field names take space.
+/// The size limit for an exchange's message in the named form, in bytes. It is higher because field names take space.
 pub const MAX_NAMED_SYNC: usize = NAMES * MAX_SYNC;
 /// The ratio of the named form's size limits to the positional form's.
 const NAMES: usize = 2;
@@ -221,7 +221,8 @@ pub enum SyncAsk {
 pub enum SyncReply {
     /// First round: both hashes match.
     Same,
-    /// First round: a hash differs. The list for a matching hash is empty.
+    /// The first round's response if a root hash differs. If only one of the two root hashes differs, the bucket list
+    /// for the other is empty.
     Buckets {
         /// The hash of each member bucket.
         members: Vec<u64>,

@@ -29,7 +29,8 @@ pub fn faults(nics: &[Nic], engine: EngineLayout<'_>) -> Vec<NicFault> {
     nics.iter().filter_map(fault).take(MAX_FAULTS).collect()
 }
 
-/// The names of each rank's ports, without those that are only guessed. Empty if no rank has any.
+/// Returns, for each rank, the names of the ports that it uses. A port is left out if its use is only a guess. The
+/// result is empty if no rank has a port to name.
 pub fn names(nics: &[Nic], engine: EngineLayout<'_>) -> Vec<String> {
     let is_known = |nic: &&Nic| !engine.listed.is_empty() || nic.carries_kv == Some(true) || !nic.gpus.is_empty();
     let ports = Vec::from_iter(nics.iter().filter(is_known).map(|nic| (nic.name.as_str(), of_port(nic, nics, engine))));

@@ -14,7 +14,8 @@ pub const USABLE_CRITICALITY: f64 = 0.85;
 /// The highest effective criticality admitted on a RESTORED path.
 pub const RESTORED_CRITICALITY: f64 = 0.60;
 
-/// A class's limits on a path's p99 latency and jitter. The limits are scaled either for probes or for transfers.
+/// A class's limits on a path's p99 latency and jitter. Callers fill in either the limits for probes or the limits for
+/// transfers, depending on how the path was measured.
 pub(super) struct Bounds {
     pub(super) p99_ms: f64,
     pub(super) jitter_ms: Option<f64>,

@@ -34,8 +34,8 @@ pub(super) struct Availability {
     pub(super) is_blackout: bool,
 }
 
-/// A candidate's entry. `first` is the index of the first candidate in the same failure domain. The count for the whole
-/// domain is kept at that index.
+/// The bookkeeping for one candidate. `first` is the index of the first candidate in the same failure domain. That
+/// first candidate's entry holds the number of available candidates in the whole domain.
 #[derive(Clone, Copy)]
 struct Member {
     first: u32,

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::model::{Blame, NodeName};
 
-/// A host is blamed if more than this fraction (numerator, denominator) of its other peers are affected.
+/// A host is blamed for a degraded path if its paths to or from more than this fraction of its other peers are degraded
+/// too. The fraction is written as (numerator, denominator).
 const MAJORITY: (usize, usize) = (1, 2);
 
 /// The source and destination pairs that have a degraded path.
@@ -28,8 +29,9 @@ impl DegradedPairs {
         degraded_pairs
     }
 
-    /// Attributes the degradation of the path from `source` to `destination`. `sources` and `destinations` count the
-    /// live hosts, including these two; the others are the witnesses.
+    /// Decides what to blame for the degraded path from `source` to `destination`. `sources` and `destinations` are the
+    /// numbers of live hosts in each role, including these two. The paths between these two and the other hosts are the
+    /// evidence.
     pub(super) fn blame(
         &self,
         source: &NodeName,

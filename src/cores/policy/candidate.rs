@@ -40,7 +40,8 @@ pub struct Candidate {
     pub token_time_ratio: Option<f64>,
     /// The engine has stopped reporting its load, so the headroom is the last known value.
     pub engine_silent: bool,
-    /// Position of this backend's first rail in the source's configuration. The lower one wins a tie.
+    /// The position, in the source's configuration, of the first rail that uses this path's backend. If two candidates
+    /// tie, the one with the lower position wins.
     pub backend_order: u16,
     /// The path's state comes from an operator's override.
     pub overridden: bool,

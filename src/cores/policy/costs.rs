@@ -26,8 +26,8 @@ const MAX_HOSTS: usize = 1_000;
 pub(crate) struct Costs {
     /// Sorted by host.
     hosts: Vec<(NodeName, u32)>,
-    /// The forecast from which the costs were derived, which gateways send since Seam 0.7. It is stored and sent
-    /// separately, because earlier releases read only the list.
+    /// The forecast from which the costs were derived. Gateways send it since Seam 0.7. It is stored and sent
+    /// separately from `hosts`, because earlier releases read only that list.
     pub(crate) forecast: Option<Arc<Forecast>>,
 }
 
@@ -89,7 +89,8 @@ pub fn step_with_forecast(policy: &mut Policy, now: Now, input: Input, forecast:
     policy.step_with_costs(now, input, forecast.into(), out);
 }
 
-/// A candidate whose path has the same state as the one chosen without costs, and is neither slow nor a last resort.
+/// A candidate that may be chosen on cost. Its path has the same state as the path that was chosen without costs, and
+/// the candidate is neither slow nor a last resort.
 struct Contender<'a> {
     index: usize,
     path: &'a PathId,

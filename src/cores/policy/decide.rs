@@ -51,8 +51,8 @@ pub fn decide(terms: &Terms<'_>, candidates: &[Candidate]) -> Decision {
     decide_for(terms, Demand::of(terms), candidates)
 }
 
-/// Like `decide`, for a request that will ask for a lease, so that the host itself confirms its capacity. A host's
-/// report that it is full is ignored once it is `full_for_ms` old.
+/// Like `decide`, but for a request that will go on to ask the chosen host for a lease. The host then confirms its
+/// capacity itself, so a host's report that it is full is ignored once the report is `full_for_ms` old.
 pub(super) fn decide_for_lease(terms: &Terms<'_>, full_for_ms: Option<u64>, candidates: &[Candidate]) -> Decision {
     decide_for(terms, Demand { requests_lease: true, full_for_ms, ..Demand::of(terms) }, candidates)
 }
@@ -120,8 +120,8 @@ fn decide_for(terms: &Terms<'_>, demand: Demand, candidates: &[Candidate]) -> De
 }
 
 impl Choice {
-    /// Chooses the best-ranked admissible candidate, the first one on a tie. The outcome is a reroute if another is
-    /// healthier.
+    /// Chooses the admissible candidate with the best rank, or the first of them if several tie. The outcome is
+    /// recorded as a reroute if another admissible candidate is healthier than the chosen one.
     fn among(rules: &Rules<'_>, candidates: &[Candidate], assessments: &[Assessment]) -> Self {
         let ranks = assessments.iter().enumerate().filter_map(|(index, one)| Some((index, one.rank.as_ref()?)));
         let best = ranks.reduce(|best, next| if next.1.compare(best.1).is_lt() { next } else { best });

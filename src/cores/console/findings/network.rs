@@ -17,16 +17,17 @@ impl<'a> Findings<'a> {
         self.mesh.rows.iter().flat_map(|row| row.cells.iter().map(move |cell| (&row.source, cell)))
     }
 
-    /// Reports a blamed host once for all its paths, and every other bad path separately. Of the paths from a frozen
-    /// agent (one that is short of CPU time), only the lossy ones are reported, because such an agent cannot measure
-    /// latency.
+    /// Reports the bad paths. If a host is blamed, one finding covers all of its paths. Every other bad path gets its
+    /// own finding. A frozen agent (one that is short of CPU time) cannot measure latency, so its paths are reported
+    /// only if they lose packets.
     pub(super) fn paths(&mut self, reports: &BTreeMap<&NodeName, &Report>) {
         let nics = &self.evidence.nics;
         let cells =
             self.cells().filter(|(source, cell)| cell.lossy || reports.get(source).is_none_or(|report| !report.frozen));
         let bad = cells.filter(|(_, cell)| cell.is_bad() && self.is_reachable(&cell.to));
-        // Skip a path that is bad because a gateway reported it to the agent. The gateway's own findings cover that
-        // fault and are more current, because the agent keeps the report a little longer than the gateway does.
+        // Skip a path that the agent considers bad only on a gateway's word. The gateway's own findings cover that
+        // fault. They are also more current, because the agent remembers the fault a little longer than the gateway
+        // does.
         let has_gateway = !self.evidence.coverage.is_empty() || self.transfer_faults().next().is_some();
         let bad =
             bad.filter(|(source, cell)| !(has_gateway && self.reading(source, cell).is_some_and(|it| it.is_reported)));

@@ -48,7 +48,7 @@ fn an_old_drain_that_a_restart_has_ended_is_not_extended() {
 
 #[derive(Clone, Debug)]
 enum Event {
-    /// With `is_old`, an agent of 0.5 gives the order during an upgrade.
+    /// A drain order. If `is_old` is set, the order comes from a Seam 0.5 agent, as it can during an upgrade.
     Drain {
         for_s: u64,
         is_old: bool,

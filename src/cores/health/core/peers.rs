@@ -1,4 +1,5 @@
-//! Chooses the peers with which a path is compared, and limits the bulk probes that test a suspect path.
+//! Chooses a path's peers, which are the other paths with which it is compared. Also limits the bulk probes that test a
+//! suspect path.
 
 use std::ops::Bound;
 
@@ -49,8 +50,8 @@ impl HealthCore {
         }
         let peers = self.with_peers(path, SampleKind::Bulk);
         let bytes = peers.iter().find_map(|track| track.bulk_probe_bytes())?;
-        // A short probe can only reveal a collapse of the bandwidth, so do not use it to test a small delay. Other
-        // hosts' transfers can cause such a delay, and would delay the probe too.
+        // Do not test a small delay with a short probe, which can only reveal a collapse of the bandwidth. A small
+        // delay may come from other hosts' transfers, and those would delay the probe too.
         if Reference::for_bulk_probe(now, bytes, &peers).usual_ms() < MIN_BULK_WIRE_MS && delay_ms < LONG_WIRE_MS {
             return None;
         }

@@ -26,8 +26,9 @@ pub const BULK_SAMPLES: usize = 5;
 pub const MIN_BULK_SAMPLES: usize = 2;
 /// The number of large samples that is enough to determine the median: a majority of the samples kept.
 pub const PROOF_SAMPLES: usize = 3;
-/// Minimum usual time, in milliseconds, for a single transfer to show a collapse. A single transfer must suffice
-/// because, with few transfers and many paths, no path has three fresh samples.
+/// A single transfer can show a bandwidth collapse only if its usual time is at least this many milliseconds. Collapses
+/// must be detectable from one transfer because, with few transfers and many paths, no path collects three fresh
+/// samples.
 pub const LONG_WIRE_MS: f64 = 50.0;
 /// Age at which a large sample expires, in milliseconds. They are rarer than small ones, so they are kept longer.
 pub const BULK_FRESH_MS: u64 = 60_000;
@@ -67,9 +68,9 @@ struct Bulk {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct BandwidthTrack {
     newest: VecDeque<Bulk>,
-    /// Tells whether the stored samples are usable, which they are only if this is 1. Snapshots up to Seam 0.7 hold the
-    /// share of the declared bandwidth that counted as full speed. Their samples are on that other scale, and are
-    /// ignored.
+    /// Marks the scale of the stored samples, which are used only if this value is 1. In snapshots up to Seam 0.7, this
+    /// field held the share of the declared bandwidth that counted as full speed. The samples in those snapshots are
+    /// relative to that share, so they are ignored.
     proven: Option<f64>,
     state: PathState,
     hold_ms: u64,
@@ -154,7 +155,7 @@ impl BandwidthTrack {
         self.hold_until = now.plus_ms(self.hold_ms);
     }
 
-    /// Drops the samples of lost transfers, after one of their size has succeeded.
+    /// Drops the samples of transfers that were lost. It is called once a transfer of the same size has succeeded.
     pub(super) fn drop_lost_samples(&mut self) {
         self.newest.retain(|bulk| bulk.share > 0.0);
     }

@@ -24,12 +24,14 @@ const ENOUGH_SAMPLES: usize = 16;
 /// Once a size class has enough samples, it accepts only one new sample per interval of this many milliseconds. This
 /// keeps slowly growing congestion from becoming the norm.
 const RENEW_MS: u64 = 10_000;
-/// An outlier may be noise, or the first sign of a fault. It counts as noise if its path is still healthy after this
-/// many milliseconds, and after this many ordinary transfers.
+/// An outlier may be noise, or the first sign of a fault, so it starts on probation. It is accepted as noise if its
+/// path is still healthy after this many milliseconds, and has made `PROBATION_TRANSFERS` normal transfers since.
 const PROBATION_MS: u64 = 10_000;
+/// The number of normal transfers that must follow an outlier before its probation ends.
 const PROBATION_TRANSFERS: u8 = 4;
-/// A sample is a neighbour of a transfer if its distance from that transfer is at most this many times the nearest
-/// sample's distance. At equal load, this allows a factor of two in size.
+/// A transfer's expected time is estimated from its *neighbours*, the samples closest to it by `Size::distance`. A
+/// sample is a neighbour if it is at most this many times as far away as the closest sample. At equal load, this allows
+/// a factor of two in size.
 const NEIGHBOURHOOD: f64 = 4.0;
 /// The maximum distance at which a sample is still comparable to a transfer. It corresponds to a factor of 16 in size.
 const MAX_DISTANCE: f64 = 256.0;
@@ -91,7 +93,8 @@ impl BaselineSample {
         self.ordinary_since.is_some_and(|count| count < PROBATION_TRANSFERS || now.ms_since(self.taken) < PROBATION_MS)
     }
 
-    /// Scales this sample's time to another size. The time `fixed_ms` does not shrink with the size.
+    /// Estimates how long this sample would have taken at another size. When scaling down, `fixed_ms` of its time is
+    /// treated as overhead that does not shrink.
     fn scaled_ms(&self, size: Size, fixed_ms: f64) -> f64 {
         let ratio = size.all_bytes / self.all_bytes;
         if ratio >= 1.0 { self.ms * ratio } else { fixed_ms + (self.ms - fixed_ms) * ratio }
@@ -126,7 +129,8 @@ impl Baseline {
         self.0.push_back(BaselineSample { taken, bytes: size.bytes, all_bytes: size.all_bytes, ms, ordinary_since });
     }
 
-    /// Forgets the outliers on probation, after they have turned out to be a fault.
+    /// Forgets the outliers that are still on probation, because they have turned out to be signs of a fault and not
+    /// noise.
     pub(super) fn drop_recent_outliers(&mut self, now: Mono) {
         self.0.retain(|sample| !sample.is_on_probation(now));
     }

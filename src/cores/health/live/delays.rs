@@ -13,8 +13,9 @@ use crate::cores::health::{SampleKind, Thresholds};
 
 /// The number of delayed samples that the window must hold before any delay counts.
 const DELAYS_TO_CONFIRM: usize = 4;
-/// The minimum interval between two of Seam's own transfers in the window, in milliseconds, whether or not they were
-/// delayed. A single stall of the peer delays all transfers in flight, and should count only once.
+/// Two of Seam's own transfers both enter the window only if they ended at least this many milliseconds apart, whether
+/// or not they were delayed. The reason is that a single stall of the peer delays all transfers in flight, and should
+/// count only once.
 const SPACING_MS: u64 = 250;
 
 /// A path's newest small transfers, each with its delay beyond the usual time.

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use crate::base::core::Mono;
 use crate::cores::health::Thresholds;
 
-/// Maximum multiplier on the clean windows that a flapping path needs. The hold time keeps growing; more windows would
-/// only make recovery a matter of luck.
+/// The maximum factor by which flapping increases the number of clean windows that a path needs to recover. Requiring
+/// even more windows would make recovery a matter of luck. This limit does not apply to the hold time.
 pub const MAX_SLOWDOWN: u32 = 4;
 
 /// The number of a path's recent flaps.

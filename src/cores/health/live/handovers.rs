@@ -9,9 +9,11 @@ use crate::cores::health::{Handover, Thresholds};
 /// The expected time is widened if fewer than this many handovers of a similar size are known, because the margins
 /// below would be too narrow on their own.
 const MIN_SAMPLES: usize = 8;
-/// Tolerated multiple of the expected time, because sizes are estimated from text length.
+/// A handover may take this multiple of its expected time. The margin is needed because its size is only estimated from
+/// the length of the text.
 const MARGIN: f64 = 1.5;
-/// Additional tolerance, in milliseconds, because an engine polls for arrived KV once per step.
+/// A handover may take this many milliseconds on top of `MARGIN`, because an engine checks only once per step whether a
+/// KV cache has arrived.
 const SLACK_MS: f64 = 25.0;
 
 /// The upper bound of a handover's size, by which it is judged.

@@ -44,7 +44,7 @@ impl MeshTrack {
         // Divide by the whole elapsed time, because subtracting the round trip can leave almost zero.
         let achieved_share = measured.idle_wire_ms / sample.elapsed_ms.max(MIN_MOVING_MS);
         if !timing.is_large {
-            // The bandwidth of a rail that carries no KV caches does not matter.
+            // A rail's bandwidth matters only if the rail carries KV caches, so check that it does.
             let is_in_use = rail.share(taken).is_some() || reference.has_transfers;
             if sample.kind == SampleKind::Bulk && sample.inflight_bytes == 0 && is_in_use {
                 if rail.share(taken).is_some() {
@@ -112,7 +112,8 @@ impl MeshTrack {
         }
     }
 
-    /// Each kind has its own baseline, because an engine is not as fast as Seam, and a probe's bytes travel both ways.
+    /// Returns the baseline for samples of this kind. The kinds have separate baselines because their speeds differ: an
+    /// engine is not as fast as Seam, and a probe's bytes travel both ways.
     pub(super) fn baseline(&self, kind: SampleKind) -> &Baseline {
         match kind {
             SampleKind::Transfer => &self.usual_transfers,

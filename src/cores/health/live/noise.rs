@@ -20,9 +20,11 @@ const FITTING_DEVIATIONS: f64 = 4.0;
 const TAIL_DEVIATIONS: f64 = 3.0;
 /// The jitter of a short window rarely exceeds the long-term one by this factor.
 const JITTER_FACTOR: f64 = 2.0;
-/// The thresholds already allow for this much latency and jitter, in milliseconds. Only noise beyond it is subtracted,
-/// so a quiet network loses no sensitivity.
+/// The latency of a quiet network, in milliseconds. The health thresholds already allow for this much, so only shared
+/// latency beyond it is subtracted from a path's figures. Faults on a quiet network are thus detected as readily as
+/// without the subtraction.
 const QUIET_LATENCY_MS: f64 = 5.0;
+/// The jitter of a quiet network, in milliseconds. As with latency, only shared jitter beyond it is subtracted.
 const QUIET_JITTER_MS: f64 = 2.0;
 
 /// The mean and the variance of a path's usual probes, as moving averages.

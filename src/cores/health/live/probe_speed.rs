@@ -36,10 +36,10 @@ pub(super) struct ProbeSpeed {
 }
 
 impl ProbeSpeed {
-    /// Adds a probe. It counts towards the path's state if both it and the previous probe are far slower than usual, or
-    /// if the path is already in doubt because of earlier probes or because `transfers` is not healthy. Otherwise, a
-    /// probe of normal speed joins the baseline. While the baseline is empty, the peers' time `of_peers_ms` serves as
-    /// the usual time.
+    /// Adds a probe that took `ms`. The probe counts towards the path's state in two cases. One is that both this probe
+    /// and the previous one are far slower than usual. The other is that the path is already in doubt, because of
+    /// earlier probes or because the state `transfers` is not healthy. In all other cases, the probe joins the baseline
+    /// if its speed is normal. While the baseline is empty, the peers' time `of_peers_ms` serves as the usual time.
     pub(super) fn add(&mut self, taken: Mono, (bytes, ms): (u64, f64), of_peers_ms: Option<f64>, transfers: PathState) {
         let is_in_doubt = transfers != PathState::Healthy
             || self.track.state() != PathState::Healthy

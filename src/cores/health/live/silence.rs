@@ -19,8 +19,9 @@ pub(super) struct Silence {
     newest: Mono,
     /// Time waited since the last response, in milliseconds.
     waited_ms: f64,
-    /// The path's last reliable latencies, in milliseconds, saved when it goes silent. A frozen host cannot time
-    /// responses, so it reuses these until the path is healthy again. Several are kept, to preserve the path's jitter.
+    /// The path's last reliable latencies, in milliseconds, saved when the path goes silent. A frozen host cannot time
+    /// responses, so it substitutes these values until the path is healthy again. Several are kept so that the
+    /// substitutes have the path's real jitter.
     timed_ms: VecDeque<f64>,
     /// Number of good responses to skip after a lost or slow probe. A frozen host discards the bad probes, so counting
     /// all good ones would make a lossy or slow path look healthy.
@@ -35,8 +36,8 @@ impl Silence {
     }
 
     /// Records a lost or refused probe. Returns true if the path is silent, in which case the loss counts even on a
-    /// frozen host. Always returns false if the path has no measured latency: a frozen host would have no latency to
-    /// restore the path with.
+    /// frozen host. Always returns false if the path's latency has never been measured. A frozen host needs earlier
+    /// latencies to stand in for later responses, and without them it could not restore the path.
     pub(super) fn record_loss(&mut self, thresholds: &Thresholds, probe: &Sample, window: &FreshWindow) -> bool {
         // Count a refusal as at least half of `SILENCE_MS`, so that two refusals make the path silent. One is not
         // enough, because it may come from a connection that timed out while this host stalled.

@@ -4,13 +4,15 @@ use super::MIN_BULK_WIRE_MS;
 use super::baseline::{Expected, Size};
 use crate::cores::health::Sample;
 
-/// The ratios of allowed time to actual time below which a transfer is an outlier and a far outlier, respectively.
+/// A transfer is an outlier if its allowed time divided by its actual time is below this value.
 const OUTLIER_BELOW: f64 = 0.6;
+/// A transfer is a far outlier if its allowed time divided by its actual time is below this value.
 const FAR_OUTLIER_BELOW: f64 = 0.4;
-/// A stall of this host explains a delay of up to this many times its length, because the timer that measures stalls
-/// misses the start of each, and misses short ones entirely.
+/// A measured stall of this host can explain a delay of up to this many times the stall's length. The factor is above 1
+/// because the timer that measures stalls misses the start of each stall, and misses short stalls entirely.
 pub(crate) const LATENESS_FACTOR: f64 = 2.0;
-/// The time of a transfer of up to this many bytes is mostly overhead, however long it is.
+/// A transfer of up to this many bytes never measures bandwidth, however long it takes, because its time is mostly
+/// overhead.
 const SMALL_BYTES: u64 = 64 * 1024;
 
 /// One transfer, compared with the time that healthy paths need for its size.

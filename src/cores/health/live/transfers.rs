@@ -75,7 +75,7 @@ pub struct TransferTrack {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct LastSuccess {
     at: Mono,
-    /// The transfer's size. It is capped at the canary size, because a larger success proves nothing more.
+    /// The transfer's size in bytes, capped at the size of a canary. A success of that size already clears any failure.
     bytes: u64,
 }
 
@@ -170,7 +170,8 @@ impl TransferTrack {
         }
     }
 
-    /// Starts a canary at the end of the hold, and returns its size in bytes. The next is due one hold later.
+    /// Starts a canary once the hold time has ended, and returns the canary's size in bytes. The next canary is due one
+    /// hold time later.
     pub(super) fn start_canary(&mut self, settings: &Settings, now: Mono) -> Option<u64> {
         self.stage = match self.stage {
             Stage::Clear | Stage::Restored => return None,

@@ -19,8 +19,9 @@ use crate::cores::host::transfers::{Ended, Measured};
 
 /// A delay is confirmed once this many of the path's last 32 small probes were slow.
 const SLOW_TO_CONFIRM: u32 = 4;
-/// Number of further probes after a slow one, and after one that is merely suspect (see `Reading`).
+/// The number of further probes to send after a slow probe (see `Reading::is_slow`).
 const REPEATS_IF_SLOW: u32 = 8;
+/// The number of further probes to send after a probe that is only suspect (see `Reading::is_suspect`).
 const REPEATS_IF_SUSPECT: u32 = 2;
 /// A path's usual round trip is the shortest of this many samples.
 const BASELINE_SAMPLES: usize = 10;
@@ -88,8 +89,9 @@ impl Expected {
         }
     }
 
-    /// Subtracts this host's stalls from a small probe, if they explain at most half of its delay. A longer probe
-    /// overlaps more stalls, so without this correction a busy host would discard precisely the probes of a slow path.
+    /// Subtracts this host's stalls from a small probe's duration, if they explain at most half of the probe's delay.
+    /// The longer a probe takes, the more stalls it overlaps. Without this correction, a busy host would therefore
+    /// discard precisely the probes of a slow path.
     pub(super) fn without_minor_stalls(&self, kind: SampleKind, measured: Measured) -> Measured {
         let explained_ms = LATENESS_FACTOR * measured.late_ms;
         let excess_ms = measured.elapsed_ms - self.usual_ms;
@@ -148,8 +150,8 @@ impl Reading {
         // time.
         let stalled_ms = interference.responder_late_ms.min(excess_ms);
         measured.elapsed_ms -= stalled_ms;
-        // Give a probe during which this host stalled an infinite time, so that it is not preferred as the sample that
-        // its round reports. Nor can such a probe confirm a delay. The health core would discard it.
+        // If this host stalled during the probe, the health core would discard it. So give such a probe an infinite
+        // time, which keeps it from being picked as the fastest of its round, and do not let it confirm a delay.
         let is_late = expected.is_late(&measured);
         let is_crowded = interference.has_bulk_probe
             && (kind == SampleKind::Probe || time_ms < MAX_CROWDING * expected.usual_ms.max(expected.margin_ms));

@@ -21,7 +21,8 @@ const PER_BULK_INTERVAL: u64 = 8;
 const BUDGET_SHARE: f64 = 0.25;
 /// The minimum delay for a screening probe to count as slow, in milliseconds. Shorter delays are common on a busy host.
 const MIN_DELAY_MS: f64 = 15.0;
-/// A slow probe is repeated after this many milliseconds, when a transfer that delayed it has probably ended.
+/// A slow probe is repeated after this many milliseconds. If a transfer delayed the probe, that transfer has probably
+/// ended by then.
 const REPEAT_AFTER_MS: u64 = 100;
 /// The usual time is the lower quartile of this many probes. Slow probes are included, so a lasting change becomes the
 /// new baseline.

@@ -8,9 +8,11 @@ use crate::cores::health::live::{MIN_BULK_WIRE_MS, is_far_slower};
 use crate::cores::health::{self, Canary, SampleKind};
 use crate::cores::host::transfers::{Ended, Measured};
 
-/// Pause between a small probe's response and the next probe of its round, in milliseconds: several scheduler slices.
+/// The pause between the response to a small probe and the next probe of the same confirmation round, in milliseconds.
+/// It spans several time slices of the OS scheduler.
 const REPEAT_AFTER_MS: u64 = 20;
-/// A round sends no further probes after half a probe interval, or this many milliseconds.
+/// A confirmation round sends no further probes once it has lasted this many milliseconds or half a probe interval,
+/// whichever is shorter.
 const MAX_ROUND_MS: u64 = 500;
 /// A bulk probe that has been in flight for more than this many milliseconds is assumed to be stuck, and no longer
 /// counts as an explanation for the delays of other probes.
@@ -91,8 +93,8 @@ impl Prober {
         let step = if is_small {
             let round_ms = (rates.interval_ms / 2).min(MAX_ROUND_MS);
             let has_time = round_started.is_none_or(|started| measured.at.ms_since(started) < round_ms);
-            // Confirming probes may exceed the probe budget by one second's worth. Scheduled probes then wait until it
-            // has refilled.
+            // Probes that confirm a delay may overdraw the probe budget by one second's worth. Scheduled probes then
+            // wait until the budget has refilled.
             path.latency.observe(reading, has_time && probes.has(1.0 - f64::from(rates.budget_per_s.max(1))))
         } else {
             let before_ms = path.bandwidth.reported_ms();
@@ -130,7 +132,8 @@ impl Prober {
         }
     }
 
-    /// Whether a bulk probe of this host was in flight during a measurement. Any rail counts: they share the CPU.
+    /// Whether any bulk probe of this host was in flight during a measurement. Bulk probes on other rails count too,
+    /// because all probes share the CPU.
     fn overlaps_bulk_probe(&self, measured: &Measured) -> bool {
         let began = Mono(measured.at.0.saturating_sub((measured.elapsed_ms * 1e6) as u64));
         let mut in_flight = self.paths.values().filter(|path| path.bulk.is_some());

@@ -26,7 +26,8 @@ struct SuspicionRecord {
     member: Member,
     incarnation: foca::Incarnation,
     since: Mono,
-    /// The last time that a peer's claim that the member is down was treated as only a suspicion.
+    /// The last time at which a peer claimed that this member is down, and this node downgraded that claim to a
+    /// suspicion.
     raised: Option<Mono>,
 }
 

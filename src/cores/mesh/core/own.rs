@@ -127,7 +127,7 @@ impl MeshCore {
         signature: Blob,
         out: &mut Vec<Output>,
     ) {
-        // Ignore the signature if a newer version is being signed, or none is.
+        // Ignore the signature unless it is for the version that is currently waiting to be signed.
         let Some(envelope) = self.draft(kind).filter(|draft| draft.seq == seq) else { return };
         let envelope = Envelope { signature, ..envelope };
         let Ok(bytes) = kind.form().encode(&envelope) else { return };

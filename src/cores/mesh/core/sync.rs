@@ -29,7 +29,8 @@ const ROUND_TIMEOUT_MS: u64 = 5_000;
 const MAX_IN_FLIGHT: usize = 8;
 /// Bytes of a message available for records; the rest is for the member list.
 const RECORD_BUDGET: usize = MAX_SYNC / 2;
-/// Bytes of a message available for record versions; the member list takes less than half of the message.
+/// The number of bytes in a message that may be used for record versions. This leaves room for the member list, which
+/// takes less than half of the message.
 const DIGEST_BUDGET: usize = MAX_SYNC / 4;
 /// After this many bad signatures or certificates, the rest of a message is ignored.
 const MAX_FORGERIES: usize = 16;

@@ -50,7 +50,8 @@ struct Bench {
 }
 
 impl Bench {
-    /// A path that has been healthy for a minute. Over `quic` bulk probes measure bandwidth, over `verbs` latency.
+    /// Creates a bench whose path has been healthy for a minute. Its bulk probes measure bandwidth if `backend` is
+    /// `quic`, and latency if it is `verbs`.
     fn warm(backend: &str, profile: Profile, budget_per_s: u32) -> Self {
         let mut bench = Self::cold(backend, profile, budget_per_s);
         bench.run(60, SampleKind::Probe, |_| None);
