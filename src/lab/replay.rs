@@ -62,8 +62,8 @@ pub struct Settings {
     pub profile: Profile,
     /// The profile's thresholds.
     pub thresholds: Thresholds,
-    /// The policies to compare, in order; duplicates are ignored. Empty means all, except those that need prefix blocks
-    /// if the trace has none.
+    /// The policies to compare, in order; duplicates are ignored. An empty list selects all policies. In that case, the
+    /// policies that need prefix blocks are skipped if the trace has none.
     pub policies: Vec<Policy>,
     /// The pools that baseline policies may choose from.
     pub rivals_see: Choosable,
@@ -72,8 +72,8 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// All policies with `profile`'s default thresholds. Baselines see only admissible pools, as in the published
-    /// replay.
+    /// Settings that compare all policies, using the default thresholds of `profile`. Baselines see only admissible
+    /// pools, as in the published replay.
     #[must_use]
     pub fn of(profile: Profile) -> Self {
         let policies = Vec::new();
@@ -279,7 +279,8 @@ impl Replay {
         }
     }
 
-    /// Creates the players on the first file, and checks that every file has the columns they need.
+    /// Creates one `Player` per policy when the first file is read. For every file, also checks that it has the columns
+    /// that those policies need.
     fn init_players(&mut self, requests: &Requests) -> Result<(), ReplayError> {
         let has_blocks = requests.have_prefix_blocks();
         if self.players.is_empty() {
@@ -349,7 +350,8 @@ impl Replay {
         names
     }
 
-    /// The candidates that baselines may choose from: their indexes, and the baselines' view of each.
+    /// Returns the candidates that baselines may choose from, as two parallel lists: their indexes in `candidates`, and
+    /// what a baseline is shown of each.
     fn view<'a>(&self, candidates: &'a [Candidate], decision: &Decision) -> (Vec<usize>, Vec<Sight<'a>>) {
         let judged = candidates.iter().zip(&decision.assessments).enumerate();
         let view = self.settings.rivals_see;

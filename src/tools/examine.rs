@@ -23,12 +23,13 @@ use crate::engines::{EngineStatus, State};
 use crate::io::config::AgentConfig;
 pub use report::{Answers, EngineResult, Examination, Output, PairResult, Speed};
 
-/// The minimum number of wrong answers from an engine, and of right answers from its peers, for the engine to stand
-/// out. A difference based on fewer answers may be chance.
+/// An engine's wrong answers set it apart from its peers only if it gave at least this many wrong answers, and its
+/// peers gave at least this many right ones. A difference based on fewer answers may be chance.
 const MIN_ANSWERS: usize = 5;
 
-/// Examines the engines of `config` within `limit`. `progress` gets the current step and the prompts sent so far. The
-/// future is boxed, so that the gateway's code is not compiled into the caller again.
+/// Examines the engines of `config`, taking at most `limit`. `progress` is called with the name of the current step and
+/// the number of prompts sent so far. The future is boxed, so that the gateway's code, which it uses, is not compiled a
+/// second time into the caller.
 ///
 /// # Errors
 /// A file that the configuration names cannot be used.
@@ -63,8 +64,8 @@ fn engine(survey: &Survey, view: &EngineView, status: &EngineStatus) -> EngineRe
         Part::Model => model.is_some_and(|model| model.id == finding.model),
         Part::Sending | Part::Receiving | Part::Pair => false,
     });
-    // Judge an engine by its worst rank. If it serves only split requests, judge it by its best pair, because the
-    // partner may have caused a failure.
+    // Judge an engine by its worst rank. If the engine serves only split requests, judge it by the best of the
+    // prefill-decode pairs that it is part of, because a pair's failure may be the other engine's fault.
     let worst_rank = aggregated.iter().map(|(_, probes)| output_of(&[probes])).max();
     let best_pair = split.iter().map(|(_, probes)| output_of(&[probes])).min();
     let fails_cache_hits = model.is_some_and(|it| survey.failing_kinds.contains(&(it.id.clone(), PromptKind::Cached)));
@@ -147,8 +148,8 @@ fn pairs(survey: &Survey) -> Vec<PairResult> {
     probes.into_iter().map(pair).collect()
 }
 
-/// Combines the grades of prompts that led to no finding into one result. A right answer outweighs wrong answers and
-/// rejections, because healthy models fail some prompts and busy engines shed some.
+/// Combines the grades of test prompts into one result, for prompts that led to no finding. One right answer outweighs
+/// any wrong answers and rejections, because even healthy models fail some prompts, and busy engines reject some.
 fn output_of(probes: &[&Probes]) -> Output {
     let by_priority = [
         (Some(Grade::Timeout), Output::Timeout),

@@ -41,8 +41,8 @@ pub struct Setup {
     pub seeds: Vec<String>,
     /// The name of the agent's cluster.
     pub cluster: String,
-    /// The directory of a development CA shared by the agents of one machine. Without it, the CA certificate and the
-    /// agent's certificate and key are next to the configuration.
+    /// The directory of a development CA shared by the agents of one machine. If this is `None`, the CA certificate and
+    /// the agent's certificate and key are in the same directory as the configuration file.
     pub throw_away: Option<PathBuf>,
     /// The agent's local engine.
     pub engine: Option<(EngineUrl, LocalEngineKind)>,

@@ -127,8 +127,8 @@ impl Routed {
 /// The policy under test, whose state persists across episodes.
 ///
 /// A baseline may choose any pool that is neither quarantined nor full, as the published baselines did. Before each
-/// request, the new samples are reported to the baseline as if they were results of its own requests. They are reported
-/// in order of time, and then of pool.
+/// request, the baseline is told about the path samples taken since the previous request, as if they were the results
+/// of its own requests. The samples are sorted by time, and then by pool.
 pub struct Chooser {
     baseline: Option<Box<dyn Rival + Send>>,
     began_ms: f64,
@@ -177,7 +177,8 @@ impl Episode {
                     taken = routed.chosen;
                     played.routes.push(routed);
                 }
-                // Release the session that this run took. The episode records the prototype's choice, which may differ.
+                // Release the session on the pool that this run chose. The episode records the prototype's choice,
+                // which may be another pool.
                 Op::Release => {
                     if let Some(pool) = taken.take().and_then(|index: usize| state.pools.get_mut(index)) {
                         pool.capacity.active_sessions -= 1;
@@ -220,7 +221,8 @@ struct EpisodeState<'a> {
 
 /// A sample not yet reported to the baseline.
 struct Unreported {
-    /// The sample's number on its path, from 1, which also gives its time.
+    /// The sample's position among the samples of its path, counted from 1. Samples are evenly spaced, so this also
+    /// determines the sample's time.
     number: u64,
     /// The pool's index.
     pool: usize,

@@ -1,5 +1,5 @@
-//! The five published experiments, one file each, from the episodes of
-//! [`crate::lab::eval::episode`]. Field names and rounding are those of the published aggregates.
+//! Computes the five published experiments from the episodes of [`crate::lab::eval::episode`]. Each experiment has its
+//! own file. The results use the same field names and rounding as the published results.
 
 mod baselines;
 mod boundary;

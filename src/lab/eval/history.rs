@@ -81,8 +81,9 @@ impl Histories {
         }
     }
 
-    /// Returns the percentage of strict requests that `policy` placed on healthy pools under `profile`, and the
-    /// percentage of tolerant requests that it placed on degraded pools. Both are for the prototype's view.
+    /// Returns two percentages for `policy` under `profile`: the strict requests that it placed on healthy pools, and
+    /// the tolerant requests that it placed on degraded pools. Both come from the replay in which baselines choose only
+    /// among admissible pools, as in the prototype.
     pub(super) fn of(&self, profile: Profile, policy: Policy) -> Option<(Option<f64>, Option<f64>)> {
         let mut published = self.summaries.iter().filter(|summary| summary.rivals_see == Choosable::AdmissibleOnly);
         let summary = published.find(|summary| summary.profile == profile)?;

@@ -18,7 +18,8 @@ pub struct ClassChanges(BTreeMap<WorkloadName, ClassChange>);
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct ClassChange {
-    /// The class as a file defines it. The two single limits below override this definition.
+    /// The class as a file defines it. `transfer_sla_ms` and `jitter_tolerance`, if set, override the corresponding
+    /// limits in this definition.
     definition: Option<(Workload, Limits)>,
     transfer_sla_ms: Option<f64>,
     jitter_tolerance: Option<f64>,

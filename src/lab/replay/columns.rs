@@ -77,7 +77,8 @@ impl Columns {
             let allowed = format!("a CSV request trace, whose header has the columns {}", NAMES.join(", "));
             lines.malformed("the first line", found, &allowed)
         };
-        // Report the file as JSON only if it fails as CSV, because an extra column's name may start like JSON.
+        // A line that starts like JSON may still be a valid CSV header, because an extra column can have any name. So
+        // report the file as JSON only if the line also fails as a header.
         let json = fields.begins_json();
         fields.split(lines).map_err(|error| if json { no_trace(lines, "JSON") } else { error })?;
         let header: Vec<&str> = (0..fields.len()).map(|index| fields.get(index)).collect();
@@ -92,8 +93,8 @@ impl Columns {
         if json && !missing.is_empty() {
             return Err(no_trace(lines, "JSON"));
         }
-        // If at most one column matches, treat the line as something other than a trace's header. One match is not
-        // enough, because other formats have a `timestamp` column too.
+        // If the line names at most one of the expected columns, it is not a trace's header. A single match proves
+        // nothing, because other formats have a `timestamp` column too.
         if missing.len() >= NAMES.len() - 1 {
             if is_row(&header) {
                 let allowed = "a header in each file, even if one trace is split across several";

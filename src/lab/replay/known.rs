@@ -74,8 +74,8 @@ impl Pools {
     }
 }
 
-/// Recent request ids, stored as the first 128 bits of their BLAKE3 hashes; collisions are negligible at this count.
-/// Two sets rotate, so that the newest ids are always kept.
+/// Recent request ids, stored as the first 128 bits of their BLAKE3 hashes. Collisions are negligible for so few ids.
+/// The ids are kept in two sets that are used in turn, so that discarding the older set never loses the newest ids.
 pub(super) struct RequestIds {
     newest: HashSet<u128>,
     older: HashSet<u128>,

@@ -51,7 +51,8 @@ impl Outcomes {
         self.in_flight.push(Reverse(choice));
     }
 
-    /// Pops the next choice that has finished by `now_ms`, or that is finished early to stay within the limit.
+    /// Pops the next choice that has finished by `now_ms`. If more than `MAX_IN_FLIGHT` choices are in flight, pops the
+    /// next one even if it has not finished yet.
     pub(super) fn next_ended(&mut self, now_ms: f64) -> Option<InFlight> {
         let Reverse(first) = self.in_flight.peek()?;
         if first.ends > Ms::new(now_ms) && self.in_flight.len() <= MAX_IN_FLIGHT {

@@ -72,12 +72,12 @@ pub fn request_time(history: &History, logs: &RoutingLogs, id: &str) -> Option<u
     })
 }
 
-/// Whether `id` means the request that a gateway recorded as `name`, or one of its attempts.
+/// Whether `id` refers to the request that a gateway recorded as `name`, or to one of that request's attempts.
 pub(super) fn is_request(name: &str, id: &str) -> bool {
     name == id || without_attempt(id).is_some_and(|id| is_id_of(id, name)) || has_client_id(name, id)
 }
 
-/// Whether `id` means the attempt that an agent recorded as `name`, or its request.
+/// Whether `id` refers to the attempt that an agent recorded as `name`, or to the request that the attempt belongs to.
 pub(super) fn is_attempt(name: &str, id: &str) -> bool {
     name == id
         || client_id_of_attempt(name).is_some() && is_id_of(id, name)

@@ -203,7 +203,7 @@ impl Requests {
         Ok(())
     }
 
-    /// Checks that a later row describes the request as its first row did.
+    /// Checks that a later row of a request describes the request in the same way as the first row did.
     fn agrees_with(&self, request: &Request) -> Result<(), TraceError> {
         let first_row = |column: &str, text: &str, found: &str| {
             let allowed = format!("{} as in the first row of {}", shown(text), request.id);

@@ -124,7 +124,8 @@ pub struct Report {
     pub thresholds_changed: Vec<ThresholdChange>,
     /// Counts for the imported trace; `None` if the recorded requests were used.
     pub imported: Option<Imported>,
-    /// Requests skipped because their node's state was unknown: its journal starts later, or has a gap.
+    /// The number of requests that were skipped because their node's state was unknown. That happens if the node's
+    /// journal lacks its beginning or has a gap.
     pub not_tried: u64,
     /// Requests without a recorded decision: repeats of an earlier request, or those at the end of the journal.
     pub not_decided: u64,
@@ -449,7 +450,7 @@ impl Retrial {
         self.baselines.iter_mut().map(choose).collect()
     }
 
-    /// Applies a probe's result to every choice of that path since its previous probe.
+    /// Uses a probe's result as the outcome of every choice that picked `path` since that path was last probed.
     fn observe(&mut self, path: &PathId, observed: Observed) {
         let at_ms = at_ms(self.began, self.pending.now());
         let choosers = self.pending.observe(path, observed);
@@ -471,7 +472,8 @@ impl Retrial {
         }
     }
 
-    /// Counts the requests whose wait is over at `now`; all of them if `now` is `None`.
+    /// Closes and counts the requests that, at `now`, no longer wait for their recorded decision and probes. Closes all
+    /// requests if `now` is `None`.
     fn close_until(&mut self, now: Option<Now>) {
         while let Some(closed) = self.pending.close(now) {
             let name = closed.decided.request_id.as_str();

@@ -11,7 +11,7 @@ use crate::lab::baselines::{Choosable, Policy};
 pub const STRICT_CLASSES: [&str; 3] = ["interactive", "release", "strict-online"];
 /// The tolerant class of the published trace.
 pub const TOLERANT_CLASS: &str = "batch";
-/// No tolerant request of the published experiments has an effective criticality above this.
+/// The upper bound on the effective criticality of the tolerant requests in the published experiments.
 pub const TOLERANT_UP_TO: f64 = 0.35;
 
 /// Whether a request counts as strict. For the classes of the published trace, the class name alone decides, even if

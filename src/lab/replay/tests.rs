@@ -24,7 +24,8 @@ impl Rival for First {
     }
 }
 
-/// The calls that a baseline receives for rows of (seconds, request, pool, latency, drop rate, occupancy of 8).
+/// Replays `rows` and returns the calls that the baseline receives. Each row holds the time in seconds, the request,
+/// the pool, the latency, the drop rate, and the number of the pool's 8 sessions that are in use.
 fn calls(rivals_see: Choosable, rows: &[(&str, &str, &str, &str, &str, &str)]) -> Vec<String> {
     let mut trace = columns::NAMES.join(",") + "\n";
     for (seconds, request, pool, latency_ms, drop_rate, occupancy) in rows {

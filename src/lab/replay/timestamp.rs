@@ -7,7 +7,8 @@ use crate::io::trace::fields::number;
 /// Numeric timestamps from this value up are read as milliseconds, and smaller ones as seconds. The value is a date in
 /// the year 5138 if read as seconds, and in 1973 if read as milliseconds.
 const MS_FROM: f64 = 1e11;
-/// The exclusive upper limit: the year 5138 in milliseconds. Any recent date in microseconds or nanoseconds is larger.
+/// Numeric timestamps must be below this value, which is in the year 5138 if read as milliseconds. This rejects recent
+/// dates that are given in microseconds or nanoseconds.
 const MS_BELOW: f64 = 1e14;
 
 /// The reason why a timestamp is invalid.

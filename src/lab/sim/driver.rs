@@ -27,7 +27,7 @@ pub enum Notice {
 
 /// The state of a world that a caller drives.
 pub(super) struct Outside {
-    /// Notices that the caller has yet to read. They all come from the latest event.
+    /// The notices that the caller has yet to read. All of them were caused by the most recently processed event.
     pub(super) notices: VecDeque<Notice>,
     /// Whether hosts run agents. Without them, the caller chooses the paths.
     pub(super) has_agents: bool,

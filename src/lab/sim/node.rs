@@ -76,10 +76,12 @@ pub(super) struct Cores {
     pub(super) headroom: Headroom,
     pub(super) prober: Prober,
     pub(super) hints: Hints,
-    /// The directory version from which the prober last took its list of paths.
+    /// The version of the host's directory at the time when the prober last took its list of paths from it. The list is
+    /// taken again when the version changes.
     pub(super) followed: Option<u64>,
-    /// Requests that await a response from the policy, and from the ledger.
+    /// The requests that await a response from the policy core.
     pub(super) pending_policy: BTreeMap<u64, PolicyRequest>,
+    /// The requests that await a response from the ledger core.
     pub(super) pending_ledger: BTreeMap<u64, LedgerRequest>,
     /// Transfers in flight, keyed by the lease that each started with.
     pub(super) transfers: BTreeMap<LeaseId, Transfer>,
@@ -163,7 +165,8 @@ impl Node {
         Now { mono: Mono(now_ns), wall_ms }
     }
 
-    /// Starts a new process with empty state. Its generation exceeds the previous one, unless `generation` is given.
+    /// Starts a new process with empty state. The process gets `generation` if that is given, and otherwise a
+    /// generation higher than that of the previous process.
     pub(super) fn start(&mut self, settings: &Settings, index: usize, now_ns: u64, generation: Option<Generation>) {
         self.incarnation += 1;
         self.process = Process::Running;

@@ -45,7 +45,8 @@ pub(super) struct Write {
     pub(super) sending: bool,
     /// Whether the receiver may still write to memory.
     pub(super) receiving: bool,
-    /// Whether the write's bytes have started to flow. They advance only while both processes are running.
+    /// Whether the write's bytes have started to flow. Even then, they advance only while both the sending and the
+    /// receiving process are running.
     pub(super) flows: bool,
     /// Bytes that the destination had received on this rail when the write was admitted.
     pub(super) received_before: f64,

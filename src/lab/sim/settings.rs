@@ -10,8 +10,9 @@ use crate::cores::mesh::{MeshSize, RecordSigner};
 use crate::cores::policy::decide::MAX_EXCLUDED_FRACTION;
 use crate::cores::{ledger, policy};
 
-/// An agent's default probe budgets: the number of small probes per second, and the byte budget for bulk probes.
+/// An agent's default limit on the number of small probes per second.
 const BUDGET_PER_S: u32 = 200;
+/// An agent's default limit on the bytes of bulk probes per second, over all paths.
 const BULK_BUDGET_BYTES: u64 = 4 << 20;
 
 /// The settings of one run. Prefill hosts are named `p0`, `p1`, …, decode hosts `d0`, `d1`, ….
@@ -41,8 +42,9 @@ pub struct Settings {
     pub ledger: ledger::Settings,
     /// The mean duration of a decode session, in milliseconds; exponentially distributed.
     pub session_ms: f64,
-    /// The interval at which decode engines report their sessions, in milliseconds. With `None`, only the configured
-    /// capacity applies, and an engine restarts with its agent.
+    /// The interval at which decode engines report their sessions, in milliseconds. `None` means that engines send no
+    /// reports. The ledger then relies on the configured capacity alone, and an engine restarts whenever its agent
+    /// does.
     pub engine_word_ms: Option<u64>,
     /// The request stream; `None` if the scenario sends its own requests.
     pub arrivals: Option<Arrivals>,

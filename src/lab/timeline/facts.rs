@@ -42,7 +42,7 @@ pub(super) struct Facts {
     pub(super) refused: BTreeMap<NodeName, Vec<Decision>>,
     pub(super) members: BTreeMap<NodeName, Member>,
     pub(super) overrides: BTreeMap<(NodeName, OverrideTarget), Vec<Overridden>>,
-    /// The times of the first and the last entry, in the requested range or not.
+    /// The times of the first and the last entry, including entries outside the requested range.
     pub(super) recorded: Option<(u64, u64)>,
     /// The times of the first and the last entry in the requested range.
     pub(super) within: Option<(u64, u64)>,
@@ -70,7 +70,7 @@ pub(super) struct Incarnation {
     pub(super) frozen: Vec<(u64, u64)>,
     /// The holes in the journal: start, end and a description of what is missing.
     pub(super) gaps: Vec<(u64, u64, String)>,
-    /// The times at which it rejoined after others had declared it down.
+    /// The times at which this incarnation rejoined the mesh after other nodes had declared it down.
     pub(super) renewed: Vec<u64>,
     /// The start and kind of the current hole in the journal; `None` once entries resume.
     pub(super) interrupted: Option<(u64, HoleCauses)>,
@@ -112,7 +112,8 @@ pub(super) struct Lane {
     pub(super) incarnation: usize,
     /// State changes, by time. `None` means unknown.
     pub(super) changes: Vec<(u64, Option<PathState>)>,
-    /// The time of the first state change that was dropped at the limit. The path's state is unknown from then on.
+    /// The time of the first state change that was dropped because `MAX_CHANGES` had been reached. The path's state is
+    /// unknown from then on.
     pub(super) cut: Option<u64>,
     /// The times at which the path was removed.
     pub(super) gone: Vec<u64>,
@@ -151,7 +152,8 @@ pub(super) enum Ended {
 /// One member, as seen by the nodes whose journals were given.
 #[derive(Debug, Default)]
 pub(super) struct Member {
-    /// By observer: the member's last known generation, and when it was live, gone or unknown.
+    /// What each observing node knew of the member: its last known generation, and the periods in which it was live,
+    /// gone or unknown.
     pub(super) seen: BTreeMap<NodeName, Seen>,
     pub(super) events: Vec<MemberEvent>,
 }

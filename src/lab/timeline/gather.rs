@@ -33,8 +33,8 @@ impl Facts {
         self.current = Some(self.incarnations.len() - 1);
     }
 
-    /// Marks the paths and members that a node's previous incarnation observed as unknown, from the time when that
-    /// incarnation ended.
+    /// Handles the end of a node's previous incarnation. From the time of that end, the paths and members that the
+    /// incarnation observed are marked as unknown.
     fn end_previous_incarnation(&mut self, node: &NodeName) {
         let ends: Vec<u64> = self.incarnations.iter().map(|incarnation| incarnation.last).collect();
         let end = |incarnation: usize| ends.get(incarnation).copied().unwrap_or_default();

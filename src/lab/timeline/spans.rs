@@ -34,7 +34,8 @@ pub(super) struct Column<'a> {
     pub(super) named: Vec<&'a Decision>,
 }
 
-/// A lane's states, covering the whole window. The state is unknown from `end`, when its observer's incarnation ends.
+/// Returns a lane's states as spans that cover the whole window. `end` is the time at which the observing incarnation
+/// ended; from then on, the state is unknown.
 pub(super) fn spans(lane: &Lane, end: u64, window: Window) -> Vec<Span> {
     let mut spans: Vec<Span> = Vec::new();
     let mut push = |from: u64, to: u64, state| {

@@ -103,7 +103,7 @@ fn tls(ca: Option<&Path>) -> Result<ClientConfig, String> {
 
 /// Classifies the error of a request that got no response.
 pub(super) fn unanswered(url: String, error: &legacy::Error) -> ClientError {
-    // hyper's own message names only the stage that failed, so use its causes.
+    // hyper's own message names only the stage that failed, so build the detail text from the error's causes.
     let mut cause = error.source();
     let detail = cause.map_or_else(|| error.to_string(), with_causes);
     // An I/O error does not return its inner error from `source`.

@@ -89,12 +89,14 @@ impl Engine {
         }
     }
 
-    /// Handles an arrival. The session counts from now on, and starts decoding once its bytes are read back.
+    /// Handles the arrival of a KV cache. Its session counts as active from now on, but starts decoding only once the
+    /// cache's bytes have been read back.
     fn adopt(&mut self, arrival: Arrival) {
         let Some((index, planned)) =
             self.audit_log.index(&arrival.request_id).and_then(|index| Some((index, self.plan.requests.get(index)?)))
         else {
-            // A request from outside the demo, under `--keep`. Nothing will decode it, so release it.
+            // This request is not one of the demo's, which can happen while `--keep` leaves the agents running. Nothing
+            // will decode it, so release its lease.
             return self.release(arrival.lease);
         };
         self.audit_log.granted(&Lease {
@@ -134,7 +136,8 @@ impl Engine {
         });
     }
 
-    /// Takes a sample, and reports the newest one that is old enough.
+    /// Takes a sample of the active sessions. Then reports the newest sample that is at least `READING_AGE` old, which
+    /// imitates a real engine's reporting delay.
     fn read(&mut self) {
         self.readings.take(Instant::now(), SystemTime::now(), self.sessions.leases());
         if self.reporting {
@@ -162,7 +165,7 @@ impl Engine {
     }
 }
 
-/// Each session's end time by lease; `None` until its bytes are read back.
+/// The end time of each session, keyed by lease. It is `None` until the session's KV cache has been read back.
 #[derive(Default)]
 struct Sessions(BTreeMap<LeaseId, Option<Instant>>);
 

@@ -99,7 +99,8 @@ impl Gateway {
         })
     }
 
-    /// Writes the request's bytes, as the prefill engine does; the slot stays in use.
+    /// Writes the request's bytes into `slot`, as a prefill engine would. The slot is returned to the caller, so that
+    /// it stays in use.
     async fn prefill(&self, slot: Slot, index: usize, bytes: u64) -> Result<(Slot, Vec<Extent>), String> {
         let key = key(self.seed, index);
         let filled = tokio::task::spawn_blocking(move || (slot.fill(&key, bytes), slot)).await;

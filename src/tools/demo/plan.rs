@@ -20,8 +20,8 @@ pub(crate) const SLOTS: usize = 16;
 pub(crate) const TOKEN_TIME_MS: f64 = 20.0;
 /// The target mean utilisation of a decode host's session limit.
 const TARGET_LOAD: f64 = 0.60;
-/// The time for which a session uses capacity beyond its own duration, at any speedup: the transfer before it, and the
-/// delay until the engine reports its end.
+/// The extra time for which a session occupies capacity, beyond its own duration. It covers the transfer before the
+/// session and the delay until the engine reports the session's end, and does not shrink with the playback speed.
 const OVERHEAD_MS: f64 = 250.0;
 const SESSIONS: (f64, f64) = (4.0, 256.0);
 const MIB: u64 = 1024 * 1024;
@@ -140,7 +140,8 @@ impl Plan {
 fn mean_sessions(requests: &[Planned]) -> f64 {
     let Some(last) = requests.last() else { return 0.0 };
     let held_ms: f64 = requests.iter().map(|request| request.session.as_secs_f64() * 1_000.0 + OVERHEAD_MS).sum();
-    // Use at least the mean duration of one request as the span. A shorter stream has no meaningful rate.
+    // Make the stream's duration at least the mean duration of one request, because a shorter stream has no meaningful
+    // request rate.
     let span_ms = (last.at.as_secs_f64() * 1_000.0).max(held_ms / requests.len() as f64);
     held_ms / span_ms
 }

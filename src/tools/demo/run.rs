@@ -208,7 +208,7 @@ impl Stage<'_> {
             .filter(|(_, seen)| seen.moved.as_ref().is_some_and(|moved| moved.delivered))
             .map(|(index, _)| index)
             .collect();
-        // Bytes that have not been read by then count as not verified.
+        // If this times out, the bytes that have not been read back yet count as not verified.
         let _ = timeout(READ_BACK_WITHIN, audit_log.all_read(&delivered)).await;
         for (index, seen) in observations.iter_mut().enumerate() {
             if let Some(moved) = &mut seen.moved {

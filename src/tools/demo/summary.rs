@@ -32,8 +32,8 @@ pub(crate) struct Routed {
     pub(crate) chosen: Option<(PathId, PathState)>,
     /// Whether any candidate was in a degraded state.
     pub(crate) degraded_candidate: bool,
-    /// Whether any candidate was rejected for lack of capacity. The record then does not show whether its health would
-    /// have ruled it out too.
+    /// Whether any candidate was rejected for lack of capacity. For such a candidate, the decision record does not show
+    /// whether its path's health would have ruled it out too.
     pub(crate) full_candidate: bool,
     /// The prefill host that made the decision.
     pub(crate) source: String,
@@ -68,7 +68,8 @@ pub(crate) struct Fault {
     pub(crate) off_ms: Option<f64>,
 }
 
-/// Builds the report from the observations. The caller adds agents, scale and over-commits.
+/// Builds the report from the observations. The caller fills in the fields on the agents, the scale and the
+/// over-commits.
 pub(crate) fn summarise(observations: &[Observation], seen: &[StateChange], fault: Option<&Fault>) -> Report {
     let mut report = Report { requests: observations.len() as u64, ..Report::default() };
     for class in Class::ALL {

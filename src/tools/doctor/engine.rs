@@ -85,7 +85,8 @@ async fn examine_one(spec: &EngineSpec) -> Vec<Finding> {
             findings.extend([metrics(&polled.status, expects_nixl), pairing(&polled.status)]);
             findings.extend(resuming(url, &checker.credentials, &polled.status).await);
         }
-        // The poll reads Mooncake's bootstrap server too; the bootstrap finding already reports that failure.
+        // Polling the engine also queries Mooncake's bootstrap server. If that query failed, add nothing here, because
+        // the `bootstrap` finding already reports the failure.
         Health::Broken(error) | Health::Late(error) if is_closed && error.contains("engine.bootstrap") => {}
         Health::Broken(error) | Health::Late(error) => {
             let remedy = "compare [engine] and node.roles with the flags that the engine was started with";

@@ -164,7 +164,7 @@ fn nixl_libraries(config: Option<&Config>) -> Vec<Finding> {
         let configured = rail.nixl.as_ref().and_then(|nixl| nixl.library.as_deref());
         let what = format!("NIXL for rail {}", rail.name);
         let found = nixl::find(configured);
-        // Load it if this build can: the file may exist but lack a dependency.
+        // Load the library if this build supports NIXL, because the file may exist but lack a dependency.
         #[cfg(feature = "nixl")]
         let found = found.and_then(|found| nixl::try_load(&found).map(|()| found));
         match found {

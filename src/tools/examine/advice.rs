@@ -78,7 +78,7 @@ fn wrong_output(finding: &Finding) -> String {
     format!("{}{}. {remedy}", finding.headline(), evidence(finding.sample.as_ref()))
 }
 
-/// Why a gateway could not use the engine as it is listed.
+/// Explains why a gateway could not use this engine as it is configured; `None` if a gateway could use it.
 fn unusable(view: &EngineView, status: &EngineStatus) -> Option<String> {
     let state = view.state_text();
     let detail = &view.detail;

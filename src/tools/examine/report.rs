@@ -85,7 +85,7 @@ pub struct PairResult {
     /// The ratio of `transfer` to the time that the decode engine needs to compute the prompt itself. It is set only if
     /// computing is clearly faster.
     pub times_computing: Option<f64>,
-    /// The connector starts both legs at once, so `transfer` includes the prefill.
+    /// Whether `transfer` includes the prefill. It does if the connector starts the prefill and decode legs at once.
     pub includes_prefill: bool,
 }
 

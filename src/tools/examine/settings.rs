@@ -41,8 +41,9 @@ pub(super) fn compare(engines: &mut [EngineResult]) {
     }
 }
 
-/// Returns the most common value other than `own`, or `None` if more than half of the engines have `own`. So if the
-/// engines are split evenly between two values, all of them are reported as different.
+/// Checks whether an engine's value `own` for a setting is unusual. Returns `None` if more than half of the engines
+/// have that value, and otherwise the most common other value. So if the engines are split evenly between two values,
+/// all of them are reported as different.
 fn usual_instead<'a>(name: &str, own: &str, counts: &'a BTreeMap<String, usize>) -> Option<&'a String> {
     let is_alike = |other: &str| match (own.parse::<f64>(), other.parse::<f64>()) {
         (Ok(own), Ok(other)) if name == KV_TOKENS => (own - other).abs() <= KV_TOLERANCE * own.max(other),

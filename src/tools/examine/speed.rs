@@ -12,9 +12,10 @@ use crate::agent::survey::Survey;
 use crate::base::model::NodeName;
 use crate::base::stats::quantile;
 
-/// To count as slow, the time per token and the time to first token must exceed the median by these margins, in
-/// milliseconds. Smaller differences are noise from timers and from the network path to the engine.
+/// To count as slow, a time per token must exceed the peers' median by at least this many milliseconds. Smaller
+/// differences are noise from timers and from the network path to the engine.
 const MIN_TOKEN_EXCESS_MS: f64 = 5.0;
+/// The corresponding margin for the time to first token and for the KV transfer time, in milliseconds.
 const MIN_FIRST_TOKEN_EXCESS_MS: f64 = 50.0;
 /// A transfer counts as slower than computing the prompt if it takes this many milliseconds longer. A smaller
 /// difference may be the connector's fixed cost.

@@ -72,8 +72,8 @@ impl Engine {
     }
 }
 
-/// The usual local URLs of engines with these roles, most likely first: the port in vLLM's examples for the role,
-/// vLLM's default, then SGLang's.
+/// The local URLs at which engines with these roles usually listen, most likely first. The order is the port that
+/// vLLM's examples use for the role, then vLLM's default port, then SGLang's ports.
 #[must_use]
 pub fn usual_urls(roles: &[Role]) -> Vec<EngineUrl> {
     let ports: &[u16] = match (roles.contains(&Role::Prefill), roles.contains(&Role::Decode)) {

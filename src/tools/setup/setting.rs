@@ -37,7 +37,8 @@ impl Setting {
         self.tables.iter().flat_map(|table| [table, "."]).chain([self.key.as_str()]).collect()
     }
 
-    /// Sets the key in `table`. The error is the first parent key that is not a table.
+    /// Sets the key in `table`. Fails if one of the key's parents exists but is not a table, and returns the name of
+    /// the first such parent.
     pub(super) fn apply(&self, mut table: &mut Table) -> Result<(), &str> {
         for name in &self.tables {
             table = table.entry(name).or_insert_with(|| Table::new().into()).as_table_mut().ok_or(name.as_str())?;

@@ -127,13 +127,14 @@ impl Setup {
         }
     }
 
-    /// One rail for the mesh network, which all hosts share, and one per RDMA port. Fabrics often connect only ports of
-    /// the same name, so each port gets its own group.
+    /// Returns one rail for the mesh network, which all hosts share, and one rail per RDMA port. Fabrics often connect
+    /// only the ports that have the same name on each host, so each port's rail gets a group named after the port.
     fn rails(&self) -> Vec<Table> {
         let first = probe_port(self.port);
         let bind = SocketAddr::new(self.bind_ip(), first).to_string();
         let mut rails = vec![toml! { name = "mesh" bind = bind }];
-        // A mesh rail on the wildcard address occupies its port on every address.
+        // If the mesh rail binds to the wildcard address, it occupies its port on every address, so the RDMA rails need
+        // another port.
         let port = if self.bind_ip().is_unspecified() { probe_port(first) } else { first };
         for rdma in self.rdma.iter().filter(|rdma| rdma.ip != self.bind_ip()) {
             let name = rdma.name.as_str();
@@ -148,8 +149,8 @@ impl Setup {
 
 fn written(mut table: Table) -> String {
     let mut text = HEAD.to_owned();
-    // Write top-level keys before any section. Otherwise TOML would put them in that section, and the error would name
-    // the wrong key.
+    // Write top-level keys before any section. A key written after a section header would belong to that section, and
+    // an error about the key would then give the wrong name.
     let loose = table.iter().filter(|(name, value)| !value.is_table() && *name != "rails");
     let loose: Table = loose.map(|(name, value)| (name.clone(), value.clone())).collect();
     table.retain(|name, _| !loose.contains_key(name));

@@ -11,7 +11,8 @@ const CONFIG: &str = "/etc/seam/agent.toml";
 const STATE: &str = "/var/lib/seam";
 
 impl Setup {
-    /// The unit that runs `program` on this configuration, whose `node.data_dir` is `data_dir`.
+    /// The text of a systemd unit that runs `program` with this setup's configuration. `data_dir` is the value of
+    /// `node.data_dir` in that configuration.
     #[must_use]
     pub fn unit(&self, program: &Path, data_dir: &Path) -> String {
         let program = quote(program);

@@ -60,8 +60,8 @@ const MARKERS: [&str; MAX_SERIES] = [
     "m-1.3-4.6h2.6v3.3h3.3v2.6h-3.3v3.3h-2.6v-3.3h-3.3v-2.6h3.3z",
 ];
 
-/// The hatching laid over each style's bars, drawn in the background colour: the side of a square tile, its rotation in
-/// degrees, and its SVG content. The first style has none.
+/// The hatching that is laid over each style's bars, in the background colour. Each entry holds the side length of a
+/// square tile, the tile's rotation in degrees, and its SVG content. The first style has no hatching, and so no entry.
 const HATCHES: [(u8, u8, &str); MAX_SERIES - 1] = [
     (7, 45, r#"<rect width="2" height="7" INK/>"#),
     (6, 0, r#"<circle cx="3" cy="3" r="1.3" INK/>"#),
@@ -179,7 +179,7 @@ mod tests {
     #[test]
     fn contrast_is_21_between_black_and_white_and_as_published_for_a_grey() {
         assert!((contrast("#000000", "#ffffff") - 21.0).abs() < 1e-9);
-        // #767676 is known as the lightest grey that passes 4.5 on white.
+        // #767676 is known as the lightest grey whose contrast ratio against white is at least 4.5.
         assert!((contrast("#767676", "#ffffff") - 4.54).abs() < 0.005);
     }
 

@@ -10,7 +10,7 @@ use super::{Join, LineChart, Series, Ticks};
 
 /// The plot's height if the vertical axis is numeric.
 const PLOT: f64 = 260.0;
-/// The offset between series on the same level, so that neither hides the other.
+/// The vertical offset between series that lie on the same named level of the y axis, so that neither hides the other.
 const APART: f64 = 6.5;
 
 struct Plot<'a> {
@@ -112,7 +112,8 @@ fn levels(names: &[String]) -> Scale {
     Scale { from: names.len() as f64 - 0.5, to: -0.5, ticks: ticks.collect() }
 }
 
-/// The height of one named level: enough for the longest name and for all series side by side.
+/// The height of one level, if the y axis shows named levels instead of numbers. It is enough for the tallest label,
+/// and for all series to be drawn on that level without overlapping.
 fn level_height(chart: &LineChart, names: &[String]) -> f64 {
     let name = names.iter().map(|name| tick_height(name)).fold(0.0, f64::max);
     (name + 8.0).max(chart.series.len() as f64 * APART + 18.0)
@@ -140,7 +141,7 @@ fn x_scale(chart: &LineChart, left: f64) -> Scale {
     fitting().find(suits).or_else(|| fitting().next()).unwrap_or_else(|| scale(1))
 }
 
-/// Each tick's position, its label's centre (kept within the chart) and the label.
+/// For each tick, returns its position, the centre of its label (kept within the chart) and the label's text.
 fn x_labels(scale: &Scale, left: f64) -> Vec<(f64, f64, &str)> {
     let ticks = scale.ticks.iter().map(|tick| {
         let at = scale.position(tick.at, left, RIGHT);

@@ -104,8 +104,8 @@ impl Step {
         self.at(1.0)
     }
 
-    /// The value of tick number `index`, which must be an integer. The result is rounded only once, because powers of
-    /// ten up to 10²² are exact in an `f64`.
+    /// The value of tick number `index`, which must be an integer. Powers of ten up to 10²² are exact in an `f64`, so
+    /// only the final multiplication or division causes a rounding error.
     fn at(&self, index: f64) -> f64 {
         let tenths = index * f64::from(self.tenths);
         let exponent = self.exponent - 1;
@@ -121,9 +121,11 @@ impl Step {
     }
 }
 
-/// Returns the fewest decimals, up to three, that show all values exactly. Two or three are used only if all values are
-/// below 10. If no such count exists, returns enough decimals (at most four) for three significant digits of the
-/// largest value, and at least one decimal if that value is below 1,000.
+/// Chooses the number of decimals with which to print `values`.
+///
+/// It prefers the smallest number that shows every value exactly, but allows at most one decimal, or at most three if
+/// all values are below 10. If that is not enough, it returns as many decimals as the largest value needs for three
+/// significant digits. This fallback is at most four, and at least one if the largest value is below 1,000.
 pub(super) fn decimals(values: impl Iterator<Item = f64> + Clone) -> u8 {
     for decimals in 0..=3_u8 {
         let power = (0..decimals).fold(1.0, |power, _| power * 10.0);

@@ -8,7 +8,7 @@ use crate::base::model::PathState;
 use crate::lab::baselines::Policy;
 use crate::lab::eval::episode::{BadEpisode, Played, Routed};
 
-/// Random policies run all trials once for each of this many seeds, and their results are pooled.
+/// The number of seeds for a random policy. Such a policy runs all trials once per seed, and the results are pooled.
 const SEEDS: u64 = 20;
 /// The policies compared. Those that need prefix blocks are left out, because the episodes have none.
 const POLICIES: [Policy; 9] = [
@@ -61,7 +61,8 @@ pub struct Standing {
     pub strict_trials: u32,
     /// Tolerant requests.
     pub tolerant_trials: u32,
-    /// Tolerant requests that arrived while a HEALTHY pool was past its soft limit and a degraded pool was admissible.
+    /// The number of tolerant requests that arrived while a HEALTHY pool was past its soft limit and a degraded pool
+    /// was admissible.
     pub headroom_trials: u32,
 }
 

@@ -18,7 +18,7 @@ pub struct Scarcity {
     pub points: Vec<ScarcityPoint>,
 }
 
-/// The results of 12 trials. Every score is that of the degraded path.
+/// The results of the 12 trials for one number of alternate pools. All scores below refer to the degraded path.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct ScarcityPoint {
     /// The number of pools besides the degraded one.

@@ -9,8 +9,9 @@ use super::trials::Trials;
 use crate::base::model::Outcome;
 use crate::lab::eval::episode::{BadEpisode, Routed};
 
-/// The healthy pool that fills, and the degraded one that keeps spare capacity.
+/// The healthy pool, whose occupancy the experiment raises step by step.
 const HEALTHY: &str = "pool-healthy-tight";
+/// The degraded pool, which always has spare capacity.
 const DEGRADED: &str = "pool-degraded-roomy";
 /// The class that is expected to avoid the healthy pool.
 const TOLERANT: &str = "batch";
@@ -29,7 +30,7 @@ pub struct TradeoffPoint {
     pub healthy_active_sessions: u32,
     /// The share of batch requests on the degraded pool, in percent.
     pub batch_on_degraded_rate_pct: f64,
-    /// The share of the stricter requests on the healthy pool, in percent.
+    /// The share of non-batch requests that were placed on the healthy pool, in percent.
     pub strict_on_healthy_rate_pct: f64,
     /// The share of all requests that did not go to the healthiest admissible pool, in percent.
     pub reroute_rate_pct: f64,

@@ -41,7 +41,7 @@ pub struct PoolTally {
 pub struct RouteTally {
     /// The request's class.
     pub workload: WorkloadName,
-    /// The number of placements on each pool; `none` counts those with no admissible pool.
+    /// The number of requests placed on each pool. The key `none` counts the requests that had no admissible pool.
     pub placed: BTreeMap<String, u64>,
     /// The number of placements that matched the published one.
     pub held: u64,

@@ -14,7 +14,8 @@ const SOFT_FRACTION: f64 = 0.75;
 
 /// Name, pattern, base latency in milliseconds, samples, active sessions.
 type PoolRow = (&'static str, FaultPattern, f64, u32, u32);
-/// A request's class, the fault pattern of its expected pool, and whether that placement is required.
+/// A request's class, the fault pattern of the pool that the request is expected to go to, and whether the request must
+/// go there or only may.
 type RequestRow = (&'static str, FaultPattern, Binding);
 
 struct Row {

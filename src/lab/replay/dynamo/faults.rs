@@ -13,7 +13,8 @@ const MAX_FINDINGS: usize = 1_024;
 pub(super) struct Faults {
     /// The findings, keyed by their scope, which names the affected transfers.
     findings: BTreeMap<String, Finding>,
-    /// The faults that are still active. Each scope maps to the route of one of its late transfers.
+    /// The faults that are still active, keyed by scope like `findings`. Each value is the route of one late transfer,
+    /// which serves as an example of the fault.
     open: BTreeMap<String, Route>,
     /// The number of faults that were dropped because `findings` was full.
     pub(super) left_out: u64,
@@ -46,9 +47,9 @@ impl Faults {
         for (scope, example) in before {
             let Some(finding) = self.findings.get_mut(&scope) else { continue };
             finding.cleared_ms = Some(now_ms as u64);
-            // This finding has ended, but if its path is still gray, the fault itself continues under another finding.
-            // Later transfers have only moved the blame, for example from a pair to its sender, so do not count this
-            // occurrence of the old finding.
+            // This finding is no longer reported. If its example path is still gray, the fault has not ended: later
+            // transfers have only moved the blame to another finding, for example from a pair of workers to the sender.
+            // In that case, do not count this occurrence of the old finding.
             if paths.state(example) != PathState::Healthy {
                 finding.times -= 1;
             }

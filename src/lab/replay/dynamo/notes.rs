@@ -60,8 +60,9 @@ fn on_full_workers(report: &Report) -> Vec<String> {
         *waits += pair.in_full_worker;
         *handovers += pair.handovers;
     }
-    // A gray path also makes its decode worker look full. So if the report has findings, leave out a worker that has at
-    // least one late handover for every four waits: the gray path already explains its waits.
+    // A gray path also makes its decode worker look full. So if the report has findings, do not call a worker full when
+    // a gray path explains its apparent waits for a slot. That is assumed if the worker has at least one late handover
+    // for every four waits.
     let late_on = |worker: &str| report.pairs.iter().filter(|it| it.decode == worker).map(|it| it.late).sum::<u64>();
     let full = workers.into_iter().filter(|(worker, (waits, handovers))| {
         *waits >= MIN_WAITS && 10 * waits >= *handovers && (report.findings.is_empty() || 4 * late_on(worker) < *waits)

@@ -21,8 +21,8 @@ pub struct Report {
     pub findings: Vec<Finding>,
     /// Handover statistics for each pair of workers.
     pub pairs: Vec<PairFigures>,
-    /// Statistics for each stage of the time to first token, followed by those for the total. They cover the split
-    /// requests that got a first token.
+    /// Statistics for each stage of the time to first token, followed by statistics for the whole time. Only split
+    /// requests that got a first token are included.
     pub stages: Vec<StageFigures>,
     /// Notes for the user on what the trace cannot show, and on what the replay left out.
     pub notes: Vec<String>,

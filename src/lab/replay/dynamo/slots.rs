@@ -1,10 +1,12 @@
 //! Estimates the time by which a request must have had a slot on its decode rank. Waiting for a slot lengthens a
 //! handover just as a gray path does, so only the time after the wait counts against the path.
 //!
-//! A rank admits its requests in order, which gives three ways to tell that a request had a slot. First, it had one
-//! immediately if the rank is known to have run a clearly higher load than the requests ahead of it. Second, some of
-//! the requests ahead of it may have ended before its first token, and it had a slot once the last of them had ended.
-//! Third, it had a slot by the time that a clearly later request got its first token.
+//! A rank admits its requests in order, which gives three ways to tell when a request had a slot.
+//!
+//! First, the request had a slot immediately if its load, together with that of the requests ahead of it, is clearly
+//! below a load that the rank is known to have run. Second, if some of the requests ahead of it ended before its first
+//! token, it had a slot once the last of those had ended. Third, it had a slot by the time that a request which began
+//! clearly later got its first token.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,9 +19,11 @@ use crate::cores::routing::recorded::Rank;
 const END_LAG_MS: f64 = 100.0;
 /// Handovers that begin within this many milliseconds of each other may reach their worker in either order.
 const DISPATCH_LAG_MS: f64 = 250.0;
-/// A load certainly fits on a rank if it is within these fractions of the rank's peak load. The margin is needed
-/// because the trace omits some requests, and shows memory use only roughly.
+/// A load certainly fits on a rank if its number of requests is at most this fraction of the rank's peak, and its
+/// tokens are within `SAFE_SHARE_OF_TOKENS`. The margin is needed because the trace omits some requests.
 const SAFE_SHARE_OF_REQUESTS: f64 = 0.9;
+/// The corresponding fraction of the rank's peak number of tokens. This margin is needed because the trace shows memory
+/// use only roughly.
 const SAFE_SHARE_OF_TOKENS: f64 = 0.75;
 /// The maximum number of requests that are kept for one rank. A rank with more counts as full.
 const MAX_AHEAD: usize = 2_048;
@@ -40,7 +44,7 @@ struct Occupant {
     tokens: f64,
 }
 
-/// The load and the earlier requests that may have kept a request from getting a slot.
+/// What one request needed in order to get a slot: room for a certain load, or else the end of earlier requests.
 #[derive(Clone, Copy)]
 struct Need {
     /// The combined load of the request and of the requests ahead of it.
@@ -49,7 +53,7 @@ struct Need {
     free_since_ms: f64,
 }
 
-/// The requests on a rank whose handovers began no earlier than that of the request being examined.
+/// The requests on a rank that come after the request being examined, in the order in which their handovers began.
 #[derive(Default)]
 struct Later<'a> {
     /// The requests whose handovers began within `DISPATCH_LAG_MS` of the examined one.

@@ -11,11 +11,13 @@ const REMEMBERED: usize = 1_024;
 /// The quantile of handover times that is taken as the usual time. It is low, so that the estimate stays valid even if
 /// most of a fleet's paths are slow.
 const QUANTILE: f64 = 0.25;
-/// Estimating the usual time needs at least `MIN_SAMPLES` handovers, and aims for `WANTED_SAMPLES`.
+/// The minimum number of handovers from which a usual time is estimated.
 const MIN_SAMPLES: usize = 8;
+/// The number of handovers that an estimate should be based on. If there are fewer for prompts of a similar length, the
+/// handovers with the nearest other lengths are added.
 const WANTED_SAMPLES: usize = 32;
-/// A handover's fixed overhead, such as the first decode step, expressed in tokens. A handover's weight is its prompt
-/// length plus this number.
+/// A handover's fixed overhead, such as the first decode step, expressed as a number of prompt tokens. The prompt
+/// length plus this number is called the handover's weight, and the usual time is estimated per unit of weight.
 const FIXED_TOKENS: f64 = 1_024.0;
 
 #[derive(Clone, Copy)]
@@ -72,8 +74,8 @@ impl Usual {
 
 impl Comparison {
     /// Returns the usual handover time for a prompt of this length, or `None` if the model has had too few handovers.
-    /// It uses the slower of the rates for cached and uncached prompts, because any prompt may take as long as an
-    /// uncached one.
+    /// Partly cached prompts and uncached prompts each have their own usual rate. The slower rate is used, because any
+    /// prompt may take as long as an uncached one.
     pub(super) fn usual_ms(&mut self, model: u32, tokens: u64) -> Option<f64> {
         let own_class = class(weight(tokens));
         let rate = self.rates.entry((model, own_class)).or_insert_with(|| {

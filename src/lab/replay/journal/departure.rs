@@ -1,4 +1,5 @@
-//! Compares this build's outputs with those that another build recorded, in the fields that both have.
+//! Compares this build's outputs with the outputs that another build recorded. Only the fields that both builds know
+//! are compared.
 
 use std::iter::zip;
 
@@ -10,8 +11,9 @@ use super::outputs::short;
 use crate::base::codec::append_named;
 use crate::io::journal::Said;
 
-/// Describes how `replayed` differs from `recorded`, as one phrase for each side; `None` if they agree. The recorded
-/// values come from another build and have only the fields that it knew.
+/// Describes how `replayed` differs from `recorded`, as two phrases: what was recorded, and what the replay produced.
+/// Returns `None` if they agree. The recorded values come from another build, and have only the fields that that build
+/// knew.
 pub(super) fn departure(recorded: &[impl AsRef<[u8]>], replayed: &[Said]) -> Option<(String, String)> {
     let mut was = recorded.iter().map(|bytes| from_named(bytes.as_ref()).unwrap_or_default());
     let mut is = replayed.iter().map(|output| {

@@ -93,8 +93,8 @@ pub struct FieldDifference {
 }
 
 impl Wrong {
-    /// Describes the first pair of outputs for which `differ` is true, field by field. Lists both sides instead if
-    /// their lengths differ, or if that pair differs in kind.
+    /// Describes, field by field, the first pair of a recorded and a replayed output for which `differ` is true. If the
+    /// two lists differ in length, or the two outputs are of different kinds, the result shows both lists instead.
     pub(super) fn from_outputs(recorded: &[Said], replayed: &[Said], differ: impl Fn(&Said, &Said) -> bool) -> Self {
         // If the lengths differ, outputs at the same index may be unrelated.
         let comparable = recorded.len() == replayed.len();
@@ -206,7 +206,7 @@ impl fmt::Display for Shown<'_> {
     }
 }
 
-/// Names the core and step, then indents the location and each difference below.
+/// Prints a line that names the core and the step, followed by indented lines for the location and for each difference.
 impl fmt::Display for Difference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let part = self.part;

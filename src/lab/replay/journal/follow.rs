@@ -71,9 +71,10 @@ pub(super) struct Track<C: Core> {
     /// The core, or the reason why its state is unknown.
     core: Result<C, Lost>,
     report: CoreReport,
-    /// The time at which the current segment was opened; set only if the incarnation's first segment is absent. It
-    /// identifies the steps that ran earlier but were still queued for writing. They appear in the segment before their
-    /// core's snapshot, and so count as `Lost::BegunBefore` rather than as lacking a snapshot.
+    /// The time at which the current segment was opened. It is set only if the incarnation's first segment is absent.
+    ///
+    /// Steps that ran before this time may still have been queued for writing, so they appear in the segment ahead of
+    /// their core's snapshot. This time lets such steps be counted as `Lost::BegunBefore`, not as `Lost::NoSnapshot`.
     waited: Option<Mono>,
     /// The current segment's header, if another build wrote it.
     foreign: Option<Header>,
@@ -113,8 +114,8 @@ impl<C: Replayable> Track<C> {
         self.core = Err(why);
     }
 
-    /// Compares a recorded snapshot with the running core. If they differ, or no core is running, restores the core
-    /// from it. Returns whether the core's state is known afterwards.
+    /// Compares a recorded snapshot with the state of the replayed core. If they differ, or that state is unknown,
+    /// restores the core from the snapshot. Returns whether the core's state is known afterwards.
     pub(super) fn snapshot(&mut self, axis: Axis, place: &Place, snapshot: Snapshot) -> bool {
         if self.foreign.is_some() {
             return self.adopt(snapshot);
@@ -154,8 +155,8 @@ impl<C: Replayable> Track<C> {
         self.core.is_ok()
     }
 
-    /// Replays one step and adds its outputs to `hash`. `recorded` holds the step's outputs if another build wrote it.
-    /// Returns a description if this build's rules diverge from those outputs.
+    /// Replays one step and adds the replayed outputs to `hash`. If another build wrote the step, `recorded` holds that
+    /// build's outputs, and the result describes the difference if this build's outputs diverge from them.
     pub(super) fn replay_step(
         &mut self,
         axis: Axis,

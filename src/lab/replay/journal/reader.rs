@@ -62,7 +62,7 @@ pub enum What {
     Missing(RangeInclusive<u64>),
     /// The rest of a segment is unreadable; reading continues with the next one.
     Broken(Broken),
-    /// The parts of the segment just read that were skipped because a later build wrote them.
+    /// Reports the parts of the segment just read that had to be skipped, because a later build wrote them.
     Skipped(Skipped),
 }
 

@@ -21,10 +21,11 @@ pub struct CoreReport {
     pub part: Part,
     /// The number of steps.
     pub turns: u64,
-    /// Steps that replayed as recorded. For another build's steps, only the recorded outputs are compared, in the
-    /// fields that both builds have.
+    /// The number of steps whose replay matched the recording. If another build wrote a step, only its recorded outputs
+    /// are compared, and only in the fields that both builds know.
     pub verified: u64,
-    /// Steps of another build in which this build's rules diverge. The core then resumes from its next snapshot.
+    /// The number of steps that another build recorded and that this build's rules decide differently. After such a
+    /// step, the core's replay resumes from its next snapshot.
     pub departures: u64,
     /// Steps that cannot be verified, by reason.
     pub not_verifiable: BTreeMap<Lost, u64>,
@@ -126,7 +127,7 @@ impl Report {
         !self.strays.is_empty() || self.lives.iter().any(damaged)
     }
 
-    /// The number of other builds' steps in which this build's rules diverge.
+    /// The number of steps that other builds recorded and that this build's rules decide differently.
     #[must_use]
     pub fn departures(&self) -> u64 {
         self.lives.iter().flat_map(|life| &life.cores).map(|core| core.departures).sum()
@@ -172,8 +173,8 @@ impl History {
         Report { lives: verified, strays: self.stray_reports(), hash: hash.finalize().to_hex().to_string() }
     }
 
-    /// Passes every item to `take`, one incarnation after another, until it breaks. `progress` is called as in
-    /// [`verify`](Self::verify).
+    /// Passes every item to `take`, one incarnation after another, until `take` returns `Break`. `progress` is called
+    /// as in [`verify`](Self::verify).
     pub fn each_item(&self, mut progress: impl FnMut(u64), mut take: impl FnMut(&Life, Item) -> ControlFlow<()>) {
         let mut before = 0;
         for life in self.lives() {
@@ -208,7 +209,7 @@ impl History {
     }
 }
 
-/// Passes an incarnation's items to `take` until it breaks, and reports the bytes read to `progress`.
+/// Passes an incarnation's items to `take` until `take` returns `Break`, and reports the bytes read to `progress`.
 fn each(
     life: &Life,
     before: u64,

@@ -100,7 +100,7 @@ impl Tally {
             Entry::Snapshot(_) => {}
             Entry::Turn(turn) => self.count_step(Some(turn.input.part()), &turn.said),
             Entry::Unknown(Unknown { panicked: true, .. }) => self.panics += 1,
-            // An unknown entry with no time is a snapshot, so it does not count as a step.
+            // An entry of an unknown kind counts as a step only if it has a time. Without a time, it is a snapshot.
             Entry::Unknown(Unknown { part, now, said, .. }) => self.count_step(now.map(|_| *part), said),
             Entry::Gap(gap) => {
                 self.gaps += 1;

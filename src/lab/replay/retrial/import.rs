@@ -11,8 +11,8 @@ use crate::base::model::RequestId;
 use crate::cores::policy;
 use crate::io::trace::{Arrival, TraceError, TraceReader, Traffic};
 
-/// A trace to import. It is replayed from its start on each incarnation that routes requests, as soon as that
-/// incarnation has a health report for one path and knows one host's load.
+/// A trace to import. The whole trace is replayed once for each incarnation that routes requests. The replay starts as
+/// soon as the incarnation has a health report for at least one path and knows the load of at least one host.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Import {
     /// The trace file, in any [`TraceFormat`](crate::io::trace::TraceFormat). The format is detected from the content.

@@ -60,14 +60,16 @@ pub struct Change {
     pub from: Option<String>,
     /// The path that the changed rules choose, if any.
     pub to: Option<String>,
-    /// An explanation with reason codes: how the changed rules judge the old choice, and how the recorded rules judge
-    /// the new one. If the changed rules reject the request as invalid, the reason for that instead.
+    /// Explains the change with reason codes: how the changed rules judge the old choice, and how the recorded rules
+    /// judge the new one. If the changed rules reject the request as invalid, this holds the reason for the rejection
+    /// instead.
     pub why: String,
     /// The changed rules' verdict on `from`; `None` if `from` is `None` or is not a candidate under those rules.
     pub now: Option<Rule>,
     /// The recorded rules' verdict on `to`; `None` if `to` is `None` or is not a candidate under those rules.
     pub then: Option<Rule>,
-    /// Whether an earlier choice in the same incarnation had changed, so that the real history would have differed.
+    /// Whether this result is only an estimate. It is if an earlier choice in the same incarnation had changed, because
+    /// the real history would then have differed from the recording.
     pub estimate: bool,
 }
 
@@ -191,7 +193,8 @@ impl PendingRequests {
 }
 
 impl PendingRequests {
-    /// Removes this request and earlier ones from the wait lists of its paths.
+    /// Removes `closed`, and any earlier request, from the lists of requests that wait for a probe of the paths chosen
+    /// for `closed`.
     fn forget_paths(&mut self, closed: &PendingRequest) {
         let chosen = closed.recorded.first().and_then(|record| record.chosen.as_ref()?.path.as_ref());
         for path in closed.decided.choices.iter().filter_map(|(_, path)| path.as_ref()).chain(chosen) {

@@ -30,8 +30,9 @@ pub struct Rules {
     pub thresholds: Option<Thresholds>,
     /// The thresholds to change; `None` changes all.
     pub named: Option<Vec<&'static str>>,
-    /// Request classes. If `named` is set, each replaces the recorded class of the same name. Otherwise they replace
-    /// all recorded classes, and a request of any other class is refused.
+    /// The new request classes. If `named` is `Some`, each of them replaces only the recorded class of the same name.
+    /// If `named` is `None`, this list replaces all recorded classes, and a request whose class is not in it is
+    /// refused.
     pub workloads: Option<Vec<Arc<Workload>>>,
     /// The share of a pool that may be excluded, in [0, 1].
     pub max_excluded_fraction: Option<f64>,

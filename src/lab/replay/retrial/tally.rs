@@ -12,7 +12,7 @@ use crate::cores::policy::explain::explain_candidate;
 use crate::cores::policy::record::DecisionRecord;
 use crate::lab::replay::summary::percent;
 
-/// One chooser's results. The path states in every row are those under the recorded rules.
+/// The results of one chooser. Path states are always judged by the recorded rules, whichever chooser the row is for.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Row {
     /// The source of the choices.
@@ -37,7 +37,8 @@ pub struct Row {
     pub tolerant_on_healthy: u64,
     /// Always 0: a request that is not strict is tolerant.
     pub neither: u64,
-    /// The median latency of the chosen path's next probe, in milliseconds, to within 2.2 %.
+    /// The median latency that the next probe of each chosen path measured, in milliseconds. It is accurate to within
+    /// 2.2 %.
     pub observed_p50_ms: Option<f64>,
     /// The 99th percentile of that latency.
     pub observed_p99_ms: Option<f64>,
@@ -83,8 +84,8 @@ const MAX_THRESHOLDS: usize = 256;
 const MAX_CLASS_ROWS: usize = 16_384;
 
 impl Tallies {
-    /// Creates empty tallies. If `recorded` is true, the requests come from the journal, and those without a recorded
-    /// decision are left out.
+    /// Creates empty tallies. `recorded` says that the requests come from the journal, not from an imported trace. In
+    /// that case, requests without a recorded decision are left out.
     pub(super) fn new(recorded: bool) -> Self {
         Self { recorded, ..Self::default() }
     }

@@ -20,8 +20,9 @@ type Candidate = (OfferedEndpoint, PathHealth);
 pub(super) struct Baseline {
     pub(super) policy: Policy,
     view: Choosable,
-    /// The instances of the policy. The one under `None` chooses the prefill endpoint, and each prefill endpoint has
-    /// its own instance to choose the decode endpoint. This makes round robin visit all pairs.
+    /// The instances of the policy. The instance with the key `None` chooses the prefill endpoint. Each prefill
+    /// endpoint then has its own instance, which chooses the decode endpoint. With separate instances, round robin
+    /// visits all pairs of endpoints.
     instances: BTreeMap<Option<EndpointId>, Option<Box<dyn Rival + Send>>>,
 }
 

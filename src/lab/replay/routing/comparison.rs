@@ -1,9 +1,9 @@
 //! Compares the KV paths that a gateway chose with the paths that baseline policies would choose, and with the paths
 //! that the gateway would choose under different class limits.
 //!
-//! Every choice is made against the recorded state of the fleet, and does not change that state. The log has timings
-//! only for the transfers that really happened, so a router that carried on from its own choices would no longer see
-//! the recorded incident.
+//! Every choice is made against the recorded state of the fleet, and does not change that state. This is because the
+//! log has timings only for the transfers that really happened. A router whose state followed its own choices would
+//! have no timings for its transfers, and so would no longer see the recorded incident.
 
 use std::collections::BTreeMap;
 
@@ -145,9 +145,9 @@ pub fn compare(logs: &RoutingLogs, settings: &ComparisonSettings) -> Comparison 
 }
 
 impl Comparer<'_> {
-    /// Does a dry run of an arriving request on a clone of the router, using the changed limits of its class. The dry
-    /// run is skipped if the limits are unchanged, or if they cannot matter because no KV path is suspect, gray or
-    /// under an inquiry.
+    /// Routes an arriving request on a clone of the router, using the changed limits of the request's class. This dry
+    /// run is skipped if the limits are unchanged. It is also skipped if no KV path is suspect, gray or being
+    /// investigated, because the limits then cannot affect the choice.
     fn try_changed_limits(&mut self, router: &Router, now: Now, input: &Input) {
         let Input::Begin { request, workload: Some(name), class, limits: recorded, .. } = input else { return };
         let Some(change) = self.settings.classes.get(name) else { return };

@@ -85,8 +85,8 @@ pub fn export(logs: &RoutingLogs, model: Option<&str>) -> (impl Iterator<Item = 
 }
 
 fn rows(mut requests: Vec<Request>) -> impl Iterator<Item = TraceRow> {
-    // Drop invalid requests, unless they produced output. In that case, only a continuation of the stream was refused
-    // as invalid.
+    // Drop the requests that are marked as invalid, but keep those that produced output. Such a request was itself
+    // valid: only a later continuation of its stream was refused.
     requests.retain(|request| !request.is_invalid || request.output_tokens > 0);
     requests.sort_by_key(|request| request.ts);
     let first_ts = requests.first().map_or(0, |first| first.ts);
@@ -110,8 +110,9 @@ fn rows(mut requests: Vec<Request>) -> impl Iterator<Item = TraceRow> {
     })
 }
 
-/// For each model, computes the ratio of the engines' token counts to the token counts of the gateway's prefix index.
-/// One ratio is used for the whole trace, because blocks must end at the same byte offset in all prompts.
+/// The gateway's prefix index and the engines count a prompt's tokens differently. For each model, this computes the
+/// ratio of the engines' count to the index's count. One ratio is used for the whole trace, because blocks must end at
+/// the same byte offset in all prompts.
 fn token_ratios(requests: &[Request]) -> BTreeMap<Option<Arc<str>>, f64> {
     let mut sums = BTreeMap::<_, (f64, f64)>::new();
     for Request { demand, prompt_tokens, .. } in requests.iter().filter(|it| it.demand.is_text) {

@@ -70,8 +70,8 @@ impl RoutingLogs {
         path.extension().is_some_and(|extension| extension == ROUTING_EXTENSION) && !path.is_dir()
     }
 
-    /// Finds the logs among `paths`, in those that are directories, and in their direct subdirectories. A file that is
-    /// given twice counts once.
+    /// Finds the routing logs at `paths`. A path may be a log file or a directory, which is searched together with its
+    /// direct subdirectories. A file that is given twice counts once.
     ///
     /// # Errors
     /// A path cannot be read. The message names it.
@@ -125,7 +125,8 @@ impl RoutingLogs {
                 Ok(()) => (FileState::Sound, None),
                 Err((state, detail)) => (state, Some(detail)),
             };
-            // A running gateway may have deleted its oldest file since it was listed.
+            // Report the file only if it still exists. A running gateway may have deleted its oldest file since the
+            // files were listed.
             if let Ok(found) = path.metadata() {
                 reports.push(FileReport { file: path.clone(), entries, lost, bytes: found.len(), state, detail });
             }

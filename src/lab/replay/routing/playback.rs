@@ -52,8 +52,8 @@ pub(crate) enum Event {
     Split(Arc<Request>, RankPath),
     /// The first byte of a request's response has arrived, or the request has ended without one.
     Routed(Arc<Request>, Option<FirstPath>, Trace),
-    /// Like `Routed`, but for a hedged copy or a continuation of the given request. The number is that of the copy or
-    /// continuation.
+    /// Like `Routed`, but for a hedged copy or a continuation of the given request. The `u64` is the request number of
+    /// that copy or continuation.
     Followed(Arc<Request>, u64, Trace),
     /// Playback has stopped or restarted, so all earlier state about paths and requests in flight is invalid.
     Interrupted,
@@ -96,8 +96,8 @@ impl RankPath {
 }
 
 impl Request {
-    /// Builds the decision records for `trace`, which was routed with the class `class`. `number` is the number of this
-    /// request, or of the copy that the trace belongs to.
+    /// Builds the decision records for the routing choices in `trace`, which were made for a request of class `class`.
+    /// `number` is this request's number or, if `trace` belongs to a copy of this request, the copy's number.
     pub(crate) fn records(&self, router: &Router, class: &Workload, number: u64, trace: &Trace) -> Vec<DecisionRecord> {
         let id = |index| DecisionId::of_gateway(self.id.node.clone(), self.id.generation, number, index);
         let choices = trace.choices.iter().enumerate();

@@ -27,7 +27,8 @@ impl<'a> Shadow<'a> {
         Self { router, changes, diverged: BTreeMap::new() }
     }
 
-    /// Follows one recorded step, and returns the shadow's decisions, each with its request.
+    /// Advances the shadow router by one recorded step. Returns the shadow's decisions, each with the number of the
+    /// request that it is for.
     pub(super) fn follow(&mut self, now: Now, input: Input, recorded: Option<&Decision>) -> Vec<(u64, Decision)> {
         let mut run = Run { router: &mut self.router, now, decisions: Vec::new() };
         let Some(request) = input.request() else {

@@ -22,7 +22,8 @@ pub struct ChosenPath {
     pub chooser: Chooser,
     /// The chosen path; `None` if the policy found no path.
     pub path: Option<String>,
-    /// The path's display name, which has the real KV connector in place of the backend `nixl`.
+    /// The path's display name. It shows the KV connector that the engines really use, whereas `path` has the backend
+    /// `nixl`.
     pub name: Option<String>,
     /// The path's health as the gateway measured it; `None` if it had no measurements.
     pub health: Option<PathHealth>,
@@ -72,7 +73,8 @@ struct Tally {
 #[derive(Default)]
 pub(super) struct Tallies(BTreeMap<(Option<WorkloadName>, Chooser), Tally>);
 
-/// Compares a path with a class's own limits. PRS is left out, because it depends on the other candidates.
+/// Judges a path against the limits of a class. The propagation risk score (PRS) is not checked, because it depends on
+/// the other candidates.
 pub(super) fn verdict(limits: &Limits, health: &PathHealth) -> Verdict {
     limits.verdict(health, 0.0, 1.0)
 }

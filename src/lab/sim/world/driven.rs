@@ -16,7 +16,8 @@ use crate::lab::sim::rails::Write;
 use crate::lab::sim::settings::Settings;
 
 impl World {
-    /// Creates a world driven by [`notice_by`](Self::notice_by). Without agents, it has only hosts, rails and faults.
+    /// Creates a world that the caller advances by calling [`notice_by`](Self::notice_by). If `has_agents` is false,
+    /// the world has only hosts, rails and faults.
     ///
     /// # Errors
     /// As [`World::new`].

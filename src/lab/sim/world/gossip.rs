@@ -100,7 +100,8 @@ impl World {
             Input::PublishLoad(record) => self.publish(node, Rumour::Load(record)),
             Input::PublishPaths(chunks) => self.publish_paths(node, chunks),
             Input::PublishHost(record) => self.publish(node, Rumour::Host(record)),
-            // Ignore other inputs. A node record is sent to each peer when the node joins.
+            // Ignore other inputs. In particular, a node's own record needs no publishing here, because it is sent to
+            // each peer when the node joins.
             _ => {}
         }
     }
@@ -132,7 +133,8 @@ impl World {
         }
     }
 
-    /// Publishes all of a node's unhealthy paths, and empties the chunks that have become unused.
+    /// Publishes a node's unhealthy paths, which are split into numbered chunks. If there are fewer chunks than before,
+    /// publishes an empty record for each chunk that is no longer used.
     fn publish_paths(&mut self, node: usize, chunks: Vec<PathsRecord>) {
         let Some(direct) = &self.direct else { return };
         let count = chunks.len();
@@ -177,8 +179,8 @@ impl World {
             }
             return;
         }
-        // Drop the record if its origin is unknown or unreachable. All of a node's records are delivered again when it
-        // joins.
+        // Drop the record if its origin is unknown or unreachable. This is safe, because all of the origin's records
+        // are delivered again when it joins.
         if direct.known.get(&(node, from)) != Some(&generation) || !reached || muted {
             return;
         }

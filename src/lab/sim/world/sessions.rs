@@ -44,7 +44,8 @@ impl World {
         self.call_ledger(node, LedgerRequest::NoReply, |key| Input::EngineRelease { key, lease });
     }
 
-    /// Resets the engine when its agent dies, unless engines report their status.
+    /// Resets a host's engine when its agent dies. An engine that reports its status is not reset, because such an
+    /// engine survives its agent.
     pub(super) fn process_died(&mut self, node: usize) {
         let reports = self.settings.engine_word_ms.is_some();
         if !reports && let Some(host) = self.nodes.get_mut(node) {
@@ -69,8 +70,7 @@ impl World {
         self.set_timer(node, interval_ms, LocalEvent::EngineReport);
     }
 
-    /// Sets the number of sessions without a lease that a decode engine is running, and reports that number to the
-    /// ledger.
+    /// Sets how many sessions a decode engine is running without a lease, and reports that number to the ledger.
     pub fn engine_runs(&mut self, node: usize, others: u32) {
         self.engine_runs_at(node, others, None);
     }

@@ -77,7 +77,8 @@ impl World {
             Drawn::Refuse => self.send_write_response(node, id, false),
             // A lost write looks like a broken connection.
             Drawn::Lost { ms } => self.set_timer_ns(node, nanos(ms), LocalEvent::WriteDeadline { write: id }),
-            // A stalled write still asks for admission; only its bytes never arrive.
+            // A stalled write still asks the receiver to admit it, like any other write. The difference is that its
+            // bytes never arrive.
             Drawn::Delay { .. } | Drawn::Stall => self.send(node, to, Message::WriteRequest { write: id }),
         }
         self.set_timer(node, plan.deadline_ms, LocalEvent::WriteDeadline { write: id });
@@ -115,7 +116,7 @@ impl World {
                 write.receiving = true;
                 write.extents = extents;
                 write.received_before = received;
-                // The sender does not wait for admission, so the bytes start to arrive at once.
+                // The sender does not wait to hear that the write was admitted, so the bytes start to arrive at once.
                 write.flows = write.sending;
                 let wait_ms = write.deadline_ms + GRACE_MS;
                 self.set_timer(node, wait_ms, LocalEvent::ReceiverTimeout { write: id });
@@ -262,7 +263,8 @@ impl World {
     fn attempt_result(&self, id: u64, ended: Ended) -> Option<Tried> {
         let write = self.rails.writes.get(&id)?;
         let others = self.rails.in_flight(&write.path.id);
-        // A real receiver reports how many bytes of other writes it received during this one.
+        // Compute what a real receiver would report: how many bytes of other writes it received while this write was in
+        // progress.
         let received = self.rails.received(write.destination, &write.path.id.rail, self.now_ns) - write.received_before;
         let measured = Measured {
             ended,

@@ -9,8 +9,9 @@ use crate::lab::timeline::time::{clock, length};
 
 /// The maximum number of nodes named in the title.
 const NODES: usize = 8;
-/// The maximum number of paths in the description, and the maximum number of states listed per path.
+/// The maximum number of paths that the picture's description lists.
 const DESCRIBED: usize = 12;
+/// The maximum number of states that the description lists for each path.
 const STATES: usize = 12;
 
 /// Counts of the picture's content.

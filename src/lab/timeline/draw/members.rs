@@ -12,7 +12,8 @@ use crate::lab::timeline::time::{clock, length};
 const MAX_MEMBERS: usize = 60;
 /// The maximum number of overridden paths and hosts that get a lane.
 const MAX_OVERRIDES: usize = 40;
-/// A member first seen this soon after an observer's start counts as already present, in milliseconds.
+/// If an observer first sees a member within this many milliseconds of its own start, the member counts as having been
+/// present already, not as having joined.
 const SETTLED_MS: u64 = 10_000;
 const HEIGHT: f64 = 22.0;
 

@@ -18,8 +18,8 @@ const MAX_PROCESSES: usize = 60;
 const HEIGHT: f64 = 22.0;
 /// The minimum width of a freeze or a hole.
 const MIN_WIDTH: f64 = 2.0;
-/// The minimum width of a hole at the end of a journal. It is wider than other holes, because nothing else marks where
-/// that journal ends.
+/// The minimum drawn width of a hole at the end of a journal. Such a hole is drawn wider than other holes, because
+/// nothing else marks where that journal ends.
 const END: f64 = 6.0;
 
 /// The processes that are drawn, and how many are not.
@@ -65,7 +65,7 @@ impl Shown<'_> {
     }
 }
 
-/// The rare elements that a picture contains. They appear in the legend only if they are drawn.
+/// Records which of the rare kinds of element a picture contains. The legend lists such an element only if it is drawn.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct LegendExtras {
     /// A process was frozen.

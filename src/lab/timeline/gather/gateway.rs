@@ -53,8 +53,8 @@ struct Lanes<'a> {
     /// The KV path of each lane, keyed by lane index.
     paths: BTreeMap<usize, RankPath>,
     incarnation: usize,
-    /// The time of the latest step in the routing log. The incarnation's own clock cannot be used for this, because it
-    /// has already advanced to the end of the journal.
+    /// The time of the latest step read from the routing log. The incarnation's own clock cannot be used for this,
+    /// because journals are added first, and so that clock is already at the end of the journal.
     at: u64,
 }
 
@@ -116,8 +116,8 @@ impl Lanes<'_> {
         };
         self.facts.change(lane, self.incarnation, self.at, state);
         self.paths.insert(lane, first.path);
-        // Skip the decision if an agent made it and that agent's journal already shows it. Keep the gateway's lane
-        // anyway, because the path states in the agent's lanes come only from its probes.
+        // Skip the decision if an agent made it and that agent's journal already shows it. The gateway's lane for the
+        // path is still needed, because the agent's lanes show only the states that the agent's probes measured.
         let is_in_journal = first.prefill.engine.agent.as_ref().is_some_and(|agent| self.agents.contains(agent));
         if first.is_placed && is_in_journal && records.is_empty() {
             return;

@@ -113,7 +113,7 @@ impl Page {
         }
     }
 
-    /// Asserts that every text is inside the chart and overlaps no other, by estimated width.
+    /// Asserts that every text is inside the chart and overlaps no other text. The widths of the texts are estimated.
     pub(super) fn assert_apart(&self) {
         for (index, text) in self.texts.iter().enumerate() {
             let inside =
