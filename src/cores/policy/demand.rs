@@ -7,8 +7,9 @@ use crate::cores::health::Thresholds;
 pub const JITTER_SCALE_MS: f64 = 5.0;
 /// Jitter is limited only for classes whose tolerance is below this.
 pub const JITTER_JUDGED_BELOW: f64 = 0.4;
-/// The mesh profile's jitter limit for all classes that have one, in milliseconds. It is the limit of `interactive`.
-/// The published formula is not used, because its limit falls as the tolerance rises.
+/// The jitter limit in the mesh profile, in milliseconds. Every class that limits jitter gets this value, which is the
+/// limit of the class `interactive`. The mesh profile does not use the reference profile's formula, because that
+/// formula gives a more tolerant class a lower limit.
 const MESH_JITTER_LIMIT_MS: f64 = 3.5;
 
 /// The parameters of one decision.

@@ -96,7 +96,8 @@ pub(crate) fn record_of_gateway(context: Context, limits: Limits, all: &[Judged]
     record
 }
 
-/// The candidates of an agent's decision for a gateway.
+/// The candidate paths that an agent considers when a gateway asks it to choose a decode host. Each candidate is judged
+/// by the gateway's estimate of the transfer, which comes from `forecast`.
 pub(super) struct EngineTransfer<'a> {
     forecast: &'a Forecast,
     all: Vec<Judged>,
@@ -148,8 +149,9 @@ impl<'a> EngineTransfer<'a> {
     pub(super) fn complete(&self, record: &mut DecisionRecord, asked: &[PathId]) {
         for (old, it) in record.candidates.iter_mut().zip(&self.all) {
             let mut assessment = it.assessment;
-            // In these cases, keep the verdict of the agent's decision instead of the one from the gateway's estimate,
-            // because the agent's verdict also accounts for stale reports and for the least bad fallback.
+            // Keep the agent's own verdict if the path is healthy, or if the class tolerates the path but the agent
+            // refused it. Unlike the verdict from the gateway's estimate, the agent's verdict accounts for stale
+            // reports and for the fallback to the least bad candidate.
             if !it.is_set_aside && (it.kind() == Kind::Healthy || it.is_tolerated && !old.admissible) {
                 assessment.verdict = Verdict { code: old.code, observed: old.observed, limit: old.limit };
             }
@@ -178,7 +180,8 @@ fn ignore_noise(Candidate { target, health, .. }: &mut Candidate) {
 
 /// Sets the record's outcome, and the reason why each candidate that was not chosen lost.
 fn conclude(record: &mut DecisionRecord, limits: Limits, all: &[Judged], asked: &[PathId]) {
-    // The released schema has only one field for the p99 limit, so store the limit that was actually applied.
+    // The record's released schema has only one field for a limit on the p99, `latency_sla_ms`. Store the transfer
+    // limit in that field, because it is the limit that this decision applied.
     Arc::make_mut(&mut record.workload).latency_sla_ms = limits.transfer_sla_ms;
     let best = record.candidates.iter().zip(all).find(|(it, _)| it.chosen).map(|(_, it)| it);
     let tolerated = best.filter(|it| it.kind() == Kind::Tolerated);
@@ -202,7 +205,8 @@ fn conclude(record: &mut DecisionRecord, limits: Limits, all: &[Judged], asked: 
         if candidate.detail.is_none() {
             candidate.detail = it.cost_ms().map(cost_text::describe);
         }
-        // Give a reason only if there are costs, because a routing policy without costs does not rank the candidates.
+        // Say why a candidate lost only if the chosen candidate has a cost. A routing policy that uses no costs does
+        // not rank the candidates, so there is no reason to give.
         if !candidate.chosen && candidate.skipped_reason.is_none() && best_ms.is_some() {
             let is_healthier = tolerated.is_some() && !candidate.path_state.is_degraded();
             is_rerouted |= is_healthier;

@@ -39,7 +39,7 @@ pub(super) fn readmit_over_limit(share: f64, candidates: &[Candidate], assessmen
         let badness = |index: &usize| candidates.get(*index).map_or([f64::INFINITY; 2], badness);
         refused.sort_by(|left, right| lexical(&badness(left), &badness(right)));
         let back = refused.len() - allowed;
-        // A path on which transfers failed is not readmitted; canaries test it instead.
+        // Do not readmit a path on which transfers have failed. Canary transfers test such a path instead.
         let trusted =
             |index: &usize| candidates.get(*index).is_some_and(|candidate| candidate.health.failed_bytes == 0);
         beyond.extend(refused.into_iter().filter(trusted).take(back));
@@ -74,8 +74,8 @@ pub(super) fn least_bad(
 ) -> Option<usize> {
     let order = |candidate: &Candidate, assessment: &Assessment| {
         let [severity, gfs] = badness(candidate);
-        // Bandwidth ranks before GFS: jitter costs milliseconds, but a fifth of the bandwidth means five times the
-        // transfer time.
+        // Compare bandwidth before the gray failure score (GFS), because low bandwidth does more harm. Jitter adds only
+        // milliseconds, whereas a path with a fifth of its bandwidth makes a transfer take five times as long.
         let step = candidate.health.bandwidth_ratio.and_then(|ratio| live.bandwidth_step(ratio));
         let narrow = step.map_or(0.0, |(state, _)| state.severity());
         [severity, narrow, gfs, live.ranked_load(&assessment.load), f64::from(tie::of_target(tie, &candidate.target))]

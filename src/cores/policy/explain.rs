@@ -240,8 +240,8 @@ fn tolerated_limit(record: &DecisionRecord, candidate: &CandidateRecord) -> Stri
         (Some(observed), Some(limit))
             if candidate.code == Reason::AdmittedLeastBad && record.mover == Some(Mover::Engine) =>
         {
-            // The released record has no field for the rule that was waived, so infer the rule from the figure that
-            // matches `observed`.
+            // The candidate was admitted as the least bad although it broke a rule, and the released record has no
+            // field that names this rule. Infer the rule by finding which of these figures equals `observed`.
             let figures = [
                 (candidate.health.p99_latency_ms, Reason::RejectedLatencySlaViolation),
                 (candidate.health.jitter_ms, Reason::RejectedJitterIntolerance),
@@ -268,8 +268,9 @@ fn why_behind(skipped: Skipped, candidate: &CandidateRecord, best: Option<&Candi
         return cost_text::describe_loss(cost_ms, best_ms);
     }
     match skipped {
-        // Do not compare with `best` here, because its utilization is no lower. The candidate lost on load to another
-        // host, which `best` then replaced because of its lower gateway cost.
+        // The candidate lost because of its load, yet `best` is at least as loaded. This happens if the candidate lost
+        // to a third host, and `best` then replaced that host because of a lower gateway cost. The text therefore does
+        // not compare the candidate with `best`.
         Skipped::HigherUtilization
             if best_ms.is_some() && candidate.capacity.utilization <= best.capacity.utilization =>
         {
@@ -407,7 +408,8 @@ fn evidence(candidate: &CandidateRecord) -> String {
             candidate.health.sample_count
         );
     }
-    // A recovering host reports itself as full, because 0.1 agents understand nothing else.
+    // Do not show the session count of a recovering host. Such a host reports itself as full whatever its load, because
+    // agents of Seam 0.1 do not understand the recovering state.
     let sessions = match candidate.code {
         Reason::RejectedRecovering => "free sessions unknown".to_owned(),
         _ => format!("{} of {} sessions", candidate.capacity.active_sessions, candidate.capacity.max_capacity),

@@ -74,7 +74,8 @@ pub struct PathEstimate {
     /// The health of the path's transfers; `None` if no part of the path is suspect or gray.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub health: Option<PathHealth>,
-    /// The propagation risk score (PRS) by which the gateway has judged a gray path, for a class of criticality 1.
+    /// The propagation risk score (PRS) that the gateway has computed for a gray path, assuming a criticality of 1.
+    /// Multiply it by a class's criticality to get the score for that class.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub risk: Option<f64>,
     /// Set if the request cannot go there.
@@ -122,8 +123,8 @@ impl Forecast {
         self.hosts.get(at).map(|(_, estimate)| estimate)
     }
 
-    /// The cost of each host that is available, in milliseconds, for agents before 0.7. They apply their own limit
-    /// on the PRS.
+    /// Returns the cost of each available host, in milliseconds, for agents older than Seam 0.7. The costs ignore the
+    /// limit on the propagation risk score (PRS), because those agents apply their own limit.
     #[must_use]
     pub fn costs(&self) -> Vec<(NodeName, u32)> {
         let limits = self.limits();

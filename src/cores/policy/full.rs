@@ -8,8 +8,9 @@ use super::decide::{Decision, Terms, decide_for_lease};
 use super::demand::takes_least_bad;
 use crate::base::model::{Profile, Reason};
 
-/// If a class that accepts the least bad candidate finds no host, a host that reported being full is asked anyway once
-/// that report is this many milliseconds old. In effect, this rate-limits lease requests to a full host.
+/// The age, in milliseconds, after which a host's report of being full is ignored as a last resort. This applies only
+/// if the request has found no host and its class accepts the least bad candidate. In effect, the value limits the rate
+/// of lease requests to a full host.
 pub const FULL_FOR_MS: u64 = 20;
 
 /// A round of lease requests.
@@ -19,11 +20,13 @@ pub(super) struct Round {
     pub(super) is_from_gateway: bool,
 }
 
-/// Decides for a request that will ask for a lease. In the first round, a host whose report of being full is stale may
-/// be asked anyway. Later rounds are kept for hosts that report capacity.
+/// Makes the decision for a request that will then ask for a lease. In the first round of lease requests, a host that
+/// reported being full may be chosen if that report is stale. Later rounds are kept for hosts that report free
+/// capacity.
 ///
-/// A gateway sends a new request as soon as an earlier one has ended, before gossip can report the freed session. So a
-/// gateway's request is never refused just because hosts were reported as full. Those hosts are asked directly.
+/// A gateway's request is never refused just because hosts were reported as full; those hosts are asked for a lease
+/// anyway. The reason is that a gateway sends a new request as soon as an earlier one has ended, before gossip can
+/// report the freed session.
 pub(super) fn decide(terms: &Terms<'_>, round: Round, candidates: &mut [Candidate]) -> Decision {
     let Round { is_first, is_from_gateway } = round;
     let mut decide_trusting = |ms: Option<u64>| {
@@ -32,8 +35,8 @@ pub(super) fn decide(terms: &Terms<'_>, round: Round, candidates: &mut [Candidat
         for candidate in
             candidates.iter_mut().filter(|one| is_full_report_stale(one, ms) && one.health.failed_bytes == 0)
         {
-            // Lift the capacity refusal only if it has figures, which means that it came from the host's report. A
-            // refusal without figures came from the gateway, and stays.
+            // Lift a capacity refusal only if it came from the host's own report, in which case `observed` is set. A
+            // refusal without `observed` came from the gateway, and stays in place.
             candidate.barred.take_if(|barred| barred.code == Reason::RejectedCapacity && barred.observed.is_some());
         }
         decide_for_lease(terms, ms, candidates)

@@ -12,7 +12,7 @@ use crate::base::model::PathState;
 /// A transfer is late if it takes this many milliseconds longer than on the fastest healthy candidate. A smaller
 /// difference is ignored, because such a backlog has drained by the time that gossip reports it.
 pub const LATE_BY_MS: f64 = 250.0;
-/// To be late, a transfer must also take this many times as long.
+/// A transfer is late only if it also takes this many times as long as on the fastest healthy candidate.
 pub const LATE_TIMES: f64 = 1.5;
 
 /// The reason that a transfer would be late.

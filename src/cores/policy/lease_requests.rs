@@ -22,13 +22,16 @@ use crate::base::model::{
 
 /// How long to wait for a better offer from the second host after the first grant, in milliseconds.
 const SECOND_OFFER_MS: u64 = 20;
-/// A host that ranks lower because of its load still wins if its transfer would finish this many milliseconds earlier.
+/// When two offers are compared, this many milliseconds are added to the offer of a host that ranks lower because of
+/// its load. That host therefore wins only if its transfer would finish at least this much earlier.
 const FULLER_BY_MS: f64 = 20.0;
 
 /// Returns the paths whose hosts get a lease request: the chosen path, and the best path to another host if the two are
-/// tied in rank. For a long transfer, the comparison ignores load, because the hosts' other inbound traffic matters
-/// more. If engines move the bytes, it also ignores GFS differences within one state, because a millisecond of jitter
-/// would otherwise send a whole burst to one engine.
+/// tied in rank.
+///
+/// Two kinds of difference do not break the tie. For a long transfer, the hosts' load is ignored, because their other
+/// inbound traffic matters more. If engines transfer the KV cache themselves, GFS differences between paths in the same
+/// state are ignored, because a millisecond of jitter would otherwise send a whole burst to one engine.
 pub(super) fn paths_to_request(
     profile: Profile,
     mover: Mover,
@@ -187,8 +190,9 @@ impl Policy {
         if entry.forecast.is_none() {
             asking.draft.predict(&path, predicted_ms);
         }
-        // Use the time per token to spread the load only if engines move the bytes. If Seam moves them, the prediction
-        // already spreads the load, because it includes the host's inbound bytes.
+        // The time per token serves to spread the load, and is needed only if engines transfer the KV cache themselves.
+        // If Seam transfers it, the predicted transfer time already spreads the load, because the prediction includes
+        // the other bytes that the host is receiving.
         let token_time_ms = if self.settings.mover == Mover::Engine { quote.token_time_ms } else { None };
         let new = Offer { lease, path, place, predicted_ms, sessions: quote.active_sessions, token_time_ms };
         let kept = match asking.offer.take() {
@@ -239,7 +243,8 @@ impl Policy {
         for open in std::mem::take(&mut asking.open) {
             let node = open.path.destination;
             self.view.remove_pending_request(&node);
-            // A host that was merely slower than another offer gets no backoff.
+            // Back off from a host that has not responded only if no host has made an offer. Otherwise the host may
+            // merely have been slower than the one that made the offer.
             if asking.offer.is_none() {
                 if self.settings.profile == Profile::Mesh {
                     self.view.back_off(now, &node, self.settings.mover);

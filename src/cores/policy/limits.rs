@@ -6,8 +6,8 @@ use super::admit::{Bounds, highest_criticality};
 use super::candidate::Verdict;
 use crate::base::model::{PathHealth, PathState, Reason, STRICT_FROM, Workload, builtin_workloads};
 
-/// The jitter limit of a class whose `jitter_tolerance` is 0.5, in milliseconds. The GFS of transfers uses the same
-/// scale, on which a delay of this length counts as one half.
+/// The jitter limit of a class whose `jitter_tolerance` is 0.5, in milliseconds. The gray failure score (GFS) of
+/// transfers is scaled by the same value, so that a delay of this length counts as 0.5.
 pub(crate) const HALF_SCALE_MS: f64 = 500.0;
 /// The `transfer_sla` of the built-in class `batch`, in milliseconds.
 pub(crate) const BATCH_TRANSFER_SLA_MS: f64 = 5_000.0;

@@ -41,7 +41,8 @@ impl Narrow {
     /// counts this host's rails, and `receivers` the mesh's decode hosts.
     pub(super) fn blame(&self, path: &PathId, rails: usize, receivers: usize) -> Option<Blame> {
         let ends = self.0.get(&path.rail)?;
-        // In a large mesh, a few bad paths do not implicate their rail.
+        // Blame the rail only if its narrow paths reach at least a quarter of the decode hosts, because a few bad paths
+        // in a large mesh do not implicate their rail.
         if rails > 1 && self.0.len() == 1 && ends.sending.len() >= 2 && ends.receiving.len() >= (receivers / 4).max(2) {
             return Some(Blame::Between);
         }

@@ -74,7 +74,8 @@ pub fn objections(policy: &Policy, record: &DecisionRecord, costs: &[(NodeName, 
     all
 }
 
-/// The prefill hosts that are blamed for their paths, without those that probe only the management network.
+/// Returns the prefill hosts that are blamed for the faults of their paths. A host is left out if its only rail is the
+/// default one, because its probes then measure only the management network.
 pub fn blamed_senders(policy: &Policy) -> Vec<NodeName> {
     let mut hosts = policy.view.blamed_sources();
     hosts.retain(|host| policy.view.rails_of(host).iter().any(|rail| rail.name.as_str() != DEFAULT_RAIL));
@@ -103,8 +104,9 @@ fn objection_to(candidate: &CandidateRecord, refusal: Option<LeaseRefusal>) -> O
         Reason::RejectedLeaseRefused if has_refused(LeaseRefusal::Model) => Objection::Forbidden,
         Reason::RejectedLeaseRefused if has_refused(LeaseRefusal::Draining) => Objection::Draining,
         Reason::RejectedLeaseRefused if has_refused(LeaseRefusal::Sessions) => Objection::Full,
-        // Count the host as full only if the refusal has figures. A capacity refusal without figures came from the
-        // gateway itself, so it does not show that the ledger is full.
+        // Count the host as full only if the refusal came from the host's report, in which case `observed` is set. A
+        // capacity refusal without `observed` came from the gateway itself, so it does not show that the host has no
+        // sessions left to lease.
         Reason::RejectedCapacity if candidate.capacity.remaining == 0 && candidate.observed.is_some() => {
             Objection::Full
         }

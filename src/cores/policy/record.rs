@@ -241,7 +241,8 @@ pub struct HealthRecord {
     pub sample_count: u32,
     /// Achieved over expected bandwidth of the newest large samples.
     pub bandwidth_ratio: Option<f64>,
-    /// Size in bytes of the largest failed transfer, until one of that size succeeds.
+    /// The size in bytes of the largest transfer that has failed on the path. It is reset to 0 once large enough
+    /// transfers succeed again.
     pub failed_bytes: u64,
     /// Age of the newest sample, in milliseconds.
     pub age_ms: Option<u64>,

@@ -31,7 +31,7 @@ pub(super) struct Entry {
     pub(super) forecast: Option<Arc<Forecast>>,
     #[serde(skip)]
     pub(super) refusals: Refusals,
-    /// The decision returned to the caller, which a repeated request gets too.
+    /// The decision that was returned to the caller. If the request is repeated, the same decision is returned again.
     pub(super) answer: Option<Arc<DecisionRecord>>,
     /// Number of callers known to have received the decision.
     #[serde(default)]
@@ -67,7 +67,7 @@ impl PartialEq for Refusals {
 /// The state of a request.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) enum Stage {
-    /// Lease requests are in flight; the draft is completed with the best grant.
+    /// Lease requests are in flight. The draft of the decision record is completed once the best offer is known.
     Asking(Box<Asking>),
     /// A lease is held and waits for its bytes.
     Leased { lease: Lease, path: PathSpec },
@@ -130,9 +130,10 @@ pub(super) struct Offer {
 }
 
 impl Offer {
-    /// Returns the cost for comparison with `other`, in milliseconds: the transfer time plus one token time per
-    /// session. Without the second term, the slightly faster of two healthy paths would get all the work. An engine
-    /// that reports no token time is assumed to match the other.
+    /// Returns the cost of this offer for a comparison with `other`, in milliseconds. The cost is the predicted
+    /// transfer time, plus the engine's time per token for each of the host's active sessions. Without the second term,
+    /// the slightly faster of two healthy paths would get all the work. If the engine reports no time per token, that
+    /// of `other` is used.
     pub(super) fn cost_ms(&self, other: &Self) -> f64 {
         self.predicted_ms + f64::from(self.sessions) * self.token_time_ms.or(other.token_time_ms).unwrap_or(0.0)
     }

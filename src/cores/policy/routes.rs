@@ -189,7 +189,8 @@ impl Policy {
         entry: &Entry,
         mut candidates: Vec<Candidate>,
     ) -> (DecisionRecord, Vec<PathId>) {
-        // A decision is numbered after its input. If one input leads to several decisions, use the next free number.
+        // A decision takes the sequence number of the input that caused it. If one input causes several decisions, each
+        // further decision takes the next free number.
         self.decided = self.turn.max(self.decided + 1);
         for candidate in &mut candidates {
             // Ignore the token time if the gateway sent costs. They already reflect each engine's speed, and only the
@@ -264,8 +265,9 @@ impl Policy {
         (record, asked)
     }
 
-    /// Allows one request at a time on a path where a transfer failed, until one of that size succeeds (a half-open
-    /// circuit breaker).
+    /// Refuses a path that is on trial if another request is already using it. After a transfer has failed on a path,
+    /// the path is on trial until large enough transfers succeed again. Meanwhile it takes one request at a time, like
+    /// a half-open circuit breaker.
     fn trial_verdict(&self, candidate: &Candidate) -> Option<Verdict> {
         if self.settings.profile == Profile::Reference || candidate.health.failed_bytes == 0 {
             return None;
@@ -310,8 +312,9 @@ impl Policy {
         }
     }
 
-    /// Releases a lease at once if no caller received it. The lease is kept if a repeated request received it. A later
-    /// lease under the same request id is not affected.
+    /// Handles a lease that could not be delivered to a caller, by releasing it at once. The lease is kept if another
+    /// caller has received it by repeating the request. If the request id has a newer lease, that lease is not
+    /// affected.
     pub(super) fn release_undelivered(&mut self, now: Now, lease: &LeaseId, out: &mut Vec<Output>) {
         let Some(id) = self.routes.requests.request_of_lease(lease) else { return };
         let mut is_unclaimed = false;

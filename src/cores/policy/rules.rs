@@ -126,7 +126,8 @@ impl LiveRules<'_> {
 /// Rounds `value` down to a multiple of `width`, to four decimals.
 #[inline]
 pub(super) fn banded(value: f64, width: f64) -> f64 {
-    // The epsilon corrects values that floating-point error puts just below a band.
+    // Add a small epsilon, so that a value on a band's lower edge does not fall into the band below because of
+    // floating-point error.
     let bands = value / width + 5e-7;
     // Fast path: most paths are healthy, and most hosts are lightly loaded.
     if (0.0..1.0).contains(&bands) { 0.0 } else { super::round4(libm::floor(bands) * width) }

@@ -10,9 +10,11 @@ use crate::cores::health::Thresholds;
 pub const DEPENDENCE_FLOOR: f64 = 0.25;
 /// Below this GFS, FAE is 0.
 pub const FAE_GFS_FLOOR: f64 = 0.01;
-/// The reference profile's FAE is the loss divided by GFS. That divisor is at least this.
+/// The lower bound of the divisor in the reference profile's FAE, which is the loss divided by the gray failure score
+/// (GFS).
 pub const FAE_GFS_DIVISOR: f64 = 0.05;
-/// In FAE, the share of work exposed to a failure is at least this times the host's utilization.
+/// The FAE assumes that a failure affects a share of all work that is at least this factor times the host's
+/// utilization.
 pub const LOSS_PER_UTILIZATION: f64 = 0.25;
 /// FAE's multiplier on the loss if no alternate is available.
 pub const SOLE_ROUTE_SCARCITY: f64 = 2.5;
@@ -33,9 +35,10 @@ pub fn prs(effective_criticality: f64, severity: f64, load: &Load, alternates: &
     (exposure * effective_criticality * dependence * severity).min(1.0)
 }
 
-/// Failure Amplification Estimate in [0, `fae_max`].
+/// Returns the Failure Amplification Estimate, in [0, `fae_max`]. It is based on the *loss*: the share of work that a
+/// failure would affect, weighted by the class's criticality and by the scarcity of alternates.
 ///
-/// The reference profile gives the loss per unit of visible fault, which shrinks as the fault grows. The mesh profile
+/// The reference profile divides the loss by the GFS, so its estimate shrinks as the fault grows. The mesh profile
 /// gives the loss itself, which never shrinks as GFS, load or scarcity grows.
 #[must_use]
 #[inline]

@@ -13,7 +13,8 @@ use super::rules::{GFS_BAND, HEADROOM_FIRST_UP_TO, Rules, UTILIZATION_BAND, band
 use super::tie;
 use crate::base::model::{PathState, Profile, coded};
 
-/// The tie-break key is the backend order times this, plus a 32-bit hash.
+/// The factor (2^32) that packs two values into the tie-break key. The key is the backend's position in the rail's
+/// configuration times this factor, plus a 32-bit hash.
 const TIES: f64 = 4_294_967_296.0;
 
 /// Maximum number of keys in a rank.

@@ -13,8 +13,9 @@ pub(super) fn is_slow(live: &LiveRules<'_>, candidate: &Candidate) -> bool {
     live.slowness(candidate.token_time_ratio) > 0.0
 }
 
-/// If `chosen` has a slow engine, returns a candidate to prefer: an admissible one, or else the least bad of those
-/// whose paths are proven, usable and at normal bandwidth.
+/// If `chosen` has a slow engine, returns a candidate whose engine is not slow. An admissible candidate is preferred.
+/// Otherwise the result is the least bad refused candidate whose path has enough recent samples, can carry transfers,
+/// and has normal bandwidth.
 pub(super) fn faster_alternative(
     live: &LiveRules<'_>,
     tie: u64,

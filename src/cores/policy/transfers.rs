@@ -86,7 +86,8 @@ impl Policy {
         let left_ms = until.ms_since(now.mono);
         let decision = entry.last.clone();
         let (Some(decision), 1..) = (decision, left_ms) else {
-            // No time is left, and an attempt would only make the path look slow.
+            // The transfer's time budget is spent. Do not start an attempt, because it would only make the path look
+            // slow.
             out.push(Output::GiveUp(lease.id));
             let problem = TransferProblem::Exhausted("the transfer budget is spent".to_owned());
             out.push(Output::Plan { key, result: Err(problem) });

@@ -302,9 +302,9 @@ impl View {
         self.index.get(path).and_then(|&at| self.rows.get(at)).map(|row| &row.spec)
     }
 
-    /// Predicts the transfer time of `bytes` on one of this node's paths, in milliseconds, including the destination's
-    /// other inbound bytes. If there is a `quote`, `bytes` is not added to its inbound bytes, which already include
-    /// this transfer.
+    /// Predicts the transfer time of `bytes` on one of this node's paths, in milliseconds. The prediction includes the
+    /// other bytes that the destination is receiving. If there is a `quote`, its count of inbound bytes already
+    /// includes this transfer, so `bytes` is not added again.
     pub(super) fn predict(&self, path: &PathId, bytes: u64, quote: Option<&Quote>) -> Option<f64> {
         let row = self.index.get(path).and_then(|&at| self.rows.get(at))?;
         let all_bytes = match quote {
@@ -317,8 +317,8 @@ impl View {
         Some(predicted_ms(&row.spec, &self.limits.limit(path, row.health), all_bytes))
     }
 
-    /// Returns the size in bytes of the largest failed transfer on a path, until one of that size succeeds; otherwise
-    /// 0.
+    /// Returns the size in bytes of the largest transfer that has failed on a path. Returns 0 if none has failed, or if
+    /// large enough transfers have succeeded since.
     pub(super) fn failed_bytes(&self, path: &PathId) -> u64 {
         self.index.get(path).and_then(|&at| self.rows.get(at)).map_or(0, |row| row.health.failed_bytes)
     }
@@ -353,7 +353,8 @@ impl View {
         })
     }
 
-    /// Returns each live sender's worst GFS for its paths to `node`, or 0 if it reports none as unhealthy.
+    /// Returns one score for each live sender: the worst GFS among its paths to `node`, or 0 if it reports none of
+    /// those paths as unhealthy.
     #[must_use]
     pub fn observers_of(&self, node: &NodeName) -> Vec<f64> {
         self.scores_from(node, |_| true)

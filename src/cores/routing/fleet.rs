@@ -46,7 +46,7 @@ pub struct Fleet {
     pub(crate) protection: Protection,
     pub(crate) unsplit_runs: UnsplitRuns,
     pub(crate) other_gateways: BTreeSet<NodeName>,
-    /// Engines that are down are polled at once, unless a poll has begun since this time.
+    /// An engine that is down is polled at once if its last poll began before this time.
     pub polls_wanted_at: Mono,
     pub(super) move_budget: MoveBudget,
     pub(crate) demand: DemandMeter,

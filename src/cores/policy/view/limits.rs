@@ -1,15 +1,16 @@
-//! Caps the health of those paths from one source that are worse than their probes show. There are two causes. A path
-//! may cross a faulty NIC, which the NIC's host reports (see `nics/paths.rs`). Or a gateway may have found the engines'
-//! transfers gray, which the source passes to its own policy as a path report.
+//! Caps the health of a source's paths when they are known to be worse than their probes show. This has two causes.
+//! First, a path may cross a faulty NIC, which the NIC's host reports (see `nics/paths.rs`). Second, a gateway may have
+//! found that the engines' transfers on the path are gray. The source passes that finding to its own policy core as a
+//! path report.
 
 use std::collections::BTreeMap;
 
 use super::Observed;
 use crate::base::model::{Blame, NodeName, ObservedPath, PathHealth, PathId, PathState};
 
-/// The number of the paths record chunk in which a source tells its own policy about its worst KV rail to each host.
-/// That rail's health caps all paths to the host, because engines choose their own rails: picking a path on a good rail
-/// does not avoid the bad rail.
+/// Path reports arrive in numbered chunks. In the chunk with this number, a source tells its own policy core about its
+/// worst KV rail to each host. That rail's health caps all paths to the host, because engines choose their own rails,
+/// so picking a path on a good rail would not avoid the bad rail.
 pub(crate) const OTHER_RAILS_CHUNK: u16 = 2;
 /// The numbers of the chunks in which a source tells its own policy about the paths that a gateway has found gray.
 /// There is one chunk for each part that the gateway can blame. A gateway sees the transfers of all senders, so its
@@ -83,8 +84,9 @@ impl Limits {
         faults
     }
 
-    /// Returns the end with a faulty NIC, or else the part that a gateway blames. A gateway's blame counts only if its
-    /// finding accounts for `state`, because probes may have found a worse fault.
+    /// Returns the part of a path that is to blame for `state`: the end with a faulty NIC, or else the part that a
+    /// gateway blames. The gateway's blame counts only if the gateway found a state at least as bad as `state`.
+    /// Otherwise probes have found a worse fault, which the gateway's finding does not explain.
     pub(super) fn blame(&self, path: &PathId, state: PathState) -> Option<Blame> {
         self.faulty_end_of(path).or_else(|| {
             let (blame, found) = self.blamed_by_gateways.get(path)?;

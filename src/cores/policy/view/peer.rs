@@ -92,7 +92,8 @@ impl Peer {
         }
     }
 
-    /// Whether this host can take a KV cache from `own`, for `model` or else for the model of `own`.
+    /// Whether this host can take a KV cache of `model` from the local host, `own`. If `model` is `None`, the local
+    /// host's model is used.
     pub(super) fn is_compatible(&self, own: &Own, model: Option<&ModelName>) -> bool {
         let models = model.or(own.model.as_ref()).zip(self.record.model.as_ref());
         self.record.compat == own.compat && models.is_none_or(|(wanted, served)| wanted == served)

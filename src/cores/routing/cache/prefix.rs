@@ -193,7 +193,8 @@ impl PrefixIndex {
         self.tokens
     }
 
-    /// Whether the longest cached prefix has at least `tokens`, which is positive. Takes one lookup.
+    /// Whether the prompt's longest cached prefix has at least `tokens` tokens. `tokens` must be positive. This needs
+    /// only one lookup in the index.
     pub(crate) fn has_at_least(&self, blocks: &Blocks, mut tokens: u64) -> bool {
         let mut first = 0;
         while first < blocks.len() && tokens > block_tokens(first) * BLOCKS_PER_SIZE as u64 {
@@ -279,8 +280,9 @@ impl PrefixIndex {
         self.evicted.max_tokens = tokens;
     }
 
-    /// Undoes an insert: removes the blocks of the `count` uses after sequence number `number`, unless they were used
-    /// again, and restores what they displaced. The removed blocks are the end of the inserted prompt.
+    /// Undoes the insertion of a prompt. Each inserted block was recorded as one use, and the `count` uses that follow
+    /// sequence number `number` belong to the end of that prompt. Their blocks are removed unless they have been used
+    /// again since, and the blocks that they displaced are restored.
     pub(crate) fn undo(&mut self, number: u64, count: u64) {
         let full = self.tokens;
         for one in self.uses.range(range_of(&self.uses, number, count)) {

@@ -14,7 +14,8 @@ use crate::cores::routing::request::{RequestProfile, hash_of};
 
 use crate::base::core::Mono;
 
-/// The minimum and maximum share of a cache that is kept free for output tokens and for one returning prompt.
+/// The minimum and maximum share of a cache that is kept free. This space is for output tokens, and for one returning
+/// prompt (a prompt that reuses cached tokens).
 const HEADROOM: (f64, f64) = (0.05, 0.15);
 /// A prompt counts as short if its uncached part is less than this share of a typical returning prompt, or less than
 /// `SHORT_TOKENS`.
@@ -31,7 +32,8 @@ pub(crate) struct PinnedPrompt {
 }
 
 impl Endpoint {
-    /// The young tokens of all gateways, as a share of what the cache can protect; 0 if nothing is protected.
+    /// The young tokens of all gateways on this endpoint, divided by the number of tokens that its cache can protect.
+    /// Returns 0 if nothing is protected.
     #[inline]
     pub(crate) fn young_share(&self) -> f64 {
         self.young.limit.map_or(0.0, |limit| (self.young.tokens + self.young_tokens_of_peers(0)) as f64 / limit as f64)

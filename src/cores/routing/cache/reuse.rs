@@ -32,7 +32,8 @@ pub(crate) struct Protection {
     pub(crate) last_uses: Recent<LastUse>,
     /// The reuse statistics of each base model, keyed by the hash of its name.
     pub(crate) models: BTreeMap<u64, Reuse>,
-    /// The number of spans that lost their protection because the gateway's own table was full.
+    /// The number of spans (parts of prompts) that lost their protection because the gateway's table of young tokens
+    /// was full.
     pub(crate) dropped: u64,
 }
 

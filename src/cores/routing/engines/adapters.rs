@@ -117,8 +117,9 @@ impl Adapters {
         let response_us = (EXPECTED_TOKENS as f64 * token_ms.unwrap_or(DEFAULT_TOKEN_MS) * 1e3).min(1e9) as u64;
         let taken = self.in_use.len();
         match self.in_use.iter().position(|adapter| adapter.key == key) {
-            // If the request's adapter already has a slot, the cost is the time that the next adapter in line has
-            // waited. Each new request keeps the slot taken for longer, so waiting adapters could otherwise starve.
+            // If the request's adapter already has a slot, charge the time for which the next adapter in line has been
+            // waiting. Each new request keeps the slot taken for longer, so without this cost a waiting adapter could
+            // starve.
             Some(at) if at < count => self.in_use.get(count).map_or(0, |next| now.ms_since(next.since) * 1_000),
             Some(at) => response_us * (at / count) as u64 - response_us / 2,
             None if taken < count => LAST_SLOT_US * (taken + 1) as u64 / count as u64,

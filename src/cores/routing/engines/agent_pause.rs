@@ -18,7 +18,8 @@ pub(crate) struct Pause {
 
 impl Pause {
     pub(crate) fn begin(&mut self, now: Mono) {
-        // Calls that were in flight at the same time extend the backoff only once.
+        // Do not extend a pause that is still running, so that several slow calls that were in flight together count as
+        // one.
         if now >= self.until {
             let is_repeated = now.ms_since(self.until) < MAX_PAUSE_MS;
             let doubled_ms = (2 * self.length_ms).clamp(MIN_PAUSE_MS, MAX_PAUSE_MS);

@@ -75,7 +75,8 @@ impl Engines {
             }
         }
         let Some((target, cached)) = computed_on.zip(usage.cached_tokens) else { return };
-        // Scale to the engine's count, so that an error in the size estimate does not count as a miss.
+        // Convert the expected number of cached tokens from the gateway's estimate to the engine's token count, so that
+        // an error in the estimate of the prompt's size does not look like a cache miss.
         let expected =
             demand.tokens.saturating_sub(target.uncached_tokens) * usage.prompt_tokens / demand.tokens.max(1);
         let Some(endpoint) = self.endpoint_mut(target.endpoint) else { return };

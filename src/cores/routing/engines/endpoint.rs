@@ -119,7 +119,7 @@ pub(crate) struct Endpoint {
     pub(crate) lease_backoff_until: Mono,
     /// The number of overload backoffs since the last success.
     pub(crate) backoffs: u32,
-    /// The sequence number of the choice that caused the first of those backoffs.
+    /// The sequence number of the routing choice that caused the first of the overload backoffs counted in `backoffs`.
     pub(crate) overloaded_by: u64,
     pub(crate) prompts: Prompts,
     /// Set on a prefill rank that steps together with its siblings.
@@ -127,9 +127,9 @@ pub(crate) struct Endpoint {
     /// See [`Work`].
     pub(crate) prefills: u32,
     pub(crate) responses: u32,
-    /// The requests that an agent is expected to place here while their prompts are computed.
+    /// The number of requests that are still being prefilled, and that an agent is expected to place on this endpoint.
     pub(crate) expected: u32,
-    /// The responses of all gateways at the time of the last load report.
+    /// The number of responses that all gateways had in flight on this endpoint at the last load report.
     pub(super) reported_responses: u32,
     /// The responses of all gateways that have ended since the last load report.
     pub(super) ended_responses: u32,
@@ -178,7 +178,8 @@ impl Endpoint {
             self.outside_traffic.report(now, tokens, self.work().responses > 0 || self.ended_responses > 0);
         }
         load.token_time_ms = load.token_time_ms.or_else(|| self.speed.of_streams(now));
-        // Engines write their gauges after each step, so an unchanged report is stale.
+        // Update the queue only if the engine is generating or its load has changed. Engines write their gauges after
+        // each step, so any other report is stale.
         if is_generating || load != self.load {
             let for_capacity = load.waiting.saturating_sub(self.adapters.blocked_requests());
             let queued = queued.unwrap_or(if waits_for_kv { 0 } else { for_capacity }) * u32::from(load.is_read);
@@ -319,7 +320,8 @@ impl Endpoint {
         Work { young_tokens, least_urgency: self.young.by_urgency.keys().next().copied(), ..self.own_work() }
     }
 
-    /// The number of young tokens that other gateways have here; 0 if any of them belong to a class below this urgency.
+    /// The number of young tokens (cached tokens that are protected from eviction) that other gateways have on this
+    /// endpoint. Returns 0 if any of those tokens belong to a class that is less urgent than `urgency`.
     #[inline]
     pub(crate) fn young_tokens_of_peers(&self, urgency: u8) -> u64 {
         let Work { young_tokens, least_urgency, .. } = self.peer_work;
@@ -403,7 +405,8 @@ impl Endpoint {
         }
     }
 
-    /// The KV memory in use, in tokens. The last report may count responses that have ended since.
+    /// The KV memory in use, in tokens. Returns 0 if no request is running, because the last report may still count the
+    /// memory of responses that have ended since.
     #[inline]
     fn context_tokens(&self) -> u64 {
         let Load { kv_tokens, kv_tokens_free, .. } = self.load;
@@ -411,8 +414,8 @@ impl Endpoint {
         if self.batch_size() == 0 { 0 } else { used }
     }
 
-    /// The sessions in use: the engine's count without the requests that have ended since, or the gateways' count if
-    /// that is higher.
+    /// The number of sessions in use. This is the higher of two counts: the requests in the engine's last report minus
+    /// those that have ended since, and the requests that the gateways have in flight.
     pub(crate) fn batch_size(&self) -> u32 {
         let work = self.work();
         let ended = self.ended_responses.min(self.reported_responses).saturating_add(self.ended_checks);

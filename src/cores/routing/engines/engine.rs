@@ -100,8 +100,8 @@ pub(crate) struct Engine {
     pub(crate) handshake_us: u64,
     /// The engine gets no prefill legs until this time, because an earlier leg returned no usable KV cache.
     pub(crate) no_kv_until: Option<Mono>,
-    /// The request features with which this kind and version of engine cannot serve a split request. Until
-    /// `learned_until`, the set also includes the routes on which the engine returned no KV cache.
+    /// The request features that keep this engine from serving a split request, given its kind and version. Until the
+    /// time in `learned_until`, the set also includes the API routes on which the engine has returned no KV cache.
     pub(crate) unsplittable: Features,
     pub(crate) learned_until: Option<Mono>,
     /// The time at which the engine went down; `None` if it is not down, or is still finishing its requests.
@@ -226,7 +226,8 @@ impl Engine {
         }
     }
 
-    /// Whether the engine would reject this unlisted name rather than serve another model under it.
+    /// Whether the engine checks the model name `name`, which it does not list. Such an engine rejects a name that it
+    /// cannot serve, whereas other engines answer with a different model.
     pub(super) fn checks_name(&self, name: &str) -> bool {
         self.contact.kind.is_some_and(|kind| (kind.adapter().may_have_model)(name, &self.status.models))
     }

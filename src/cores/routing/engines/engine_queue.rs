@@ -12,8 +12,8 @@ use crate::base::core::Mono;
 
 /// The lower bound of the limit on requests that wait inside an endpoint.
 const MIN_WAITING: u32 = 2;
-/// If an endpoint has started every request that it was sent, it may be sent the number that it started, multiplied by
-/// this factor, before the next poll.
+/// The factor by which an endpoint's allowance of requests grows. If an endpoint has started every request that it was
+/// sent, it may be sent this many times as many before the next poll.
 const GROWTH: u32 = 4;
 /// The number of requests that an endpoint may be sent before a poll has shown them running. Applies to a backlog, and
 /// to classes that must leave a reserve.
@@ -30,8 +30,8 @@ pub(crate) struct EngineQueue {
     waiting: u32,
     /// The requests that may wait, beyond `MIN_WAITING`.
     allowance: u32,
-    /// The number of requests that the endpoint started between two polls, before a long prompt blocked its queue; 0 if
-    /// there is no such figure.
+    /// The number of requests that the endpoint started between two polls when its queue was last moving freely; 0 if
+    /// unknown. The value is kept while the queue is only waiting for a long prompt.
     unhindered: u32,
     /// The endpoint has reported a queue, and the gateway has kept it filled to its limit ever since.
     pub(super) is_full: bool,
@@ -116,8 +116,8 @@ impl EngineQueue {
         self.allowance.saturating_add(MIN_WAITING)
     }
 
-    /// Whether the endpoint has been sent its whole burst from a backlog, and no report has yet shown whether it is
-    /// full.
+    /// Whether the gateway has sent the endpoint as many backlogged requests as it may send at once, and no report has
+    /// yet shown whether the endpoint is full.
     pub(crate) fn has_unknown_capacity(&self, unanswered: u32) -> bool {
         (!self.is_full || self.may_open) && self.openings(unanswered, Admission::Backlog) == 0
     }

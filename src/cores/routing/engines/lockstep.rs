@@ -78,12 +78,14 @@ pub(crate) struct SharedStep {
 }
 
 impl SharedStep {
-    /// The wait of a new prompt on its rank, in microseconds. It grows while the rank's prompts are overdue.
+    /// The time that a new prompt would wait on this rank, in microseconds. The estimate grows while the prompts
+    /// already queued on the rank are overdue.
     pub(super) fn queue_us(self, now: Mono, queued_tokens: u64, pace_us: u64, busy_us: u64) -> u64 {
         let step_us = self.most_tokens * pace_us;
         let overdue_us = busy_us.saturating_sub(step_us + 2 * queued_tokens * pace_us);
         let waiting_us = queued_tokens.saturating_sub(self.own_tokens) * pace_us;
-        // Halve the rest of the step, because about half of a measured prefill time is itself the wait for a step.
+        // Count only half of the current step's remaining time. The step's length is estimated from measured prefill
+        // times, and about half of such a time is itself spent waiting for a step.
         step_us.saturating_sub(now.ms_since(self.began) * 1_000) / 2 + overdue_us + waiting_us
     }
 

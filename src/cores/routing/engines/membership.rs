@@ -35,7 +35,7 @@ pub struct StatusUpdate {
     pub address: Address,
     /// The engine's status.
     pub status: EngineStatus,
-    /// The start of the poll, if the watcher polls again on request.
+    /// The time at which the poll began. It is set only if the watcher can be asked to poll again.
     #[serde(default)]
     pub poll_began: Option<Mono>,
     /// The milliseconds since an agent's poll began. Between polls, an agent repeats its last report.

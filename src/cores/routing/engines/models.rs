@@ -28,7 +28,8 @@ impl Engines {
         models
     }
 
-    /// Whether some engine lists its models without a key, so that the gateway may do the same.
+    /// Whether the gateway may list its models to clients that have no API key. It may if some engine lists its own
+    /// models without a key, or if no engine has listed any.
     pub(crate) fn are_models_public(&self) -> bool {
         let mut engines = self.iter().filter(|engine| !engine.status.models.is_empty()).peekable();
         engines.peek().is_none() || engines.any(|engine| engine.contact.credentials.key.is_none())
@@ -89,10 +90,12 @@ impl Engines {
         self.listed_models().find(|it| it.is_selected_by(lora_path) && (is_any_base || it.parent.as_deref() == model))
     }
 
-    /// Decides whether the unlisted `name` can be treated as an alias, and if so returns the key of its base model.
-    /// That requires that all engines have the same base model, and that some engine would serve it under `name`. An
-    /// engine that has not listed its models yet may have a different base model, so it makes the result `None`, unless
-    /// the name `was_served` before.
+    /// If the unlisted `name` can be treated as an alias of the fleet's only base model, returns that model's key. All
+    /// engines must have the same base model, and some engine must be willing to serve it under `name`.
+    ///
+    /// An engine that has not listed its models yet may have a different base model, so the result is `None` while
+    /// there is such an engine. Those engines are ignored if `was_served` is set, which means that the name has been
+    /// served before.
     fn only_base_model(&self, name: &str, was_served: bool) -> Option<u64> {
         let engines = || self.iter().filter(|it| !it.is_removed() && (it.has_any_model() || !was_served));
         let base = engines().find(|engine| !engine.checks_name(name))?.base_model()?;

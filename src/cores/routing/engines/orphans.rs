@@ -115,7 +115,8 @@ impl Engine {
             && !self.status.incarnation.is_unknown()
     }
 
-    /// Whether the last report shows a process that has served, and has not exited.
+    /// Whether the engine's process may still be running: its last report has a known state, lists models, and shows no
+    /// crash.
     fn may_be_running(&self) -> bool {
         let status = &self.status;
         !status.is_crashed() && status.state != State::Unknown && !status.models.is_empty()

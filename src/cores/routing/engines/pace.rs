@@ -105,7 +105,9 @@ impl Pace {
         }
     }
 
-    /// Sets the time per token from the medians of `mean_us` and `current_us` over all endpoints with the same model.
+    /// Updates the endpoint's time per token. The arguments `usual_us` and `current_us` are the medians of the methods
+    /// `mean_us` and `current_us` over all endpoints with the same model. The endpoint gets `usual_us`, which is scaled
+    /// only if the endpoint's current time differs from the median by more than `MIN_RATIO`.
     pub(super) fn refresh(&mut self, now: Mono, usual_us: Option<f64>, current_us: Option<f64>) {
         let usual = usual_us.unwrap_or(DEFAULT_US as f64);
         let ratio = self.current_us(now).zip(current_us).map(|(own, median)| own / median);

@@ -52,8 +52,9 @@ impl Engines {
         aggregated.max(prefill.min(decode)).unwrap_or(u64::MAX)
     }
 
-    /// The context that an engine must have. Tokens are estimated, so a request that seems too long for all available
-    /// engines is tried on the largest of them, unless that engine has already rejected it.
+    /// The context length that an engine needs for this request, in tokens. The request's size is only an estimate, so
+    /// if it seems too long for all available engines, the result is lowered to the largest available context. The
+    /// request is then tried on that engine, unless the engine has already rejected it as too long.
     pub(crate) fn needed_context(&self, demand: &RequestProfile) -> u64 {
         let needed = demand.tokens + demand.max_output_tokens.unwrap_or(0);
         let fits =
@@ -116,7 +117,7 @@ impl Engines {
         self.any_paired_decode(demand, |_| true)
     }
 
-    /// The request feature that none of its prefill engines can split, if any.
+    /// Returns a feature of the request that none of its prefill engines supports in a split request, if there is one.
     pub(crate) fn unsplittable_feature(
         &self,
         demand: &RequestProfile,
@@ -174,7 +175,8 @@ impl Engines {
         cut_off.for_each(|engine| from.add_engine(engine.id));
     }
 
-    /// The running prefills that will need the same decode endpoints as this request.
+    /// The number of running prefill legs that will each need a session on the decode endpoints that this request would
+    /// use.
     pub(crate) fn claimed_sessions(&self, demand: &RequestProfile) -> u32 {
         let ranks = self.iter().filter(|engine| engine.serves(demand)).flat_map(|engine| &engine.endpoints);
         ranks.map(|rank| rank.work().prefills).fold(0, u32::saturating_add)
@@ -185,7 +187,8 @@ impl Engines {
         !self.any_paired_decode(demand, |engine| engine.endpoints.iter().any(|rank| !rank.is_short_of_leases(demand)))
     }
 
-    /// A hash that is equal for requests which the same engines can serve, and changes when engines or models do.
+    /// A hash of which engines can serve the request. Two requests have the same hash if the same engines can serve
+    /// them, and the hash changes when the engines or their models change.
     pub(crate) fn fingerprint(&self, demand: &RequestProfile, more: impl Hash) -> u64 {
         let mut hasher = FixedState::default().build_hasher();
         let context = self.needed_context(demand);
@@ -254,7 +257,8 @@ impl Engines {
         engines().filter_map(mismatch).take(MAX_MISMATCHES).collect()
     }
 
-    /// Gives the engines that have come up after this time another chance.
+    /// Removes from the exclusions the serving engines that have come up after `since`, so that they can be tried
+    /// again.
     pub(crate) fn readmit_restarted(&self, since: Mono, from: &mut Exclusions) {
         from.failed.retain(|(id, _)| !self.by_id(*id).is_some_and(|it| it.is_serving() && it.up_since > since));
     }

@@ -33,7 +33,8 @@ pub(crate) struct Run {
 /// One endpoint's queue of prompts. Bounded by the requests in flight.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Prompts {
-    /// Each prompt, with the start time and total tokens against which its completion is timed.
+    /// The queued prompts. Each comes with a `Run`, which holds the start time and the token count that are used to
+    /// measure the prefill speed when the prompt completes.
     queue: VecDeque<(Prompt, Run)>,
     tokens: u64,
     /// The time at which the endpoint began the first prompt.
@@ -52,7 +53,8 @@ impl Prompts {
         self.queue.push_back((prompt, Run { since: self.since, tokens: self.tokens + other_tokens }));
     }
 
-    /// The time at which a queued prompt was sent, and the tokens that were queued with it then.
+    /// Returns the time at which a queued prompt was sent, and the number of tokens in the queue at that time,
+    /// including the prompt's own.
     pub(crate) fn start_of(&self, id: u64) -> Option<(Mono, u64)> {
         self.queue.get(self.position(id)?).map(|(prompt, run)| (prompt.sent_at, run.tokens))
     }
@@ -141,7 +143,8 @@ impl Prompts {
         self.queue.is_empty()
     }
 
-    /// Whether a use of the prefix index may belong to a prompt that is not computed yet.
+    /// Whether the prefix index entry with the sequence number `index_use` may come from a prompt that has not been
+    /// computed yet.
     pub(crate) fn is_pending(&self, index_use: u64) -> bool {
         self.queue.front().is_some_and(|(first, _)| index_use > first.index_uses)
     }

@@ -18,7 +18,7 @@ use crate::cores::routing::request::RequestProfile;
 use crate::base::core::Mono;
 use crate::engines::{Load, Priority, State};
 
-/// All engines are expected to have reported this long after the first, in milliseconds.
+/// At startup, all engines are expected to report their status within this many milliseconds of the first report.
 const STARTUP_MS: u64 = 10_000;
 
 /// The engines, sorted by id. A vector, because every request scans it several times.

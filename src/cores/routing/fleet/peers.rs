@@ -87,7 +87,8 @@ impl PeerUpdate {
 }
 
 impl Fleet {
-    /// The next update for a peer, and the number of prompts that it has missed. `cursor` starts as `None`.
+    /// Returns the next update for a peer gateway, and the number of prompts that were dropped before they could be
+    /// sent to that peer. `cursor` tracks what the peer has been sent, and starts as `None`.
     pub fn peer_update(&self, cursor: &mut Option<usize>) -> (PeerUpdate, usize) {
         let RecentPrompts { prompts, dropped, .. } = &self.placement.recent_prompts;
         let total = dropped + prompts.len();
@@ -128,7 +129,8 @@ impl Fleet {
         self.update_paths(|paths, cx| paths.adopt(cx, &update.samples, &update.members));
         for (at, (name, blocks)) in update.sent.iter().enumerate() {
             let Some(engine) = self.engines.id_of(name).and_then(|id| self.engines.by_id_mut(id)) else { continue };
-            // A peer that names no rank has left the choice to the engine.
+            // If the peer names no rank, it has let the engine choose one. The rank is then known only if the engine
+            // has just one.
             let rank = update.sent_ranks.get(at).copied().or((engine.endpoints.len() == 1).then_some(0));
             if let Some(endpoint) = rank.and_then(|rank| engine.endpoints.get_mut(usize::from(rank))) {
                 // Stop counting these tokens as young here, because the peer counts them from now on.

@@ -69,7 +69,8 @@ struct Breaker {
 
 impl Breaker {
     fn open(&mut self, now: Mono) {
-        // All requests that were in flight fail together, and count as one failure.
+        // Extend the open period only after a failed trial, or if the period has ended. The requests that were in
+        // flight when the breaker opened all fail together, and must count as one failure.
         if std::mem::take(&mut self.has_trial) || self.open_until <= now {
             self.open_until = now.plus_ms((OPEN_MS << self.times_opened.min(16)).min(MAX_OPEN_MS));
             self.times_opened = self.times_opened.saturating_add(1);

@@ -76,10 +76,11 @@ impl Outliers {
     }
 }
 
-/// Counts each error as load for as long as a typical response takes. By Little's law, that time is the number of
-/// responses in flight divided by their rate. Errors count double, because real responses also add context and queue
-/// costs. The penalty is capped relative to the busiest endpoint's load, so that one client's bad requests do not push
-/// other clients away from their caches.
+/// Turns each endpoint's recent errors into extra load. An error counts as a response in flight for as long as a
+/// typical response takes. By Little's law, that time is the number of responses in flight divided by their rate.
+///
+/// The result is doubled, because real responses also add context and queue costs. It is then capped at about twice the
+/// load of the busiest endpoint, so that one client's bad requests do not push other clients away from their caches.
 fn count_errors_as_load(engines: &mut Engines) {
     let mut by_model = BTreeMap::<u64, (f64, u32, u32)>::new();
     for engine in engines.iter() {

@@ -18,8 +18,9 @@ const MAX_FINGERPRINTS: usize = 16_384;
 const MAX_FAILURES: usize = 8;
 /// A failure was a crash if its engine is found dead within this many milliseconds.
 pub(crate) const NOTICED_WITHIN_MS: u64 = 5_000;
-/// A request that crashes engines does so at about the same point each time. A request is therefore cleared of a crash
-/// once it has run elsewhere for this many times as long as it ran before the crash, plus `NOTICED_WITHIN_MS`.
+/// A request is no longer blamed for a crash once it has run on another engine for this many times as long as it ran
+/// before the crash, plus `NOTICED_WITHIN_MS`. This is safe because a request that crashes engines does so at about the
+/// same point each time.
 const OUTLIVED_FACTOR: u64 = 3;
 
 /// One failure of a request on an engine.
@@ -96,8 +97,9 @@ impl Poison {
         }
     }
 
-    /// Forgets the crashes that the request has outlived, by running for `run_time_ms` on another engine.
-    /// `prompt_ms` is its prefill time there, which a cache hit may have saved on the first engine.
+    /// Stops blaming the request for the crashes that it has outlived by running for `run_time_ms` on another engine.
+    /// `prompt_ms` is its prefill time on that engine. It is added to the time that the request ran before each crash,
+    /// because the crashed engine may have had the prompt cached and so reached the same point sooner.
     pub(crate) fn forget_outlived(&mut self, fingerprint: u64, run_time_ms: u64, prompt_ms: u64) {
         let could_recur =
             |it: &Failure| run_time_ms < OUTLIVED_FACTOR * (it.at.ms_since(it.sent_at) + prompt_ms) + NOTICED_WITHIN_MS;

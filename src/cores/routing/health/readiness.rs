@@ -15,11 +15,12 @@ use crate::engines::State;
 const SPARE_AFTER_MS: u64 = 300_000;
 
 impl Engines {
-    /// Whether an engine for the request is expected back: it is paused or asleep, or its identity is being checked.
+    /// Whether an engine that could serve the request is expected back: it is paused or asleep, or its identity is
+    /// being checked.
     ///
-    /// `error_from` names an engine that answered the request with an error, and the time of the error. While that
-    /// engine is still serving, the request waits for a sleeping engine no longer than the longest ejection, and does
-    /// not wait for a spare at all.
+    /// `error_from` names an engine that answered the request with an error, and the time of that error. While that
+    /// engine is still serving, the wait for a sleeping engine is limited in two ways. It ends `MAX_OPEN_MS` after the
+    /// error, and an engine that has slept for `SPARE_AFTER_MS` is not waited for at all.
     pub(crate) fn expects_engine(
         &self,
         now: Mono,
@@ -38,9 +39,9 @@ impl Engines {
         engines.any(|it| (it.is_resting() && is_worth_waiting(it) || it.is_awaited(now)) && it.serves(demand))
     }
 
-    /// Returns the time after which new polls of the engines that are down must begin, before a request may be refused.
-    /// `None` if no such poll is needed, because each of those engines has been polled both since it went down and
-    /// since the request `arrived`.
+    /// Before a request is refused, each engine that is down must have been polled both since it went down and since
+    /// the request `arrived`. Returns the time after which the missing polls must begin, or `None` if no poll is
+    /// missing.
     pub(crate) fn wanted_polls(&self, arrived: Mono) -> Option<Mono> {
         let is_down = |it: &&Engine| matches!(it.status.state, State::Dead | State::Unknown) && it.is_watched();
         let due = |it: &Engine| {
@@ -51,11 +52,13 @@ impl Engines {
 }
 
 impl Health {
-    /// Whether some request would be routed to these engines, now or after waiting. `is_local_allowed` is `gateway.local`.
+    /// Whether some request would be routed to these engines, now or after waiting. `is_local_allowed` is the setting
+    /// `gateway.local`.
     ///
     /// Engines that are full, ejected, paused or asleep count as able to serve. Otherwise all gateways would fail their
-    /// readiness checks at once, and requests that only need to wait would fail. Other last resorts count until they
-    /// have been down for their `stuck_after`, so that a balancer can fail over after that.
+    /// readiness checks at once, and requests that only need to wait would fail. Any other engine that is only a last
+    /// resort counts until it has been down for its `stuck_after` time. After that, the readiness check can fail, so
+    /// that a load balancer can fail over.
     pub(crate) fn can_serve<'a>(
         &self,
         now: Mono,

@@ -32,8 +32,8 @@ struct Awaited {
 pub(crate) struct Silence {
     /// The requests that have no first byte yet, in the order in which they were routed.
     awaited: VecDeque<Awaited>,
-    /// The total time with an overdue request, in milliseconds. This and the next two fields count from the last
-    /// response.
+    /// The total time during which some request has been overdue, in milliseconds. This field and the next two are
+    /// reset whenever the endpoint responds.
     overdue_ms: u64,
     first_overdue: Option<u64>,
     abandoned: u8,

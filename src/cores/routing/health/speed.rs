@@ -16,7 +16,8 @@ use crate::engines::{Load, TOKEN_TIME_HOLDS_MS};
 
 /// A token time must differ from the median by at least this, in milliseconds. Less is timer noise.
 const MIN_EXCESS_MS: f64 = 5.0;
-/// A slowdown counts once it has lasted this many milliseconds, or at once if it is `SEVERE_FACTOR` times the threshold.
+/// A rank counts as slow once its slowdown has lasted this many milliseconds. It counts as slow at once if the slowdown
+/// reaches `SEVERE_FACTOR` times the threshold.
 const MIN_SLOW_MS: u64 = 3_000;
 const SEVERE_FACTOR: f64 = 1.5;
 /// The load at which a healthy engine's step is assumed to take twice as long, given as a number of running requests
@@ -73,7 +74,8 @@ impl Speed {
         self.measured_at = now;
     }
 
-    /// The rank's time per token divided by the median, after allowing for a higher load; 1 if unknown.
+    /// The rank's time per token divided by the time expected of it; 1 if unknown. The expected time is the median of
+    /// the model's ranks, raised if this rank has a higher load than they do.
     #[inline]
     pub(crate) fn slowdown(&self) -> f64 {
         self.slowdown.unwrap_or(1.0)

@@ -9,7 +9,8 @@ use crate::cores::routing::engines::{Endpoint, EndpointId, Engine, Engines, Targ
 
 use crate::engines::State;
 
-/// A request on a dead engine has stalled after `stuck_after` divided by this, if another engine could take it.
+/// If another engine could take a request, the request counts as stalled once its own engine has been dead for
+/// `stuck_after` divided by this value.
 const FAILOVER_DIVISOR: u64 = 3;
 /// An engine may download media for this many times its `stuck_after`. vLLM allows 30 s for each item.
 const MEDIA_TIMEOUT_FACTOR: u64 = 4;

@@ -57,9 +57,9 @@ impl Fleet {
             let mut older = self.abandoned.range(..id).filter(|(_, it)| it.prefill.endpoint == leg.prefill.endpoint);
             return older.nth(MAX_ON_PREFILL_RANK - 1).map(|_| LegEnd::Cut);
         }
-        // Infer from the metrics that the KV cache has arrived, because an unstreamed response shows no first token and
-        // would otherwise be generated in full. Require a rank that is generating, since any other may be repeating old
-        // metrics.
+        // An unstreamed response shows no first token, so use the engine's metrics to tell when the KV cache has
+        // arrived. Otherwise the leg would stay open until the whole response had been generated. Trust the metrics
+        // only if a rank is generating, because a rank that is not may be repeating old values.
         let mut ranks = engine.ranks().filter(|(id, _)| *id == leg.decode.endpoint || leg.decode.rank.is_none());
         let has_arrived = !leg.is_streamed
             && engine.metrics_at.ms_since(leg.sent_at) >= SHOWS_WITHIN_MS

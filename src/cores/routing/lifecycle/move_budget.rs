@@ -54,8 +54,8 @@ pub(crate) struct MoveBudget {
 }
 
 impl MoveBudget {
-    /// Grants a claim if the claims ahead of it leave some of the allowance, and queues it otherwise. The first claim
-    /// is always granted.
+    /// Grants a claim if the claims ahead of it in the queue have not used up the `allowance`, and queues it otherwise.
+    /// Returns whether it was granted. A claim with no others ahead of it is always granted.
     pub(crate) fn claim(&mut self, now: Mono, claim: Claim, ms: u64, allowance: Allowance) -> bool {
         self.release(claim);
         let first = Claim { model: claim.model, is_waiting: false, is_optional: false, patience: 0, request: 0 };

@@ -224,9 +224,10 @@ impl Fleet {
         self.health.poison.unconfirmed(fingerprint).any(is_unpolled)
     }
 
-    /// For a request that was involved in two crashes, returns the first engine if it restarted while the request was
-    /// running on the second. `sent_at` is when the request was sent to the second engine. That engine's metrics must
-    /// have shown no queue, because the request might otherwise only have been waiting there.
+    /// For a request that was involved in two crashes, returns the first engine that crashed, if that engine restarted
+    /// while the request was running on the second. `sent_at` is when the request was sent to the second engine. The
+    /// request counts as having run there only if the second engine's metrics showed no queue, because it might
+    /// otherwise only have been waiting.
     pub(crate) fn restarted_after(&self, fingerprint: u64, sent_at: Mono) -> Option<EngineId> {
         let mut crashes =
             self.health.poison.crashes(fingerprint).filter_map(|(id, at)| Some((self.engines.by_id(id)?, at)));

@@ -38,7 +38,8 @@ impl Dispatcher<'_> {
                 endpoint.token_ratio = Some(demand.tokens as f64 / demand.block_tokens.max(1) as f64);
             }
             let known = endpoint.prefixes.matching(&demand.blocks) as u64;
-            // Double the count as a margin, because the index counts estimated tokens.
+            // Let the index undo the insertion of all prompts that have not been computed yet. Double their token count
+            // as a safety margin, because the index counts only estimated tokens.
             let unconfirmed_tokens = 2 * (endpoint.queued_tokens() + demand.tokens);
             endpoint.prefixes.allow_undo_of(unconfirmed_tokens);
             endpoint.remember_prompt(&demand.blocks);
@@ -72,8 +73,8 @@ impl Dispatcher<'_> {
         self.fleet.placement.record_prefix_use(self.fleet.now, prefix_use);
     }
 
-    /// Adds `change` to the number of requests that an agent is expected to place on this endpoint. Counting a request
-    /// early keeps the next request from seeing the same costs.
+    /// Adds `change` to the number of requests that an agent is expected to place on this endpoint. A request is
+    /// counted before the agent has answered, so that the next request sees a higher cost here.
     pub(crate) fn expect_decode(&mut self, id: EndpointId, change: i32) {
         if let Some(endpoint) = self.fleet.engines.endpoint_mut(id) {
             endpoint.expected = endpoint.expected.saturating_add_signed(change);

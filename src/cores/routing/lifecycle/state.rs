@@ -116,7 +116,7 @@ pub(crate) struct RequestState {
     not_before: Mono,
     /// The number of consecutive attempts that got no decode endpoint although some had capacity.
     unplaced: u32,
-    /// The decode endpoint on which the request counts while an agent places it.
+    /// The decode endpoint on which the request counts as load while an agent is choosing its decode host.
     expected_on: Option<EndpointId>,
     /// See [`Input::Objections`](super::Input::Objections). They apply to the current attempt.
     pub(crate) objections: Option<Vec<(NodeName, Objection)>>,
@@ -134,14 +134,16 @@ pub(crate) struct RequestState {
     was_admitted: bool,
     /// The start of its last attempt.
     sent_at: Mono,
-    /// The only engine that may get its next attempt, after two crashes.
+    /// The only engine on which the request may be tried again. It is set after the request was involved in two
+    /// crashes.
     confined_to: Option<EngineId>,
     /// The legs of the current attempt stay open, although the request no longer waits for them.
     has_abandoned_legs: bool,
     copy_of: Option<u64>,
     /// The request has had a copy because its handover was overdue, or is such a copy.
     is_hedged: bool,
-    /// The `retries` and `wait_ms` to restore if a hedged copy responds, so that its stream can be resumed.
+    /// A hedged copy may neither retry nor wait. This field keeps the original `retries` and `wait_ms`, which are
+    /// restored if the copy responds, so that its stream can be resumed.
     suspended_limits: Option<(u32, u64)>,
     /// The key by which a retry from the client is recognised. It is stored because `demand.blocks` is freed when the
     /// response begins.

@@ -86,7 +86,8 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
         }
     }
 
-    /// Whether the sending or receiving side of an endpoint is at fault, given the partners with which it has `failed`.
+    /// Whether one side of an endpoint's KV transfers is at fault: the sending side if `is_prefill` is set, and
+    /// otherwise the receiving side. `failed` lists the partners with which the endpoint has failed checks.
     fn is_guilty(&self, (id, is_prefill): (EndpointId, bool), failed: &[(EndpointId, &Conviction)]) -> bool {
         let Some(engine) = self.engines.by_id(id.engine) else { return false };
         let passed_at = |id, is_prefill, it: &Conviction| {

@@ -219,7 +219,8 @@ impl Checker<'_, &mut Checks> {
         }
     }
 
-    /// Counts the suspects that have crashed, and clears those that have not.
+    /// Decides for each suspected engine whether the prompt has crashed it. A crash is counted against the prompt. If
+    /// the engine has not crashed within `NOTICED_WITHIN_MS`, the prompt is marked as harmless.
     pub(super) fn settle_suspects(&mut self) {
         for suspect in std::mem::take(&mut self.checks.suspects) {
             let Some(engine) = self.engines.by_id(suspect.engine) else { continue };

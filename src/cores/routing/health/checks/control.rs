@@ -26,7 +26,8 @@ impl Checker<'_, &Checks> {
         let model = own.base_model();
         let key = own.checkpoint();
         let is_chat = self.checkpoint(own).is_chat;
-        // An engine with a different checkpoint qualifies only if that checkpoint has survived the prompt in this form.
+        // An engine with a different checkpoint can be the control only if it uses the same form of prompt (completion
+        // or chat), and this kind of prompt is known not to crash that checkpoint.
         let takes_prompt = |engine: &&Engine| {
             let checkpoint = self.checkpoint(engine);
             engine.checkpoint() == key || checkpoint.is_chat == is_chat && checkpoint.trials[kind].is_harmless

@@ -178,7 +178,8 @@ impl Checker<'_, &Checks> {
         engine.ranks().any(|(id, _)| self.checks.of(id).grade() == Some(Grade::Timeout))
     }
 
-    /// The time since which all ranks of an engine's present process have passed a short check.
+    /// The time by which every rank of the engine had passed its latest short check. Returns `None` if some rank has
+    /// not passed one since the engine's weights may last have changed.
     pub(crate) fn passed_at(&self, engine: &Engine) -> Option<Mono> {
         let states = engine.ranks().map(|(id, _)| self.checks.of(id));
         states.map(|it| Some(it.passed_at[PromptKind::Short]).filter(|at| *at > it.renewed_at)).min().flatten()

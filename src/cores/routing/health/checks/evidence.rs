@@ -70,7 +70,8 @@ impl Checker<'_, &mut Checks> {
                 && let Some(model) = model
             {
                 self.judge(&model, outcome);
-                // A busy engine may shed load. An idle one that does so is broken.
+                // Do not hold an overload error against an engine that has requests, because a busy engine may shed
+                // load. An idle engine that returns such an error is broken.
                 if !(result.is_overloaded && self.has_requests(outcome.subject)) {
                     self.track_doubts(&model, outcome.subject, kind, outcome.grade);
                 }
@@ -168,8 +169,8 @@ impl Checker<'_, &mut Checks> {
             (Grade::Wrong, Some(case)) => Some(self.count_failure(outcome, case)),
             (_, case) => {
                 self.checks.models.entry(model.to_owned()).or_default().is_rejected |= grade == Grade::Rejected;
-                // Drop the conviction of an earlier process if the new process rejects the prompt, because no check
-                // could ever clear it.
+                // Drop a conviction that dates from before the engine's restart if the new process rejects the prompt.
+                // No check could ever clear that conviction.
                 let is_void = |case: &Case| match case.conviction {
                     Some((at, _)) => grade == Grade::Rejected && at < renewed_at,
                     None => case.failures == 0,
@@ -224,7 +225,8 @@ impl Checker<'_, &mut Checks> {
             record.failures = record.failures.saturating_add(1);
             record.last_failure = Some(subject);
         }
-        // The checks that were still running at the conviction must not lengthen the backoff.
+        // A failure that is not new evidence counts as fruitless, which lengthens the case's backoff. Treat a check
+        // that was already running at the time of the conviction as evidence, so that it does not lengthen the backoff.
         let is_evidence = case.conviction.map_or(is_confirmed, |(at, _)| began < at);
         Case {
             failures: case.failures.saturating_add(1),
@@ -255,7 +257,8 @@ impl Checker<'_, &mut Checks> {
         }
     }
 
-    /// After a conviction, opens the cases that show how far the fault reaches.
+    /// After `subject` is convicted, opens cases for related endpoints and pairs, to find out how far the fault
+    /// reaches.
     fn suspect_neighbours(&mut self, subject: CheckTarget, kind: PromptKind, is_own: bool) {
         let siblings = |checker: &Self, id: EndpointId| -> Vec<EndpointId> {
             let ranks = checker.engines.by_id(id.engine).into_iter().flat_map(Engine::ranks_up);

@@ -10,7 +10,8 @@ impl Checker<'_, &Checks> {
     pub(crate) fn shared_verdicts(&self) -> Vec<SharedVerdict> {
         let failed = self.checks.cases.iter().filter(|(_, case)| case.passes == 0);
         let verdicts = failed.filter_map(|(&(subject, kind), case)| {
-            // Do not share the conviction of an earlier process until the current process has been checked.
+            // If the conviction dates from before the engine's restart, share it only once the new process has been
+            // checked.
             case.conviction.filter(|(at, _)| case.checked_at.max(*at) >= self.latest(subject, |it| it.renewed_at))?;
             let process = self.processes(subject)?;
             Some(SharedVerdict {

@@ -157,7 +157,8 @@ impl Checker<'_, &Checks> {
                 rank: None,
                 decode: Some(decode.contact.name.clone()),
                 grade: self.checks.pairs.get(&(engine.id, decode.id)).and_then(|pair| {
-                    // Hide a stale grade. A pair is not checked while one of its engines gives wrong output.
+                    // Hide the pair's grade if a newer check has been requested. The grade could stay stale for a long
+                    // time, because a pair is not checked while one of its engines gives wrong output.
                     let asked_at =
                         self.checks.latest(engine, |it| it.asked_at).max(self.checks.latest(decode, |it| it.asked_at));
                     if pair.began_at[PromptKind::Short] >= asked_at { pair.grade } else { None }

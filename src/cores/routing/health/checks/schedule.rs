@@ -15,8 +15,8 @@ use crate::engines::State;
 
 /// The interval between the short checks of an endpoint or pair that serves traffic, in milliseconds.
 const INTERVAL_MS: u64 = 30_000;
-/// The check interval for an endpoint that requests avoid because it is slow or silent. It is well below the time after
-/// which a measured time per token expires.
+/// The check interval for an endpoint that requests avoid because it is slow or silent, in milliseconds. The interval
+/// is short enough that the next check runs well before the endpoint's measured time per token expires.
 const AVOIDED_INTERVAL_MS: u64 = 5_000;
 /// All pairs of a prefill engine are checked within this time, if the engine's budget allows. At least one pair is
 /// checked every `MAX_PAIR_INTERVAL_MS`.
@@ -32,7 +32,8 @@ const BUDGET_SHARE: f64 = 0.001_5;
 /// How long the gateway with the second-lowest ticket waits before it runs a due check. Each later gateway waits one
 /// second more.
 const FOLLOWER_DELAY_MS: u64 = 3_000;
-/// The additional wait before a routine check, so that the first gateway's check has finished or timed out by then.
+/// The additional time that a gateway without the lowest ticket waits before a routine check, in milliseconds. By then,
+/// the check of the gateway with the lowest ticket has finished or timed out.
 const FOLLOWER_ROUTINE_DELAY_MS: u64 = 13_000;
 /// How long the checks with cached and long prompts count as pending after an operator's request or an engine's start,
 /// in milliseconds. `seamctl check` waits for pending checks.
@@ -226,8 +227,9 @@ impl Planner<'_> {
         self.has_come(time.plus_ms(if self.delay_ms > 0 { FOLLOWER_ROUTINE_DELAY_MS } else { 0 }))
     }
 
-    /// Whether a new check has been requested since the one that began at `checked_at`. An operator's request applies
-    /// without the follower delay, because the other gateways do not know of it.
+    /// Whether a new check has been requested since the one that began at `checked_at`. A gateway normally waits so
+    /// that gateways with lower tickets can go first. It does not wait after an operator's request, because the other
+    /// gateways do not know of that request.
     fn is_asked(&self, checked_at: Mono, (asked_at, ordered_at): (Mono, Mono)) -> bool {
         checked_at < ordered_at || checked_at < asked_at && self.has_come(asked_at)
     }
@@ -354,8 +356,9 @@ impl Planner<'_> {
         }
     }
 
-    /// A split check for an endpoint that serves only in pairs, with the healthy partner that has waited longest. An
-    /// idle partner is used only if no other is available.
+    /// Returns a split check for an endpoint that serves only in pairs. The partner is the healthy endpoint whose last
+    /// split check is the oldest. A partner that has served no request since that check is used only if there is no
+    /// other.
     fn with_partner(&self, engine: &Engine, id: EndpointId) -> Option<CheckTarget> {
         let checks = self.checker.checks;
         let is_prefill = engine.has_role(Role::Prefill);
@@ -401,7 +404,8 @@ impl Planner<'_> {
             let is_in_use = |since: Mono| {
                 let serves = |it: &Engine| it.endpoints.iter().any(|rank| rank.has_served_since(since));
                 let is_avoided = |it: &Engine| it.ranks().any(|(id, _)| checks.is_wrong(id));
-                // A prefill engine generates no tokens, so only its partners show another router's traffic.
+                // Look for another router's traffic only on the decode engine. Such traffic is detected by the tokens
+                // that it generates, and a prefill engine generates none.
                 decode.endpoints.iter().any(|rank| rank.outside_traffic.seen_at > since)
                     || (serves(prefill) || serves(decode))
                         && [prefill, decode].iter().all(|it| serves(it) || is_avoided(it))

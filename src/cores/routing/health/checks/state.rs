@@ -87,7 +87,8 @@ pub(crate) struct CheckState {
     /// The time of the last renewal or operator's request. The endpoint and its pairs need a check that begins after
     /// this time.
     pub(super) asked_at: Mono,
-    /// The time of an operator's last order, and of the last one that included long prompts.
+    /// The time at which an operator last asked for a check. `long_ordered_at` is the time of the last such request
+    /// that included long prompts.
     pub(super) ordered_at: Mono,
     pub(super) long_ordered_at: Mono,
     /// The last time that a suspicious response to a client triggered a check.
@@ -166,7 +167,8 @@ impl PassRate {
         self.passed > 0 && 5 * self.passed >= 4 * self.prompts
     }
 
-    /// Whether fewer than three in five pass, so that a failure is not worth following up.
+    /// Whether healthy endpoints pass fewer than three in five of these prompts. A failure is then too common to be
+    /// worth following up.
     pub(super) fn is_hopeless(self) -> bool {
         self.prompts >= MIN_PROMPTS && 5 * self.passed < 3 * self.prompts
     }
@@ -198,7 +200,8 @@ pub(super) struct Case {
     pub(super) confirmed: u32,
     /// The number of consecutive checks that added no evidence.
     pub(super) fruitless: u32,
-    /// The time of the conviction, and of the last pass before it.
+    /// Set once the case is convicted. Holds the time of the conviction, and the time at which the subject last passed
+    /// before that.
     pub(super) conviction: Option<(Mono, Mono)>,
     /// The passes in a row since the conviction.
     pub(super) passes: u32,

@@ -13,7 +13,8 @@ use crate::cores::routing::response::{Cause, Failure};
 
 use crate::base::core::Mono;
 
-/// The wait until the next poll has shown whether the engines that failed a request have crashed, in milliseconds.
+/// How long a request waits before a retry, in milliseconds, so that the next poll can show whether the engines that
+/// failed it have crashed.
 pub(super) const NEXT_POLL_MS: u64 = 750;
 
 impl RequestState {

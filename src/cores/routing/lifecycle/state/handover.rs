@@ -86,9 +86,9 @@ impl RequestState {
         }
     }
 
-    /// Decides whether to serve the request unsplit when some prefill engine has only gray paths. If unsplit is
-    /// cheaper, returns the unsplit and the split cost in milliseconds, and the stall that the unsplit prompt causes.
-    /// `prefill` is the best prefill endpoint.
+    /// Decides whether to serve the request unsplit because some prefill engine has only gray paths. `prefill` is the
+    /// best prefill endpoint. Returns `None` to keep splitting. Otherwise returns the costs of serving unsplit and
+    /// split, in milliseconds, and the stall that the unsplit prompt would cause for other streams.
     pub(super) fn avoids_gray_unsplit(&self, fleet: &Fleet, prefill: &Pick<'_>) -> Option<((u64, u64), StallCost)> {
         if !fleet.paths.estimates.has_gray() || !fleet.placer().has_cut_off_prefill(&self.demand, &self.failed_decode) {
             return None;

@@ -81,8 +81,8 @@ impl RequestState {
         }
     }
 
-    /// Whether a retry on this endpoint is safe. An abandoned leg cannot be taken up again, so a full endpoint is
-    /// acceptable only if the request may wait long enough.
+    /// Whether it is safe to abandon the hanging leg for a retry on this endpoint. The leg cannot be taken up again
+    /// afterwards, so a full endpoint is acceptable only if the request is allowed to wait long enough for it.
     fn can_retry_on(&self, pick: &Pick<'_>) -> bool {
         !pick.verdict.is_failing() && (!pick.is_held || self.rules.wait_ms >= DEFAULT_WAIT_MS)
     }

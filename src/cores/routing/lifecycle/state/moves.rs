@@ -78,7 +78,8 @@ pub struct Move {
     pub why: String,
     /// The expected time until the continuation's first token, in milliseconds.
     pub delay_ms: u64,
-    /// The stream would pause too long, so a first continuation only fills the caches.
+    /// Set if moving at once would pause the stream for too long. A first continuation is then sent only to fill the
+    /// new endpoint's cache, while the stream keeps running.
     pub needs_warm_up: bool,
 }
 
@@ -96,7 +97,8 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    /// The only refusal that is caused by the state of the fleet rather than by the request.
+    /// The reason for refusing a move when no engine could take the stream. All other reasons concern the request
+    /// itself, whereas this one depends on the state of the fleet.
     pub(crate) const NO_ENGINE: &'static str = "no other engine is up that could continue it";
     pub(crate) const WRONG_OUTPUT: &'static str = "its text so far may be wrong";
 }

@@ -122,8 +122,8 @@ impl RequestState {
         };
         let other = fleet.placer().choose_decode(self.decode_search(prefill, &excluded, Scope::Any))?;
         if placed.is_held && !has_failed {
-            // Leave the full host only for an endpoint that has a free session and is no less healthy. The lease
-            // guarantees a session, so waiting on the leased host is better than any other alternative.
+            // The leased host is full, but its lease guarantees the request a session. Give that lease up only for an
+            // endpoint that has a free session now and is no less healthy.
             let is_better = !placed.is_only_out_of_leases(excluded.admission)
                 && other.has_slot(excluded.admission)
                 && other.verdict <= placed.verdict

@@ -29,7 +29,8 @@ impl RequestState {
 
     pub(super) fn engine_priority(&self) -> EnginePriority {
         if self.demand.route == Route::Messages {
-            // SGLang takes no priority on this route, and preempts a request without one first.
+            // SGLang accepts no priority on this route, and requests without a priority are the first that it preempts.
+            // Give the request the lowest urgency to match.
             return EnginePriority { urgency: 0, is_protected: true };
         }
         EnginePriority { urgency: self.class.urgency, is_protected: self.terms.share.is_some_and(|share| share > 0.0) }

@@ -73,8 +73,8 @@ impl RequestState {
         }
         self.update_attempt(|attempt| attempt.failed = Some(format!("{target}: {failure}")));
         if let (Cause::KvHangs, Some(prefill)) = (failure.cause, source) {
-            // Reject a copy, because it gets only one attempt, and retry any other request. Neither engine is blamed,
-            // because the path is at fault.
+            // The KV transfer hangs, so the path is at fault and neither engine is blamed. A hedged copy is rejected,
+            // because it gets only one attempt. Any other request is retried.
             if self.is_copy() {
                 return self.reject(RejectReason::EnginesFailed, failure.detail.clone());
             }
@@ -113,8 +113,8 @@ impl RequestState {
                 self.suspect_crash(fleet, leg, failure.cause);
                 return self.proceed(fleet, NextAttempt::split_if(split));
             }
-            // Retry without charging a breaker, because placement already avoids the endpoint or pair that gives wrong
-            // output. The retry only adds load that the other endpoints would get anyway.
+            // Retry without counting the failure against a circuit breaker. Placement already avoids the endpoint or
+            // pair that gives wrong output, so the retry adds only load that the other endpoints would get anyway.
             Cause::WrongOutput if self.failures < self.rules.retries => {
                 // Avoid the decode engine if possible, because it has cached the bad KV data and would reuse it.
                 let mut others = self.failed_decode.clone();
@@ -136,7 +136,8 @@ impl RequestState {
             Cause::Unsupported => (false, false),
             Cause::NoModel => {
                 self.is_model_missing = true;
-                // An unknown name is usually a typo, so exclude all engines with the same base model.
+                // A model name that no engine lists is usually a typo, which the other engines with the same base model
+                // would reject too. Exclude them all.
                 if self.demand.lookup == Lookup::Unknown {
                     let failed = if is_prefill { &mut self.failed_prefill } else { &mut self.failed_decode };
                     fleet.engines.engines_like(target).for_each(|engine| failed.add_engine(engine));
@@ -156,8 +157,8 @@ impl RequestState {
                 fleet.eject_engine(target);
                 (true, false)
             }
-            // The engine has done no work, so the attempt does not use up a retry. The exception is an engine that was
-            // already known to be failing, because then no better one is left.
+            // The engine has done no work, so the attempt does not use up a retry. It does use one up if the engine was
+            // already known to be failing, because such an engine is chosen only when no better one is left.
             Cause::KeyRejected => {
                 fleet.eject_engine(target);
                 (target.is_failing, false)
@@ -168,7 +169,8 @@ impl RequestState {
             }
             Cause::ServerError | Cause::Lost | Cause::KvHangs | Cause::Disconnected => {
                 self.suspect_crash(fleet, leg, failure.cause);
-                // Two decode engines may both have failed to fetch from their common prefill engine.
+                // If the request has already failed with this prefill engine, the prefill engine may be the reason that
+                // both decode legs failed. Stop splitting the request then, if it may be served aggregated.
                 let is_same_source =
                     |key: &BreakerKey| key.source().is_some_and(|it| Some(it) == source.map(|it| it.endpoint.engine));
                 split &=

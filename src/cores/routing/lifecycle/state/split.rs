@@ -227,7 +227,8 @@ impl RequestState {
     ) {
         fleet.release_prompt(prefill);
         fleet.release_response(decode);
-        // After an error response or a failed connect, no transfer is in progress.
+        // Keep counting the decode slot only if the KV transfer may still be in progress. That is not the case after an
+        // error response or a failed connection attempt.
         if !self.has_abandoned_legs && matches!(failure.cause, Cause::Disconnected | Cause::Lost | Cause::WrongOutput) {
             fleet.hold_cancelled_slot(prefill, decode);
         }
@@ -369,8 +370,8 @@ impl RequestState {
     fn on_no_decode(&mut self, fleet: &mut Dispatcher<'_>, prefill: &Target, message: String) -> Step {
         self.update_attempt(|attempt| attempt.failed = Some(message));
         if fleet.back_off_from_full_hosts(&self.demand, self.objections.as_deref().unwrap_or_default()) {
-            // Wait, because an aggregated request would need a lease on the same hosts. The next attempt gets its
-            // placement before it computes the prompt.
+            // Wait instead of serving the request aggregated, because that would need a lease on the same full hosts.
+            // Setting `unplaced` makes the next attempt choose its decode host before it computes the prompt.
             self.unplaced = 1;
             return self.wait(fleet, NextAttempt::Split, WaitReason::Capacity);
         }
