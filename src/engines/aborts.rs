@@ -70,8 +70,8 @@ pub(crate) fn has_abort_reason(response: &[u8]) -> bool {
 }
 
 impl MessageSign {
-    /// Whether a message that is not streamed, or the event `message_delta`, shows an abort. `has_call` says whether
-    /// the stream has begun a tool call.
+    /// Whether `json` shows this sign of an abort. `json` is either a whole message that was not streamed, or a
+    /// stream's `message_delta` event. `has_call` says whether the stream has begun a tool call.
     pub(crate) fn is_in(self, json: &[u8], has_call: bool) -> bool {
         #[derive(Deserialize)]
         struct Message {

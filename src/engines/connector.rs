@@ -1,7 +1,8 @@
-//! KV connector adapters: how a gateway has to call a prefill and a decode engine for the KV cache to move.
+//! KV connector adapters. Each describes how a gateway must call a prefill and a decode engine so that the KV cache
+//! moves between them.
 //!
-//! Each connector has one file with its [`Protocol`]. Other code asks the protocol and never compares connectors, so
-//! this file is the only other one that a new connector changes.
+//! Each connector has one file with its [`Protocol`]. Other code asks the protocol and never compares connectors, so a
+//! new connector needs only its own file and a change to this one.
 
 pub(crate) mod mooncake;
 mod nixl;
@@ -65,7 +66,7 @@ impl Connector {
     }
 }
 
-/// Parses a connector that can be configured, by Seam's name or by the engine's.
+/// Parses the name of a connector that can be configured. Both Seam's name and the engine's name for it are accepted.
 impl FromStr for Connector {
     type Err = String;
 

@@ -73,9 +73,9 @@ coded!(
     PromptKind {
         /// The weights, and the first blocks of the KV cache.
         Short = "short",
-        /// A list that an earlier request has left in the prefix cache.
+        /// Exercises the prefix cache, with a list that an earlier request has left there.
         Cached = "cached",
-        /// Distant blocks, and a KV transfer that is long enough to time.
+        /// Exercises attention to distant KV blocks, and causes a KV transfer that is long enough to be timed.
         Long = "long",
     }
 );

@@ -59,8 +59,9 @@ pub(crate) fn begins_with(body: &[u8], text: &str) -> bool {
     message.as_str().is_some_and(|message| message.starts_with(text))
 }
 
-/// Whether a request failed schema validation, before the engine read its KV transfer parameters. After any later
-/// rejection, the decode engine tells the prefill engine to free the KV cache, so a second fetch would never complete.
+/// Whether the engine rejected a request during schema validation, before it read the KV transfer parameters. The
+/// distinction matters because after any later rejection, the decode engine tells the prefill engine to free the KV
+/// cache, so a second fetch would never complete.
 pub(crate) fn is_schema_error(body: &[u8]) -> bool {
     let body: Value = serde_json::from_slice(body).unwrap_or_default();
     let message = error_object(&body).get("message").and_then(Value::as_str).unwrap_or_default();
@@ -75,9 +76,9 @@ pub(crate) fn names_field(body: &[u8], field: &str) -> bool {
     words.any(|word| word.eq_ignore_ascii_case(field.as_bytes()))
 }
 
-/// Summarizes an error for operators, as its status and the start of its message. Engines quote the request after
-/// punctuation, so the summary stops before special characters or digits. The message of an authentication error is
-/// left out, because it may quote the API key.
+/// Summarizes an error for operators, as its status and the start of its message. The summary must not quote the
+/// request, and engines put such quotes after punctuation, so it stops before special characters or digits. The message
+/// of an authentication error is left out, because it may quote the API key.
 pub(crate) fn summary(status: u16, body: &[u8]) -> String {
     let body: Value = serde_json::from_slice(body).unwrap_or_default();
     let error = error_object(&body);

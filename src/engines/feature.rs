@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// A property of a request that decides whether a pair of engines gives the same response as one engine.
+/// A property of a request that can make a prefill and decode pair respond differently from a single engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Feature {
     /// The logprobs of the prompt, which only the engine that computes it has.
@@ -20,7 +20,7 @@ pub enum Feature {
     NamedTool,
     /// The response must call some tool.
     RequiredTool,
-    /// A thinking budget, which must be below the limit on output tokens.
+    /// The request has a thinking budget. The engine requires that budget to be below the limit on output tokens.
     ThinkingBudget,
     /// The request is for `/v1/messages`.
     MessagesRoute,

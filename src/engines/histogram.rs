@@ -1,4 +1,4 @@
-//! A Prometheus histogram, used to bound the observations made between two scrapes.
+//! A Prometheus histogram. Comparing two scrapes of it gives lower and upper bounds on the values observed in between.
 
 /// The maximum number of buckets kept. For observations beyond the last kept bucket, the histogram's sum is the only
 /// upper bound.
@@ -46,7 +46,7 @@ impl Histogram {
         higher.map(|(_, count)| self.count - count).fold(0.0, f64::max)
     }
 
-    /// The lowest bucket bound below which there are at least `count` observations since `earlier`.
+    /// The lowest bucket bound that covers at least `count` of the observations made since the scrape `earlier`.
     pub(super) fn bound_of(&self, earlier: &Self, count: f64) -> Option<f64> {
         let buckets = self.buckets.iter().flatten().zip(earlier.buckets.iter().flatten());
         buckets.filter(|((_, now), (_, before))| now - before >= count).map(|((bound, _), _)| *bound).reduce(f64::min)

@@ -13,8 +13,8 @@ use super::{EngineKind, series};
 pub struct Incarnation {
     /// A digest of values that are fixed when the process starts, and differ between starts; 0 if it has none.
     pub start: u64,
-    /// The number of prompt tokens that the process has served, used if there is no `start`. A new process counts from
-    /// zero again.
+    /// The number of prompt tokens that the process has served. If there is no `start`, this count reveals a new
+    /// process, because a new process counts from zero again.
     pub tokens: u64,
 }
 

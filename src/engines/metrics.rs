@@ -89,11 +89,11 @@ pub struct EngineMetrics {
     pub token_seconds: f64,
     /// The tokens that were generated in `token_seconds`.
     pub token_count: f64,
-    /// The part of `token_count` that consists of accepted draft tokens. It is set for engines that record one latency
-    /// per step in `token_buckets`.
+    /// The part of `token_count` that consists of draft tokens accepted in speculative decoding. It is set for engines
+    /// that record one latency per step in `token_buckets`.
     pub accepted_tokens: f64,
-    /// The recent number of tokens per request and decode step. It is set for engines that record one latency per token
-    /// in `token_buckets`.
+    /// The recent number of tokens that one decode step yields for each request. It is set for engines that record one
+    /// latency per token in `token_buckets`.
     pub tokens_per_step: Option<f64>,
     /// The histogram of inter-token latencies, if the engine exports it.
     pub token_buckets: Histogram,

@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 const MAX_PATH_BYTES: usize = 1_024;
 
-/// A path with one of these words administers vLLM, SGLang, Ollama, llama.cpp or LiteLLM, or shows its settings.
+/// Words that mark a path as administrative. In vLLM, SGLang, Ollama, llama.cpp or LiteLLM, a path with one of these
+/// words changes the server or shows its settings.
 const ADMINISTRATIVE_WORDS: &str = "\
     abort adapter adapters admin cache checkpoint config continue copy corpora corpus create delete destroy dump \
     dumper fault flush gc health hicache info init key keys kv load loads logging lora loras memory metrics pause \
@@ -56,8 +57,9 @@ pub(crate) fn is_open(entries: &[ForwardEntry], path: &str) -> bool {
 pub(crate) fn goes_to_all(entries: &[ForwardEntry], path: &str) -> bool {
     entries.iter().filter(|entry| entry.opens(path)).any(|entry| match entry {
         ForwardEntry::Table { all_engines, .. } => *all_engines,
-        // Send voice changes to all engines, so that every engine has every voice. The gateway could not search later
-        // for the one engine that has a voice, because the other engines respond with 400, as for any invalid request.
+        // Send changes to text-to-speech voices to all engines, so that every engine has every voice. If only one
+        // engine had a voice, the gateway could not find that engine later, because the others respond to an unknown
+        // voice with 400, as they do to any invalid request.
         ForwardEntry::Path(_) => path == "/v1/audio/voices" || path.starts_with("/v1/audio/voices/"),
     })
 }

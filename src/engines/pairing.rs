@@ -20,7 +20,7 @@ pub struct Pairing {
     pub facts: Facts,
     /// The host (without brackets) and port of the engine's bootstrap server, if its connector has one.
     pub bootstrap: Option<(String, u16)>,
-    /// The ranks that the bootstrap server lists, with the id that decode engines know each by.
+    /// The ranks that the bootstrap server lists. Each comes with the id by which decode engines address that rank.
     pub ranks: Vec<(u32, String)>,
     /// The maximum prompt length in tokens, if the engine must not be sent longer prompts.
     pub max_prompt_tokens: Option<u64>,

@@ -12,13 +12,14 @@ use crate::base::core::Mono;
 
 /// The number of samples kept: five seconds at the shortest poll interval.
 const MAX_SAMPLES: usize = 10;
-/// The token time uses the shortest window with this many tokens, steps and samples. In a longer window, many earlier
-/// fast tokens would hide a slowdown that has just begun. In a shorter one, a single prefill could delay all tokens.
+/// The token time is measured over the shortest window that has `MIN_TOKENS` tokens, `MIN_STEPS` steps and
+/// `MIN_SAMPLES` samples. In a longer window, many earlier fast tokens would hide a slowdown that has just begun. In a
+/// shorter one, a single prefill could delay all tokens.
 const MIN_TOKENS: f64 = 6.0;
 const MIN_STEPS: f64 = 3.0;
 const MIN_SAMPLES: usize = 2;
-/// One sample is enough if it covers this many milliseconds, as it does on an engine that is polled less often because
-/// its metrics are costly.
+/// A window needs only one sample, instead of `MIN_SAMPLES`, if that sample covers this many milliseconds. This happens
+/// on an engine that is polled less often because its metrics are costly.
 const LONG_SAMPLE_MS: u64 = 2_000;
 /// The number of prompt tokens that usually doubles the time of a step. It is roughly the ratio of a GPU's compute to
 /// its memory bandwidth. If the average step has more prompt tokens than this, the time per output token cannot be
@@ -26,15 +27,17 @@ const LONG_SAMPLE_MS: u64 = 2_000;
 const DOUBLING_TOKENS: f64 = 256.0;
 /// A lower bound, over all engines, on the number of prompt tokens that doubles the time of a step.
 const MIN_DOUBLING_TOKENS: f64 = 64.0;
-/// If the step time's lower bound exceeds the last estimate by more than this factor, the step time is estimated from
-/// scratch. Merely raising the estimate to the lower bound would hide half of a slowdown.
+/// Each window gives a lower bound on the step time. If that bound exceeds the last estimate by more than this factor,
+/// the step time is estimated from scratch. Merely raising the estimate to the lower bound would hide half of a
+/// slowdown.
 const MAX_DRIFT: f64 = 1.25;
 /// The assumed number of prompt tokens that one step computes. The metrics count a prompt when it begins, so this size
 /// is used to estimate when the prompt is done. Real engines use larger chunks, so the estimate is never too early.
 const CHUNK_TOKENS: f64 = 512.0;
 /// The cap on unfinished prompt tokens. It limits how long the token time stays unmeasurable after a long overload.
 const MAX_UNFINISHED_TOKENS: f64 = 262_144.0;
-/// The share of the tokens that is assumed to come from steps without a prompt.
+/// The share of the output tokens that is assumed to come from steps that computed no prompt. The latency of the
+/// fastest tokens, up to this share, is therefore an upper bound on the step time.
 const CLEAN_SHARE: f64 = 0.25;
 /// The last token time stays valid for this many milliseconds without new tokens. It is kept this long because a slow
 /// engine gets few requests, and would look normal again at once if its token time were dropped.
@@ -42,8 +45,8 @@ pub const TOKEN_TIME_HOLDS_MS: u64 = 30_000;
 /// A step counts as longer than another if it takes this many times as long.
 const LONGER: f64 = 2.0;
 /// A rank is considered to step independently once its steps have been longer than another rank's in this many
-/// consecutive polls. One poll is not enough, because the other rank's requests may have ended before a shared stall
-/// began.
+/// consecutive polls. One poll is not enough: the other rank may look faster only because its requests ended before a
+/// stall that affected both.
 const POLLS_APART: u32 = 2;
 
 #[derive(Clone, Debug)]
@@ -75,7 +78,8 @@ pub(super) struct RecentRates {
     samples: VecDeque<Sample>,
     /// When the step time was last measured, and its value in milliseconds.
     step_time: Option<(Mono, f64)>,
-    /// The tokens per request and decode step in the last window; `None` unless it is more than one.
+    /// The number of tokens that one decode step yielded for each request in the last window; `None` unless it is more
+    /// than one.
     tokens_per_step: Option<f64>,
     /// The number of consecutive polls in which this rank's steps were longer than another rank's.
     polls_behind: u32,
@@ -168,7 +172,8 @@ impl RecentRates {
         let ms = |seconds: f64| round(seconds.min(bound.unwrap_or(f64::MAX)) * 1e3);
         let without_prompts = |doubling: f64| ms(mean / (1.0 + per_step / doubling));
         let tokens_per_step = round((end.metrics.token_count - start.metrics.token_count) / count_since(start));
-        // The effect of prompts is uncertain, so keep the last estimate as long as it is consistent with this window.
+        // How much the prompts slowed the steps is uncertain, so this window gives only a range for the step time, from
+        // `least` to the mean. Keep the last estimate as long as it lies in that range.
         let least = without_prompts(MIN_DOUBLING_TOKENS);
         self.step_time = match (self.step_time, per_step <= DOUBLING_TOKENS) {
             (Some((_, last)), true) if least <= last * MAX_DRIFT => Some((now, last.max(least).min(ms(mean)))),
@@ -179,13 +184,13 @@ impl RecentRates {
         Some(())
     }
 
-    /// The recent number of tokens per request and decode step; `None` without speculative decoding.
+    /// The recent number of tokens that one decode step yields for each request; `None` without speculative decoding.
     pub(super) fn tokens_per_step(&self) -> Option<f64> {
         self.tokens_per_step.or(self.samples.front()?.metrics.tokens_per_step)
     }
 
-    /// Whether there are new output tokens since the previous sample. Not every engine counts all of them, so progress
-    /// with unchanged request counts also qualifies.
+    /// Whether the rank has generated tokens since the previous sample. Not every engine counts all output tokens, so
+    /// any progress also counts as generating, provided that the request counts have not changed.
     pub(super) fn is_generating(&self) -> bool {
         self.samples.front().zip(self.samples.get(1)).is_some_and(|(new, old)| {
             let new = &new.metrics;

@@ -127,7 +127,8 @@ pub(crate) struct Scanner {
 }
 
 impl Scanner {
-    /// Reads the token counts in the next frame. Whole events without any count cost only one search.
+    /// Reads the token counts in the next frame. As a fast path, a frame of whole events is skipped if one substring
+    /// search finds no count in it.
     pub(crate) fn read_counts(&mut self, frame: &[u8]) -> Signals {
         if self.has_no_counts(frame) { Signals::default() } else { self.read(frame) }
     }

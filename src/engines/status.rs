@@ -28,8 +28,8 @@ pub struct EngineStatus {
     pub version: String,
     /// The engine's base URL for gateways, without a trailing slash.
     pub url: String,
-    /// If `url` is a loopback address, this number identifies the host's loopback interface among those of all hosts.
-    /// Otherwise it is 0.
+    /// If `url` is a loopback address, this number identifies the host on which that address is valid. Otherwise it is
+    /// 0.
     #[serde(skip_serializing_if = "is_zero")]
     pub site: u64,
     /// Distinguishes this process from a later one at the same URL. Unknown if the engine has no metrics, or its agent
@@ -88,7 +88,8 @@ pub struct EngineStatus {
     /// The engine ends every stream with its usage, unless the request declines that.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub streams_usage: bool,
-    /// The path that the base model was loaded from. It is set if the model's `root` only repeats the model's name.
+    /// The path that the base model was loaded from. It is set if the `root` field in the model list only repeats the
+    /// model's name, instead of giving that path.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub weights: Option<String>,
     /// The engine's frontend would fail to start with the flag that enables token ids as the prompt of a chat.
@@ -104,8 +105,8 @@ pub struct EngineStatus {
     pub pairing: Pairing,
     /// The order in which the engine serves requests that have a `priority`.
     pub priority: Priority,
-    /// In a full batch, a request preempts a running one whose priority it beats by more than this. `None` if the
-    /// engine does not preempt for waiting requests.
+    /// When the batch is full, a waiting request preempts a running one if its priority is better by more than this
+    /// threshold. `None` if the engine never preempts in favour of waiting requests.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub preemption_threshold: Option<u8>,
     /// The engine is being drained, and gets no new requests.
@@ -257,7 +258,7 @@ pub struct RankStatus {
     /// The rank has generated tokens since the previous poll.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_generating: bool,
-    /// The recent number of tokens per request and decode step; `None` without speculative decoding.
+    /// The recent number of tokens that one decode step yields for each request; `None` without speculative decoding.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tokens_per_step: Option<f64>,
     /// The size of the cache that the rank offloads KV to, in tokens. 0 if it has one of unknown size.

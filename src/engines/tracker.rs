@@ -97,8 +97,8 @@ impl StatusTracker {
         &self.status
     }
 
-    /// Returns the position of a stuck rank to send a trial request to. The rank stays stuck until
-    /// [`end_trial`](Self::end_trial), because admitting the request would look like progress.
+    /// Returns the position of a stuck rank to send a trial request to. The rank keeps counting as stuck until
+    /// [`end_trial`](Self::end_trial), because merely admitting the trial request would otherwise look like progress.
     pub fn begin_trial(&mut self) -> Option<usize> {
         let rank = self.status.ranks.iter().position(|rank| rank.state == State::Stuck)?;
         self.trial = Some((rank, self.work));

@@ -211,8 +211,9 @@ impl Arena {
             // A piece is never longer than the bytes still wanted.
             let length = usize::try_from(piece.bytes).unwrap_or_default().min(wanted - bytes.len());
             let start = self.range(piece.offset, length)?;
-            // SAFETY: as in `read_into`. The vector has capacity for `wanted` bytes, which `length` more do not exceed,
-            // and its length grows only after they are written.
+            // SAFETY: as in `read_into`. In addition, the vector has capacity for `wanted` bytes, and
+            // `bytes.len() + length` is at most `wanted`. The vector's length grows only after the new bytes are
+            // written.
             unsafe {
                 std::ptr::copy_nonoverlapping(
                     self.map.as_ptr().add(start),

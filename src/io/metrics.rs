@@ -278,8 +278,8 @@ impl Metrics {
         }
     }
 
-    /// Sets an upper limit on the exported health of each of these paths. The limit is the health observed in the
-    /// engines' own transfers. A path's series report the worse of that limit and the path's own measurements.
+    /// Sets the best health that each of these paths may export. `limits` holds the health observed in the engines' own
+    /// transfers. A path's series then report the worse of that value and the path's own measurements.
     pub(crate) fn limit_paths(&self, limits: BTreeMap<PathId, PathHealth>) {
         self.gauges.limit_paths(limits);
     }

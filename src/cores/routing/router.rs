@@ -32,7 +32,7 @@ const UPKEEP_MS: u64 = 250;
 /// What the gateway reports to its router. No input holds text of a prompt, and credentials are not serialized.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Input {
-    /// A timer tick. Send it a few times a second: it samples the autoscaling demand.
+    /// A timer tick. Send it a few times a second, because the router samples the autoscaling demand on ticks.
     Tick,
     /// The configuration, at the start and after a reload. Requests in flight keep their old rules, but new cost
     /// weights apply to them too.
@@ -51,8 +51,9 @@ pub enum Input {
     SlowAgent(NodeName),
     /// The pairs of hosts that operators have ruled out.
     Restrictions(Restrictions),
-    /// Why an agent has passed over decode hosts for a request. It precedes the result that has the agent's response.
-    /// Agents before 0.6 give no reasons, so their refusals rule out all hosts.
+    /// The reasons why an agent has passed over decode hosts for a request. This input is sent before the result that
+    /// carries the agent's response. Agents before Seam 0.6 give no reasons, so a refusal from one of them rules out
+    /// all hosts.
     Objections(u64, Vec<(NodeName, Objection)>),
     /// The gateway has checked an engine whose agent is gone, or has stopped reporting.
     Proof(EngineId, Proof),
@@ -62,7 +63,8 @@ pub enum Input {
     DecodeHosts(BTreeSet<NodeName>),
     /// The engine addresses of the discovered pods that are not ready, or are terminating.
     UnreadyPods(BTreeSet<SocketAddr>),
-    /// The pod that served at this address was deleted, restarted or replaced. It follows [`Input::EngineRemoved`].
+    /// The pod that served at this address was deleted, restarted or replaced. This input is sent after
+    /// [`Input::EngineRemoved`].
     PodGone(SocketAddr),
     /// The models of `gateway.models`.
     ConfiguredModels(BTreeSet<String>),
@@ -89,17 +91,20 @@ pub enum Input {
         /// Whether to check with the short prompt only.
         is_quick: bool,
     },
-    /// The mean milliseconds between the tokens of a stream that has ended, on an endpoint that does not report them.
+    /// The mean time between tokens, in milliseconds, of a stream that has ended. It is sent for endpoints that do not
+    /// report their own token time.
     TokenTime(EndpointId, f64),
     /// The hosts that are blamed for their degraded outgoing network paths.
     Blamed(Vec<NodeName>),
-    /// The engines that their agents report as up and to which this gateway cannot connect, each with the error.
+    /// The engines that this gateway cannot connect to, although their agents report them as up. Each comes with its
+    /// connection error.
     Unreachable(BTreeMap<NodeName, String>),
     /// An engine has rejected the gateway's API key, in a client's request or in an output check.
     KeyRejected(EngineId),
-    /// Another gateway's newest prompts and current load. An empty update means that it is gone.
+    /// Another gateway's newest prompts and current load. An empty update means that the other gateway is gone.
     Peer(NodeName, PeerUpdate),
-    /// Another gateway's prefix index of one endpoint: the engine's name, the rank, and each block with its tokens.
+    /// The prefix index that another gateway keeps for one endpoint. The fields are the engine's name, the rank, and
+    /// the hash and token count of each block.
     PeerPrefixes(NodeName, u16, Vec<(u64, u64)>),
     /// The time of a KV transfer between two engines, which only gateways up to Seam 0.5 recorded. It has no effect.
     Transfer {
@@ -110,13 +115,15 @@ pub enum Input {
         /// The transfer's duration and size.
         handover: Handover,
     },
-    /// The progress of a transfer that no client waits for. The number is unique among such transfers in flight.
+    /// The progress of a test transfer, which no client waits for. The number identifies the test among those in
+    /// flight.
     Test(u64, TestEvent),
-    /// A request's leg is still in flight at the time of `Fleet::handover_due`, or later.
+    /// A request's leg is still in flight, although the deadline that `Fleet::handover_due` returned has been reached.
     Overdue(u64),
     /// An engine's response says that a request's KV transfer took this many milliseconds.
     TransferTime(u64, u64),
-    /// A request no longer waits for its decode leg, which stays open. This precedes the request's result or end.
+    /// A request no longer waits for its decode leg, but the leg stays open. This input is sent before the request's
+    /// result or end.
     LegAbandoned {
         /// The request.
         request: u64,
@@ -159,11 +166,12 @@ pub enum Input {
     FirstByte(u64),
     /// The engine of a request's current leg has reported the usage of its prompt.
     Usage(u64, Usage),
-    /// The response to a request that has waited in the queue had this many tokens. This precedes the request's end.
+    /// The number of tokens in a request's response. This input is sent before the request's end, for requests that
+    /// have waited in the queue.
     Generated(u64, u64),
-    /// A request's response has an id with this hash, by which later requests may continue it.
+    /// The hash of the id of a request's response. Later requests may name that id in order to continue the response.
     Stored(u64, u64),
-    /// A request's response looks like garbage, which its client may have asked for.
+    /// A request's response looks like garbage. This proves no fault, because the client may have asked for such text.
     Garbled(u64),
     /// A request's response has failed after it began.
     Broken(u64, Cause),
@@ -289,8 +297,8 @@ impl Router {
         self.fleet.queue.next()
     }
 
-    /// What to do about a request whose leg on `target` has no first byte yet. `sent` is the time at which the leg was
-    /// sent, and whether the engine has to download media first.
+    /// Decides what to do about a request whose leg on `target` has no first byte yet. `sent` holds two values: the
+    /// time at which the leg was sent, and whether the engine has to download media first.
     pub fn remedy(&self, request: Option<u64>, target: &Target, sent: (Mono, bool)) -> Option<Remedy> {
         let loss = self.fleet.engines.loss(self.fleet.now, target.endpoint, target.rank.is_some(), sent);
         match request.and_then(|request| self.requests.get(&request)) {
@@ -306,7 +314,8 @@ impl Router {
         self.requests.get(&request)?.wrong_output(&self.fleet)
     }
 
-    /// Whether the endpoint of a request's stream gives a reason to move it, after `silent_ms` without a byte.
+    /// Whether the state of a stream's endpoint is a reason to consider moving the stream. `silent_ms` is the time
+    /// since the stream's last byte.
     pub fn needs_review(&self, request: u64, silent_ms: u64) -> bool {
         self.requests.get(&request).is_some_and(|state| state.needs_review(&self.fleet, silent_ms))
     }
@@ -321,13 +330,13 @@ impl Router {
         self.requests.get(&request).is_some_and(|state| state.has_failed(&self.fleet, silent_ms))
     }
 
-    /// Whether the abort of a request's stream was limited to that request's engine; `None` while it is too early to
-    /// tell.
+    /// Whether other engines are still serving after a request's engine has aborted its stream. Returns `None` while it
+    /// is too early to tell.
     pub(crate) fn is_abort_isolated(&self, request: u64) -> Option<bool> {
         self.requests.get(&request).map_or(Some(false), |state| state.is_abort_isolated(&self.fleet))
     }
 
-    /// The engines to ask, in turn, for the text of the token ids of a request's stream.
+    /// The engines that can convert the token ids of a request's stream to text, in the order in which to ask them.
     pub(crate) fn tokenizers(&self, request: u64) -> Vec<Arc<Contact>> {
         let stream = self.requests.get(&request).and_then(|state| state.stream());
         stream.map(|(demand, origin)| self.fleet.tokenizers(demand, origin, request)).unwrap_or_default()

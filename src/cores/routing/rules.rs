@@ -95,7 +95,8 @@ pub struct Rules {
     pub decode_policy: Policy,
     /// When streams move.
     pub resume: ResumeMode,
-    /// The longest time that a cold prompt waits so that young tokens stay cached, in milliseconds.
+    /// The longest time, in milliseconds, that an uncached prompt waits in order not to evict young (recently used)
+    /// tokens from an engine's cache.
     #[serde(default)]
     pub new_conversation_wait_ms: u64,
     /// The weights of the cost function.
@@ -145,8 +146,9 @@ impl Default for Rules {
 impl Rules {
     /// Whether a request for several choices is served as one request per choice, rather than by one engine.
     pub(crate) fn serves_in_parts(&self, fleet: &Fleet, demand: &RequestProfile, parts: &Parts) -> bool {
-        // Do not divide a request that uses `best_of` or beam search and cannot be split. An engine that implements
-        // these options ranks the choices against each other, so it needs all of them.
+        // If a request uses `best_of` or beam search and cannot be split into prefill and decode, keep its choices
+        // together. An engine that implements these options ranks the choices against each other, so it needs all of
+        // them.
         if demand.features.intersects(Features::of(&[Feature::BestOf, Feature::BeamSearch]))
             && !fleet.engines.can_split(demand)
         {

@@ -133,7 +133,7 @@ impl Gateway {
         self.send(status_input(None, engine, engine, status));
     }
 
-    /// Like `change`, for a report of token times, which are compared at the next upkeep.
+    /// Like `change`, but then advances the clock, because the router compares token times only at its next upkeep.
     fn change_speed(&mut self, engine: &str, change: impl FnOnce(&mut EngineStatus)) {
         self.change(engine, change);
         self.after(250);
@@ -425,7 +425,7 @@ fn placed(host: &str) -> StepResult {
     StepResult::Placed(Ok(placement(host)))
 }
 
-/// The prompt is computed, and the agent has chosen this host meanwhile.
+/// The result of a prefill leg during which the agent has chosen `host` as the decode host.
 fn prefilled_for(host: &str) -> StepResult {
     StepResult::Prefilled(Some(Ok(placement(host))))
 }

@@ -14,7 +14,7 @@ use crate::engines::{
 pub(crate) enum WantedFlag {
     /// The engine reports no load.
     ForLoad(&'static str),
-    /// The engine reports no time per token, although it has generated some.
+    /// The advice is given if the engine has generated tokens, but reports no time per token.
     ForTokenTime(&'static str),
     /// The advice is always given, because no status route shows whether the flag is set.
     Always(&'static str),
@@ -35,8 +35,8 @@ pub(crate) struct Adapter {
     pub(crate) may_have_model: fn(&str, &[Model]) -> bool,
     /// The message of the error that all requests get when the engine has crashed, if there is one.
     pub(crate) crash_message: Option<&'static str>,
-    /// The oldest version and the routes on which a decode engine that rejects a request is known to have the prefill
-    /// engine free the request's KV cache.
+    /// Set if a decode engine that rejects a request is known to tell the prefill engine to free the request's KV
+    /// cache. Holds the oldest version that does so, and the routes on which it does so.
     pub(crate) frees_rejected_kv: Option<(Version, &'static [&'static str])>,
     /// The header with a request's priority, for routes whose bodies have no such field.
     pub(crate) priority_header: Option<&'static str>,
@@ -99,9 +99,9 @@ impl Adapter {
     }
 }
 
-/// What a kind of engine offers for continuing a stream on another engine.
+/// The abilities of a kind of engine that matter when a stream is continued on another engine.
 pub(crate) struct TokenStreams {
-    /// The routes whose streams have token ids with `return_token_ids`, and that accept token ids as their prompt.
+    /// The routes that accept token ids as a prompt, and that stream token ids if the request sets `return_token_ids`.
     pub(crate) routes: &'static [&'static str],
     /// Set if chat streams carry no token ids, but can be resumed from their text. Holds the usual opening and closing
     /// tags around reasoning.
@@ -123,7 +123,7 @@ pub(crate) struct TokenStreams {
 pub(crate) enum PauseSignal {
     /// This route, which not every engine has, returns `{"is_paused": true}`.
     Route(&'static str),
-    /// The health check fails while the load can still be read, as it does during a graceful stop.
+    /// A pause makes the health check fail, while the load can still be read. A graceful stop looks the same.
     FailedHealthCheck,
 }
 

@@ -15,7 +15,7 @@ pub(super) const ADAPTER: Adapter = Adapter {
     name: "sglang",
     // This is the first version with `/ready`.
     oldest_version: Version(0, 5, 20),
-    // Prompt logprobs can be split, because the connector merges them from the prefill leg.
+    // Prompt logprobs are not listed, because the connector copies them from the prefill leg into the response.
     split_limits: &[(Feature::ManyLogprobs, None), (Feature::PromptOutputs, None)],
     // SGLang serves its model whatever name a request gives. Of the unlisted names, only `default`, the placeholder in
     // SGLang's documentation, is sure to refer to that model.
@@ -41,7 +41,8 @@ pub(super) const ADAPTER: Adapter = Adapter {
         routes: &["/v1/completions"],
         continues_text: Some(["<think>", "</think>"]),
         chat_ids_flag: None,
-        // Unlike a fixed lag, SGLang holds back whole tokens, and only while they could be the start of a stop string.
+        // SGLang's text has no fixed lag. It holds back whole tokens, and only while they could be the start of a stop
+        // string.
         lags_by_stop_length: false,
         releases_partial_tokens: true,
         penalizes_prompt_tokens: false,
@@ -55,7 +56,8 @@ pub(super) const ADAPTER: Adapter = Adapter {
     pause_signal: Some(PauseSignal::FailedHealthCheck),
     load_routes: &["/ready", "/v1/loads", "/metrics"],
     read_load,
-    // SGLang has no process metrics, but reports the duration of each startup phase to a fraction of a microsecond.
+    // SGLang has no process metrics. The durations of its startup phases identify a process instead, because they are
+    // reported to a fraction of a microsecond.
     start_metric: "sglang:startup_time_seconds",
     token_counter: "sglang:prompt_tokens_total",
     // This route waits for the running forward pass, which may take many seconds.
@@ -83,8 +85,9 @@ fn read_load(responses: &Responses, settings: &mut Settings) -> RankMetrics {
     let loads = responses.body("/v1/loads").ok().and_then(|loads| parse_loads(loads, &responses.text("/metrics")));
     let Some((mut ranks, max_sessions)) = loads else { return Vec::new() };
     if settings.steps_together {
-        // Count any rank's progress as progress for all running ranks. With speculative decoding, no rank decodes while
-        // another computes a prompt. This hides no fault, because ranks that step together cannot hang individually.
+        // Count any rank's progress as progress for all running ranks, because with speculative decoding no rank
+        // decodes while another computes a prompt. Sharing the progress hides no fault, because ranks that step
+        // together cannot hang individually.
         let work = ranks.iter().map(|(_, rank)| rank.work).sum();
         ranks.iter_mut().filter(|(_, rank)| rank.running > 0).for_each(|(_, rank)| rank.work = work);
     }
@@ -189,8 +192,9 @@ pub(crate) fn parse_loads(loads: &[u8], metrics: &str) -> Option<(RankMetrics, u
     (!ranks.is_empty()).then_some((ranks, max_sessions))
 }
 
-/// Adds HiCache's size and the latency counters to the ranks. SGLang measures latencies in the tokenizer process, which
-/// may not label them by rank; all ranks then get an equal share.
+/// Adds the size of HiCache (SGLang's KV cache in host memory) and the latency counters to the ranks. SGLang measures
+/// latencies in its tokenizer process, which may not label them by rank. An unlabelled counter is divided equally among
+/// the ranks.
 fn add_counters(ranks: &mut RankMetrics, metrics: &str) {
     const TOKEN_SECONDS: &str = "inter_token_latency_seconds_sum";
     const TOKENS: &str = "inter_token_latency_seconds_count";

@@ -12,7 +12,7 @@ use crate::engines::{AdapterSlots, EngineMetrics, Facts, Feature, Health, MAX_RA
 
 pub(super) const ADAPTER: Adapter = Adapter {
     name: "vllm",
-    // The first version that exports the time per output token under its current name.
+    // This is the first version that exports the metric for the time per output token under its current name.
     oldest_version: Version(0, 11, 0),
     split_limits: &[
         // A split request cannot return outputs for the prompt, because the decode engine never computes the prompt's
@@ -78,16 +78,19 @@ pub(super) const ADAPTER: Adapter = Adapter {
     normalize_model: |_| {},
 };
 
-/// Before this version, each rank reports the KV blocks of all ranks together. The size in tokens, which 0.24 added, is
-/// always that of one rank.
+/// The first version in which each rank reports only its own KV blocks. In earlier versions, each rank reports the
+/// total of all ranks, so a KV cache size that is computed from blocks must be divided by the number of ranks. No
+/// division is needed if the engine reports `kv_cache_size_tokens` (added in 0.24), which is always the size of one
+/// rank's cache.
 const BLOCKS_BY_RANK_SINCE: Version = Version(0, 26, 0);
 const MAX_ADAPTERS_IN_USE: usize = 64;
-/// The owners that the Python and the Rust frontend name in their model lists.
+/// The `owned_by` values that vLLM's Python frontend and its Rust frontend put in their model lists.
 pub(super) const OWNERS: [&str; 2] = ["vllm", "vllm-frontend-rs"];
 
 fn detect(responses: &Responses) -> Option<Mode> {
     let has_version = responses.body("/version").is_ok_and(|body| parse_version(body).is_some());
-    // TensorRT-LLM has `/version` too, but names itself as the owner of its models.
+    // A `/version` route alone does not identify vLLM, because TensorRT-LLM has one too. TensorRT-LLM can be told apart
+    // by the owner in its model list.
     let models = parse_models(responses.body(MODELS_ROUTE).unwrap_or_default(), 0).unwrap_or_default();
     let has_other_owner = models.iter().any(|it| !it.owned_by.is_empty() && !OWNERS.contains(&it.owned_by.as_str()));
     (has_version && !has_other_owner || !parse_metrics(&responses.text("/metrics")).0.is_empty())
@@ -116,8 +119,8 @@ fn read_load(responses: &Responses, settings: &mut Settings) -> RankMetrics {
 }
 
 /// Reads the LoRA adapter slots from the metrics. vLLM keeps one series for each set of adapters that has ever been in
-/// use, and the series' value is the time at which that set was last in use. All ranks write to the same series. The
-/// labels for running and for waiting adapters each list both kinds.
+/// use, and the series' value is the time at which that set was last in use. All ranks write to the same series. Only
+/// the label for running adapters is read, because vLLM lists the waiting adapters in it too.
 fn parse_adapter_slots(text: &str, ranks: &RankMetrics) -> Option<AdapterSlots> {
     // A value of at least this size is a sum of timestamps, since a single timestamp does not reach it until 2077. With
     // several API servers, vLLM reports such sums, which do not show which set of adapters is the newest.
@@ -160,7 +163,7 @@ struct Rank {
     has_request_count: bool,
     kv_usage: f64,
     /// Whether the rank exports the external prefix cache metrics. A vLLM version that exports those also exports the
-    /// metrics of its connector, if it has one.
+    /// metrics of its connector, so missing NIXL metrics then show that the engine does not use NIXL.
     would_show_connector: bool,
     /// The rank has looked up prompts in a KV connector.
     asks_connector: bool,
@@ -287,8 +290,9 @@ pub(crate) fn parse_metrics(text: &str) -> (RankMetrics, Facts, bool) {
     let keeps_kv = ranks.values().any(|rank| rank.would_show_connector) && !ranks.values().any(|rank| rank.has_nixl);
     let finish =
         |(id, Rank { metrics, kv_usage, queried_tokens, cached_tokens, prompt_tokens, asks_connector, .. })| {
-            // Count the prompt tokens that have begun by their prefix cache lookups. Without prefix caching there are
-            // no lookups, so fall back to `prompt_tokens`, which counts a prompt only when it is done.
+            // vLLM looks a prompt up in the prefix cache when it starts on that prompt, so `queried_tokens` counts the
+            // tokens of all prompts that have started. Without prefix caching there are no lookups, so fall back to
+            // `prompt_tokens`, which counts a prompt only when it is done.
             let begun = queried_tokens.map_or(0.0, |queried| if queried > 0.0 { queried } else { prompt_tokens });
             let computed_tokens = (begun - cached_tokens - metrics.fetched_tokens).max(0.0);
             let kv_tokens_free = (metrics.kv_tokens as f64 * (1.0 - kv_usage)) as u64;

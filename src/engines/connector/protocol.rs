@@ -16,8 +16,8 @@ pub(crate) struct Protocol {
     pub(crate) prefill_must_finish: bool,
     /// Whether a prefill leg ends only when its KV cache has been transferred.
     pub(crate) prefill_awaits_transfer: bool,
-    /// Whether the prefill engine writes the KV cache to the decode leg that has the same id. The decode engine then
-    /// has no metrics of its transfers, and only a transfer frees a KV cache.
+    /// Whether the prefill engine pushes the KV cache to the decode engine, matching the two legs by a shared id. With
+    /// such a connector, the decode engine has no transfer metrics, and only a transfer frees a KV cache.
     pub(crate) pushes_by_id: bool,
     /// Whether a decode response may count the transferred tokens as cache hits.
     pub(crate) counts_fetched_as_cached: bool,
@@ -45,8 +45,9 @@ pub(crate) enum Calls {
     SequentialWithParameters,
     /// Prefill first. Decode finds the KV in a cache that both engines share.
     SequentialThroughCache,
-    /// Both legs at once. The function builds them from the prefill engine's bootstrap server, its rank if the router
-    /// chose one, and a random number unique to the attempt. Returns `None` if it needs a rank that is not listed.
+    /// Both legs are sent at once. The function builds the legs from three arguments: the prefill engine's bootstrap
+    /// server, the prefill rank if the router chose one, and a random number unique to the attempt. It returns `None`
+    /// if it needs a rank that the bootstrap server does not list.
     Concurrent(fn(BootstrapServer<'_>, Option<Rank>, u64) -> Option<ConcurrentLegs>),
 }
 
@@ -56,7 +57,7 @@ pub(crate) struct BootstrapServer<'a> {
     /// The host name or IP address, without IPv6 brackets.
     pub(crate) host: &'a str,
     pub(crate) port: u16,
-    /// The ranks that the server lists, with the id that decode engines know each by.
+    /// The ranks that the server lists. Each comes with the id by which decode engines address that rank.
     pub(crate) ranks: &'a [(u32, String)],
 }
 

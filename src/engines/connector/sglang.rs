@@ -32,9 +32,9 @@ fn legs(prefill: BootstrapServer<'_>, rank: Option<Rank>, random: u64) -> Option
     // A room is a signed 64-bit number, and 0 means none.
     let fields = match rank.filter(|rank| rank.count > 1) {
         None => bootstrap_fields(host, port, (random >> 1).max(1)),
-        // Make the room and `disagg_prefill_dp_rank` select the same prefill rank. By default SGLang uses the room
-        // modulo the number of ranks, and fails a request that names another rank. With other load balancing methods it
-        // uses only the field.
+        // Make the room and `disagg_prefill_dp_rank` select the same prefill rank. By default, SGLang takes the room
+        // modulo the number of ranks as the prefill rank, and fails a request whose `disagg_prefill_dp_rank` differs.
+        // With other load balancing methods, it reads only `disagg_prefill_dp_rank`.
         Some(Rank { index, count, .. }) => {
             let room = ((random >> 2) / u64::from(count) + 1) * u64::from(count) + u64::from(index);
             format!(r#"{},"disagg_prefill_dp_rank":{index}"#, bootstrap_fields(host, port, room))

@@ -15,7 +15,8 @@ impl PrefixCache {
         blocks.iter().take_while(|block| self.last_used.contains_key(block)).count()
     }
 
-    /// Caches a prompt's blocks. Its last block becomes the oldest, so eviction keeps a usable prefix.
+    /// Caches a prompt's blocks. The prompt's last block is marked as the oldest, so eviction shortens the prompt from
+    /// its end and leaves a usable prefix.
     pub(super) fn insert(&mut self, blocks: &[u64], capacity: usize) {
         for &block in blocks.iter().rev() {
             self.clock += 1;

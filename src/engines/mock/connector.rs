@@ -1,4 +1,4 @@
-//! Interprets a request's routing fields as each engine and connector does: its rank and its KV transfer.
+//! Reads a request's routing fields, as the real engines and connectors do, to find the request's rank and KV transfer.
 
 use hyper::{HeaderMap, Uri};
 use serde_json::Value;
@@ -74,7 +74,7 @@ impl Plan {
     }
 }
 
-/// The KV that a decode leg would have fetched, had vLLM not rejected it.
+/// Where to find the KV of a decode leg that vLLM has rejected, and that will therefore never fetch it.
 pub(super) fn rejected_source(body: &Value, options: &Options) -> Option<Source> {
     let params = field(body, "kv_transfer_params");
     match options.vllm_connector()? {

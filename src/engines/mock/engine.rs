@@ -119,8 +119,9 @@ impl Engine {
         lock(&self.shared.log).legs(leg)
     }
 
-    /// The number of Seam's own requests received: output checks and trials. They come at any time, so `requests`,
-    /// `legs`, `newest` and `in_flight` leave them out. The metrics, `counters` and `kv` include them.
+    /// The number of output checks and trials received, which are requests that Seam generates itself. They can arrive
+    /// at any time, so `requests`, `legs`, `newest` and `in_flight` leave them out. The metrics, `counters` and `kv`
+    /// include them.
     #[must_use]
     pub fn trials(&self) -> u64 {
         lock(&self.shared.log).trials

@@ -84,7 +84,8 @@ impl TransferFaults {
         Ok(())
     }
 
-    /// The delay of a rank's next transfer; `None` if it fails. `draws` counts the rank's transfers under a fault.
+    /// Returns the delay of a rank's next transfer, or `None` if that transfer fails. `draws` counts the transfers that
+    /// the rank has made while a fault was set, so that each gets a different random value.
     pub(super) fn draw(&self, rank: usize, draws: &AtomicU64) -> Option<Duration> {
         if *self == Self::default() {
             return Some(Duration::ZERO);

@@ -18,9 +18,11 @@ use super::store::{Kv, KvStore, TransferError};
 use super::transfer::{ReleaseGuard, Source};
 use super::{Faults, lock};
 
-/// The maximum number of prompt tokens in one step (chunked prefill). They delay the decode batch that shares the step.
+/// The maximum number of prompt tokens in one step (chunked prefill). These tokens delay the requests that decode in
+/// the same step.
 const PREFILL_CHUNK_TOKENS: usize = 1_024;
-/// After a late timer, decoding catches up by at most this much, so that its average rate stays right.
+/// When a timer fires late, the following decode steps make up for the delay, so that the average rate stays right.
+/// This is the longest delay that they make up for.
 const MAX_CATCH_UP: Duration = Duration::from_millis(5);
 /// The maximum lag of the metrics while a stream event of many tokens is being generated.
 const MAX_METRICS_LAG: Duration = Duration::from_millis(500);
@@ -114,7 +116,8 @@ impl Generation {
         Ok(())
     }
 
-    /// Generates the next tokens of every sequence: the first token alone, then a stream interval at a time.
+    /// Generates the next tokens of every sequence. The first call generates one token, and each later call generates
+    /// as many as one stream event holds (the stream interval).
     pub(super) async fn advance(&mut self) {
         let is_first = self.generated == 0;
         let interval = if is_first { 1 } else { self.connection.shared.options.stream_interval };
@@ -235,7 +238,8 @@ impl Generation {
         let cached = self.cached_tokens.iter().sum::<usize>();
         lock(&rank.stats).record_lookup(total, cached);
         let _prefilling = rank.prefilling.add(total - cached);
-        // Start when the last prefill was due to end, so that late timers do not add up along the queue.
+        // Count from the time at which the previous prefill was due to end, rather than from when its timer fired.
+        // Otherwise the delays of late timers would add up along the queue.
         let time = scaled(options.prefill_time, (total - cached) as f64 / 1_000.0 * shared.faults_of(rank).slow);
         *queue = admitted.max(began.min(*queue)) + time;
         *queue = self.work_until(*queue).await;
@@ -296,8 +300,8 @@ impl Generation {
                 rank.cache(prompt, options);
             }
             if index % self.request.choices == 0 {
-                // Report the prefill engine's cache hits, except with Mooncake. There, vLLM counts every fetched token
-                // as cached, because only NIXL's parameters carry the true count.
+                // Report the prefill engine's cache hits, except with Mooncake. Its transfer parameters, unlike NIXL's,
+                // do not carry that count, so vLLM counts every fetched token as cached.
                 let is_told = options.vllm_connector() != Some(super::Connector::Mooncake);
                 let cached_tokens = if is_told { fetched.cached_tokens } else { usize::MAX };
                 self.cached_tokens.push(cached_tokens.min(prompt.tokens.len()));
@@ -370,7 +374,8 @@ impl Generation {
         scaled(step, shared.faults_of(rank).slow)
     }
 
-    /// Sleeps until `due`, and then for as long as the rank is paused. Returns when the work counts as done.
+    /// Sleeps until `due`, and then for as long as the rank is paused. Returns the time at which the work counts as
+    /// done: `due`, or the end of the pause if there was one.
     async fn work_until(&self, due: Instant) -> Instant {
         if due > Instant::now() {
             sleep_until(due).await;

@@ -1,4 +1,4 @@
-//! Tells from a request's body and the engine's role which leg the request is.
+//! Determines which leg a request is, from the request's body and the engine's role.
 
 use serde_json::Value;
 

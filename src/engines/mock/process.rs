@@ -27,7 +27,7 @@ pub(super) struct Shared {
     pub(super) faults: watch::Sender<Vec<Faults>>,
     pub(super) log: Mutex<RequestLog>,
     pub(super) store: KvStore,
-    /// Held by the fetch that is using a link with the fault `slow_link`.
+    /// A fetch that has the `slow_link` fault holds this lock while it transfers, so that such fetches queue.
     pub(super) slow_link: tokio::sync::Mutex<()>,
     /// Whether the engine is down with no restart pending.
     pub(super) exited: watch::Sender<bool>,
@@ -179,9 +179,9 @@ impl Process {
 pub(super) struct Connection {
     pub(super) shared: Arc<Shared>,
     pub(super) process: Arc<Process>,
-    /// The address at which the client reached the engine, which is given to decode engines.
+    /// The address at which the client reached this engine. Decode engines are told to use the same address.
     pub(super) local_ip: IpAddr,
-    /// Set if this connection made the process exit, so it may still send its response.
+    /// Set if this connection made the process exit. Unlike the other connections, it may then still send its response.
     pub(super) caused_exit: AtomicBool,
 }
 

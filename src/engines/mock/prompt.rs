@@ -82,7 +82,7 @@ impl Tokenizer<'_> {
         self.text(&text)
     }
 
-    /// The number of tokens at the end of a prompt that the model would have generated itself.
+    /// The length, in tokens, of the longest ending of `prompt` that equals the model's own output at that position.
     pub(super) fn generated_tokens(&self, prompt: &Prompt) -> usize {
         let start = (hash_text(self.model).rotate_left(32), 0);
         let step = |(hash, count), &token| {

@@ -101,7 +101,8 @@ impl Responder {
             };
         }
         if self.generation.is_finished() {
-            // A stream has no place for `kv_transfer_params`, so NIXL's KV stays until it expires.
+            // A stream cannot return `kv_transfer_params`, so no decode engine learns of the KV. With NIXL, the KV is
+            // therefore held until it expires.
             self.generation.hold_kv(&self.id)?;
             if route == Route::Responses {
                 return Ok(events

@@ -41,7 +41,7 @@ const MAX_BODY_BYTES: usize = 64 << 20;
 const MAX_TOTAL_BODY_BYTES: usize = 1 << 30;
 /// The pause after a failed `accept`, as when the process is out of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(10);
-/// The time allowed for the connection that made the engine exit to send its response.
+/// If a request makes the engine exit, its connection has this long to send the response.
 const LAST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A socket that does not listen yet. Several can be bound to one address as long as none of them listens.
@@ -110,7 +110,7 @@ async fn serve(connection: Arc<Connection>, stream: TcpStream, _counted: GaugeGu
     tokio::select! {
         biased;
         () = connection.process.exit.cancelled() => {}
-        // An error here is the client's: it disconnected, idled or sent no HTTP.
+        // An error here is caused by the client, which has disconnected, stayed idle or sent invalid HTTP.
         _ = http.as_mut() => return,
     }
     if connection.caused_exit.load(Ordering::Relaxed) {

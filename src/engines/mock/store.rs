@@ -14,8 +14,8 @@ use tokio::time::Instant;
 use super::lock;
 use super::rank::Rank;
 
-/// With this many open transfers, new concurrent legs are rejected. Transfers that hold KV are bounded by the KV
-/// blocks.
+/// Once this many transfers are open, new concurrent legs are rejected. Transfers that hold KV need no such limit,
+/// because the number of KV blocks bounds them.
 const MAX_OPEN: usize = 65_536;
 /// The number of ended transfers whose keys are remembered.
 const MAX_ENDED: usize = 65_536;
@@ -31,7 +31,8 @@ pub struct KvCounters {
     pub released: u64,
     /// Dropped at the timeout.
     pub expired: u64,
-    /// Fetched after an earlier fetch, or after another leg's release, when its blocks may have held another prompt.
+    /// Fetched although an earlier fetch, or another leg's release, had already freed the KV. By then, its blocks may
+    /// have held another prompt.
     pub fetched_twice: u64,
 }
 
@@ -121,7 +122,8 @@ impl KvStore {
         *state = State { counters: state.counters, ..State::default() };
     }
 
-    /// Registers one of two concurrent legs. `arrived` selects its flag, which must not be set yet.
+    /// Registers the arrival of one of a transfer's two concurrent legs. `arrived` selects that leg's flag in
+    /// `Progress`. If the flag is already set, the key has been reused, and the call fails.
     pub(super) fn join(
         &self,
         key: u64,
@@ -181,7 +183,8 @@ impl KvStore {
         Ok(state.end(key, Outcome::Fetched))
     }
 
-    /// Frees the KV of a decode leg that no longer needs it, now or as soon as it is computed.
+    /// Frees KV that the decode leg `leg` no longer needs. KV that is still being computed is freed as soon as it is
+    /// done.
     pub(super) fn release(&self, key: u64, leg: u64) {
         let mut state = self.state();
         state.counters.released += u64::from(state.end(key, Outcome::Released(leg)).is_some());

@@ -52,7 +52,8 @@ pub(super) struct Query {
     /// The decode rank's `transfers` fault makes this fetch fail.
     #[serde(default)]
     pub(super) fails: bool,
-    /// The decode rank's `slow_fetch_ms` fault; the prefill engine looks up its own name.
+    /// The decode rank's `slow_fetch_ms` fault, which maps engine names to delays. The prefill engine applies the delay
+    /// that is listed under its own name.
     pub(super) slow_fetch_ms: BTreeMap<String, u64>,
     /// The decode rank's `slow_link` fault, looked up in the same way.
     #[serde(default)]

@@ -1,5 +1,5 @@
-//! Puts the prefill engine's cache hits into the usage of a decode response. vLLM may count all tokens that it has
-//! fetched as cached, and operators bill by that figure.
+//! Replaces the cache hits in a decode response's usage with those of the prefill engine. This is needed because a vLLM
+//! decode engine may count every token that it has fetched as a cache hit, and operators bill by that figure.
 
 use bytes::Bytes;
 use memchr::memchr;

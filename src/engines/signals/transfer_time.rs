@@ -1,4 +1,5 @@
-//! The time of a KV transfer in the response of an SGLang prefill engine that runs with `--enable-metrics`.
+//! Reads the duration of a KV transfer from an SGLang prefill response. The engine reports it only if it runs with
+//! `--enable-metrics`.
 
 use memchr::memmem;
 use serde::Deserialize;
@@ -22,8 +23,8 @@ struct MetaInfo {
     request_finished_ts: Option<f64>,
 }
 
-/// The milliseconds from the end of the prompt's computation to the end of a prefill leg, which waits for the transfer
-/// of its last chunk. `response` is a JSON body or a whole stream.
+/// Returns the milliseconds between the end of the prompt's computation and the end of the prefill leg. The leg spends
+/// that time waiting for its last chunk of KV to be transferred. `response` is a JSON body or a whole stream.
 pub(crate) fn prefill_transfer_ms(response: &[u8]) -> Option<u64> {
     memmem::find(response, b"\"meta_info\"")?;
     let last_event = sse::lines(response).filter_map(sse::data).filter(|data| !sse::is_done(data)).last();

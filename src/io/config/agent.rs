@@ -85,7 +85,8 @@ pub struct AgentConfig {
     pub(crate) rails_with_bandwidth: Vec<RailName>,
     /// Whether `[[rails]]` is set. If it is not, an agent beside an engine has one rail, on the mesh's address.
     pub(crate) has_listed_rails: bool,
-    /// Whether `base.engine` is only a placeholder, derived from the first entry of `engines` that this agent hosts.
+    /// Whether `base.engine` is only a placeholder rather than a configured `[engine]`. The placeholder is derived from
+    /// the first entry of `engines` that this agent hosts.
     pub(crate) has_implied_engine: bool,
     /// Settings that were dropped or ignored, with the reasons.
     pub warnings: Vec<String>,
@@ -496,7 +497,7 @@ impl AgentConfig {
 }
 
 /// Whether `text` configures a gateway that has no decode role, but has a `[decode]` section with only `max_sessions`
-/// in it. That limit then applies to the engines that the gateway watches.
+/// in it. In that case, `max_sessions` applies to the engines that the gateway watches.
 fn is_gateway_with_session_limit(text: &str) -> bool {
     let Ok(table) = text.parse::<toml::Table>() else { return false };
     let roles = table.get("node").and_then(|node| node.get("roles")?.as_array());

@@ -64,7 +64,8 @@ impl DiscoveryConfig {
         all.into_iter().filter_map(|(key, role, selector)| Some((key, role, selector.as_ref()?)))
     }
 
-    /// One selector in Kubernetes' syntax that matches at least the pods of all selectors, so that one watch is enough.
+    /// Returns one selector, in Kubernetes' syntax, that matches every pod that any configured selector matches. A
+    /// single watch on the API server is then enough.
     pub(crate) fn common_selector(&self) -> String {
         Selector::union(&Vec::from_iter(self.selectors().map(|(.., selector)| selector)))
     }

@@ -129,7 +129,8 @@ impl EngineEntry {
         kind.and_then(|kind| kind.adapter().fixed_connector).or(self.connector).unwrap_or_default()
     }
 
-    /// Converts `[engine]` to an entry. `role` is a placeholder, because that engine has the roles of its node.
+    /// Converts `[engine]` to an entry. The entry's `role` is only a placeholder, because the engine in `[engine]`
+    /// takes its roles from the node.
     pub(crate) fn from_section(section: &LocalEngineConfig) -> Self {
         let section = section.clone();
         Self {
@@ -153,8 +154,8 @@ impl EngineEntry {
         }
     }
 
-    /// A placeholder `[engine]` section with this entry's address, so that the defaults for a host with an engine
-    /// apply.
+    /// Builds a placeholder `[engine]` section with this entry's address. With it, the agent gets the same defaults as
+    /// one that has a real `[engine]` section.
     pub(super) fn to_section(&self) -> LocalEngineConfig {
         LocalEngineConfig {
             kind: Default::default(),

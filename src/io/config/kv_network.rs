@@ -14,8 +14,9 @@ impl AgentConfig {
         self.transfer.mover == Mover::Engine && self.policy.profile == Profile::Mesh
     }
 
-    /// Whether this agent probes the KV network. Unless `nics.kv` is set, it does not if the mesh is on loopback, where
-    /// there is no network to discover, or if all its engines are aggregated and so transfer nothing.
+    /// Whether this agent probes the KV network. There are two cases in which it probes only if `nics.kv` is set: when
+    /// the mesh is on loopback, where there is no network to discover, and when all its engines are aggregated and so
+    /// transfer nothing.
     pub(crate) fn probes_kv_network(&self) -> bool {
         let has_transfers = self.hosted_engines().iter().any(|engine| engine.entry.role != EngineRole::Both);
         let is_wanted = !self.nics.kv.is_empty() || has_transfers && !self.mesh_host().is_loopback();

@@ -56,7 +56,8 @@ impl PolicyConfig {
         classes
     }
 
-    /// Applies the one profile-dependent default, unless the text sets that threshold (`has_prs_limit`).
+    /// Sets `prs_reject_threshold` to the default of the chosen profile, unless the file sets it (`has_prs_limit`). No
+    /// other default depends on the profile.
     pub(super) fn apply_defaults(&mut self, has_prs_limit: bool) {
         if !has_prs_limit {
             self.thresholds.prs_reject_threshold = Thresholds::of(self.profile).prs_reject_threshold;

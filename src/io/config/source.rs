@@ -30,9 +30,10 @@ pub struct ConfigSource {
     /// The gateway's port.
     pub port: Option<u16>,
     engines: Vec<Table>,
-    /// Engines that the agent reports to the mesh. Unlike `engines`, they do not make it a gateway.
+    /// The engines that the agent reports to the mesh. Unlike the entries of `engines`, these do not turn the agent
+    /// into a gateway.
     hosted: Vec<Table>,
-    /// The backend of an agent that has no engine, and moves KV caches itself.
+    /// The transfer backend of the agent's rail. It is set for an agent that has no engine, and moves KV caches itself.
     rail: Option<BackendKind>,
     /// The only IP address on which the mesh listens.
     address: Option<IpAddr>,

@@ -85,8 +85,9 @@ fn stored_by(schema: &Schema, bytes: &[u8]) -> Result<(Stored<'static>, Vec<u8>)
     }
 }
 
-/// Peeks at the variant of the next input or snapshot, and returns the name of its core. A variant beyond the list of
-/// cores is attributed to the mesh core, because that core has a second snapshot variant.
+/// Peeks at the variant number of the next input or snapshot, and returns the name of the core that it belongs to. The
+/// variants are numbered like the cores. A higher number is attributed to the mesh core, because that core has a second
+/// snapshot variant.
 fn part(bytes: &Bytes<'_>) -> Result<Cow<'static, str>, CodecError> {
     let variant = usize::try_from(Bytes(bytes.0).number()?).unwrap_or(usize::MAX);
     Ok(Part::ALL.get(variant).copied().unwrap_or(Part::Mesh).as_str().into())

@@ -77,8 +77,9 @@ impl<R: Read> Reader<R> {
         entry
     }
 
-    /// Skips the next entry and returns its size in bytes; `None` at the end. The first entry of a pack accounts for
-    /// the whole pack. This only verifies checksums, and entries cannot be decoded afterwards.
+    /// Skips the next entry and returns its size in bytes; `None` at the end. Entries are compressed in packs, so the
+    /// first entry of a pack reports the size of the whole pack. Skipping only verifies checksums, and the reader
+    /// cannot decode any entries afterwards.
     ///
     /// # Errors
     /// The position and cause of the damage.

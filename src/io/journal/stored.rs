@@ -80,8 +80,8 @@ impl<'de: 'a, 'a> Deserialize<'de> for Piece<'a> {
     }
 }
 
-/// Appends an entry, or the head of a snapshot, to `bytes`. `costs` are stored only with a step. `pieces` is
-/// overwritten.
+/// Appends the encoded entry to `bytes`. For a snapshot, only the head is appended, without the core's state. `costs`
+/// are stored only if the entry is a step. `pieces` is a scratch buffer, and is overwritten.
 pub(super) fn append(
     entry: &Entry,
     costs: &Costs,

@@ -1,5 +1,6 @@
-//! Notices the signs of garbage in a client's response, without parsing or keeping it: a replacement character, or a
-//! long run of one token. A client can ask for either, so a sign only starts a check.
+//! Watches a response for signs of garbage, without parsing or keeping it. The signs are a Unicode replacement
+//! character and a long run of one token. A client can cause either on purpose, so a sign only triggers an output
+//! check.
 
 use std::hash::BuildHasher;
 use std::sync::LazyLock;
@@ -7,9 +8,10 @@ use std::sync::LazyLock;
 use foldhash::fast::FixedState;
 use memchr::memmem::Finder;
 
-/// This many equal frames in a row are a run. An engine's events differ only in their tokens.
+/// This many identical frames in a row count as a run of one token. Whole frames can be compared, because the events of
+/// one stream differ only in their tokens.
 const RUN_FRAMES: u8 = 8;
-/// A text is a run if this many bytes at its start repeat with a period of at most `MAX_PERIOD`.
+/// A response's text begins with a run if its first `RUN_BYTES` bytes repeat a pattern of at most `MAX_PERIOD` bytes.
 const RUN_BYTES: usize = 24;
 const MAX_PERIOD: usize = 8;
 /// Only this much of a frame is searched.

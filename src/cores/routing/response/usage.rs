@@ -1,4 +1,4 @@
-//! The token usage and the id of a response, as the router takes them.
+//! Extracts a response's token usage and id, in the form that the router's inputs need.
 
 use serde::{Deserialize, Serialize};
 

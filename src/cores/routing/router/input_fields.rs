@@ -1,5 +1,5 @@
-//! The parts of a router's input that recording and replay need. The matches list every variant, so that a new input
-//! cannot bring a hash into the journal unnoticed.
+//! Access to the fields of a router input that recording and replay need. Each `match` here lists every variant, so
+//! that a new input cannot bring a hash into the journal unnoticed.
 
 use super::Input;
 use crate::cores::routing::lifecycle::StepResult;

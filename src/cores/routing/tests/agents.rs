@@ -4,7 +4,8 @@ use super::*;
 use crate::cores::policy::objections::Objection::{self, Draining, Forbidden, Full, Gray, Unconfirmed};
 
 impl Gateway {
-    /// The step of a new request whose agent has these objections to d0 and d1, and gives this response.
+    /// Begins a request and returns its next step, after the agent has raised `objections` to d0 and d1 and has
+    /// responded with `result`.
     fn after_objections(&mut self, objections: &[Objection], result: StepResult) -> String {
         let request = self.begin(&long('a'), "prefill p0");
         self.send(Input::Objections(request, [name("d0"), name("d1")].into_iter().zip(objections.to_vec()).collect()));

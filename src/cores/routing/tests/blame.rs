@@ -72,7 +72,8 @@ fn an_engine_that_drains_stays_ejected_while_it_finishes_its_old_requests() {
     assert_eq!(gateway.conditions(), ["ejected", "up"]);
 }
 
-/// Begins requests that stay in flight unless one of `rejecting` gets them, and returns the number that were rejected.
+/// Begins `count` requests, and returns how many were rejected. The engines in `rejecting` reject each request as
+/// invalid. Requests on other engines stay in flight.
 fn rejected(gateway: &mut Gateway, demand: &RequestProfile, count: usize, rejecting: &[&str]) -> usize {
     let mut rejected = 0;
     for _ in 0..count {

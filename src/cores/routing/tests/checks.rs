@@ -15,7 +15,8 @@ use crate::engines::copy_prompt::PromptKind;
 /// The duration of one check. It is also the interval between requests to each endpoint while there is traffic.
 const STEP_MS: u64 = 250;
 
-/// Gives the grade of a prompt. The subject is written as `w0`, `w0/1` or `p0>d1/1`.
+/// Decides the grade of a check, given what is checked and the kind of prompt. The first argument names an engine
+/// (`w0`), a rank (`w0/1`) or a pair (`p0>d1/1`).
 type Oracle = Box<dyn FnMut(&str, PromptKind) -> Grade>;
 
 /// Gateways that check the same engines, and tell each other the results.

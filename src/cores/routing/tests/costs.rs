@@ -2,7 +2,8 @@
 
 use super::*;
 
-/// Lets both engines of a pool compute four prompts each, at 100 and `w1_us` microseconds per token.
+/// Builds a pool whose two engines have computed four prompts each. w0 took 100 microseconds per token, and w1 took
+/// `w1_us`.
 fn measured_pool(w1_us: u64) -> Gateway {
     let mut gateway = pool();
     for letter in "abcdefgh".chars() {

@@ -146,7 +146,7 @@ fn generate(clients: [(usize, u64); 2], steps: u64) -> [u64; 2] {
 
 #[test]
 fn clients_with_a_backlog_get_equal_output_whatever_its_length() {
-    // With four requests, a client has none waiting while it holds all sessions.
+    // The case with four requests is special: while that client holds all four sessions, it has no request waiting.
     for long_requests in [8, 4] {
         let [long, short] = generate([(long_requests, 200), (8, 20)], 6_000);
         assert!(long.abs_diff(short) < (long + short) / 10, "{long} and {short} with {long_requests} requests");

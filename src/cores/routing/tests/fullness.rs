@@ -139,7 +139,8 @@ fn a_burst_is_spread_although_only_one_engine_is_open() {
     assert_eq!(gateway.requests(), [26, 26]);
 }
 
-/// The engine w0 is full and has `cached`. The engine w1 has a larger batch, and takes one more request.
+/// Builds two engines. w0 is full, and has the prompt `cached` in its cache. w1 has a larger batch, and has room for
+/// one more request.
 fn one_costly_opening(cached: &RequestProfile) -> Gateway {
     let mut gateway = reporting(["w0", "w1"]);
     gateway.begin(cached, "aggregated w0");

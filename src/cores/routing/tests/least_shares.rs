@@ -49,7 +49,8 @@ fn a_class_gets_its_reserve_and_no_more_under_a_backlog_of_a_more_urgent_one() {
     }
 }
 
-/// An engine without a known limit, in which ten of twelve interactive requests wait. Returns those twelve too.
+/// Builds a gateway whose one engine has no known session limit, and begins twelve interactive requests. The engine
+/// reports that ten of them are waiting. Returns the gateway and the twelve requests.
 fn with_engine_queue(rules: Rules) -> (Gateway, Vec<u64>) {
     let mut gateway = with_sessions(0).with_rules(rules);
     let requests = begin(&mut gateway, INTERACTIVE, 12);
@@ -84,7 +85,7 @@ fn a_class_need_not_leave_free_what_the_more_urgent_one_already_uses() {
 #[test]
 fn a_least_share_does_not_take_the_unused_reserve_of_another_class() {
     let mut gateway = with_sessions(10);
-    // A third class, which sends nothing, has a reserve of 0.2 above both.
+    // A third class is more urgent than these two. It sends nothing, but both must leave its reserve of 0.2 free.
     let interactive = begin(&mut gateway, (Class { leaves: 0.2, ..INTERACTIVE.0 }, 0.2), 20);
     let batch = begin(&mut gateway, (Class { leaves: 0.4, ..BATCH.0 }, 0.3), 20);
     let first = running(&gateway, &interactive);

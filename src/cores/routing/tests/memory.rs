@@ -13,7 +13,8 @@ fn offloading(offload_tokens: Option<u64>) -> EngineStatus {
     status
 }
 
-/// Serves a prompt of which the engine reports `cached_tokens`, and returns the explanation.
+/// Serves a prompt for which the engine reports `cached_tokens` cache hits. Returns the router's explanation of why it
+/// chose that engine.
 fn serve(gateway: &mut Gateway, letter: char, cached_tokens: u64) -> String {
     let (request, _) = gateway.stream(&long(letter), 0);
     gateway.send(Input::Usage(request, Usage { prompt_tokens: 1_000, cached_tokens: Some(cached_tokens) }));

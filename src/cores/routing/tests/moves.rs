@@ -2,14 +2,14 @@
 
 use super::*;
 
-/// A continuation from here takes 20 ms, and is short enough to be served aggregated.
+/// The progress of a short stream. Its continuation takes 20 ms, and is short enough to be served aggregated.
 const PROGRESS: Progress = Progress { tokens: 200, output_tokens: 100, remaining_tokens: None, silent_ms: 0 };
-/// A continuation from here uses one endpoint's whole share of the move budget.
+/// The progress of a long stream. Its continuation uses one endpoint's whole share of the move budget.
 const LONG_PROGRESS: Progress = Progress { tokens: 5_000, ..PROGRESS };
 const NO_ENGINE: Verdict = Verdict::Refuse("no other engine is up that could continue it");
 
 impl Gateway {
-    /// Begins an aggregated request of a class with this urgency, and its response.
+    /// Begins an aggregated request of a class with this urgency, and reports the first byte of its response.
     fn open_stream(&mut self, urgency: u8) -> u64 {
         let (request, _) = self.begin_as(&short(), Class { urgency, leaves: 0.0 }, None);
         self.send(Input::FirstByte(request));

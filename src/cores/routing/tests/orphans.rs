@@ -175,7 +175,8 @@ fn a_dead_orphan_is_listed_for_ten_minutes_unless_its_agent_left_cleanly() {
     assert_eq!((gateway.at(600_000).views(), late_farewell.views()), (vec![], vec![]));
 }
 
-/// Every pod has a random name, serves, is used by another gateway, and ends in one of the ways that pods do.
+/// In each round, a pod with a random name serves a request and is also used by another gateway. The pod then goes
+/// away, in a randomly chosen way.
 #[test]
 fn a_thousand_replacements_leave_nothing_behind() {
     use rand::{RngExt, SeedableRng};
@@ -214,7 +215,8 @@ fn a_thousand_replacements_leave_nothing_behind() {
         gateway.end(request);
         assert_eq!(gateway.after(5_000).engine_names().contains(&pod), ending == 4, "round {round}");
         if round % 500 == 0 {
-            // The recent prompts are kept for peers, up to a limit of their own.
+            // Leave the recent prompts out of the check. They are kept for other gateways, and have a size limit of
+            // their own.
             let state = format!("{:?}", gateway.after(30_000).after(600_000).fleet());
             let recent = format!("{:?}", gateway.fleet().placement.recent_prompts);
             let state = state.replace(&recent, "");

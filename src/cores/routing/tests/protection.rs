@@ -1,4 +1,5 @@
-//! Young tokens: the cost of evicting them, and the wait of cold prompts.
+//! Tests the protection of young (recently used) tokens in a cache: what evicting them costs, and how long uncached
+//! prompts wait.
 
 use super::*;
 
@@ -20,7 +21,8 @@ fn turn(letter: char, number: usize) -> RequestProfile {
     runs(&[(letter, 4_096 + 64 * number)])
 }
 
-/// Serves turns of the conversations `a` and `b` with these pauses, and leaves the last two running.
+/// Serves six turns of each of the conversations `a` and `b`, with `pause_ms` between turns. Returns the last turn of
+/// each, which is still running.
 fn converse_with(
     gateway: &mut Gateway,
     pause_ms: u64,
@@ -41,8 +43,8 @@ fn converse_with(
     running.unwrap()
 }
 
-/// Runs two conversations. Afterwards, tokens stay young for 500 ms, and 8,192 of the 8,500 that a small cache protects
-/// are in use.
+/// Runs two conversations. Afterwards, tokens count as young for 500 ms after their use. A small cache can protect
+/// 8,500 young tokens, and the conversations use 8,192 of them.
 fn converse(gateway: &mut Gateway) -> [u64; 2] {
     converse_with(gateway, 400, Class::FIRST, turn)
 }

@@ -1,4 +1,5 @@
-//! A request in the gateway's queue is invisible to the engine, so the queue must treat it as the engine would have.
+//! An engine cannot see a request that waits in the gateway's queue. These tests check that the queue treats such a
+//! request as the engine would have.
 
 use super::*;
 use crate::engines::Priority;

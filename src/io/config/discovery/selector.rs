@@ -228,7 +228,8 @@ mod tests {
             ),
             ("role in (decode, both),tier notin(a,b) !canary", "!canary,role in (both,decode),tier notin (a,b)"),
             ("app = vllm, role != prefill, gpu, index<1", "app=vllm,gpu,index<1,role!=prefill"),
-            // This form results when a shell splits the selector into words, and the flag's parser joins them again.
+            // This input arises when a shell splits the selector into words, and the flag's parser joins them with
+            // spaces.
             ("role in (a, b) x>2", "role in (a,b),x>2"),
         ] {
             let selector: Selector = typed.parse().unwrap();

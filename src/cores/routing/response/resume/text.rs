@@ -7,7 +7,8 @@
 use super::cut::{Cut, NO_CUT};
 use super::event::Channel;
 
-/// The limit on the overlap, because a longer text is unlikely to be sampled again.
+/// The maximum length of the overlap, which is the end of the client's text that a continuation must generate again. A
+/// longer text is unlikely to be sampled a second time.
 const MAX_OVERLAP_CHARS: usize = 12;
 
 /// All the text that the client has.
@@ -41,13 +42,14 @@ impl Text {
         self.reasoning.capacity() + self.content.capacity()
     }
 
-    /// Begins the search for a cut. The engine had generated `tokens` when it sent the last of the text.
+    /// Begins the search for a cut. `tokens` is the number of tokens that the engine had generated when it sent the
+    /// last piece of the text.
     pub(super) fn search(&self, tokens: usize, needs_overlap: bool) -> TextSearch {
         let Self { marks: [open, close], reasoning, content } = self;
         let mut overlap = "";
         let mut texts = match (reasoning.is_empty(), content.is_empty()) {
             (true, _) => vec![content.clone()],
-            // A template may open the reasoning, or leave that to the model.
+            // The opening marker may be part of the chat template or of the model's output, so try both forms.
             (false, true) => vec![reasoning.clone(), [open, reasoning.as_str()].concat()],
             (false, false) => ["", open].map(|open| [open, reasoning, close, content].concat()).into(),
         };
@@ -64,17 +66,20 @@ impl Text {
     }
 }
 
-/// The text from its last white space on, or else its last character.
+/// Returns the end of `text`, starting at the last white space. If there is no white space within the last
+/// `MAX_OVERLAP_CHARS` characters, returns only the last character.
 fn last_word(text: &str) -> &str {
     let mut ends = text.char_indices().rev().take(MAX_OVERLAP_CHARS);
     let start = ends.clone().find(|(_, letter)| letter.is_whitespace()).or_else(|| ends.next());
     start.and_then(|(at, _)| text.get(at..)).unwrap_or_default()
 }
 
-/// A search in progress. Count the tokens of each of [`texts`](Self::texts), and pass those to [`finish`](Self::finish).
+/// A search in progress. The caller counts the tokens of each of [`texts`](Self::texts), and passes the counts to
+/// [`finish`](Self::finish).
 #[derive(Clone, Debug)]
 pub struct TextSearch {
-    /// The candidates for what the model wrote. If there is an overlap, they are followed by the same texts without it.
+    /// The candidates for what the model wrote. If there is an overlap, the list then repeats each candidate with the
+    /// overlap removed from its end.
     texts: Vec<String>,
     candidates: usize,
     /// The token count that the right candidate must have, give or take `tolerance`.

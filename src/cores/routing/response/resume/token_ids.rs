@@ -1,7 +1,7 @@
 //! The token ids of a stream's prompt and output.
 //!
-//! The prompt's ids are the larger part of a stream, and only a move needs their values. So they are cut out of the
-//! first event as they arrive, and are kept as text.
+//! The prompt's ids make up most of a stream's bytes, but their values are needed only if the stream moves to another
+//! engine. So they are cut out of the first event as they arrive, and are kept as unparsed text.
 
 use std::borrow::Cow;
 
@@ -15,7 +15,7 @@ use crate::base::sse;
 const GROWTH_TOKENS: usize = 512;
 const LIST_START: &[u8] = br#""prompt_token_ids":["#;
 
-/// The position of a stream relative to the list of its prompt's ids.
+/// How far the stream has been read: to a point before, inside or after the JSON list of the prompt's ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Position {
     Before,
@@ -29,7 +29,8 @@ pub(super) struct TokenIds {
     /// The text of the prompt's list without its brackets, in the pieces in which it arrived.
     unparsed: Vec<Box<[u8]>>,
     unparsed_bytes: usize,
-    /// The size and the number of the ids that were cut out, whether or not they are kept.
+    /// The size in bytes of the ids that were cut out of the stream. The next field is their number. Both include ids
+    /// that were not kept.
     extracted_bytes: usize,
     extracted_tokens: usize,
     /// The ids that follow those of `unparsed`.
@@ -57,8 +58,9 @@ impl TokenIds {
         }
     }
 
-    /// Takes the prompt's ids out of the stream's next bytes, which leaves their list empty. It appends the bytes
-    /// before them to `partial`, which has the start of the current event, and returns the bytes after them.
+    /// Removes the prompt's ids from `bytes`, the next bytes of the stream, so that the event is left with an empty
+    /// list. The bytes before the ids are appended to `partial`, which holds the start of the current event. The bytes
+    /// after the ids are returned.
     pub(super) fn extract_prompt<'a>(&mut self, partial: &mut Vec<u8>, mut bytes: &'a [u8]) -> &'a [u8] {
         while self.position == Position::Before
             && let Some(at) = memchr2(b'[', b'\n', bytes)
@@ -135,7 +137,7 @@ impl TokenIds {
         Ok(all.into())
     }
 
-    /// Parses the prompt's ids if they have all arrived. They then take four bytes each.
+    /// Parses the prompt's ids if they have all arrived. Once parsed, each id takes only four bytes of memory.
     pub(super) fn compact(&mut self) -> Result<(), InvalidId> {
         if self.position == Position::After
             && let Cow::Owned(all) = self.all()?
@@ -147,7 +149,8 @@ impl TokenIds {
         Ok(())
     }
 
-    /// Keeps only the first `count` ids, for a continuation. The ids in its first event are not cut out.
+    /// Prepares the list for a continuation by keeping only the first `count` ids. This also turns off
+    /// `extract_prompt`, so the prompt ids in the continuation's first event stay in that event.
     pub(super) fn truncate(&mut self, count: usize) -> Result<(), InvalidId> {
         self.position = Position::After;
         self.compact()?;
@@ -188,7 +191,8 @@ fn position_after(start: &[u8]) -> Position {
     }
 }
 
-/// Whether the list that opens at the end of `json` is the prompt's: a field of a chat, or of a completion's choice.
+/// Whether the list that opens at the end of `json` holds the prompt's ids. In a chat that list is a field of the event
+/// itself, and in a completion it is a field of a choice.
 fn opens_prompt_list(json: &[u8]) -> bool {
     [&b"]}"[..], b"]}]}"].into_iter().any(|end| {
         let closed = [json, end].concat();

@@ -17,7 +17,8 @@ use crate::cores::routing::request::{Extras, Route};
 
 use crate::base::sse;
 
-/// The recorded end of the text is cut back when it has this many bytes.
+/// The transcript keeps the end of the response's text (the tail). Once the tail exceeds this many bytes, it is
+/// shortened to its last few characters.
 const MAX_TAIL_BYTES: usize = 256;
 /// The size limit for one event. It is large because the first event holds the prompt's token ids.
 const MAX_EVENT_BYTES: usize = 64 << 20;
@@ -37,7 +38,8 @@ pub(crate) struct StreamOptions {
     pub(crate) has_tools: bool,
     /// The request asks for structured output, or forces a tool call.
     pub(crate) has_grammar: bool,
-    /// The request has a penalty that counts only output tokens, and so starts again after a move.
+    /// The request has a sampling penalty that counts only output tokens. A move to another engine resets such a
+    /// penalty, because the output so far becomes part of the prompt.
     pub(crate) has_penalty: bool,
     pub(crate) stops: Vec<String>,
     /// The characters that the engine holds back in case they begin a stop string.
@@ -100,7 +102,8 @@ pub struct Transcript {
     tail: Option<Tail>,
     /// The reason why the stream cannot be resumed any more.
     obstacle: Option<&'static str>,
-    /// For a continuation: the output tokens that its engine counts as prompt.
+    /// Set only for a continuation: the number of earlier output tokens that were sent to the new engine as part of its
+    /// prompt.
     inherited_tokens: Option<usize>,
     /// The engine continues a chat as a completion, so its events are converted.
     is_converted: bool,
@@ -112,7 +115,8 @@ pub struct Transcript {
 }
 
 impl Transcript {
-    /// The transcript of a stream that has not begun. If it has no token ids, `marks` enclose its model's reasoning.
+    /// Creates the transcript of a stream that has not begun. `marks` is set if the stream carries no token ids, and
+    /// holds the tags that open and close the model's reasoning.
     pub(crate) fn new(options: StreamOptions, marks: Option<[&'static str; 2]>) -> Self {
         Self {
             ids: TokenIds::new(!options.wants_token_ids && marks.is_none()),
@@ -140,16 +144,18 @@ impl Transcript {
         }
     }
 
-    /// Hides what the engine was asked to add. With `holds_calls`, tool calls and structured output are held back.
+    /// Sets the `extras`, which the gateway asked the engine to add to the stream and which are hidden from the client.
+    /// If `holds_calls` is set, tool calls and structured output are held back until they are complete.
     #[must_use]
     pub fn with(self, extras: Extras, holds_calls: bool) -> Self {
         Self { extras, holds_calls, ..self }
     }
 
-    /// Takes the next bytes from the engine, and appends those for the client to `out`.
+    /// Takes the next bytes from the engine, and appends the bytes that the client should get to `out`.
     ///
     /// # Errors
-    /// The stream has failed. `out` has the events before that, and this engine's further bytes are of no use.
+    /// Fails if the stream is interrupted. `out` then holds the events before the interruption, and any further bytes
+    /// from this engine are of no use.
     pub fn relay(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Result<(), Interruption> {
         let known = self.partial.len();
         let bytes = self.ids.extract_prompt(&mut self.partial, bytes);
@@ -159,7 +165,8 @@ impl Transcript {
         self.relay_after(known, bytes, out)
     }
 
-    /// Relays `partial` and then `bytes`. No event ends in the first `known` bytes of `partial`.
+    /// Relays the buffered bytes in `partial`, followed by `bytes`. The first `known` bytes of `partial` are already
+    /// known to contain no end of an event.
     fn relay_after(&mut self, known: usize, bytes: &[u8], out: &mut Vec<u8>) -> Result<(), Interruption> {
         if self.partial.is_empty() && sse::ends_event(bytes) {
             return self.relay_events(bytes, out);
@@ -198,7 +205,8 @@ impl Transcript {
         self.relay_after(0, &rest, out)
     }
 
-    /// Passes on an incomplete event, except for the two bytes that may begin the blank line after it.
+    /// Passes on the incomplete event in `partial`. The last two bytes are kept, because they may be the start of the
+    /// blank line that ends the event.
     fn pass_partial(&mut self, out: &mut Vec<u8>) {
         let kept = self.partial.split_off(self.partial.len().saturating_sub(2));
         out.extend(std::mem::replace(&mut self.partial, kept));
@@ -236,7 +244,8 @@ impl Transcript {
         true
     }
 
-    /// Passes on the events of [`Interruption::Aborted`], after the stream was not resumed.
+    /// Passes the events held by [`Interruption::Aborted`] on to the client. Call this if the aborted stream could not
+    /// be resumed.
     pub(crate) fn relay_abort(&mut self, events: &[u8], out: &mut Vec<u8>) -> Result<(), Interruption> {
         self.give_up("the engine has aborted it");
         self.passes_abort = true;
@@ -459,7 +468,8 @@ impl Transcript {
         self.obstacle.or(self.head.is_none().then_some(NO_IDS))
     }
 
-    /// The token ids of the prompt and of the output so far; none if one is invalid. This may have to parse them.
+    /// The token ids of the prompt and of the output so far. The list is empty if any id is invalid. A call may have to
+    /// parse the prompt's ids first.
     #[must_use]
     pub fn ids(&self) -> Cow<'_, [u32]> {
         self.ids.all().unwrap_or_default()
@@ -478,7 +488,8 @@ impl Transcript {
         self.text.is_some() && self.obstacle.is_none()
     }
 
-    /// Whether a move would change the rest of the response, so that only its engine's failure justifies one.
+    /// Whether moving the stream to another engine would change the rest of the response. Such a stream is moved only
+    /// if its engine fails.
     #[must_use]
     pub fn is_changed_by_move(&self) -> bool {
         self.options.has_penalty
@@ -512,7 +523,8 @@ impl Transcript {
         self.is_overflowing
     }
 
-    /// A cut that needs no search, for a continuation that only fills a cache.
+    /// Returns an approximate cut without searching for one. It is good enough for a warm-up continuation, whose only
+    /// purpose is to fill the new engine's prefix cache.
     #[must_use]
     pub fn rough_cut(&self) -> Cut {
         Cut::after(if self.text.is_some() { 0 } else { self.sent_tokens() })
@@ -529,7 +541,8 @@ impl Transcript {
         self.prompt_tokens
     }
 
-    /// Whether the stream is a chat whose further text no parser would change, so that a completion can continue it.
+    /// Whether the stream is a chat that can be continued as a completion. That is possible only if none of the
+    /// engine's chat parsers would change the rest of the text.
     #[must_use]
     pub fn is_plain_chat(&self) -> bool {
         let StreamOptions { route, has_tools, wants_logprobs, .. } = self.options;
@@ -572,10 +585,11 @@ impl Transcript {
         self.is_done
     }
 
-    /// Takes the bytes after the last whole event, when the engine's body has ended.
+    /// Returns the bytes that are left after the last whole event. Call this when the engine's response body has ended.
     ///
     /// # Errors
-    /// The stream has token ids, and so is of a known form, but lacks its last event.
+    /// Fails if the stream lacks its last event. This is checked only if the engine has sent the prompt's token ids or
+    /// their count, because only then is the stream's format known.
     pub fn end(&mut self) -> Result<Vec<u8>, &'static str> {
         let rest = std::mem::take(&mut self.partial);
         if self.is_done || self.prompt_tokens == 0 { Ok(rest) } else { Err("the stream ended before its last event") }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::*;
 use crate::base::sweep::sweep;
 
-/// The last steps of a dozen such requests, on a copy of the gateway.
+/// Routes a dozen requests with this `demand` on a copy of the gateway, and returns the last step of each.
 fn steps(lab: &mut Lab, demand: &RequestProfile) -> BTreeSet<String> {
     let mut gateway = lab.gateway().clone();
     let mut serve = || {

@@ -39,8 +39,8 @@ fn a_model_that_does_not_continue_a_bare_list_is_checked_as_a_chat() {
     assert_eq!(lab.spoil(|it| it == "w3").run(40_000).findings(), ["w3 gives wrong output"]);
 }
 
-/// Runs checks for an hour and a half, in which each check that `is_fatal` crashes its engine, and the engine restarts
-/// at once. Returns the minute of each crash.
+/// Runs checks for an hour and a half, and returns the minute of each crash. A check for which `is_fatal` returns true
+/// crashes its engine, and the engine restarts at once.
 fn crashes(gateway: &mut Gateway, is_fatal: impl Fn(&Check) -> bool) -> Vec<u64> {
     let mut minutes = Vec::new();
     let mut is_idle = false;

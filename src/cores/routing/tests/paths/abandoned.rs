@@ -1,4 +1,5 @@
-//! Legs that outlive their attempts, and requests that leave a hanging transfer without a copy.
+//! Tests legs that stay open after their attempt has ended, and requests that give up on a hanging transfer without
+//! starting a copy.
 
 use super::*;
 

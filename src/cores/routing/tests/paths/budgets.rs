@@ -57,8 +57,8 @@ fn a_prefill_engine_without_a_prefix_cache_gets_a_third_of_the_tests() {
 fn without_tests_a_trickle_of_requests_restores_a_gray_pair() {
     for (class, most_hit) in [(BATCH, 12), (Class::FIRST, 4)] {
         let engines = [("p0", metered(prefill())), ("d0", metered(decode())), ("d1", metered(decode()))];
-        // Disable unsplit serving. The lab never finishes an unsplit prompt, so one would excuse all slow transfers to
-        // its engine.
+        // Disable unsplit serving. The lab never finishes an unsplit prompt, so the router would blame that prompt,
+        // rather than the path, for every slow transfer to the same engine.
         let rules = Rules { transfer_tests: TestMode::Off, local: false, ..by_cost() };
         let mut lab = Lab::new(Gateway::direct(engines).with_rules(rules));
         lab.warm_up();

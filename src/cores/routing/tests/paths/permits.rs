@@ -1,4 +1,5 @@
-//! Tests the half-open permit, which lets one request try a gray part that test transfers cannot check.
+//! Tests the half-open permit. If test transfers cannot check a gray (degraded) part of the network, the permit lets
+//! one client request try that part.
 
 use super::*;
 

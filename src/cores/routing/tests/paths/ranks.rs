@@ -144,7 +144,7 @@ fn one_failure_counts_once_among_repeated_tests() {
 fn a_gateway_that_is_short_of_cpu_time_says_so_and_blames_no_path() {
     let mut cluster = Cluster::warm(&["p0", "p1", "d0", "d1"], 1);
     for _ in 0..20 {
-        // The engines share the gateway's CPUs, so their own times are long too.
+        // The engines share the gateway's CPUs, so the transfer times that they measure are long too.
         cluster.network = |_, _, _| Some(SLOW_MS);
         cluster.send(Class::FIRST);
         cluster.lab.gateway.after(SLOW_MS);

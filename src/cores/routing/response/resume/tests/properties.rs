@@ -10,7 +10,8 @@ const SEEDS: u64 = 600;
 const WORDS: [&str; 16] =
     [" the", " cat", " end", ".", "\n\n", "User", ":", " EN", "D", "E", " 你好", "。", "🙂", " café", " \"a\"", "\\"];
 const STOPS: [&str; 7] = ["END", ".", "\n\nUser:", "好。", " the end", "🙂🙂", "cat cat"];
-/// A cut must be found if one of this many last tokens allows it.
+/// The test requires the search to find a cut (a point at which the stream can be resumed) whenever a simple one exists
+/// within this many tokens of the output's end.
 const SEARCHED_TOKENS: usize = 8;
 
 struct Random(ChaCha8Rng);
@@ -28,7 +29,8 @@ impl Random {
         items[self.below(items.len())]
     }
 
-    /// The tokens of `first` and of some words. Each word is divided without regard to its characters.
+    /// Returns the tokens of `first`, followed by those of some random words. Each word is divided into tokens by
+    /// bytes, so a token may end in the middle of a character.
     fn sentence(&mut self, first: &str) -> Vec<u32> {
         let mut ids = tokens(first);
         for _ in 0..2 + self.below(10) {

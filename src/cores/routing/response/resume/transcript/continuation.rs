@@ -9,8 +9,8 @@ use crate::cores::routing::response::resume::event::Channel;
 use crate::cores::routing::response::resume::splice::Splice;
 
 impl Transcript {
-    /// Begins the search for a cut; `None` if the client has no text yet, so that the cut is [`Cut::default`]. With
-    /// `needs_overlap`, the continuation will have to repeat some of the client's text.
+    /// Begins the search for a cut. Returns `None` if the client has no text yet, in which case the cut is
+    /// [`Cut::default`]. If `needs_overlap` is set, the continuation will have to repeat some of the client's text.
     ///
     /// # Errors
     /// The stream cannot be resumed, at least not at its present position.
@@ -37,7 +37,8 @@ impl Transcript {
         Ok(Some(Search::Tokens(search.with_overlap(needs_overlap))))
     }
 
-    /// The transcript of a continuation from `cut`, and the events that the client needs before those of its engine.
+    /// Returns the transcript for a continuation that starts at `cut`. Also returns the events to send to the client
+    /// before the new engine's events, which carry any text that the old engine had withheld.
     #[must_use]
     pub fn continuation(&self, cut: &Cut) -> (Self, Vec<u8>) {
         let splice = Splice::new(cut, self.tail.as_ref().map(|tail| tail.channel), &self.options);
