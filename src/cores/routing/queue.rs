@@ -27,7 +27,8 @@ pub(super) use demand_meter::{Backlogs, DemandMeter};
 pub(super) use shares::ShareClaim;
 use shares::Shares;
 
-/// The limit on the bodies of all waiting requests, in KiB: half of the gateway's memory for bodies.
+/// The limit on the total size of the bodies of all waiting requests, in KiB. It is half of the memory that the gateway
+/// allows for request bodies.
 const MAX_WAITING_KIB: u64 = 2 << 20;
 /// Each request counts as at least this many KiB. At most 13,107 requests can therefore wait, which leaves connections
 /// free for other requests.
@@ -76,8 +77,8 @@ struct Precedence {
     urgency: Reverse<u8>,
 }
 
-/// A request's priority, lowest first, and its number in the order of arrival. A request that was already admitted has
-/// the priority `None`, which sorts first.
+/// A request's place among its client's requests: its priority (lowest first), and then its arrival number. A request
+/// that was already admitted has the priority `None`, which sorts first.
 type Position = (Option<i64>, u64);
 
 /// A request's place in the queue.
@@ -149,7 +150,8 @@ struct Lane {
 pub(crate) struct Queue {
     /// The lanes that have waiting requests. A lane is removed when it empties.
     lanes: BTreeMap<LaneId, Lane>,
-    /// Each client's backlog in KiB. Within a class, the largest is last, and is shed first.
+    /// The size of each client's waiting requests in KiB, sorted for shedding. Within a class, the client with the
+    /// largest backlog sorts last, and its requests are shed first.
     backlogs: BTreeSet<(Reverse<u8>, u64, LaneId, u64)>,
     kib: u64,
     /// The requests that have been shed, but not yet woken up to be rejected.

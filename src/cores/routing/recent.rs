@@ -14,7 +14,8 @@ use crate::base::core::Mono;
 const GENERATION: usize = 65_536;
 /// An entry that is evicted within this many milliseconds of its last write counts as dropped early.
 const NEEDED_FOR_MS: u64 = 600_000;
-/// The entries that a client may add within [`NEEDED_FOR_MS`] before its further ones go to the overflow.
+/// The number of entries that one client may add within [`NEEDED_FOR_MS`]. Its further entries go to the separate
+/// `overflow` table.
 const CLIENT_SHARE: usize = GENERATION / 8;
 
 type Map<V> = CopyOnWrite<HashMap<u64, V, FixedState>>;

@@ -21,7 +21,7 @@ use crate::engines::{Incarnation, State};
 const DOWN_SILENCE_MS: u64 = 1_000;
 /// A stream is stalled after this many milliseconds in which its whole endpoint has generated nothing.
 const STALL_MS: u64 = 5_000;
-/// The prefill time that each endpoint may have queued for moves, in milliseconds.
+/// The prefill work that moved streams may queue up, in milliseconds per endpoint that computes their prompts.
 const ALLOWANCE_MS: u64 = 500;
 /// How long a request to evacuate an engine is kept while the engine is not draining, in milliseconds. The request may
 /// arrive before the status that shows the drain.
@@ -130,15 +130,15 @@ impl Fleet {
 }
 
 impl Engines {
-    /// The sign that `target` has failed a stream that has had no byte for `silent_ms`, if there is one.
+    /// Checks whether `target` has failed a stream that has been silent for `silent_ms`, and returns the symptom if so.
     pub(crate) fn failure(&self, now: Mono, target: &Target, silent_ms: u64) -> Option<Trouble> {
         let Some(engine) = self.watched(target.endpoint) else {
             return (silent_ms >= STALL_MS).then_some(Trouble::Unwatched);
         };
         let own = engine.rank_of(target);
         let mut states = engine.down_since.map(|_| engine.status.state).into_iter().chain(own.map(|rank| rank.state));
-        // Require the whole endpoint to be quiet for a while. One long step is not a stall, and a stream that gets its
-        // tokens in batches may be silent for longer than a step.
+        // One silent stream does not prove a stall. The engine may be in one long step, or may send the stream's tokens
+        // in batches. So also require that the whole endpoint has been quiet for a while.
         let has_stopped = |it: &Endpoint| it.quiet_since.is_some_and(|since| now.ms_since(since) >= STALL_MS / 2);
         match states.find(|state| matches!(state, State::Dead | State::Stuck)) {
             Some(state) if silent_ms >= DOWN_SILENCE_MS => Some(Trouble::Down(state)),
@@ -146,7 +146,7 @@ impl Engines {
         }
     }
 
-    /// The reason to leave `target` for a stream that has had no byte for `silent_ms`, if there is one.
+    /// Returns the reason, if any, to move a stream away from `target`. The stream has been silent for `silent_ms`.
     pub(crate) fn trouble(&self, now: Mono, target: &Target, silent_ms: u64) -> Option<Trouble> {
         let failure = self.failure(now, target, silent_ms);
         let Some(engine) = self.watched(target.endpoint) else { return failure };
@@ -170,7 +170,8 @@ impl Engines {
         SuspectedFailure { endpoint, late_process: late.map(|status| status.incarnation) }
     }
 
-    /// Whether the same process is working again, so that it was only late.
+    /// Whether a suspected failure was a false alarm. It was if the engine only answered its polls late, and the same
+    /// process is now making progress again.
     pub(crate) fn is_false_alarm(&self, SuspectedFailure { endpoint, late_process }: SuspectedFailure) -> bool {
         let Some(process) = late_process else { return false };
         let is_same = |engine: &&Engine| engine.is_up() && process.is_continued_by(engine.status.incarnation);
@@ -179,7 +180,8 @@ impl Engines {
         rank.is_some_and(|rank| rank.state == State::Up && rank.makes_progress())
     }
 
-    /// Marks the engine with this name, or those of the host with this name, for evacuation while they are drained.
+    /// Marks engines for evacuation, so that their streams move elsewhere while the engines are drained. `name` is the
+    /// name of one engine, or of a host, which selects all engines on that host.
     pub(crate) fn evacuate(&mut self, now: Mono, name: &NodeName) {
         let id = self.id_of(name);
         let is_meant = |engine: &&mut Engine| Some(engine.id) == id || engine.live_agent() == Some(name);

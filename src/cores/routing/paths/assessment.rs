@@ -41,11 +41,12 @@ pub(crate) struct Assessment<'a> {
     pub(crate) condition: PathCondition,
     /// The path is within the limits of the request's class.
     pub(crate) is_admissible: bool,
-    /// The propagation risk score (PRS) behind `is_admissible`, for a class of criticality 1. `None` if no part is
-    /// gray.
+    /// The propagation risk score (PRS) on which `is_admissible` is based, given for a class of criticality 1. `None`
+    /// if no part of the path is gray.
     pub(crate) risk: Option<f64>,
     pub(crate) penalty: Penalty,
-    /// The request holds or could take the permit to try a gray part of the path that test transfers cannot check.
+    /// Whether the request holds, or could take, the permit for a gray part of the path. A permit lets one request try
+    /// a part that test transfers cannot check.
     pub(crate) has_permit: bool,
 }
 
@@ -67,8 +68,8 @@ impl Paths {
 
     fn assess_parts(&self, path: Path, needs: Needs, counts: impl Fn(&Exposure<'_>) -> bool) -> Assessment<'_> {
         let mut assessment = self.assess_alone(path, needs, counts);
-        // An inquiry at this receiver is testing another sender. That sender's path must be the cheapest one to the
-        // receiver, however suspect it is, so make this path cost more.
+        // An inquiry is testing another sender at this path's receiver, and needs that sender to have the receiver to
+        // itself. So make this path cost more than that sender's path, however suspect that one is.
         if let Some(turn) = self.transfers.inquiries.other_turn(path) {
             assessment.penalty = assessment.penalty.max(self.assess_alone(turn, needs, |_| true).penalty);
             assessment.penalty.fixed_us += SUSPICION_US;
@@ -107,8 +108,8 @@ impl Paths {
                 assessment.is_admissible &= self.remedies.tolerates(part, suspect, needs.limits);
                 assessment.risk = Some(assessment.risk.unwrap_or(0.0).max(self.remedies.risk(part)));
             }
-            // If all late transfers of a suspect also crossed the permitted part, the suspect is only an alternative
-            // explanation of the same fault, and adds no penalty.
+            // The request may hold a permit for a gray part. If all late transfers of this suspect also crossed that
+            // part, the suspect is only another explanation of the same fault, so it adds no penalty.
             let is_covered = permitted.is_some_and(|it| suspect.paths.iter().all(|late| late.crosses(it.part)));
             if is_covered && condition != PathCondition::Gray {
                 continue;
@@ -122,8 +123,8 @@ impl Paths {
             is_sender_late |= part.side() == Some(Side::Prefill) && suspect.was_late_on(path);
             is_receiver_late |= part.side() == Some(Side::Decode) && suspect.was_late_on(path);
         }
-        // Add the fixed costs instead of taking their maximum. One end's cost is the same with every partner, so the
-        // maximum could hide the differences between the partners.
+        // Add the fixed costs instead of taking their maximum. The cost of one end is the same on all paths of that
+        // end. If it were the largest, the maximum would make those paths look equally good.
         let mut fixed_us = of_sender.fixed_us + of_gray_link.fixed_us + of_rest.fixed_us;
         if assessment.condition == PathCondition::Suspect && is_sender_late && is_receiver_late {
             fixed_us += AMBIGUITY_US;
@@ -163,7 +164,8 @@ impl<'a> Assessment<'a> {
         })
     }
 
-    /// The worst figures of the path's gray parts, or else of its suspects; `None` if it has neither.
+    /// The health of the path, combined from the worst figures of its gray parts. If no part is gray, the figures come
+    /// from its suspect parts. Returns `None` if the path has neither.
     pub(crate) fn health(&self) -> Option<PathHealth> {
         let of_parts = self.exposures().filter(|it| it.condition == self.condition);
         let all = of_parts.map(|it| it.suspect.health(self.condition)).chain(self.link_fault().map(LinkFault::health));

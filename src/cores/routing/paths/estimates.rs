@@ -28,7 +28,8 @@ pub(crate) use suspect::{PathCondition, Suspect};
 use crate::base::core::Mono;
 use crate::engines::LinkFault;
 
-/// A suspect whose last transfer was late may have a steady fault. It is treated as if it had one for this long.
+/// For this long after its last late transfer, a suspect is treated as if it had a steady fault, unless a timely
+/// transfer has followed.
 const ACUTE_FOR: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -199,8 +200,9 @@ impl Estimates {
         parts.filter_map(move |part| self.exposure(part, self.evidence.suspects.get(&part)?, nic))
     }
 
-    /// Returns the suspect's effect on a path, or `None` if it has none. `section` is the pair through which the path
-    /// crosses the fabric, or the rank through which it crosses an engine.
+    /// Returns the suspect's effect on a path, or `None` if it has none. A fault may affect only some sections of a
+    /// part, so `section` says which one the path uses. It is a pair if the part is the fabric, and a rank if the part
+    /// is an engine.
     fn exposure<'a>(&self, part: Part, suspect: &'a Suspect, section: Option<Part>) -> Option<Exposure<'a>> {
         let is_acute = suspect.timely_since == 0 && self.judged_at.since(suspect.late_at) < ACUTE_FOR;
         let weight = match suspect.condition {
@@ -213,8 +215,8 @@ impl Estimates {
         if !suspect.is_partial {
             return Some(whole);
         }
-        // Without a section, the path's rank is not chosen yet. It can still get an unaffected rank, so it has no
-        // exposure.
+        // A missing section means that the path's rank is not chosen yet. The request can still get an unaffected rank,
+        // so return `None`.
         match self.evidence.is_section_late(part, section?) {
             Some(true) => Some(whole),
             Some(false) => None,
@@ -222,8 +224,8 @@ impl Estimates {
         }
     }
 
-    /// Whether it is known if the fault of `part` affects this path. For a part with sections, that takes a transfer
-    /// over the path's section.
+    /// Whether the evidence shows if this path is affected by the fault of `part`. This is always true for a part
+    /// without sections. For the fabric or an engine, a transfer must have used the same pair or rank as this path.
     pub(crate) fn knows_reach(&self, part: Part, path: Path) -> bool {
         part.section_on(path).is_none_or(|section| self.evidence.is_section_late(part, section).is_some())
     }

@@ -137,7 +137,8 @@ impl Paths {
         for output in self.transfers.take_outputs() {
             match output {
                 TransferOutput::Observed(observation) => {
-                    // A timely transfer matters to other gateways only after a late one, or in an inquiry.
+                    // Share a timely transfer with other gateways only if there are late transfers that it could
+                    // outweigh, or if an inquiry is open.
                     let is_timely = matches!(observation.outcome, Outcome::Timely { .. });
                     if !is_timely || self.estimates.has_evidence() || !self.transfers.inquiries.is_empty() {
                         self.exchange.push(News::Observation(observation));
@@ -170,7 +171,7 @@ impl Paths {
     }
 
     /// Records an observation made by this gateway or another one. Returns whether it may change a part's condition
-    /// immediately. The wait until the next test of the path's parts starts at `at`.
+    /// immediately. The observation also postpones the next test of the path's parts, with the wait counted from `at`.
     pub(super) fn observe(&mut self, observation: Observation, at: Mono) -> bool {
         self.transfers.record_observation(observation);
         self.remedies.record_observation(&self.estimates, observation, at);

@@ -14,7 +14,8 @@ pub(crate) const RECENT_MS: u64 = 30_000;
 pub(crate) const RATE_WINDOW_S: f64 = 10.0;
 /// A late transfer is evidence for this long, or for as long as a gray part explains it.
 pub(crate) const MEMORY: Duration = Duration::from_secs(300);
-/// The number of confirmed late transfers that a finding needs, and of timely transfers that a baseline needs.
+/// The minimum number of samples for a conclusion. A finding needs this many confirmed late transfers, and a baseline
+/// needs this many timely ones.
 pub(crate) const MIN_SAMPLES: usize = 3;
 /// The maximum number of pairs that have a record. It also caps the other collections that grow with traffic.
 pub(crate) const MAX_PAIRS: usize = 16_384;

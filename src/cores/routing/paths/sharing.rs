@@ -60,7 +60,8 @@ impl Paths {
         for shared in members.iter().take(MAX_SHARED) {
             let &SharedMember { ref from, ref to, failures, gateway, tokens, is_new, explains_failure } = shared;
             if let Some(path) = find_path(cx.engines, from, to) {
-                // Another gateway's test of a failing path may prove nothing, but need not be repeated at once.
+                // This member may be another gateway's test of a path that is known to fail. Postpone this gateway's
+                // own tests of the path, because even an inconclusive test need not be repeated at once.
                 if self.estimates.explains_failures_on(path) {
                     self.remedies.postpone_tests(cx.now, path);
                 }

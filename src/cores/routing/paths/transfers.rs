@@ -217,8 +217,8 @@ impl Transfers {
         self.distant.get(&pair).copied().unwrap_or(0)
     }
 
-    /// Whether all pairs of this prefill engine may be distant. Only the first pair is checked, because one pair that
-    /// is not distant rules it out.
+    /// A quick check of whether every pair of this prefill engine could be distant (clearly slower than other pairs).
+    /// It looks only at the first pair. If that pair is not distant, the answer is certainly no.
     #[inline]
     pub(crate) fn may_be_distant(&self, prefill: EngineId) -> bool {
         !self.distant.is_empty()

@@ -20,14 +20,14 @@ pub(crate) struct Affinity {
     sessions: Recent<Session>,
     /// The engine that has stored each response.
     responses: Recent<EngineId>,
-    /// For each prefix, by its last block: the total extra wait of its requests, compared with the least loaded
-    /// endpoint, in microseconds.
+    /// For each prefix, the total time that its requests have waited beyond what they would have waited on the least
+    /// loaded endpoint, in microseconds. The key is the prefix's last block.
     waited_us: Recent<u64>,
     /// The cached prefixes whose requests an outlier has failed, by [`prefix_key`].
     severed: Recent<()>,
 }
 
-/// Identifies the longest prefix of a prompt on one endpoint; `None` if it has none cached.
+/// Returns a key for the longest prefix of the prompt that this endpoint has cached, or `None` if it has none cached.
 fn prefix_key(demand: &RequestProfile, (id, rank): (EndpointId, &Endpoint)) -> Option<u64> {
     let last_block = demand.blocks.get(rank.prefixes.matching(&demand.blocks).checked_sub(1)?)?;
     Some(hash_of((id.engine, id.rank, last_block)))

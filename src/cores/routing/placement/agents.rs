@@ -53,9 +53,9 @@ impl Engines {
             && best.is_none_or(|pick| pick.engine.responsive_agent(now).is_some() && !pick.verdict.is_failing())
     }
 
-    /// Whether the request may run into an operator's session limit. Two conditions must hold: all its decode engines
-    /// have such a limit, and their agents may have no session left to lease. The latter is assumed if there are other
-    /// gateways, or if over half of the sessions are taken.
+    /// Whether the request may run into an operator's session limit. That requires all its decode engines to have such
+    /// a limit. It also requires that their agents may have no session left to lease, which is assumed if there are
+    /// other gateways, or if over half of the sessions are taken.
     pub(crate) fn may_meet_session_limit(&self, demand: &RequestProfile, has_peers: bool) -> bool {
         let claimed = u64::from(self.claimed_sessions(demand));
         // Check all decode ranks first, which is much cheaper than finding the engines that can serve this request.
@@ -118,8 +118,9 @@ impl Engines {
         }
     }
 
-    /// Excludes all engines except those that an agent has rejected without firm evidence. A rejection for being full
-    /// is not firm, because the agent relies on gossip, which is older than the router's own count.
+    /// Leaves as candidates only the engines that an agent has rejected without firm evidence, and excludes all others.
+    /// A rejection for being full is not firm, because the agent relies on gossip, which is older than the router's own
+    /// count.
     pub(crate) fn exclude_all_but_passed_over(&self, objections: &[(NodeName, Objection)], from: &mut Exclusions) {
         let others = self
             .iter()

@@ -16,7 +16,8 @@ use crate::cores::routing::rules::Policy;
 use crate::base::model::{NodeName, Role};
 
 /// A request with at least this many uncached tokens is served locally (aggregated on a decode engine) only if that is
-/// cheaper by [`LOCAL_MARGIN_US`]. Costs are estimates, so the margin favours the running streams.
+/// cheaper than splitting by [`LOCAL_MARGIN_US`]. Costs are only estimates, so the margin errs toward splitting, which
+/// does not stall the running streams.
 const SMALL_TURN_TOKENS: u64 = 512;
 const LOCAL_MARGIN_US: u64 = 50_000;
 
@@ -128,8 +129,8 @@ impl<'a> Placer<'a> {
         is_full && !verdict.is_out()
     }
 
-    /// Whether a request must wait because its class has to leave this share of the sessions and KV memory to more
-    /// urgent classes.
+    /// Whether a request must wait because the remaining capacity is reserved. `leaves` is the share of the sessions
+    /// and KV memory that the request's class has to leave free for more urgent classes.
     pub(crate) fn is_reserved(self, demand: &RequestProfile, leaves: f64, split: bool) -> bool {
         let mut engines: Vec<&Engine> = if split { self.engines.paired_decodes(demand).collect() } else { Vec::new() };
         if engines.is_empty() {

@@ -4,7 +4,8 @@ use std::fmt;
 
 use super::weights::Weights;
 
-/// An engine computes this many prompt tokens beside a decode step without making the step much longer.
+/// The number of prompt tokens that an engine can compute along with a decode step without making the step much longer.
+/// These tokens do not count as stalling the running responses.
 pub(crate) const UNNOTICED_TOKENS: u64 = 256;
 /// The cost of a faulty NIC, and of each other reason for doubt, in microseconds. It is a cost rather than a ban,
 /// because such an endpoint still beats a long queue, or computing a long cached prompt again.
@@ -12,11 +13,12 @@ pub(crate) const SUSPICION_US: u64 = 1_000_000;
 /// The cost of an endpoint that gives wrong output but cannot be excluded. It is so high that the endpoint gets only
 /// requests that would otherwise wait very long.
 const WRONG_US: u64 = 120_000_000;
-/// The wait inside a full engine counts this many times, because the request also delays those that come after it.
+/// The factor by which the wait inside a full engine is multiplied, because the request also delays those that come
+/// after it.
 const BACKLOG_WEIGHT: u64 = 2;
-/// A response is expected to have this many tokens, within the client's limit.
+/// The number of output tokens that a response is assumed to have, unless the client's limit is lower.
 pub(crate) const EXPECTED_TOKENS: u64 = 256;
-/// The fixed time of a second call and a KV transfer, in microseconds.
+/// The fixed overhead of splitting a request, which needs a second call and a KV transfer, in microseconds.
 pub(crate) const SPLIT_US: u64 = 20_000;
 
 /// The work that an endpoint would do for a request.
@@ -95,7 +97,7 @@ pub(crate) struct Quote<'a> {
     pub(crate) responses: u64,
     /// The KV memory that its requests use, in tokens.
     pub(crate) context_tokens: u64,
-    /// The share of its cache that young tokens fill, in percent, up to 200.
+    /// The share of the endpoint's cache that young (recently used) tokens fill, in percent. It is capped at 200.
     pub(crate) young_percent: u32,
     /// The endpoint's time per output token, divided by the median of its peers.
     pub(crate) slowdown: f64,
@@ -128,7 +130,8 @@ pub(crate) struct Cost {
     evict: u64,
     /// Loading the cached tokens that are not in the GPU.
     offload: u64,
-    /// Stalling the running responses while the prompt is computed, and being stalled by ranks in lockstep.
+    /// The cost of stalling the running responses while this prompt is computed, and of being stalled by prompts on
+    /// ranks that run in lockstep with this one.
     stall: u64,
     /// Fetching the KV cache of the tokens that are not cached.
     transfer: u64,
@@ -161,8 +164,8 @@ fn weighted(us: u64, percent: u32) -> u64 {
 }
 
 impl Quote<'_> {
-    /// The cost of a prompt of this many tokens. No product of tokens and a pace overflows: a body has at most 2^35
-    /// tokens, and a token takes at most a second.
+    /// The cost of a prompt of this many tokens. Multiplying a token count by a time per token cannot overflow here,
+    /// because a body has at most 2^35 tokens, and a token takes at most a second.
     #[inline(always)]
     pub(super) fn cost(&self, tokens: u64, hits: Hits) -> Cost {
         let weights = self.weights;

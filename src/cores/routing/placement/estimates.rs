@@ -15,8 +15,8 @@ use crate::base::model::{NodeName, Role};
 pub(crate) struct HostEstimate<'a> {
     pub(crate) host: &'a NodeName,
     pub(crate) estimate: PathEstimate,
-    /// The cost to send to agents older than Seam 0.7. They are offered only paths in the same condition as the path
-    /// that the router would choose.
+    /// The cost to send to agents older than Seam 0.7. Those agents are offered a path only if its condition (clear,
+    /// suspect or gray) matches that of the path that the router would choose.
     pub(crate) offered_ms: Option<u32>,
 }
 
@@ -57,9 +57,9 @@ impl<'a> Placer<'a> {
                 None => self.unavailable(search, engine, Unavailable::Unknown),
             };
             let mut offered_ms = self.cost_for(&estimate, &search.excluded.limits);
-            // Offer only engines whose path is in the same condition as that of the router's own choice. If an engine
-            // that is left out is cheaper than that choice, mark it as full, because only the router knows that its
-            // queue is at the limit.
+            // Offer an older agent only the engines whose path is in the same condition as the path of the router's own
+            // choice. If this leaves out an engine that is cheaper than that choice, mark the engine as full. Only the
+            // router knows that the engine's queue is at its limit.
             if offered_ms.take_if(|_| state(engine) != wanted).is_some_and(|ms| ms < own_ms) {
                 estimate.unavailable = Some(Unavailable::Full);
             }
@@ -68,7 +68,8 @@ impl<'a> Placer<'a> {
         all
     }
 
-    /// The engine's cheapest rank that `is_open` and has a verdict as good as `best`, with its estimate.
+    /// Finds the engine's cheapest rank among those that pass `is_open` and have a verdict as good as `best`. Returns
+    /// that rank and the estimate for its path.
     pub(super) fn estimate(
         self,
         decode: DecodeSearch<'_>,

@@ -20,10 +20,11 @@ pub(crate) struct Exclusions {
     pub(crate) limits: Limits,
     /// The gray part of a KV path for which the request holds a trial permit, as in a half-open circuit breaker.
     pub(crate) permit: Option<Part>,
-    /// If set, an endpoint counts as full when the prompt would evict young tokens of a class with at least this
-    /// urgency.
+    /// If set, an endpoint counts as full when the prompt would evict young (recently used) tokens that belong to a
+    /// class with at least this urgency.
     pub(crate) needs_room_for: Option<u8>,
-    /// If set, a full endpoint counts as open when it would preempt another request for a request of this urgency.
+    /// If set, this is the request's urgency for preemption. A full endpoint then counts as open if it would preempt
+    /// another request to admit this one.
     pub(crate) preempts_as: Option<u8>,
 }
 
@@ -51,7 +52,8 @@ impl Exclusions {
         }
     }
 
-    /// Excludes the target's rank if `is_rank_fault` and the request selected it, and otherwise its whole engine.
+    /// Excludes the target's whole engine, or only its rank if `is_rank_fault` is set and the request selected that
+    /// rank.
     pub(crate) fn add(&mut self, target: &Target, is_rank_fault: bool) {
         let EndpointId { engine, rank } = target.endpoint;
         self.failed.push((engine, (is_rank_fault && target.has_siblings()).then_some(rank)));

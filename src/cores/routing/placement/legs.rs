@@ -16,8 +16,8 @@ use crate::cores::policy::forecast::{PathEstimate, Unavailable};
 const MAX_QUERY_HOSTS: usize = 1_000;
 
 impl Engines {
-    /// Whether this decode engine, when it rejects the request's leg, tells the prefill engine to free the KV cache.
-    /// That frees the cache without a transfer.
+    /// Whether the request's KV cache can be freed without a transfer, by having this decode engine reject the decode
+    /// leg. That works if the engine tells the prefill engine to free the cache of a leg that it rejects.
     pub(crate) fn frees_by_rejection(&self, demand: &RequestProfile, decode: EngineId) -> bool {
         self.by_id(decode).is_some_and(|engine| {
             !engine.status.pairing.connector.protocol().pushes_by_id
@@ -27,8 +27,8 @@ impl Engines {
 }
 
 impl Placer<'_> {
-    /// The query for the agent of the prefill engine. A host is available if it has a suitable endpoint with a verdict as
-    /// good as that of `best`, the router's own choice.
+    /// Builds the query that asks the prefill engine's agent to choose a decode host. A host counts as available if it
+    /// has a suitable endpoint whose verdict is as good as that of `best`, the router's own choice.
     pub(crate) fn placement_query(self, search: DecodeSearch<'_>, best: Option<&Pick<'_>>) -> PlacementQuery {
         let mut hosts = self.host_estimates(search, best);
         let unknown = PathEstimate { unavailable: Some(Unavailable::Unknown), ..PathEstimate::default() };

@@ -72,9 +72,9 @@ impl Placer<'_> {
         own.chain(others.into_iter().filter_map(|ends| self.option_without_cost(search.demand, ends))).collect()
     }
 
-    /// The paths that matter to a choice, but that a list of the other decode engines would miss: paths over a gray
-    /// rank, or from a gray prefill engine. If the chosen path's own sender is gray, one path from a healthy sender is
-    /// added for comparison.
+    /// Returns further paths that a decision record should show, because a list of the other decode engines would miss
+    /// them. These are the paths over a gray rank, or from a gray prefill engine. If the chosen path's own sender is
+    /// gray, one path from a healthy sender is added for comparison.
     pub(crate) fn other_paths(self, demand: &RequestProfile, (from, to): Ends) -> Vec<Ends> {
         let mut all = Vec::new();
         for (part, (late_from, late_to)) in self.gray_examples() {

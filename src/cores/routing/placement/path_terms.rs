@@ -97,7 +97,8 @@ impl<'a> Placer<'a> {
         }
     }
 
-    /// What a rank's own NIC and its handshake add to the cost of its engine's path, in microseconds.
+    /// The extra cost of using this particular rank, in microseconds. It covers the rank's own NIC and its handshake,
+    /// and is added to the cost of the path to or from the rank's engine.
     pub(super) fn rank_path_us(
         self,
         purpose: Purpose,

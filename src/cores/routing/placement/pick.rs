@@ -18,7 +18,7 @@ use crate::engines::connector::Rank;
 /// The maximum number of avoided endpoints that one explanation names.
 const MAX_NAMED: usize = 3;
 
-/// A pick, detached from the fleet so that the fleet can be changed.
+/// A pick that no longer borrows from the fleet, so that the caller can change the fleet while holding it.
 pub(crate) struct Choice {
     pub(crate) target: Target,
     pub(crate) purpose: Purpose,
@@ -228,7 +228,8 @@ impl Pick<'_> {
             let mut links = paths.estimates.link_faults().iter();
             links.any(|((from, _), fault)| *from == engine.id && !fault.admits(needs.limits))
         };
-        // The penalty of a pair includes its distance, which is no fault.
+        // A pair's penalty includes the extra time that a distant pair needs. Distance is not a fault, so the penalty
+        // must exceed that time to count.
         let distance_us = match self.purpose {
             Purpose::Decode { prefill } => paths.transfers.extra_us((prefill.engine, engine.id)).saturating_mul(tokens),
             _ => 0,

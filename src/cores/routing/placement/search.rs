@@ -75,7 +75,7 @@ struct Scan<'a> {
     pick: Pick<'a>,
     /// The lowest load of any endpoint with the grade of the pick.
     least_load_us: u64,
-    /// The pick is full, and the endpoints that are open take only a few more requests each.
+    /// The picked endpoint is full. It won on cost against open endpoints that can each take only a few more requests.
     is_over_limit: bool,
 }
 
@@ -90,9 +90,9 @@ impl<'a> Placer<'a> {
             && matches!(search.excluded.admission, Admission::Normal | Admission::Backlog);
         let mut found = self.scan(search, (0, may_join_queue), engines.clone())?;
         // If the cheapest endpoint is full, switch to an open one, unless the full one has more of the prompt cached or
-        // is healthier. In a large fleet some costly endpoint is always open, so the gateway holds no request back.
-        // Without this switch, each request would queue on a cheaper full endpoint, and the backlog would wait inside
-        // the engines, where classes and fairness do not apply.
+        // is healthier. This matters in a large fleet, where some costly endpoint is always open, so the gateway never
+        // holds a request back. Without the switch, each request would queue on a cheaper full endpoint. The backlog
+        // would then wait inside the engines, where classes and fairness do not apply.
         let is_decode = matches!(search.purpose, Purpose::Decode { .. });
         if found.is_over_limit && !found.pick.is_in_session {
             let open = self.scan(search, (0, false), engines.clone())?;
@@ -164,8 +164,9 @@ impl<'a> Placer<'a> {
         let is_at_home = || !excluded.is_retry && self.history.affinity.has_served(demand, purpose, (id, rank));
         match self.health.of_leg(self.now, (id, rank), purpose) {
             _ if excluded.covers_rank(id) => EndpointHealth::Out(Problem::Withdrawn),
-            // Keep using an outlier for requests whose session or prefix it has. Its errors may all come from one
-            // client, which must not push other clients away from their caches.
+            // Keep using an endpoint with an unusually high error rate if it has served this request's session or
+            // prefix. Its errors may all come from one client, and that client must not push others away from their
+            // caches.
             EndpointHealth::LastResort(Problem::Outlier) if is_at_home() => EndpointHealth::Usable,
             EndpointHealth::Usable if rank.nic_is_down == Some(true) && purpose != Purpose::Aggregated => {
                 EndpointHealth::LastResort(Problem::DeadNic)

@@ -168,7 +168,8 @@ impl Engines {
 }
 
 impl Queue {
-    /// The requests in the queue for each model. Names that no engine lists are left out, as clients can send any number.
+    /// The queued requests of each model. Unknown model names are left out, because clients can send any number of
+    /// different names.
     pub(crate) fn backlogs<'a>(&'a self, engines: &'a Engines) -> impl Iterator<Item = (Option<&'a str>, Backlog)> {
         let all = self.by_model.iter().map(|(model, backlog)| (Some(&**model).filter(|it| !it.is_empty()), *backlog));
         all.filter(|(model, _)| model.is_none_or(|model| engines.has_model(model) || engines.catalog.expects(model)))
@@ -242,7 +243,8 @@ impl DemandMeter {
             let lasts = |&(size, since): &(u32, Mono)| {
                 // Allow some slack: a full batch looks smaller if it is polled just after a request has ended.
                 let slack = (size / 32).max(1);
-                // Keep a detected limit after its queue has drained, or an autoscaler would undo each scale-up.
+                // Remember a detected batch limit after the rank's queue has drained. Otherwise an autoscaler would
+                // undo each scale-up.
                 if now.ms_since(since) >= PLATEAU_MS {
                     running <= size + slack
                 } else {

@@ -196,7 +196,8 @@ impl Fleet {
         BTreeSet::from_iter(sides).into_iter().map(diagnose).collect()
     }
 
-    /// Diagnoses for check failures that all engines of a model share, so that no control can confirm them.
+    /// Reports the kinds of check prompt that all engines of a model fail. Such a failure cannot be confirmed as one
+    /// engine's fault, because no engine passes for comparison.
     fn model_doubts(&self) -> Vec<Diagnosis> {
         let checker = self.checker();
         let mut all = Vec::new();
@@ -277,7 +278,8 @@ impl Fleet {
         let passed_at = |engine: &Engine| self.checker().passed_at(engine).filter(|at| self.is_recent(*at));
         let has_traffic =
             |rank: &Endpoint| rank.responses > 0 || self.is_recent(rank.served_at.max(rank.outside_traffic.seen_at));
-        // Traffic does not count if a check has timed out, because one rank may serve requests while another hangs.
+        // Serving traffic normally counts as a measurement of an engine. It does not if a check of the engine has timed
+        // out, because one rank may serve requests while another hangs.
         let is_in_use = |it: &Engine| it.endpoints.iter().any(has_traffic) && !self.checker().has_timed_out(it);
         let unmeasured = serving().filter(|it| passed_at(it).is_none() && !is_in_use(it));
         Coverage {

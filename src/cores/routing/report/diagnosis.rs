@@ -1,4 +1,5 @@
-//! A problem as it is shown to an operator, and the measurement coverage that supports a report of no problems.
+//! Defines a problem as it is shown to an operator. Also defines the coverage, which says how many engines have been
+//! measured, and so how much a report of no problems is worth.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -111,7 +112,8 @@ pub(crate) struct Coverage {
     pub(crate) engines: u64,
     /// The engines that have neither had a request nor passed a check.
     pub(crate) unmeasured: BTreeSet<NodeName>,
-    /// The time within which all engines have passed the output check, in milliseconds.
+    /// The age of the oldest among the engines' latest passed output checks, in milliseconds. All engines in service
+    /// have passed the check within that time. `None` if some engine has not passed it.
     pub(crate) passed_within_ms: Option<u64>,
     /// Clients use another router, so a drain would not affect them.
     pub(crate) is_watching: bool,

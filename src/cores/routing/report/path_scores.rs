@@ -41,7 +41,7 @@ impl Fleet {
         suspect.health(if is_harmless { PathCondition::Suspect } else { condition })
     }
 
-    /// The health of the worst part at each end that has a suspect.
+    /// For each engine and side (prefill or decode) that has a suspect part, the health of its worst such part.
     fn health_of_ends(&self) -> BTreeMap<(Side, EngineId), PathHealth> {
         let mut ends = BTreeMap::new();
         for (part, suspect) in self.paths.estimates.suspects() {

@@ -131,7 +131,7 @@ impl Attempt {
         format!("{}{after_tokens} tokens: {why}", Self::MOVED)
     }
 
-    /// The `failed` of a continuation or a copy that was not used.
+    /// Builds the text of the `failed` field for a continuation or a copy that was not used.
     pub(crate) fn describe_unused(why: impl std::fmt::Display) -> String {
         format!("{}{why}", Self::NOT_USED)
     }

@@ -7,8 +7,9 @@ use super::timing::TimedRequest;
 
 use crate::base::model::NodeName;
 
-/// OTLP's enum values for the span kind "server" and the status code "error".
+/// OTLP's enum value for the span kind "server".
 const SERVER: u8 = 2;
+/// OTLP's enum value for the status code "error".
 const ERROR: u8 = 2;
 
 /// The span of one request.

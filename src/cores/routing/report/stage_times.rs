@@ -105,8 +105,9 @@ impl StageTimes {
         self.transfer = Some(transfer_ms);
     }
 
-    /// Divides the prefill leg by the transfer time that the prefill engine reported, for connectors whose prefill leg
-    /// includes the transfer. Everything after that leg then counts as the decode engine's work.
+    /// Divides the prefill leg's time into computing the prompt and the transfer, for connectors whose prefill leg
+    /// includes the transfer. `transfer_ms` is the time that the prefill engine reported. Everything after that leg
+    /// then counts as the decode engine's work.
     pub(crate) fn split_prefill_leg(&mut self, transfer_ms: f64) {
         let Some(leg_ms) = self.prefill else { return };
         let transfer_ms = transfer_ms.min(leg_ms);

@@ -42,8 +42,8 @@ pub struct Stage {
     pub end_ms: f64,
 }
 
-/// The released [`RequestRecord`], which cannot gain fields, and the figures that it lacks. Older gateways send only
-/// some of those.
+/// A [`RequestRecord`] together with further figures. They are kept here because `RequestRecord` is a released type,
+/// and cannot gain fields. Older gateways send only some of these figures.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TimedRequest {
     /// The attempts and the outcome.
@@ -52,7 +52,8 @@ pub struct TimedRequest {
     /// The request got a 5xx status, or its stream broke.
     #[serde(default)]
     pub is_failed: bool,
-    /// The prompt's tokens, and those of them that were cached: the engine's counts, or else the gateway's estimates.
+    /// The number of tokens in the prompt, and how many of them were cached. These are the engine's counts if it
+    /// reported any, and otherwise the gateway's estimates.
     pub prompt_and_cached_tokens: Option<(u64, u64)>,
     /// The tokens of the response, over all its choices.
     #[serde(default)]

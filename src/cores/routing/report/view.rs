@@ -168,7 +168,8 @@ impl Fleet {
         self.placement.affinity.dropped()
     }
 
-    /// The number of sampled blocks that were forgotten for lack of space since startup.
+    /// The number of cache blocks, sampled to track recently used tokens, that were forgotten for lack of space since
+    /// startup.
     pub(crate) fn forgotten_blocks(&self) -> u64 {
         self.protection.dropped
     }
@@ -213,7 +214,7 @@ impl Fleet {
         self.engines.catalog.dropped()
     }
 
-    /// The number of failures that were not remembered for lack of space since startup.
+    /// The number of records of engine crashes and broken streams that were dropped for lack of space since startup.
     pub(crate) fn forgotten_crashes(&self) -> u64 {
         self.health.poison.dropped() + self.health.broken_streams.dropped
     }

@@ -13,7 +13,8 @@ use crate::engines::reserved::is_reserved_field;
 
 use crate::engines::connector::LegFields;
 
-/// Fields that a leg for one output token sets itself, or must not have.
+/// The fields that are removed from a leg that generates only one token. Such a leg either sets them itself, or must
+/// not have them.
 const OUTPUT_FIELDS: [&str; 7] = [
     "stream",
     "stream_options",

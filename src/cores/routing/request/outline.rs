@@ -173,7 +173,8 @@ fn numbers(text: &[u8], start: usize) -> Option<Range<usize>> {
     (last >= LONG).then_some(first..first + last)
 }
 
-/// Whether the chunk has only digits and commas, with a number after each comma outside its last two bytes.
+/// Whether the chunk is a valid stretch of an integer list: it has only digits and commas, and a number follows each
+/// comma. The last two bytes are used only as lookahead.
 fn are_numbers(chunk: &[u8; CHUNK + 2]) -> bool {
     let is_digit = |bytes: u8x16| at_most(bytes - u8x16::splat(b'0'), 9);
     let valid = |at: usize| {

@@ -1,4 +1,5 @@
-//! Divides a request for several choices into one request per choice: a transferred KV cache serves one prompt, once.
+//! Divides a request for several choices into one request per choice. This is needed because a transferred KV cache can
+//! be used only once, and for only one prompt.
 
 use bytes::Bytes;
 use serde_json::value::RawValue;

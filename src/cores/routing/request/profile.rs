@@ -119,12 +119,14 @@ impl RequestProfile {
         (prefix::tokens_of(count) * self.tokens / self.block_tokens.max(1)).min(self.tokens)
     }
 
-    /// The tokens of the blocks at these positions, which may reach beyond the prompt. At least 1.
+    /// The estimated number of tokens in the prompt blocks whose indices are in `span`. The span may extend beyond the
+    /// end of the prompt. The result is at least 1.
     pub(crate) fn tokens_of_span(&self, span: Range<usize>) -> u64 {
         ((prefix::tokens_of(span.end) - prefix::tokens_of(span.start)) * self.tokens / self.block_tokens.max(1)).max(1)
     }
 
-    /// The hash of the shortest prefix that has at least `block_tokens`; `None` if the prompt's blocks have fewer.
+    /// The hash of the prompt's shortest prefix that is at least `block_tokens` tokens long. Returns `None` if all the
+    /// prompt's blocks together are shorter than that.
     pub(crate) fn prefix_hash(&self, block_tokens: u64) -> Option<u64> {
         let mut blocks = (1..).zip(self.blocks.iter());
         blocks.find(|(count, _)| prefix::tokens_of(*count) >= block_tokens).map(|(_, hash)| *hash)

@@ -57,8 +57,10 @@ const CHAT_FIELDS: [&str; 6] =
     ["logprobs", "top_logprobs", "tools", "tool_choice", "response_format", "add_special_tokens"];
 /// OpenAI's default `max_tokens` for a completion. vLLM and SGLang follow it.
 const DEFAULT_COMPLETION_TOKENS: u64 = 16;
-/// The limits on stop strings. The search for a cut may take four calls for each character of the longest stop string.
+/// The maximum number of stop strings in a request whose stream can be resumed.
 const MAX_STOPS: usize = 64;
+/// The maximum length of a stop string in such a request, in characters. The search for the token at which to continue
+/// may take four detokenizer calls for each character of the longest stop string.
 const MAX_STOP_CHARS: usize = 128;
 
 /// What the continuations of a streamed request are built from.
@@ -260,10 +262,11 @@ impl ResumePlan {
         self.request((Route::Completions, &members), ids, output_tokens, Some(remaining))
     }
 
-    /// The request that continues a chat from `text`, which has `output_tokens` after the `prompt_tokens`.
+    /// Builds the request that continues a chat from `text`, the output so far. `output_tokens` is the number of tokens
+    /// in `text`, and `prompt_tokens` is the number in the original prompt.
     ///
     /// # Errors
-    /// The reason why its messages cannot be continued.
+    /// The reason why the chat's messages cannot be continued.
     pub fn continuation_from(&self, text: &str, prompt_tokens: usize, output_tokens: usize) -> Result<Request, String> {
         let list = self.messages.as_deref().and_then(|list| serde_json::from_slice::<Vec<&RawValue>>(list).ok());
         let mut messages: Vec<&str> = list.iter().flatten().map(|message| message.get()).collect();

@@ -29,8 +29,8 @@ const SPLITTABLE: [Route; 6] =
 const REALTIME: &str = "/v1/realtime";
 const VOICES: &str = "/v1/audio/voices";
 
-/// The routes that are forwarded but never split. `/invocations` and `/generative_scoring` are left to
-/// `gateway.forward`, because vLLM's API key does not cover them.
+/// The routes that are forwarded but never split. `/invocations` and `/generative_scoring` are omitted, because vLLM
+/// does not protect them with its API key. An operator can list them in `gateway.forward`.
 const AUXILIARY: &[&str] = &[
     "/v1/embeddings",
     "/v2/embed",

@@ -15,7 +15,8 @@ use crate::cores::routing::request::{RequestProfile, Route};
 use crate::cores::routing::response::Cause;
 use crate::cores::routing::rules::{DEFAULT_WAIT_MS, Rules};
 
-/// Without `engine.stuck_after`, a response that has begun is given up after this many milliseconds on a stuck engine.
+/// How long a response that has begun may stay silent on a stuck engine before it is given up, in milliseconds. This
+/// applies only if the operator has not set `engine.stuck_after`.
 const STUCK_RESPONSE_MS: u64 = 300_000;
 const KV_HANGS: &str = "the KV transfer hangs";
 
@@ -35,7 +36,8 @@ pub enum Remedy {
 }
 
 impl RequestState {
-    /// The remedy for the leg on `target`, if it needs one. `loss` is the reason to think that its engine has lost it.
+    /// Returns the remedy for the leg on `target`, if the leg needs one. If the engine seems to have lost the leg,
+    /// `loss` says why.
     pub(crate) fn remedy(&self, fleet: &Fleet, target: &Target, loss: Option<String>) -> Option<Remedy> {
         // Discard only the leg that generates the response. A concurrent prefill leg may have to run to completion.
         let is_responder = self.legs().is_some_and(|(_, responder)| responder.endpoint == target.endpoint);
@@ -60,8 +62,9 @@ impl RequestState {
             return Some(Remedy::Reroute(KV_HANGS.to_owned()));
         }
         let loss = loss.or_else(|| self.is_copy().then(is_ignored)?.map(str::to_owned));
-        // Abandon a lost leg at once if the operator has set a limit, or if it belongs to a copy or an optional move.
-        // In the latter two cases nothing is lost, because the original is still running.
+        // Abandon a lost leg at once if the operator has set a time limit for stuck engines. Also do so if the leg
+        // belongs to a copy or to an optional move of a stream. That is harmless, because the original is still
+        // running.
         if loss.is_some()
             && (self.is_copy() || self.history.is_optional || fleet.engines.gives_up_requests(target.endpoint))
         {
@@ -90,9 +93,9 @@ impl RequestState {
         if hangs && loss.is_none() && self.failures > 0 && self.has_only_gray_paths(fleet) {
             return None;
         }
-        // If the request has already crashed one engine, running a leg and its copy together could crash two more, so
-        // abandon the leg instead. If this engine has hung, that counts as the second crash, and the copy will be
-        // rejected.
+        // If the request has already crashed one engine, running this leg and a copy together could crash two more, so
+        // abandon the leg instead. The exception is when this leg's engine has hung. That counts as the request's
+        // second crash, so the copy will be rejected.
         if fleet.health.poison.has_crashed_another(self.demand.fingerprint, target.endpoint.engine)
             && !fleet.engines.has_hung(fleet.now, target)
             && let Some(remedy) = abandon(why.to_owned())
@@ -122,9 +125,9 @@ impl RequestState {
         self.may_retry_abort(fleet, &self.demand, &Exclusions::default())
     }
 
-    /// The leg in flight, if the request can be copied. Concurrent legs cannot be, because they hold their slots for
-    /// minutes after they are abandoned. Nor can a request to the Responses API, because the engine may store the
-    /// response.
+    /// Returns the leg in flight, if the request can be copied. A request with concurrent legs cannot be copied,
+    /// because such legs hold their slots for minutes after they are abandoned. Nor can a request to the Responses API,
+    /// because the engine may store the response.
     fn stalled_leg(&self) -> Option<FailedLeg<'_>> {
         let leg = match &self.stage {
             Stage::Aggregated { target } => FailedLeg::Aggregated(target),

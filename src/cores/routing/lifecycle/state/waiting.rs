@@ -20,14 +20,15 @@ use crate::cores::routing::request::RejectReason;
 use crate::base::core::Mono;
 
 pub(crate) const QUEUE_FULL: &str = "all engines are at capacity and the queue is full; retry later, or add engines";
-/// A request waits this many milliseconds for an engine with correct output, before it falls back to an engine that
-/// gives wrong output.
+/// The longest time that a request waits for an engine whose output is correct, in milliseconds. After that, it falls
+/// back to an engine that gives wrong output.
 const WAIT_FOR_RIGHT_MS: u64 = 60_000;
 const STOPPING: &str = "this gateway is stopping, and no engine had capacity for the request; send it to another one";
 
 impl RequestState {
-    /// Decides whether the request waits, given the best endpoint for its first leg. If it does not, returns the endpoint
-    /// to use; `None` if there is none to wait for.
+    /// Decides whether the request must wait, given the best endpoint for its first leg. Returns `Err` with the reason
+    /// if it must wait, and otherwise the endpoint to use. `Ok(None)` means that there is no endpoint to use or to wait
+    /// for.
     pub(super) fn admit<'a>(&self, fleet: &'a Fleet, best: Option<Pick<'a>>) -> Result<Option<Pick<'a>>, WaitReason> {
         let is_reserved = |best: &Pick<'_>| {
             self.failed_decode.admission != Admission::Exempt
@@ -71,8 +72,8 @@ impl RequestState {
     /// Starts an attempt, unless the request is over, or others in the queue are ahead of it.
     pub(super) fn proceed(&mut self, fleet: &mut Dispatcher<'_>, next: NextAttempt) -> Step {
         self.readmit(fleet, self.readmits_since(fleet.now));
-        // If the last attempt was aggregated only to use a decode endpoint's cache and was not served there, split this
-        // one.
+        // The last attempt may have been aggregated only because a decode endpoint had most of the prompt cached. That
+        // endpoint has not served the request, so split this attempt.
         let next = if self.local_costs.take().is_some() { NextAttempt::Split } else { next };
         if let Some(rejection) = self.reject_if_poison(fleet).or_else(|| self.reject_if_late(fleet.now)) {
             return rejection;

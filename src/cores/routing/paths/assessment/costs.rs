@@ -11,11 +11,13 @@ use crate::cores::routing::placement::SUSPICION_US;
 use crate::cores::policy::limits::Limits;
 use crate::engines::LinkFault;
 
-/// A delay that exceeds the class's limits is multiplied by this weight. A delay within a tolerant class's limits is
-/// divided by it, because a request that accepts the delay leaves the healthy paths to others.
+/// The weight that adapts a delay's cost to the request's class. A delay that exceeds the class's limits is multiplied
+/// by the weight. A delay within a tolerant class's limits is divided by it, because a request that accepts the delay
+/// leaves the healthy paths to others.
 const CLASS_WEIGHT: f64 = 3.0;
-/// A part that exceeds the class's limits also costs this multiple of its delay, up to `REFUSED_US` microseconds. The
-/// cost scales with the delay, so that a request does not queue for seconds to avoid a stall of milliseconds.
+/// If a part's delay exceeds the class's limits, the part gets an extra cost of this many times the delay, up to
+/// `REFUSED_US` microseconds. The cost scales with the delay, so that a request does not queue for seconds to avoid a
+/// stall of milliseconds.
 const REFUSED_WEIGHT: f64 = 10.0;
 const REFUSED_US: u64 = 2 * SUSPICION_US;
 /// The extra cost, in microseconds, of a path that has been late and whose two ends are both suspect. Another transfer
@@ -70,7 +72,8 @@ impl Paths {
         } else if is_refused && (is_gray || is_acute) {
             (0.0, CLASS_WEIGHT * delay_us + refused_us)
         } else if is_refused && part.side() == Some(Side::Prefill) {
-            // At worst the sender stalls now and then, which is not worth a long queue at another prefill engine.
+            // At worst this sender stalls now and then. Keep the penalty small, because avoiding such stalls is not
+            // worth a long queue at another prefill engine.
             (0.0, delay_us.min(REFUSED_US as f64) / CLASS_WEIGHT)
         } else if is_refused {
             // Moving to another decode engine costs only a slightly larger batch, so even a weak suspicion justifies
@@ -87,9 +90,9 @@ impl Paths {
             // provide more evidence.
             (0.0, 0.0)
         };
-        // Add the wait behind the transfers in flight, if the part may lack bandwidth. No queue builds up on a part
-        // that only stalls now and then, and each pair of the fabric or rank of a partly faulty engine has its own
-        // queue.
+        // If the part may lack bandwidth, add the time spent waiting behind its transfers in flight. Skip this for a
+        // part that only stalls now and then, because no queue builds up there. Also skip it for the fabric and for a
+        // partly faulty engine, because their pairs or ranks do not share one queue.
         if (is_slow || is_acute && !is_gray) && !part.is_fabric() && !suspect.is_partial {
             // On average, half of each transfer in flight is left.
             fixed_us += self.remedies.tokens_in_flight(part) as f64 * token_delay_us / 2.0;

@@ -58,7 +58,8 @@ impl Candidate {
 }
 
 impl Claim {
-    /// The total log odds that the parts which now explain this claim's transfers would lose by giving them up.
+    /// Measures how well other faults already explain this claim's transfers. Returns the total log odds that the parts
+    /// which now own those transfers would lose by giving them up.
     fn explained(&self, owners: &[Explanation]) -> f64 {
         let mut losses = BTreeMap::<Part, f64>::new();
         for (at, event) in &self.events {
@@ -104,8 +105,8 @@ pub(super) fn apportion(candidates: &[Candidate], transfers: usize) -> Vec<(Part
             None => {}
         }
     }
-    // By chance, a few of a fault's transfers may have fitted a smaller part better. Give them back if one fault is
-    // more likely than two.
+    // By chance, a smaller part may have claimed a few transfers that a larger part's fault has caused. Give them to
+    // the larger part if its fault alone is more likely than two separate faults.
     for (candidate, claim) in &whole {
         if claim.estimate.log_odds + f64::from(candidate.is_gray) > claim.explained(&owners) + 1.0 {
             claim.grant(candidate.part, &mut owners);

@@ -9,7 +9,8 @@ use crate::cores::routing::paths::part::Part;
 
 /// The hypotheses that are tested. Each is the share of transfers that a fault makes late.
 const SHARES: [f64; 5] = [0.05, 0.1, 0.2, 0.5, 0.98];
-/// A fault's share of late transfers must be at least this multiple of the share that the fleet's noise causes.
+/// The lowest ratio between the share of transfers that a fault makes late, and the share that the fleet's noise makes
+/// late. A hypothesis with a lower ratio does not count as a fault.
 const ABOVE_NOISE: f64 = 3.0;
 /// The prior odds that a NIC develops a fault with one of the `SHARES`. They are set high, because wrongly ranking a
 /// path lower costs almost nothing.

@@ -50,7 +50,8 @@ const LATE_EVERYWHERE: usize = 12;
 enum Cause {
     Unknown,
     Fault(Part),
-    /// The part has recovered. The transfer counts only if that part is late again.
+    /// This part caused the delay, but has since recovered. The transfer counts as evidence again only if the part has
+    /// another late transfer.
     Repaired(Part),
 }
 
@@ -79,8 +80,9 @@ struct Entry {
     transfers: u64,
     /// For each part of the path, the number of timely transfers when this entry was added.
     timely: Vec<u64>,
-    /// The partly faulty engines in which this transfer used a rank that seemed unaffected. Their faults cannot explain
-    /// the transfer, so the blame moves to the other end. This distinguishes bad senders from bad receivers.
+    /// The partly faulty engines whose faults cannot explain this transfer, because it used one of their ranks that
+    /// seemed unaffected. The blame then moves to the path's other end, which is how a bad sender is told from a bad
+    /// receiver.
     spared_by: Vec<Part>,
 }
 
@@ -112,9 +114,9 @@ impl Entry {
         self.began.plus(self.late.took)
     }
 
-    /// The section (pair or rank) of `part` that this transfer shows to be late. Only a confirmed delay counts against
-    /// a rank that seemed unaffected, because an engine recomputes the prompt after a failed fetch, which delays
-    /// healthy transfers too.
+    /// Returns the section (pair or rank) of `part` that this late transfer counts against. If the transfer's rank
+    /// seemed unaffected, the delay must be confirmed to count. An unconfirmed delay may have another cause: after a
+    /// failed fetch, an engine recomputes the prompt, which delays healthy transfers too.
     fn late_section(&self, part: Part) -> Option<Part> {
         if self.late.is_confirmed || !self.spared_by.contains(&part) { part.section_on(self.path) } else { None }
     }
@@ -145,8 +147,8 @@ impl Evidence {
         for part in path.parts() {
             let Some(tally) = self.tallies.get_mut(&part) else { continue };
             let is_large = tokens >= tally.revealing_tokens.min(TEST_TOKENS.1) * 3 / 4;
-            // Small transfers count only once the last late transfer is old. Without large transfers, they are the only
-            // evidence available.
+            // A small transfer may be timely despite the fault, so normally only large ones count. Once the last late
+            // transfer is old, count small ones too, because they may be the only evidence available.
             let counts_from = if is_large { tally.last_late } else { tally.last_late.plus(SUSPECT_FOR) };
             let mut counts = began >= counts_from;
             if let Some(section) = part.section_on(path) {
@@ -336,8 +338,9 @@ impl Evidence {
     /// The probability that noise makes a transfer this late, relative to the chance that a fault does.
     fn noise(&self, severity: Severity, main_suspect: Option<Part>) -> f64 {
         let recent = self.recent_noise().filter(|it| it.late.severity() == severity);
-        // A new fault's own transfers must not raise the noise estimate and so hide the fault. Discount any three late
-        // transfers, and cap the count by the late transfers that did not cross the main suspect.
+        // A new fault's own transfers must not raise the noise estimate, which would hide the fault. So leave three
+        // late transfers out of the count. Also cap the count at three times the number of late transfers that did not
+        // cross the main suspect.
         let elsewhere = recent.clone().filter(|it| main_suspect.is_none_or(|part| !it.path.crosses(part)));
         let count = recent.count().saturating_sub(3).min(3 * elsewhere.count());
         let prior = match severity {
@@ -390,8 +393,8 @@ impl Evidence {
         let Tally { timely, reach, .. } = self.tallies.get(&part)?;
         let timely_after = |(_, event): &(usize, Event)| timely - event.timely;
         let timely_since = timely_after(claim.events.last()?);
-        // Testing each end with other partners says nothing about the pair itself. An untested pair therefore becomes
-        // suspect at a lower probability, so that it gets its own test.
+        // A late pair is not cleared by testing each of its ends with other partners. So lower the threshold for a pair
+        // that has had no timely transfer since. It then becomes suspect sooner, and gets its own test.
         let is_untested_pair = matches!(part, Part::Pair(_)) && timely_since == 0 && !is_runner_up;
         if probability < SUSPECT_PROBABILITY / if is_untested_pair { 4.0 } else { 1.0 } {
             return None;
@@ -413,7 +416,8 @@ impl Evidence {
         };
         let late = entries.iter().map(|it| &it.late);
         let largest = late.clone().map(|it| it.tokens).max()?;
-        // Small transfers may only have queued behind large ones, so the large ones decide which size shows the fault.
+        // Estimate the transfer size that reveals the fault from the large transfers, if there are any. Small ones may
+        // have been late only because they queued behind large ones.
         let decisive = late.clone().filter(|it| it.tokens >= LARGE_TOKENS || largest < LARGE_TOKENS);
         let mut sizes = Vec::from_iter(decisive.map(Late::revealing_tokens));
         let middle = (sizes.len() - 1) / 2;

@@ -8,16 +8,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::cores::routing::paths::scales::RATE_WINDOW_S;
 
-/// The tokens that `Doubt` and `Fault` tests may transfer, as shares of the tokens in client handovers.
+/// The tokens that `Doubt` tests may transfer, as a share of the tokens in client handovers.
 const DOUBT_SHARE: f64 = 0.01;
+/// The tokens that `Fault` and `Routine` tests may transfer together, as a share of the tokens in client handovers.
 const FAULT_SHARE: f64 = 0.09;
-/// The minimum rates of those tests, in tokens per second. Without a minimum, a verdict that has stopped all handovers
-/// could never be cleared.
+/// The rate that `Doubt` tests are allowed even without client handovers, in tokens per second. Without a minimum, a
+/// verdict that has stopped all handovers could never be cleared.
 const MIN_DOUBT_RATE: f64 = 32.0;
+/// Like `MIN_DOUBT_RATE`, but for `Fault` and `Routine` tests together.
 const MIN_FAULT_RATE: f64 = 512.0;
-/// The debt limit for each test reason, in tokens. They equal 5, 16 and 2 tests of the smallest regular size.
+/// The debt limit for `Doubt` tests, in tokens. It equals 5 tests of the smallest regular size.
 const DOUBT_BURST: f64 = 10_240.0;
+/// The debt limit for `Fault` tests, in tokens. It equals 16 tests of the smallest regular size.
 const FAULT_BURST: f64 = 32_768.0;
+/// The debt limit for `Routine` tests, in tokens. It equals 2 tests of the smallest regular size.
 const ROUTINE_BURST: f64 = 4_096.0;
 /// The cost multiplier for a test whose prompt cannot be cached and must be computed each time. GPU time is scarcer
 /// than bandwidth.
@@ -83,8 +87,8 @@ impl Budget {
     pub(crate) fn allows_test(&self, reason: TestReason) -> bool {
         match reason {
             TestReason::Doubt => self.doubt_debt < DOUBT_BURST,
-            // Each gateway keeps at least half of the burst, because gateways that find a fault at the same time
-            // duplicate each other's first tests.
+            // Gateways divide the debt limit among themselves, but each keeps at least half of it. Gateways that find a
+            // fault at the same time duplicate each other's first tests.
             TestReason::Fault => self.fault_debt < FAULT_BURST * self.own_share().max(0.5),
             TestReason::Routine => self.routine_debt < ROUTINE_BURST * self.own_share(),
         }

@@ -4,7 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::cores::routing::paths::estimates::PathCondition;
 
-/// One request in `handovers` may be repeated, after a burst of `burst` requests.
+/// The rate of a budget. It allows an initial burst of `burst` repeated requests, and then one for every `handovers`
+/// handovers.
 struct Rate {
     handovers: u32,
     burst: u32,
@@ -16,7 +17,8 @@ const OF_GRAY: Rate = Rate { handovers: 10, burst: 50 };
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct HedgeBudget {
-    /// Each debt is the number of handovers that must begin before its budget is full again.
+    /// The debt of the budget for paths that are not gray. Like the debt for gray paths, it is the number of handovers
+    /// that must begin before the budget is full again.
     suspect_debt: u32,
     gray_debt: u32,
     /// The number of hedged copies since startup.

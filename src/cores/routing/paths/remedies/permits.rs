@@ -27,8 +27,8 @@ impl Remedies {
         }
         match self.traffic.get(&part).map_or(Permit::Closed, |it| it.permit) {
             Permit::Closed => false,
-            // No class tolerates lost transfers, but some request has to try such a part, so tolerant requests still go
-            // first.
+            // A tolerant request may try the part if its class tolerates the fault. It may also try a part whose
+            // transfers hang or fail. No class tolerates that, but some request has to try the part.
             Permit::ForTolerant => {
                 !limits.is_strict() && (suspect.harm.is_losing || self.tolerates(part, suspect, limits))
             }
@@ -84,8 +84,9 @@ impl Remedies {
 }
 
 impl Traffic {
-    /// The time since the part's last client transfer, scaled up for each timely transfer since the last late one.
-    /// Timely transfers suggest a repair, so they bring the next permit forward.
+    /// The time since the part's last client transfer, which decides when the next permit is due. The time is scaled up
+    /// for each timely transfer since the last late one. Timely transfers suggest a repair, so they bring the permit
+    /// forward.
     fn quiet_for(&self, now: Mono, suspect: &Suspect) -> Duration {
         let timely = u32::try_from(suspect.timely_since).unwrap_or(u32::MAX);
         let speedup = timely.saturating_mul(if suspect.is_steady() { 30 } else { 1 }).saturating_add(1);

@@ -23,12 +23,13 @@ use crate::base::core::Mono;
 
 /// The time from a part's last sample to its next test, while the part's state is uncertain.
 const UNSURE_INTERVAL: Duration = Duration::from_millis(500);
-/// The same interval for a part that is steadily gray, or only weakly suspect.
+/// The time from a part's last sample to its next test, if the part is steadily gray or only weakly suspect.
 const GRAY_INTERVAL: Duration = Duration::from_secs(2);
-/// The maximum number of tests that a gateway has in flight, and of parts that it considers in one round of planning.
+/// The maximum number of tests that a gateway has in flight. It also limits the number of parts that one round of
+/// planning considers.
 const MAX_TESTS: usize = 32;
-/// The size of a test whose only purpose is to connect two ranks. Every test also leaves half this many tokens of the
-/// context window free for special tokens and output.
+/// The size in tokens of a test whose only purpose is to connect two ranks. The constant has a second use: every test
+/// leaves half this many tokens of the context window free for special tokens and output.
 const HANDSHAKE_TOKENS: u64 = 64;
 
 /// A test transfer that is due.
@@ -78,8 +79,9 @@ impl Engine {
 }
 
 impl Suspect {
-    /// The size of the part's tests. A stall shows at any size and takes many tests to find, so those tests are small.
-    /// A part that is steadily late may lack bandwidth, so its tests are larger than the size that reveals its fault.
+    /// The number of tokens in each test of this part. Tests for occasional stalls are small, because a stall shows at
+    /// any size and takes many tests to find. A part that is steadily late may lack bandwidth, so its tests are larger
+    /// than the smallest transfer that would reveal the fault.
     fn test_tokens(&self) -> u64 {
         let tokens = self.revealing_tokens.clamp(1, TEST_TOKENS.1);
         if self.harm.is_losing || tokens > LARGE_TOKENS || tokens == LARGE_TOKENS && self.is_steady() {
@@ -152,8 +154,8 @@ impl<'a> Planner<'a> {
                 (Aim::Part(..), Some(path)) | (Aim::Path(path) | Aim::Turn(path), _) => vec![path],
             };
             let is_free = |path: &Path| {
-                // Skip a routine test right after a failed one. Otherwise every poll of the rank would show a failure,
-                // and the transfers of its other senders could not be judged.
+                // Skip a routine test if the receiving rank's last poll showed a failed test. Otherwise every poll of
+                // the rank would show a failure, and the transfers of its other senders could not be judged.
                 let would_hide_others =
                     reason == TestReason::Routine && self.paths.transfers.has_just_failed_test(path.to.endpoint());
                 self.tested_at(*path) <= Some(self.now)
@@ -196,8 +198,8 @@ impl<'a> Planner<'a> {
         busy
     }
 
-    /// Whether a path may be tested again before its last test is judged. A finding and a repair each need several
-    /// tests, and polls can be seconds apart.
+    /// Whether a path may be tested again before its last test is judged. This saves time, because it takes several
+    /// tests to confirm a fault or a repair, and the polls that judge them can be seconds apart.
     fn may_repeat(&self, aim: Aim<'_>, path: Path, unjudged: &[Path]) -> bool {
         match aim {
             Aim::Turn(turn) => {
@@ -362,8 +364,9 @@ impl<'a> Planner<'a> {
         }
         paths.sort_by_cached_key(|path| {
             let others = estimates.exposures(*path).filter(|it| it.part != part);
-            // Do not avoid another suspect that has not yet been late on this path. Testing the two together is useful,
-            // because a link between racks may explain both.
+            // Prefer paths that cross no other suspect. Ignore another suspect that has not been late on this path,
+            // unless its condition is worse. Testing the two parts together is useful, because one bad link between
+            // racks may explain both.
             let others = others.filter(|it| it.condition > suspect.condition || it.suspect.was_late_on(*path));
             let suspicion: f64 = others.map(|it| it.suspect.probability).sum();
             let is_spared = estimates.exposures(*path).all(|it| it.part != part);
@@ -375,10 +378,10 @@ impl<'a> Planner<'a> {
         paths
     }
 
-    /// The tests for two kinds of pair. If a KV cache has expired on a prefill engine, that engine's unobserved pairs
-    /// are tested, because a decode engine may have been unable to fetch the cache. Pairs that requests avoid because
-    /// of probes are tested too, because only a transfer can show their agents that KV traffic has moved to another
-    /// port.
+    /// Returns the tests that two kinds of pair need. The first kind is a pair without observations whose prefill
+    /// engine has had a KV cache expire, because the pair's decode engine may have been unable to fetch that cache. The
+    /// second is a pair that requests avoid because of failed probes. Only a transfer can show that pair's agents that
+    /// KV traffic has moved to another port.
     fn wanted_for_pairs(&self) -> impl Iterator<Item = Wanted<'a>> {
         let Paths { transfers, estimates, remedies, .. } = self.paths;
         let is_recent = |at: Mono, ms| self.now.ms_since(at) < ms;
@@ -449,8 +452,9 @@ impl<'a> Planner<'a> {
     }
 }
 
-/// Whether a test on `other` would slow or confuse one on `path`. An inquiry reads only the counters of its receiver, so
-/// one sender can have its turn at several receivers at once.
+/// Whether a test on `other` would slow or confuse a test on `path`. Normally it would if the paths share a NIC. For an
+/// inquiry's test, only a shared receiver matters, because an inquiry reads only its receiver's counters. One sender
+/// can therefore be tested at several receivers at once.
 fn is_in_the_way(aim: Aim<'_>, other: Path, path: Path) -> bool {
     if matches!(aim, Aim::Turn(_)) { other.to == path.to } else { other.shares_nic_with(path) }
 }

@@ -19,7 +19,7 @@ pub(super) const OWN_SAMPLES: usize = 16;
 pub(super) const WORK_FACTOR: u64 = 2;
 /// A pair may be farther away than its peers, and take up to this multiple of their time.
 const PEER_FACTOR: u64 = 3;
-/// A transfer that takes less than this many milliseconds is not compared with computing its prompt.
+/// The lower bound on a time limit that is derived from the time to compute the prompt, in milliseconds.
 const MIN_COMPUTE_LIMIT_MS: u64 = 500;
 
 /// The size of a transfer.
@@ -104,8 +104,9 @@ impl Samples {
     }
 }
 
-/// Returns the `1 / parts` quantile of the times of the `nearest` samples that are closest to `size`. A sample's time
-/// is scaled up for a larger transfer, but never scaled down for a smaller one.
+/// Estimates the usual time of a transfer of this `size`, in milliseconds. It takes the `nearest` samples that are
+/// closest in size, and returns the `1 / parts` quantile of their times. A sample's time is scaled up for a larger
+/// transfer, but never scaled down for a smaller one.
 fn usual_ms<'a>(
     samples: impl Iterator<Item = &'a UsualSample>,
     size: Size,
@@ -163,8 +164,8 @@ impl Limit {
                 usual_ms.saturating_mul(WORK_FACTOR).max(MIN_COMPUTE_LIMIT_MS).saturating_add(margin.widest().ms(0))
             }
         };
-        // If the pair's own baseline is faster than its healthy peers are now, it is wrong or based on lucky samples,
-        // so raise it to theirs.
+        // If the pair's own baseline is faster than its healthy peers are now, the baseline is wrong or based on lucky
+        // samples. Raise it to the peers' time.
         let own_ms = own_ms.map(|ms| ms.max(peers_ms.unwrap_or(0)));
         let mut lowest = Self { ms: u64::MAX, widest_ms: u64::MAX, ..Self::unknown() };
         for (reference, usual_ms) in

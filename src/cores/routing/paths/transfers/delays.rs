@@ -1,8 +1,12 @@
 //! Measures how much longer than expected the healthy transfers of a model take.
 //!
 //! A transfer is late only if its delay would be rare among those delays. A quiet fleet therefore reveals stalls of a
-//! few engine steps, and a noisy fleet reveals only long stalls. Noise has a fixed part and a part that grows with
-//! a transfer's time. The widest margin has both parts too, so each delay is ranked as a share of that margin.
+//! few engine steps, and a noisy fleet reveals only long stalls.
+//!
+//! The *margin* is the delay that a transfer may have without being late. The *widest margin* is its upper bound: the
+//! transfer's expected time plus a constant. Noise likewise has a part that grows with a transfer's time and a fixed
+//! part. So each delay is expressed as a share of its widest margin, and the delays are then *ranked* (sorted) by that
+//! share.
 
 use std::collections::VecDeque;
 
@@ -12,10 +16,11 @@ use crate::base::core::Mono;
 use crate::cores::routing::engines::EndpointId;
 use crate::cores::routing::paths::scales::MEMORY;
 
-/// The number of delays that are kept for a model. Ranking begins when there are an eighth as many.
+/// The number of delays that are kept for a model. They are ranked once an eighth of this number has been collected.
 const KEPT: usize = 512;
-/// The kept delays are too few to show a rare quantile, so the margin is extrapolated. It lies this many times as far
-/// from the median as the 99th percentile does. With an exponential tail, one healthy transfer in 700 exceeds it.
+/// The factor by which the margin is extrapolated, because the kept delays are too few to show a rare quantile. The
+/// distance from the median delay to the margin is this many times the distance from the median to the 99th percentile.
+/// With an exponential tail, one healthy transfer in 700 exceeds the margin.
 const TAIL_FACTOR: f64 = 1.5;
 /// The smallest margin, in milliseconds. A host's scheduler can delay any process for about this long.
 const LEAST_MARGIN_MS: u64 = 20;
@@ -71,7 +76,8 @@ impl Margin {
         // Without an upper bound, a fault that delays many paths at once would be learned as noise.
         let widest_ms = expected_ms.saturating_add(SERVER_NOISE_MS);
         let Some(Noise { share, typical_ms }) = self.noise else { return widest_ms };
-        // The ranks say little about an unusually long transfer, so its extra time gets the widest margin.
+        // The measured delays say little about an unusually long transfer. So the time by which this transfer exceeds a
+        // typical one gets the widest margin.
         let extra_ms = expected_ms.saturating_sub(typical_ms);
         let ranked_ms = extra_ms.saturating_add((share * (widest_ms - extra_ms) as f64) as u64);
         // An engine notices a KV cache only between two steps, so a shorter delay cannot be observed.
@@ -143,7 +149,8 @@ impl Delays {
         let (_, usual) = *delays.select_nth_unstable_by_key(middle, |(_, delay)| delay.took_ms).1;
         let margin = Margin { noise: Some(noise), steps_ms: usual.steps_ms };
         let transfer_ms = usual.took_ms.saturating_sub(usual.steps_ms);
-        // The margin is added to the expected time, which most handovers may beat or miss.
+        // The margin is counted from the expected time, but a typical handover may be faster or slower than expected.
+        // Subtract the median delay to get the shortest stall that would make such a handover late.
         let median_delay_ms = median * margin.widest().ms(transfer_ms) as f64;
         let least_stall_ms = (margin.ms(transfer_ms) as f64 - median_delay_ms) as u64;
         Some(Ranking { noise, resolution: Resolution { usual_ms: usual.took_ms, least_stall_ms } })

@@ -121,7 +121,8 @@ impl Transfers {
             Reading::Late(late) => self.report_late(transfer, late),
             Reading::Failed => self.report_failure(cx.now, transfer),
             Reading::Excused => {
-                // An engine that has become a little slower must get a new baseline, or all its transfers stay overdue.
+                // Let a slightly late transfer update the baseline too. Otherwise, if an engine has become a little
+                // slower, all its transfers would stay overdue.
                 let was_briefly_late = transfer.late().is_some() && transfer.is_brief(cx.now);
                 if was_briefly_late
                     && estimates.condition(transfer.path) != PathCondition::Gray
@@ -141,7 +142,8 @@ impl Transfers {
     fn report_overdue(&mut self, now: Mono, transfer: &mut Transfer) {
         let is_fetching = transfer.late().is_some_and(|it| it.is_confirmed) || !self.counts_reads(transfer.decode);
         let mut late = transfer.late_at(now, is_fetching);
-        // If a prefill leg hangs while a later leg on the same rank is timely, the cause cannot be a slow GPU.
+        // A slow prefill leg may only mean a slow GPU. But if this leg hangs while a later leg on the same rank was
+        // timely, the GPU is not the cause, so the path's fault is confirmed.
         late.is_confirmed |= transfer.signal == Signal::PrefillEnd
             && late.is_lost()
             && transfer.handshake.is_none()

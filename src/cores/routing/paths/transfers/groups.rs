@@ -39,7 +39,8 @@ pub(crate) struct Member {
     pub(crate) path: Path,
     pub(crate) failures: FailureRange,
     pub(crate) gateway: u64,
-    /// The tokens of the transfer's whole prompt; 0 if an earlier poll has certainly counted them.
+    /// The number of tokens in the transfer's whole prompt. It is 0 if the rank's counter of fetched tokens certainly
+    /// included them in an earlier poll.
     pub(crate) tokens: u64,
     /// The transfer began after the previous poll.
     pub(crate) is_new: bool,
@@ -104,9 +105,10 @@ impl Group {
         members.iter().any(|it| it.explains_failure || estimates.explains_failures_on(it.path))
     }
 
-    /// Whether the rank has had transfers that no gateway has reported. The tokens of a member that began just before
-    /// the previous poll may first appear in this poll. They therefore count as known, unless the previous poll also
-    /// had excess tokens (`had_strangers`).
+    /// Whether the rank has had strangers, which are transfers that no gateway has reported. It has if it fetched more
+    /// tokens than the members account for. A member that began just before the previous poll may have had its tokens
+    /// counted in either poll. They are assumed to belong to this poll, unless the previous poll also had excess tokens
+    /// (`had_strangers`).
     pub(super) fn has_strangers(&self, members: &[Member], had_strangers: bool) -> bool {
         self.others.exceed(
             members.iter().filter(|it| it.is_new || !had_strangers).map(|it| it.tokens).fold(0, u64::saturating_add),
@@ -125,8 +127,9 @@ impl Group {
     ) -> usize {
         let Some(path) = members.first().map(|it| it.path) else { return 0 };
         let is_one_path = members.iter().all(|it| it.path == path && !it.explains_failure);
-        // A stranger with a short prompt can go unnoticed in the token count, so require a repeated failure. A stranger
-        // is unlikely to fail in two polls in a row, unless it takes a path that is known to fail.
+        // The failure may belong to a stranger whose prompt is too short to be noticed in the token count. So blame the
+        // path only for a repeated failure. A stranger is unlikely to fail in two polls in a row, unless it takes a
+        // path that is known to fail.
         let is_repeated = was_asked(path) || estimates.is_losing(path) || estimates.has_losing_path_from(path.from);
         if !is_one_path || !is_repeated || estimates.has_other_losing_path_to(path) {
             return 0;
@@ -134,7 +137,8 @@ impl Group {
         if members.iter().any(|it| it.gateway < gateway) {
             return 0;
         }
-        // Each worker of a transfer counts a read or a failure, so at least this share of the transfers has failed.
+        // Each tensor-parallel worker counts either one read or one failure per transfer. So the share of transfers
+        // that have failed is at least the share of failures among those counts.
         let failures = self.failures.last - self.failures.after;
         let failed = self
             .reads

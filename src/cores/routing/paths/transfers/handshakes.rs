@@ -30,8 +30,8 @@ impl ModelRecord {
         self.handshake_ms().map_or(MAX_HANDSHAKE_MS / 2, |ms| (2 * ms).min(MAX_HANDSHAKE_MS))
     }
 
-    /// Forgets the handshakes that took no time. They may only mean that the ranks were already connected when the
-    /// gateway started.
+    /// Forgets the measured handshakes that took no time. Such a measurement may only mean that the two ranks were
+    /// already connected when the gateway started.
     fn expect_handshakes(&mut self) {
         self.handshakes_ms.retain(|ms| *ms > 0);
     }

@@ -84,7 +84,8 @@ fn has_failed(transfer: &Transfer, ending: Ending, report: &EngineReport) -> boo
         Ending::Arrived if !lacks_read(report) || declined > 0 => false,
         // A prompt that the decode engine has cached in full needs no read.
         Ending::Arrived if failed > 0 => transfer.new_tokens > 0,
-        // After repeated disconnects, vLLM fails reads without counting that. Only a test is certain to need a read.
+        // After repeated disconnects, vLLM fails reads without counting the failures. A missing read may therefore be a
+        // failure. Conclude that only for a test, because only a test is certain to need a read.
         Ending::Arrived => transfer.is_test() && report.has_recent_failures,
     }
 }
@@ -101,7 +102,8 @@ fn judge_time(transfer: &Transfer, ended_at: Mono, report: &EngineReport) -> Rea
         // If another sender to this rank is gray, the slow reads may be that sender's, so they do not confirm this
         // transfer's delay.
         let is_proven = report.own_ms.is_some() || bounds.is_some_and(|it| it.least_ms > transfer.limit_ms());
-        // Reads that are just as long on other ranks may be those of large, healthy transfers.
+        // If other ranks have reads that are just as long, this rank's long reads may belong to large, healthy
+        // transfers.
         let is_like_peers = bounds.is_some_and(|it| it.most_ms <= report.peers_read_ms);
         let is_ambiguous = report.is_beside_fault && report.has_company
             || is_like_peers && transfer.is_brief(ended_at) && !transfer.is_test();
@@ -112,7 +114,8 @@ fn judge_time(transfer: &Transfer, ended_at: Mono, report: &EngineReport) -> Rea
     }
     let Some(Bounds { least_ms, most_ms }) = bounds else { return Reading::Unknown };
     let took_ms = transfer.elapsed_ms(ended_at);
-    // The engine stops its clock only in its next step, so the allowance for its work applies here too.
+    // The engine notices the end of a transfer only in its next step, so its reported time includes some of its own
+    // work. Compare that time with `limit_ms`, which allows for such work.
     if least_ms.min(took_ms) > transfer.limit_ms() {
         confirmed(transfer, least_ms.min(took_ms))
     } else if most_ms <= transfer.own_part_ms(transfer.timely_ms) {
@@ -149,12 +152,14 @@ fn judge_by_clock(transfer: &Transfer, ended_at: Mono, bounds: Option<Bounds>) -
     };
     let is_long = most_ms > transfer.widest_limit_ms();
     let delay_ms = took_ms.saturating_sub(transfer.expected_ms());
-    // A read explains a delay only by the time that it took beyond the usual. A prefill leg's usual time is mostly
-    // that of computing the prompt, so it says nothing about the read.
+    // Only the time by which a read exceeded a usual read can explain the delay. The transfer's usual time stands in
+    // for that of a read, unless it is the time of a prefill leg, which mostly consists of computing the prompt.
     let usual_read_ms = if transfer.signal == Signal::FirstToken { transfer.limit.usual_ms } else { 0 };
-    // The usual time also includes the engine's server, so a read that is as long as the whole delay always counts.
+    // The usual time overstates a usual read, because it includes the engine's HTTP server. So a read that is as long
+    // as the whole delay always counts as the main cause.
     let is_main_cause = most_ms >= delay_ms.min(usual_read_ms.saturating_add(delay_ms / 2));
-    // All the legs that have waited for one handshake then read at once, and slow each other.
+    // Require both signs after a handshake. All the legs that waited for the handshake then read at once and slow each
+    // other, even on a healthy path.
     let is_of_path = if transfer.handshake.is_some() { is_long && is_main_cause } else { is_long || is_main_cause };
     if is_of_path {
         confirmed(transfer, took_ms.min(most_ms.saturating_mul(WORK_FACTOR).max(limit_ms)))

@@ -236,7 +236,8 @@ impl Transfers {
     }
 }
 
-/// The median, among the model's other decode ranks, of the upper bound on their recent reads, in milliseconds.
+/// How long reads take on a typical other decode rank of the model, in milliseconds. Each of those ranks has an upper
+/// bound on its recent read times, and this is the median of the bounds.
 fn peers_read_ms(engines: &Engines, transfer: &Transfer) -> Option<u64> {
     let decodes = engines.iter().filter(|it| it.has_role(Role::Decode) && it.model_key() == transfer.path.model);
     let peers = decodes.flat_map(Engine::ranks).filter(|(id, _)| *id != transfer.decode).take(MAX_BESIDE);

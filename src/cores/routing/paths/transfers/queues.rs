@@ -41,7 +41,8 @@ impl Transfers {
         if tells_fetching && unexplained > 0 && !are_all_waiting && stand_in.is_none() {
             hidden.iter().for_each(|(_, path)| self.inquiries.add_sender(cx, estimates, *path, Question::Delay));
         }
-        // An engine that has stalled repeats its last metrics, which lack the transfers that have begun since.
+        // Trust the rank's count of fetching requests only if it covers all late transfers. An engine that has stalled
+        // repeats its last metrics, which lack the transfers that have begun since.
         let late = transfers.iter().filter(|it| it.late().is_some() && polled_at >= it.due()).count();
         let are_all_fetching = fetching as usize >= late.max(1);
 
@@ -73,8 +74,9 @@ impl Transfers {
                 self.outputs.push(TransferOutput::Waits(id, transfer.decode_choice));
             }
             let is_gone = fetching == 0 && polled_at.ms_since(transfer.since) >= transfer.expected_ms() + POLL_LAG_MS;
-            // The count may never reach zero on a busy rank, so also assume arrival if other transfers explain the
-            // whole count. They could mask this fetch in one poll, but hardly in every poll.
+            // On a busy rank, the count of fetching requests may never reach zero. So also assume that this transfer
+            // has arrived if other transfers explain the whole count. They could mask this fetch in one poll, but
+            // hardly in every poll.
             let is_unseen =
                 unexplained == 0 && of_peers == 0 && polled_at >= transfer.due().plus_ms(transfer.limit_ms());
             if is_unstreamed && (is_gone || is_unseen) {

@@ -44,8 +44,8 @@ impl Transfers {
             transfer.response_ms =
                 demand.max_output_tokens.zip(step_ms).map(|(tokens, ms)| ((WORK_FACTOR * tokens) as f64 * ms) as u64);
         }
-        // The gateway's clock cannot time these transfers. The engine first downloads and encodes any media, and an
-        // adapter may have to wait for a slot.
+        // The gateway's clock cannot time the transfer of a request with media or a LoRA adapter. The engine first
+        // downloads and encodes the media, and an adapter may have to wait for a slot.
         if demand.fetches_media || demand.adapter.is_some() && transfer.signal != Signal::PrefillEnd {
             transfer.signal = Signal::EngineTimes;
         }
@@ -188,8 +188,8 @@ impl Transfers {
         for transfer in self.in_flight.values_mut().rev().take(MAX_BESIDE) {
             let other = transfer.delayed_by();
             let is_sibling = || engines.by_id(other.engine).is_some_and(|it| it.sibling_group == engine.sibling_group);
-            // Assume that sibling decode ranks run in lockstep. They compute so few prompts that the gateway may not
-            // have detected it yet.
+            // Assume that the ranks of one decode engine run in lockstep, even if the gateway has not detected that.
+            // Decode ranks compute so few prompts that it may have had no chance to.
             let may_share_step = engine.status.steps_together || transfer.signal != Signal::PrefillEnd;
             let is_stalled = other == id || may_share_step && engine.sibling_group.is_some() && is_sibling();
             // On a prefill engine, a new prompt delays only the legs whose prompts have not been computed yet, because

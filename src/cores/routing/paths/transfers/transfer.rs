@@ -68,12 +68,13 @@ pub(crate) struct Handshake {
     pub(super) count: u64,
     /// The time that the transfer has waited for handshakes that have since completed, in milliseconds.
     pub(super) waited_ms: u64,
-    /// The time allowed for the next handshake, in milliseconds. Only one is allowed for at a time, so a stuck queue of
-    /// handshakes gets no more time than a single handshake.
+    /// The time allowed for the next handshake to complete, in milliseconds. The allowance covers one handshake at a
+    /// time, so a stuck queue of handshakes gets no more time than a single handshake.
     pub(super) each_ms: u64,
     /// The deadline after which a handshake no longer excuses a delay.
     pub(super) until: Mono,
-    /// This transfer started the handshake. Later transfers wait for only part of it.
+    /// Whether this transfer started the handshake. Only such a transfer is used to measure the handshake's duration,
+    /// because later transfers join a handshake that is already under way.
     pub(super) is_initiator: bool,
 }
 
@@ -132,7 +133,8 @@ pub(crate) struct Transfer {
     /// alone.
     pub(super) is_prompt_cached: bool,
     pub(super) limit: Limit,
-    /// The limit for `new_tokens` alone, in milliseconds. A time between this and `limit` is inconclusive.
+    /// The time limit that would apply if only `new_tokens` were transferred, in milliseconds. A transfer that takes
+    /// longer than this but stays within `limit` is inconclusive.
     pub(super) timely_ms: u64,
     /// The usual time for `new_tokens` alone, in milliseconds; `None` if the limit is not based on earlier transfers.
     pub(super) moved_ms: Option<u64>,
@@ -189,7 +191,8 @@ impl Transfer {
         self.limit.usual_ms.saturating_add(self.engine_ms)
     }
 
-    /// Shortens a limit for a test whose prompt is cached, because the baseline includes computing the prompt.
+    /// Returns `limit_ms`, shortened if this is a test whose measured time excludes the prefill. The limit comes from a
+    /// baseline that includes computing the prompt, but such a test has its prompt cached.
     pub(super) fn own_part_ms(&self, limit_ms: u64) -> u64 {
         if self.lacks_prefill() { limit_ms.midpoint(SERVER_NOISE_MS) } else { limit_ms }
     }
@@ -271,8 +274,8 @@ impl Transfer {
         } else {
             Symptom::Overdue
         };
-        // If the measured time includes the prefill, a slow GPU could explain the delay. It could not explain a test
-        // that hangs.
+        // Blame the path only if the measured time excludes the prefill, because a slow GPU could otherwise explain the
+        // delay. The exception is a test that hangs, which a slow GPU cannot explain.
         let is_only_transfer =
             self.signal != Signal::PrefillEnd || self.is_prompt_cached || self.is_test() && symptom == Symptom::Hanging;
         // The gateway's clock can confirm a brief delay only for a test, because only then is the engine's work known.

@@ -184,8 +184,8 @@ impl Transfers {
         }
     }
 
-    /// Handles an engine's restart. Its pairs lose their baselines, because its settings may have changed. A pair whose
-    /// last transfer was late keeps its baseline.
+    /// Handles an engine's restart. The engine's pairs lose their baselines, because its settings may have changed. The
+    /// exception is a pair whose last transfer was late, which keeps its baseline.
     pub(crate) fn record_restart(&mut self, estimates: &Estimates, id: EngineId) {
         for (pair, record) in self.pairs.iter_mut().filter(|(pair, _)| is_end_of(**pair, id)) {
             if record.timely_at >= estimates.last_late(*pair) {

@@ -8,12 +8,13 @@
 use super::event::Channel;
 use super::text::TextSearch;
 
-/// The tokens that are detokenized before the earliest possible cut. They cover [`MATCHED_CHARS`] of four bytes each.
+/// The number of tokens before the earliest possible cut that are detokenized as context. They are enough for
+/// [`MATCHED_CHARS`] characters, even if each character has four bytes.
 const CONTEXT_TOKENS: usize = 128;
 /// The search goes back this many tokens, plus four for each character of the longest stop string.
 const MAX_REWIND: usize = 8;
-/// The number of characters from the end of the client's text that are searched for in the detokenized text. The
-/// shorter length is a fallback for text from which the engine has removed a special token.
+/// How many characters from the end of the client's text are searched for in the detokenized text. The longer length is
+/// tried first. The shorter is a fallback for text from which the engine has removed a special token.
 pub(super) const MATCHED_CHARS: [usize; 2] = [24, 3];
 
 pub(super) const NO_CUT: &str = "its last tokens cannot be matched with its text";
@@ -63,7 +64,8 @@ pub(super) struct Withholding {
     pub(super) stops: Vec<String>,
     /// The characters by which the engine's text always lags behind its tokens.
     pub(super) lag_chars: usize,
-    /// No parser would have changed those characters, so the gateway may send them itself.
+    /// No output parser would have changed the characters that the engine withholds, so the gateway may send them
+    /// itself.
     pub(super) is_plain: bool,
     /// The engine may release the start of a token that ends in half a character.
     pub(super) releases_partial_tokens: bool,

@@ -8,8 +8,9 @@ use super::cut::Cut;
 use super::event::{Channel, Edits, Event, ids_in, unquote};
 use super::transcript::StreamOptions;
 
-/// A continuation may begin with this many tokens without text, plus four for each character of its engine's lag. More
-/// means that the engine's output parser is in the wrong state, and is swallowing the text.
+/// The number of tokens without text that a continuation may begin with. Four more are allowed for each character by
+/// which the engine's text lags behind its tokens. Any more mean that the engine's output parser is in the wrong state,
+/// and is swallowing the text.
 const MAX_SILENT_TOKENS: usize = 16;
 
 /// The reason why a continuation is not used.
@@ -21,8 +22,9 @@ pub enum Mismatch {
     /// The engine has sampled text that differs from what the client already has. Another attempt may match.
     #[error("the new text differs from the last characters that the client has")]
     Text,
-    /// The engine has gone on with content after reasoning, or the reverse. Either the reasoning ended exactly at the
-    /// cut, or the engine's parser is in the wrong state. A cut with an overlap tells the two apart.
+    /// The continuation has content where the client's stream had reasoning, or the reverse. Either the reasoning ended
+    /// exactly at the cut, or the engine's parser is in the wrong state. To tell the two apart, cut earlier, so that
+    /// the continuation has to repeat some of the client's text.
     #[error("the engine did not continue the reasoning or the content that the client had last")]
     Channel,
     /// The engine's reasoning or tool parser cannot start in the middle of a response.
@@ -43,7 +45,8 @@ pub(super) struct Splice {
     has_prompt: bool,
     /// The rest of [`Cut::overlap`].
     overlap: String,
-    /// The channel of the client's last text, until the continuation has had text.
+    /// The channel (such as content or reasoning) of the last text that the client received. It is kept only until the
+    /// continuation produces its first text.
     channel: Option<Channel>,
     silent_tokens: usize,
     max_silent_tokens: usize,
