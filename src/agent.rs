@@ -248,8 +248,8 @@ impl Agent {
         if let Some(mesh) = cores.mesh.get() {
             mesh.publish_node(own_record.clone());
             if cores.ledger.get().is_none() {
-                // A host with a ledger skips this: the ledger's first output publishes the host record, together with
-                // its recovery state.
+                // A host with a ledger does not publish its host record here. The ledger's first output publishes that
+                // record instead, together with the ledger's recovery state.
                 mesh.publish_host(host_record(&parts));
             }
         }
@@ -459,7 +459,8 @@ async fn has_transfers(parts: &Parts) -> bool {
     matches!(granted, Ok(Some(true)))
 }
 
-/// Removes the lease marker if no lease outlives this incarnation. Call it after all streams have stopped writing.
+/// Removes the lease marker if the next incarnation needs no crash recovery, because no lease outlives this one. Call
+/// this after all streams have stopped writing.
 async fn remove_unneeded_marker(cores: &Cores, marker: &LeaseMarker) {
     let Some(ledger) = cores.ledger.get() else { return };
     if let Ok(Some(true)) = ledger.read(|ledger, _| ledger.leaves_nothing()).await {

@@ -6,7 +6,8 @@ use tokio::time::Instant;
 
 use crate::base::core::{Mono, Now};
 
-/// One monotonic origin for all cores of an agent. Follows tokio's clock, so paused tests pause it.
+/// The clock of an agent's cores, which all measure monotonic time from the same origin. It follows tokio's clock, so a
+/// test that pauses tokio's time pauses this clock too.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clock {
     origin: Instant,

@@ -38,7 +38,8 @@ pub(crate) use direct::DirectEngines;
 pub(crate) use hosted::{EngineReport, HostedEngines};
 pub(crate) use poller::Poller;
 
-/// The time between polls, or between health checks if polls are too costly for the engine.
+/// The time between two polls of an engine. If polls cost the engine too much CPU time, they are spaced further apart,
+/// and a cheap health check runs at this interval instead.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The limit on the response of a status route.
 const MAX_RESPONSE_BYTES: usize = 16 << 20;

@@ -1,7 +1,8 @@
 //! Process exit for the agent.
 
-/// Exits with this status. A build with NIXL or UCX skips the exit handlers: Debian's libibverbs driver crashes when
-/// the libibverbs in NIXL's wheel unloads it, and the crash would replace the status.
+/// Exits the process with this status. A build with NIXL or UCX skips the exit handlers. During those handlers, the
+/// libibverbs that is bundled in NIXL's Python wheel unloads Debian's libibverbs driver, which then crashes. The
+/// process would report that crash instead of `status`.
 ///
 /// No destructors run, so flush important data first.
 pub fn exit(status: i32) -> ! {

@@ -134,7 +134,8 @@ fn beside(path: &Path) -> PathBuf {
     name.into()
 }
 
-/// Creates and locks a file, and writes this process's name to it. The inner error names the current holder.
+/// Creates and locks a file, and writes this process's name to it. If another process holds the lock, returns
+/// `Ok(Err(_))` with the name of that process.
 fn lock(path: &Path, node: &NodeName) -> io::Result<Result<File, String>> {
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false).mode(0o600);

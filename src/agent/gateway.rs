@@ -129,8 +129,9 @@ pub(crate) async fn start(
     let current = config.borrow().clone();
     let cores = dependencies.cores.clone();
     let connections = max_connections(getrlimit(Resource::Nofile).current);
-    // One client may use 14/16 of the connections. Set the queue's limit below that, so that the gateway can still
-    // accept an urgent request: it learns a request's class only after accepting it.
+    // One client may use 14/16 of the connections. Set the queue's limit below that, so that a full queue leaves
+    // connections free for urgent requests. The gateway has to accept a request before it can tell from its class
+    // whether it is urgent.
     cores.router.step(Input::RequestLimit(connections * 13 / 16));
     let protocols = dependencies.handle.protocols();
     let shared = start_shared(config, dependencies, (node, generation), connections, None);
@@ -199,8 +200,9 @@ fn start_shared(
     shared
 }
 
-/// The limit on clients' connections. Each may need a second file descriptor for its engine, and a sixteenth of the
-/// descriptors stays free, so that polls and other clients never fail for lack of one.
+/// The limit on client connections, given the process's limit on file descriptors. A sixteenth of the descriptors is
+/// set aside, so that polls and other outgoing calls never fail for lack of one. The rest is halved, because each
+/// client connection may need a second descriptor for the connection to its engine.
 fn max_connections(descriptors: Option<u64>) -> usize {
     descriptors.map_or(u64::MAX, |limit| (limit - limit / 16) / 2).min(MAX_CONNECTIONS as u64) as usize
 }

@@ -20,7 +20,8 @@ struct Causes {
 }
 
 impl DrainState {
-    /// Sets the operator's drain flag; `notify` passes a change to the ledger. Returns whether the flag changed.
+    /// Sets the operator's drain flag, and returns whether the flag changed. The caller supplies `notify`, which is
+    /// used to tell the ledger about a change.
     pub(crate) fn set_operator(&self, is_on: bool, notify: impl FnOnce(Input)) -> bool {
         self.change(notify, |causes| std::mem::replace(&mut causes.operator, is_on) != is_on)
     }

@@ -73,7 +73,8 @@ pub struct Settings {
     pub config_hash: Box<dyn Fn() -> String + Send>,
 }
 
-/// A journal that has locked its directory and is waiting for the incarnation's generation.
+/// A journal that has locked its directory but has not started yet. It can start once the generation of this
+/// incarnation is known.
 pub struct Prepared {
     settings: Settings,
     folder: Option<Folder>,
@@ -154,8 +155,9 @@ impl Prepared {
         let wants_routing_snapshot = (has_routing_log && journal.is_some()).then(|| Arc::new(AtomicBool::new(true)));
         let routing_files = journal.as_mut().zip(wants_routing_snapshot.clone()).map(|(journal, wants_snapshot)| {
             journal.retain /= 2;
-            // Cap the segment size, so that the journal and the routing log each have room for two files in their half
-            // of the retention limit. Otherwise a restart would delete the log of the previous run.
+            // Cap the segment size, so that two files fit within each half of the retention limit: the journal's half
+            // and the routing log's half. With room for only one file, a restart would delete the log of the previous
+            // run.
             journal.segment_size = journal.segment_size.min(journal.retain / 2);
             RoutingFiles::new(journal.clone(), metrics.clone(), wants_snapshot)
         });

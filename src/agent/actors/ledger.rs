@@ -76,7 +76,7 @@ impl LeaseServer for LedgerServer {
             return Box::pin(std::future::ready(()));
         };
         let task = self.0.runtime.spawn(async move { rpc_handler.handle(request, responses).await });
-        // The task is aborted if the caller goes away. A panic ends the responses.
+        // The task is aborted if the caller goes away. If the task panics, the stream of responses simply ends.
         let task = AbortOnDropHandle::new(task);
         Box::pin(async move { _ = task.await })
     }

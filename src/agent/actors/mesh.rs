@@ -109,7 +109,8 @@ impl MeshHandle {
         thread::start(settings, identity, events, leases, incarnation).await
     }
 
-    /// This incarnation's generation. It increases if a later generation of this node's name is seen.
+    /// This incarnation's generation. It increases if this node learns that a higher generation has been used under its
+    /// name.
     #[must_use]
     pub fn generation(&self) -> Generation {
         self.inner.shared.generation.load(Ordering::Relaxed)

@@ -109,8 +109,8 @@ impl<C: Owned, A: Send + 'static> Owner<C, A> {
         Ok(Self { actor, waiting, limit })
     }
 
-    /// Sends an input that must not be dropped. It bypasses the mailbox limit, because its sources (leases, transfers,
-    /// members) are bounded themselves.
+    /// Sends an input that must not be dropped. Such an input bypasses the mailbox limit. That is safe because these
+    /// inputs come from leases, transfers and members, whose numbers are already limited.
     pub(crate) fn send(&self, input: C::Input) {
         self.waiting.fetch_add(1, Ordering::Relaxed);
         self.deliver(Message::Input(input));
@@ -169,8 +169,8 @@ impl<C: Owned, A: Send + 'static> Owner<C, A> {
         Ok(receiver.await.ok())
     }
 
-    /// Waits until the actor has processed the messages queued so far. Returns false if it has stopped. This bypasses
-    /// the mailbox limit, so use one caller at a time.
+    /// Waits until the actor has processed the messages queued so far. Returns false if the actor has stopped. A ping
+    /// bypasses the mailbox limit, so only one caller at a time should use it.
     pub(crate) async fn ping(&self) -> bool {
         let (sender, receiver) = oneshot::channel();
         self.waiting.fetch_add(1, Ordering::Relaxed);

@@ -47,8 +47,9 @@ pub(crate) struct RouterHandle {
     pub(crate) last_errors: LastErrors,
     /// Set once another gateway has sent its first update, which includes that gateway's output check verdicts.
     pub(crate) has_heard_peer: OnceLock<()>,
-    /// A copy of the router's count of exclusions. It is kept outside the lock, because it is read for every frame of
-    /// every response.
+    /// A copy of the router's count of exclusions. A change in the count tells a running response to check whether its
+    /// endpoints have been excluded. The copy is kept outside the lock, because it is read for every frame of every
+    /// response.
     exclusions: AtomicU64,
 }
 
@@ -57,7 +58,8 @@ struct State {
     /// A reusable buffer.
     outputs: Vec<Output>,
     recorder: Option<RoutingRecorder>,
-    /// The newest step of each request that was told to wait, with the name of its attempt.
+    /// For each queued request, the latest step that the router has chosen for it, and the name of the attempt that
+    /// this step belongs to.
     waiters: HashMap<u64, watch::Sender<(String, Step)>>,
     /// Whether a thread is already waking queued requests. That thread continues until no more can be woken.
     is_handing_off: bool,
@@ -93,8 +95,9 @@ impl RouterHandle {
         self.state.lock()
     }
 
-    /// Steps the router, and hands any capacity that this has freed to the requests that wait. No input has more than
-    /// one output. After [`Step::Wait`], call [`next_step`](Self::next_step).
+    /// Steps the router and returns its output, of which there is at most one per input. If the step has freed
+    /// capacity, also wakes queued requests to use it. If the output is [`Step::Wait`], the caller must then call
+    /// [`next_step`](Self::next_step).
     pub(crate) fn step(&self, mut input: Input) -> Option<Output> {
         let copy = self.key.get().map(|key| {
             input.map_hashes(|hash| key.apply(hash));
@@ -248,7 +251,7 @@ impl RouterHandle {
         blocks
     }
 
-    /// Steps the router with an input that changes the fleet, and wakes those who have subscribed.
+    /// Steps the router with an input that changes the fleet, and wakes the tasks that have subscribed to such changes.
     pub(crate) fn report(&self, input: Input) -> Option<Output> {
         let output = self.step(input);
         self.changed.send_replace(());

@@ -24,7 +24,7 @@ use crate::agent::server::HttpService;
 /// All methods and paths, as written in the OpenAPI document.
 #[must_use]
 pub fn route_list() -> Vec<(&'static str, &'static str)> {
-    // This path has two methods in one entry of the route table.
+    // The route table lists this path only under `delete`, although the same entry also serves `get`.
     let more = [("get", "/v1/requests/{request_id}")];
     open().into_iter().chain(guarded()).map(|(method, path, _)| (method, path)).chain(more).collect()
 }

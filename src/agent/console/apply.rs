@@ -49,8 +49,8 @@ impl OrderApplier {
         let now = cores.clock.now().mono;
         let is_same = |known: &Order| *known == Order { life: known.life, ..order.clone() };
         let is_in_effect = self.console.orders.book().holding(now).any(|(known, _)| is_same(known));
-        // End a local drain only here, for an undrain order that was just given. An order that is learned later from a
-        // peer may be older than the drain.
+        // An undrain order ends a local drain only here, where the order is known to be new. An order that this agent
+        // learns of later, from a peer, may be older than the drain and must not end it.
         if is_in_effect
             && order.action == Action::Undrain
             && let Some(host) = &order.host
@@ -100,9 +100,9 @@ impl OrderApplier {
         is_reconciled
     }
 
-    /// Updates the policy's modes and overrides to match the orders. Compares against the policy's actual state, not
-    /// against earlier inputs: a path may have appeared, or an override been withdrawn by hand. Returns `None` if the
-    /// policy did not accept every change.
+    /// Updates the policy's modes and overrides to match the orders. The orders are compared with the policy's actual
+    /// state, and not with the inputs that were sent to it earlier, because a path may have appeared since, or an
+    /// operator may have withdrawn an override. Returns `None` if the policy did not accept every change.
     async fn reconcile_policy(&self, Applied { taken_out, .. }: &mut Applied) -> Option<()> {
         let console = self.console.clone();
         let config = self.config.borrow().clone();

@@ -17,14 +17,15 @@ pub(crate) struct History(Mutex<Events>);
 
 #[derive(Default)]
 struct Events {
-    /// This host's path events, kept separately so that a flapping path cannot evict a restart.
+    /// This host's path events. They have their own queue, so that a flapping path cannot push out other events, such
+    /// as a restart.
     paths: VecDeque<Happening>,
     /// This host's other events.
     own: VecDeque<Happening>,
     /// Events that every member observes for itself. They are therefore left out of this host's reports.
     shared: VecDeque<Happening>,
-    /// When each path became degraded, or else entered its current state. The map is bounded by the number of paths in
-    /// the health core.
+    /// The time at which each path entered its current state. A change from one degraded state to another keeps the
+    /// earlier time. The map has at most one entry for each path in the health core.
     since_ms: BTreeMap<PathId, u64>,
     engine_since_ms: Option<u64>,
     /// The traffic totals, sampled once a second over the last minute.
@@ -64,7 +65,8 @@ impl History {
         self.lock().since_ms.remove(path);
     }
 
-    /// When a degraded path became degraded; for any other path, when its current state began.
+    /// The time at which the path entered its current state. A change from one degraded state to another keeps the
+    /// earlier time.
     pub(crate) fn since_ms(&self, path: &PathId) -> Option<u64> {
         self.lock().since_ms.get(path).copied()
     }

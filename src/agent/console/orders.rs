@@ -24,9 +24,11 @@ use crate::io::config::AgentConfig;
 #[derive(Default)]
 pub(super) struct Applied {
     pub(super) holding: Vec<(Order, Mono)>,
-    /// The paths taken out, each with the override that the order displaced and that override's expiry.
+    /// The paths that orders have taken out of service. If an order replaced an existing override of the path, the
+    /// value holds that override and its expiry.
     pub(super) taken_out: BTreeMap<PathId, Option<(Override, Mono)>>,
-    /// Some change is still applied, possibly because reverting it failed or was cancelled midway.
+    /// Whether any change that an order made is still in effect. That may also be because reverting the change failed,
+    /// or was cancelled midway.
     pub(super) has_changes: bool,
 }
 
@@ -156,7 +158,8 @@ impl Orders {
         taken != Taken::Full
     }
 
-    /// Stores the orders in a member's record. This is the only place where expiry depends on synchronised clocks.
+    /// Stores the orders that the member `origin` has published in its record. This is the only place where an order's
+    /// expiry depends on the hosts' clocks being synchronised.
     pub(crate) fn insert_published(&self, origin: &NodeName, orders: &[Order]) {
         self.peer_seen.notify_one();
         let now_ms = self.cores.clock.now().wall_ms;
@@ -168,7 +171,8 @@ impl Orders {
         }
     }
 
-    /// The orders to share with peers, each with its remaining milliseconds. Omits drains of past incarnations.
+    /// The orders to share with peers, each with the milliseconds until it expires. A drain order is left out if it was
+    /// meant for an earlier incarnation of its host.
     pub(crate) fn shared(&self) -> Vec<(Order, u64)> {
         let now = self.cores.clock.now();
         let mut all: Vec<_> = self.book().current(now).map(|(order, ms)| (order.clone(), ms)).collect();

@@ -14,14 +14,15 @@ use crate::base::model::Role;
 use crate::cores::console::local_drains::ANNOUNCE_INTERVAL_MS;
 use crate::io::config::AgentConfig;
 
-/// The number of peers that a new agent asks at once. Some of them may have just restarted too.
+/// The number of peers that a new agent asks for their orders at once. It asks several, because some of them may have
+/// just restarted too.
 const FIRST_PEERS: usize = 4;
 /// The schedule on which this agent polls other members for their orders, as (number of initial polls, seconds between
 /// later polls). The initial polls are one second apart. Polling finds the orders whose issuer is gone, and those that
 /// this host issued before a restart.
 const ANTI_ENTROPY_PACE: (usize, u64) = (5, 30);
-/// How long a starting agent waits for its peers. The wait is short because there may be no peers. It is long enough
-/// because running peers reconnect to a seed within 1.5 s.
+/// How long a starting agent waits for its peers. The wait is short, because there may be no peers. It still covers the
+/// 1.5 s that running peers need to reconnect to a seed.
 const START_TIMEOUT: Duration = Duration::from_secs(2);
 /// How much longer a gateway holds its requests if no peer has responded yet. This applies only to a gateway that has
 /// seeds and no stored orders.

@@ -10,7 +10,8 @@ use crate::cores::health::{HealthCore, Input, Output};
 use crate::cores::host::reports::Reports;
 use crate::io::metrics::PathSeries;
 
-/// Minimum interval between lateness warnings. An overloaded host can flap more than once a second.
+/// The minimum interval between warnings about high scheduling delay, in milliseconds. An overloaded host can switch
+/// between late and on time more than once a second.
 const LATE_INTERVAL_MS: u64 = 60_000;
 
 /// Performs the health core's outputs.
@@ -38,7 +39,8 @@ impl HealthEffects {
 }
 
 impl LatenessLog {
-    /// Warns at most once per interval, and logs recovery only after a late period of at least that length.
+    /// Warns about high scheduling delay at most once per `LATE_INTERVAL_MS`. Logs the return to normal only if the
+    /// delay had been high for at least that long.
     fn update(&mut self, now: Now, frozen: bool) {
         if !frozen {
             let ms = self.since.take().map_or(0, |since| now.mono.ms_since(since));

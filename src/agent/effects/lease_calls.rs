@@ -10,8 +10,8 @@ use crate::base::model::{LeaseCall, LeaseId, LeaseReply};
 use crate::cores::host::Heard;
 use crate::cores::host::lease_calls::{Call, Next};
 
-/// Retries a lease call until it gets a response or runs out of attempts, and passes any result that the policy needs
-/// to the policy. Backing off takes one of `backoff_permits`; if none is free, the call is dropped.
+/// Retries a lease call until it gets a response or runs out of attempts. If the policy needs the result, sends the
+/// result to it. A call must hold one of `backoff_permits` to pause between attempts, and is dropped if none is free.
 pub(crate) async fn run(cores: Arc<Cores>, backoff_permits: Arc<Semaphore>, mut call: Call) {
     let mut permit = None;
     loop {

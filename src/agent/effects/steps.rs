@@ -22,7 +22,8 @@ use crate::cores::policy::view::BLAME_CHUNKS;
 
 /// Maximum queued mesh events.
 pub(crate) const MAX_EVENTS: usize = 65_536;
-/// Maximum lease calls in backoff at once. Further calls get only their immediate attempts.
+/// The maximum number of lease calls that may be pausing between attempts. Beyond this number, a call is dropped when
+/// it would first have to pause.
 const MAX_CALLS_IN_BACKOFF: usize = 1_024;
 
 /// Applies mesh events to the directory until the mesh stops.

@@ -9,7 +9,7 @@ use crate::io::config::{EngineEntry, EngineSpec, EngineTls};
 use crate::io::secret_files::read_secret_file;
 
 const MAX_KEY: usize = 4_096;
-/// The limit on the CA certificates in bytes. They are sent to every gateway.
+/// The size limit of the CA certificates, in bytes. There is a limit because the agent sends them to every gateway.
 const MAX_CA: usize = 64 << 10;
 
 const BEGIN: &str = "-----BEGIN CERTIFICATE-----";

@@ -28,7 +28,8 @@ use crate::cores::routing::{Address, EngineView, Input, StatusUpdate};
 use crate::engines::{Credentials, EngineStatus, State};
 use crate::io::config::{AgentConfig, EngineSpec, MAX_ENGINES};
 
-/// The engines that the gateway polls itself, except while an agent reports them.
+/// The engines that the gateway polls itself. The gateway stops polling such an engine for as long as an agent reports
+/// it.
 pub(crate) struct DirectEngines {
     pub(super) cores: Arc<Cores>,
     pub(super) console: Arc<Console>,
@@ -158,7 +159,8 @@ impl DirectEngines {
         }
     }
 
-    /// Gives renewed certificates to the engines that a reload does not replace.
+    /// Stores the credentials from `[engine_tls]`, and applies them to the engines that were added at run time. Those
+    /// engines need this to get renewed certificates, because a reload does not replace them.
     fn set_common(&self, common: Credentials) {
         if *self.common.borrow() == common {
             return;

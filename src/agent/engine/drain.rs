@@ -20,8 +20,8 @@ use crate::engines::{EngineStatus, State};
 /// The work that one engine reports. Any change restarts the engine's drain timer.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct EngineWork {
-    /// Requests on the ranks that are up. This leaves out a rank whose gauge still counts an aborted request, because
-    /// that rank is marked stuck.
+    /// The number of requests on the ranks that are not stuck. A rank whose gauge still counts an aborted request is
+    /// marked stuck, so that request is not included.
     requests: u64,
     /// Whether `requests` is known to be current.
     is_confirmed: bool,
@@ -62,8 +62,8 @@ impl EngineWork {
             // Count the requests of dead ranks too. An engine that times out or is shutting down is marked dead, but
             // may still be streaming responses.
             requests: engine.ranks.iter().filter(|it| it.state != State::Stuck).map(|it| u64::from(it.requests)).sum(),
-            // Trust the request count only if no rank reports a KV capacity. Such ranks have no metrics, so their
-            // counts come from the gateways and are current, whereas a count from an engine's metrics may be stale.
+            // The request count is known to be current only if no rank reports a KV capacity. That means the engine has
+            // no metrics, so the count comes from the gateways. A count from an engine's metrics may be stale.
             is_confirmed: engine.state == State::Up && ranks().all(|rank| rank.kv_tokens == 0),
             kv_tokens: ranks().map(|it| it.kv_tokens.saturating_sub(it.kv_tokens_free)).fold(0, u64::saturating_add),
             offers_kv: engine.role == EngineRole::Prefill,

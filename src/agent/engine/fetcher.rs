@@ -44,7 +44,7 @@ pub(super) struct Fetcher {
     /// The time that the last fetch took to read the load; zero if one of those routes timed out.
     pub(super) load_time: Duration,
     pub(super) has_late_load: bool,
-    /// Whether the last fetch reached a server and found no sign that it is not the configured engine.
+    /// Whether the last fetch reached a server that, as far as the fetch could tell, is the configured engine.
     pub(super) is_reachable: bool,
     /// A status route returned 503 in the last fetch.
     pub(super) is_unavailable: bool,
@@ -173,8 +173,8 @@ impl Fetcher {
         }
         let mut ranks = (adapter.read_load)(&responses, &mut self.settings);
         let connector = spec.entry.connector_for(Some(kind));
-        // Clear `keeps_kv`, which means that the metrics show no connector, unless the engine should use NIXL. Only
-        // NIXL connectors export metrics, so missing metrics say nothing about other connectors.
+        // `keeps_kv` is set if the engine's metrics show no KV connector. Only NIXL connectors export metrics, so this
+        // is evidence only for an engine that should use NIXL. Clear the flag for all other engines.
         let expects_nixl = connector.returns_parameters() && spec.entry.role != EngineRole::Both;
         ranks.iter_mut().for_each(|(_, metrics)| metrics.keeps_kv &= expects_nixl);
         self.pause.lacks_route &= !effort.detects;
@@ -239,7 +239,8 @@ impl Fetcher {
         self.kind == Some(EngineKind::FALLBACK)
     }
 
-    /// Where decode engines reach a prefill engine: as configured, or at its bootstrap port on its advertised host.
+    /// The host and port at which decode engines reach this prefill engine. A configured bootstrap URL takes
+    /// precedence. Otherwise they are the engine's advertised host and its bootstrap port.
     pub(super) fn bootstrap(&self, spec: &EngineSpec) -> (String, u16) {
         match &spec.entry.bootstrap {
             Some(url) => (url.host().to_owned(), url.port()),

@@ -23,7 +23,8 @@ use crate::cores::nics::ranks::{self, EngineLayout};
 use crate::engines::{Credentials, EngineStatus, Health, LinkFault, Load, State};
 use crate::io::config::{AgentConfig, EngineSpec};
 
-/// Maximum leases whose requests have not appeared in a poll yet. A ledger never has more leases than this.
+/// The maximum number of leases whose requests have not appeared in a poll yet. It is at least as large as the total
+/// number of leases that a ledger can hold.
 const MAX_UNPOLLED_LEASES: usize = 65_536;
 /// How long a lease is kept while waiting for its request to appear in the engine's metrics. The ledger does not expire
 /// such a lease by itself.
@@ -74,7 +75,8 @@ struct Shared {
     credentials: Vec<Credentials>,
     /// The leases whose requests were sent after the last poll began.
     unpolled_leases: Vec<LeaseId>,
-    /// The KV bytes (0 if unknown) and the session limit of all decode engines, once they were polled.
+    /// The combined KV capacity in bytes (0 if unknown) and the combined session limit of the decode engines. `None`
+    /// until they have been polled.
     capacity: Option<(u64, u32)>,
     link_faults: Vec<LinkFault>,
     /// When the last poll began. The report is current as of this time, even if that poll changed nothing.
@@ -153,8 +155,8 @@ impl HostedEngines {
         Some(ledger::Settings { max_sessions: max_sessions.clamp(1, settings::MAX_SESSIONS), ..settings })
     }
 
-    /// Records that the requests of these leases were sent to an engine, so the next poll includes them. Call it after
-    /// notifying the ledger.
+    /// Records that the requests of these leases were sent to an engine, which means that the load in the next poll
+    /// includes them. Call this after notifying the ledger.
     pub(crate) fn add_unpolled(&self, cores: &Cores, leases: Vec<LeaseId>) {
         let unpolled = &mut self.shared().unpolled_leases;
         let free = MAX_UNPOLLED_LEASES.saturating_sub(unpolled.len());
@@ -164,8 +166,8 @@ impl HostedEngines {
         unpolled.extend(leases.into_iter().take(free));
     }
 
-    /// Gives the ledger the engines' own counts, which from now on include the requests of `polled_leases`. An engine
-    /// whose load was not read counts as empty.
+    /// Sends the ledger the load that the engines themselves report. The requests of `polled_leases` are part of that
+    /// load from now on. An engine whose load was not read counts as having no load.
     fn update_ledger(
         &self,
         cores: &Cores,
@@ -316,7 +318,7 @@ pub(crate) async fn watch(
         if is_current && !join_all(checks).await.contains(&false) {
             continue;
         }
-        // A request that was sent before this poll starts is included in it.
+        // Take the leases whose requests have been sent so far. The load that this poll reads includes those requests.
         let leases = std::mem::take(&mut hosted.shared().unpolled_leases);
         let poll_began = Instant::now();
         let polls = pollers.iter_mut().zip(&specs).zip(&credentials);
@@ -345,8 +347,8 @@ pub(crate) async fn watch(
         // A decode host grants leases only while one of its decode engines is up.
         let counts = |spec: &EngineSpec| cores.ledger.get().is_none() || spec.roles.contains(&Role::Decode);
         let is_serving = specs.iter().zip(&polled).any(|(spec, it)| counts(spec) && it.status.state == State::Up);
-        // Order matters: drain before the ledger sees a dead engine as empty, and undrain only after the ledger has a
-        // live engine's load.
+        // The order matters. If no engine is serving, drain the host first, because the ledger sees a dead engine as
+        // one with no load. If an engine is serving, end the drain only after the ledger has received its load.
         if !is_serving {
             cores.drain.set_engine(true, |input| cores.send_to_own_ledger(input));
         }

@@ -23,8 +23,8 @@ const MAX_SAMPLES: usize = 16;
 /// After a KV fetch fails, polls may use this multiple of their normal CPU share until `URGENT_FOR` has passed.
 const URGENCY: f64 = 8.0;
 const URGENT_FOR: Duration = Duration::from_secs(15);
-/// A failed KV fetch speeds up polling only if no fetch has failed for this long. Otherwise the test transfers on a
-/// path with a known fault, which keep failing, would do so all the time.
+/// A failed KV fetch speeds up polling only if no other fetch has failed for this long. Test transfers on a path with a
+/// known fault keep failing, and would otherwise keep polling fast all the time.
 const NEW_FAILURE_AFTER: Duration = Duration::from_secs(30);
 
 /// The newest durations of one kind of request.
@@ -82,8 +82,8 @@ impl Pace {
         }
     }
 
-    /// Records a poll that returned the metrics of `ranks` ranks, and schedules the next one. A poll with no ranks has
-    /// no known cost, so the default interval applies.
+    /// Records a poll that returned the metrics of `ranks` ranks, and schedules the next poll. If `ranks` is 0, the
+    /// poll's cost is unknown, so the next poll follows after `POLL_INTERVAL`.
     pub(super) fn record_poll(&mut self, began: Instant, ended: Instant, ranks: usize) {
         let Some(further) = ranks.checked_sub(1) else { return self.due_at = began + POLL_INTERVAL };
         self.polls.add(ended - began);

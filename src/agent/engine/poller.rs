@@ -37,8 +37,9 @@ const PATIENT_TIMEOUT_FACTOR: u32 = 4;
 /// this many polls.
 const POLLS_BETWEEN_REFRESHES: u32 = 20;
 
-/// If an engine has crashed twice during the test of chat token ids, the next test is delayed by this many polls (about
-/// half an hour) for each crash.
+/// The delay before an engine is tested again for whether it accepts token ids in a chat request, in polls (about half
+/// an hour). The delay applies once the engine has crashed twice during that test, and is multiplied by the number of
+/// crashes.
 const POLLS_AFTER_CRASHES: u32 = 3_600;
 
 const NOT_DISAGGREGATED: &str = "it was not started for disaggregation, so it serves only aggregated requests";
@@ -60,13 +61,13 @@ pub(crate) struct Poller {
     /// The trial request in flight to a stuck rank.
     trial: Option<AbortOnDropHandle<bool>>,
     chat_ids: ChatIds,
-    /// How many engine processes in a row have exited without answering the test of chat token ids, and whether the
-    /// current process has been sent that test.
+    /// Tracks the test of whether the engine accepts token ids in a chat request. Holds the number of engine processes
+    /// in a row that have exited without answering the test, and whether the current process has been sent it.
     unanswered: (u32, bool),
     pub(super) pace: Pace,
     /// The last poll was answered in time.
     pub(super) is_well: bool,
-    /// Alternates the health checks between polls, so that every second one requests the model list.
+    /// Toggles with each health check that runs between polls, so that every second check requests the model list.
     checks_models: bool,
 }
 
@@ -135,8 +136,8 @@ impl Poller {
         let began = Instant::now();
         let process = self.fetcher.incarnation;
         let mut poll = self.fetch(spec, credentials, clock().mono).await;
-        // Count metrics that arrived too late to be read as the metrics of one rank, so that they slow the pace of
-        // polls too. They still cost the engine CPU time.
+        // Metrics that arrive too late are not read, but rendering them still costs the engine CPU time. Treat them as
+        // the metrics of one rank, so that they also slow down the polling.
         let has_late_metrics = poll.health == Health::Well && began.elapsed() >= TIMEOUT;
         let counts = poll.ranks.iter().filter_map(|(_, metrics)| Some(metrics.transfer_failures?.failed));
         if let Some(failed_fetches) = counts.reduce(u64::saturating_add) {

@@ -22,9 +22,9 @@ impl ServedNames {
         if std::mem::replace(&mut self.process, process).is_replaced_by(process) {
             self.models.clear();
         }
-        // Forget the earlier names if the engine validates model names, because it then rejects a name that it no
-        // longer lists. `may_have_model` is true for such an engine: a request for an unlisted name is safe to send
-        // there, since the engine responds with 404 instead of serving another model.
+        // Forget the earlier names if the engine validates model names, because it then rejects any name that it no
+        // longer lists. Such an engine is recognised by `may_have_model`, which is true if an unlisted name is safe to
+        // send: the engine would respond with 404 instead of serving another model.
         self.models.retain(|known| !(adapter.may_have_model)(&known.id, listed));
         let Some(current) = listed.iter().find(|model| model.parent.is_none()).cloned() else { return };
         if self.models.iter().all(|known| known.id != current.id) {

@@ -18,7 +18,8 @@ use crate::engines::adapter::RankSelector;
 use crate::engines::copy_prompt::{CopyPrompt, PromptKind, REQUEST_ID_PREFIX};
 use crate::engines::{Credentials, EngineKind};
 
-/// The interval between trials, well below the time for which a measured time per token stays valid.
+/// The interval between trials. It is well below the time for which a measured time per token stays valid, so that the
+/// measurement does not expire between two trials.
 const INTERVAL: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(15);
 

@@ -10,7 +10,8 @@ use super::tokenizer::Tokenizer;
 use crate::cores::routing::EngineId;
 use crate::engines::aborts::LastToken;
 
-/// The limit on known end tokens: four for each of 4,096 engines.
+/// The maximum number of tokens that are remembered as normal ends of a response. It allows four for each of 4,096
+/// engines.
 const MAX_END_TOKENS: usize = 16_384;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -37,8 +38,8 @@ pub(super) async fn is_cut_short(tokenizer: Tokenizer<'_>, engine: EngineId, las
     false
 }
 
-/// Waits until it is known whether the abort of a stream concerns only its own engine, so that a retry would succeed.
-/// The router must have been told of the abort.
+/// Returns whether the abort of a stream concerns only its own engine, in which case a retry would succeed. Waits until
+/// the router can tell. The caller must already have reported the abort to the router.
 pub(super) async fn is_isolated(gateway: Arc<Gateway>, request: u64) -> bool {
     loop {
         match gateway.cores.router.read_router(|router| router.is_abort_isolated(request)) {

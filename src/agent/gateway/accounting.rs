@@ -100,12 +100,14 @@ pub(super) struct Accounting {
     arrived: Instant,
     /// The time at which the gateway had read and parsed the request.
     pub(super) received: Instant,
-    /// The request id that the gateway generated because the client sent none. It is taken when it becomes the name of
-    /// a request in the router.
+    /// The request id that the gateway generated because the client sent none. It is cleared once it has been used as
+    /// the name of a request in the router.
     generated_id: Option<String>,
-    /// Set for one part of a request that is served in parts. A part adds its attempts, and is not counted itself.
+    /// Set if this accounts for one part of a request that is served in parts. A part only adds its attempts to the
+    /// whole request's record, and does not count as a request of its own.
     choice: Option<usize>,
-    /// Set for the continuation of a stream. Like a part, it only adds its attempts.
+    /// Whether this accounts for the continuation of a stream. A continuation only adds its attempts to the original
+    /// request's record.
     is_continuation: bool,
     is_streamed: bool,
     /// Whether the response has several choices. Their combined token count says nothing about the time per token of a
@@ -114,7 +116,8 @@ pub(super) struct Accounting {
     span: Option<Span>,
     /// The request's model, if the fleet knows it. Other names come from clients, and must not become metric labels.
     model: Option<Arc<str>>,
-    /// For a request that may get keep-alive comments: whether one has been sent, which commits the response to 200.
+    /// Whether a keep-alive comment has been sent, which commits the response to status 200. `None` if the request
+    /// cannot get such comments.
     pub(super) has_keep_alives: Option<Arc<AtomicBool>>,
 }
 
@@ -208,8 +211,9 @@ impl Accounting {
         self.is_streamed
     }
 
-    /// Records the stages of an attempt, unless the client's response has begun. The last attempt to report before that
-    /// is the one that the client has waited for. Call this before its [`add_trace`](Self::add_trace).
+    /// Records the stage times of an attempt, unless the client's response has already begun. Each call overwrites the
+    /// previous one, so the record ends up with the attempt that the client waited for. Call this before calling
+    /// [`add_trace`](Self::add_trace) for the same attempt.
     pub(super) fn set_stage_times(&self, times: StageTimes, attempt: &str, connector: Option<Connector>) {
         let mut record = self.record();
         if record.first_byte_ms.is_none() && record.ended.is_none() {

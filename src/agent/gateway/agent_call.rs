@@ -11,10 +11,11 @@ use crate::agent::actors::handles::Cores;
 use crate::base::model::NodeName;
 use crate::cores::routing::Input;
 
-/// If a request has to wait for a call that is older than this, the router stops relying on that agent for a while.
+/// If a request is waiting for a call that has run for longer than this, the agent is reported as slow. The router then
+/// stops relying on that agent for a while.
 const SLOW_AFTER: Duration = Duration::from_millis(200);
-/// A request stops waiting for a call when the call is this old. The limit leaves the agent time for one lease request
-/// that times out.
+/// A request stops waiting for a call this long after the call began. That is long enough for the agent to respond even
+/// if one of its own lease requests times out.
 const MAX_WAIT: Duration = Duration::from_millis(500);
 
 /// An RPC in flight. If this is dropped early, the RPC continues in the background, so that any lease in its late
@@ -32,7 +33,7 @@ impl<T: Send + 'static> AgentCall<T> {
         Self { cores, host, began: Instant::now(), call: Some(call) }
     }
 
-    /// Waits for the response without a limit, while the request has other work. It is cancel safe.
+    /// Waits for the response with no timeout. Use this while the request is also doing other work. It is cancel safe.
     pub(super) async fn response(&mut self) -> T {
         let Some(call) = &mut self.call else { return std::future::pending().await };
         let response = call.await;
@@ -40,7 +41,8 @@ impl<T: Send + 'static> AgentCall<T> {
         response
     }
 
-    /// Waits for the response while the request has nothing else to do. Returns `None` if it is late.
+    /// Waits for the response until `MAX_WAIT` after the call began, and returns `None` if it has not arrived by then.
+    /// Use this once the request has nothing else to do.
     pub(super) async fn finish(mut self) -> Option<T> {
         if let Ok(response) = timeout_at(self.began + SLOW_AFTER, self.response()).await {
             return Some(response);

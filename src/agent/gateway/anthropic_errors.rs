@@ -34,7 +34,8 @@ pub(super) fn type_for(status: u16) -> &'static str {
     TYPES.iter().find(|(known, _)| *known == status).map_or(general, |(_, name)| name)
 }
 
-/// Wraps an error object as Anthropic does. A type that Anthropic does not define is replaced by that of `status`.
+/// Wraps an error object in Anthropic's error format. If Anthropic does not define the error's type, it is replaced by
+/// the type that corresponds to the HTTP status `status`.
 pub(super) fn envelope(error: &Value, status: u16) -> Value {
     let mut error = if error.is_object() { error.clone() } else { json!({"message": error}) };
     let is_known = error.get("type").is_some_and(|found| TYPES.iter().any(|(_, name)| found == name));
@@ -53,7 +54,8 @@ pub(super) fn corrected(body: &[u8], status: Option<u16>) -> Option<String> {
     (error_object(&corrected) != error).then(|| corrected.to_string())
 }
 
-/// Corrects the error events of an engine's stream, wherever its frames are split. All other bytes stay as they are.
+/// Corrects the error events in an engine's stream, even if an event is split across frames. All other bytes pass
+/// through unchanged.
 #[derive(Default)]
 pub(super) struct StreamFilter {
     /// The start of a line whose end has not arrived.

@@ -38,8 +38,8 @@ pub(super) use owned::OwnedCall;
 const MAX_BUFFERED: usize = 64 << 20;
 /// The interval between checks for whether the engine has lost the request.
 const LOSS_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// For a leg that waits for a KV transfer, the delay before the first check, and the minimum interval between checks
-/// once the transfer is overdue.
+/// The shortest interval between checks on a leg that waits for a KV transfer. The first check runs after this delay.
+/// Once the transfer is overdue, later checks are at least this far apart.
 const HANDOVER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) struct Call<'a> {
@@ -335,7 +335,8 @@ impl<'a> Call<'a> {
     }
 }
 
-/// The response that an engine would have sent for this error, had it not already sent 200.
+/// Converts an error event in a stream to the error response that the engine would have sent if it had not already sent
+/// status 200.
 fn error_response(route: Route, event: &Value) -> Response<Bytes> {
     let error = error_responses::error_object(event);
     let body = match route {

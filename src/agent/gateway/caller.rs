@@ -23,7 +23,8 @@ pub(super) struct ReplacedKey(pub(super) u64);
 #[derive(Clone)]
 pub(super) struct Caller {
     pub(super) headers: HeaderMap,
-    /// The method, path and query of a request on an auxiliary route. Other requests are posted to their route's path.
+    /// The method, path and query of a request on an auxiliary route. `None` for other requests, which are sent to the
+    /// engine as a POST to their route's path.
     pub(super) line: Option<Arc<RequestLine>>,
     /// The name of the client's API key, if the gateway has keys. The key itself has been removed from `headers`.
     pub(super) name: Option<String>,

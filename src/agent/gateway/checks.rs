@@ -15,8 +15,9 @@ use crate::cores::routing::{Check, CheckResult, CheckTarget, Fleet, Grade, Route
 use crate::engines::copy_prompt::{CopyPrompt, PromptKind};
 use exchange::{Exchange, NoOutput, Output};
 
-/// How often the router is asked which checks are due, and the minimum pause after a result.
+/// How often the router is asked which checks are due.
 const PLAN_INTERVAL: Duration = Duration::from_millis(250);
+/// The pause after a check has finished, before the router is asked again.
 const MIN_PAUSE: Duration = Duration::from_millis(40);
 /// The maximum number of output characters that are kept. It is needed because an engine may ignore the token limit.
 const MAX_RECEIVED_CHARS: usize = 120;

@@ -35,7 +35,7 @@ enum Event {
     Head(response::Parts),
     Bytes(Bytes),
     End,
-    /// Replaces the other events if the gateway itself rejected the part with 503 or 504. Holds that response.
+    /// The gateway itself rejected the part with this 503 or 504 response. The part sends no other events.
     Deferred(Response),
 }
 
@@ -60,8 +60,8 @@ struct Choices {
     /// How many parts may be in flight. It is 1 until a part has been prefilled, so that a request that crashes engines
     /// does not reach all of them at once.
     max_in_flight: usize,
-    /// Whether another part may start: none was deferred since the last one ended, and the bodies in flight are within
-    /// the size limit.
+    /// Whether another part may start. It may if no part has been deferred since a part last ended, and the request
+    /// bodies in flight are within `MAX_BYTES_IN_FLIGHT`.
     may_begin: bool,
     tasks: JoinSet<()>,
     sender: mpsc::Sender<Received>,
@@ -197,9 +197,11 @@ impl Choices {
                 (index, Event::Bytes(bytes)) => {
                     total += bytes.len();
                     merger.more(index, &bytes).map_err(ChoiceError::Merge)?;
-                    // The part's own claim ends here, so that its bytes do not count twice.
+                    // Drop the part's bytes, which releases the part's own claim on the buffer limit. Otherwise they
+                    // would count twice, because they are also included in `total`.
                     drop(bytes);
-                    // If no engine can serve the whole request, only the merger's own limit applies.
+                    // If the buffer limit is reached, give up merging only if a single engine can serve the whole
+                    // request instead. Otherwise continue, bounded only by the merger's own size limit.
                     if self.buffered.resize(&self.gateway, self.caller.client, total).is_err() && self.may_aggregate() {
                         return Err(ChoiceError::NoMemory.into());
                     }

@@ -105,7 +105,7 @@ impl Clients<'_> {
 mod tests {
     use super::*;
 
-    /// The evidence against each rule, in a gateway with the keys `proxy` and `web` if `has_keys`.
+    /// Returns the evidence text of each finding. With `has_keys`, the gateway has API keys named `proxy` and `web`.
     fn findings(has_keys: bool, more: &str, rules: &[&str]) -> Vec<String> {
         let keys = Keys::read("proxy the-long-key-of-proxy\nweb the-long-key-of-web").unwrap();
         let rules = Vec::from_iter(rules.iter().map(|rule| format!("{{workload = 'batch', {rule}}}"))).join(", ");

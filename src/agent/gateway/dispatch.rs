@@ -173,7 +173,7 @@ pub(super) async fn handle(gateway: Arc<Gateway>, mut request: Request) -> Resul
         (&Method::GET, Some(Resource::EngineMetrics), _) => {
             Box::pin(engine_metrics::get(&gateway, is_operator, request.headers())).await.into_response()
         }
-        // A session reserves no capacity here, so there is nothing to release.
+        // This gateway reserves no capacity for a session, so finishing one has nothing to release.
         (&Method::POST, Some(Resource::FinishSession), _) => ok(),
         (&Method::POST, Some(Resource::AddWorker), _) => {
             Box::pin(workers::add_by_query(&gateway, is_operator, request.headers(), &uri)).await.into_response()
@@ -212,7 +212,8 @@ pub(super) async fn handle(gateway: Arc<Gateway>, mut request: Request) -> Resul
         // Anthropic's SDKs show the id from this header.
         response.headers_mut().extend(HeaderValue::from_str(&id).map(|id| (ANTHROPIC_REQUEST_ID, id)));
     }
-    // While stopping, ask the client to reconnect: load balancers redirect only new connections. HTTP/2 uses GOAWAY.
+    // While the gateway is stopping, ask an HTTP/1 client to close its connection, because load balancers redirect only
+    // new connections. HTTP/2 clients get a GOAWAY frame instead.
     if is_http1 && gateway.handle.is_stopping() && response.status() != StatusCode::SWITCHING_PROTOCOLS {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
@@ -241,7 +242,7 @@ fn decode(segment: &str) -> std::borrow::Cow<'_, str> {
 fn authenticate(gateway: &Gateway, request: &mut Request) -> Result<Option<keys::Owner>, GatewayError> {
     let access = gateway.handle.access();
     let Some(keys) = &access.keys else {
-        // As with other routers, `--api-key` is sent on behalf of every client.
+        // If `--api-key` is set, send that key to the engines in place of every client's own key, as other routers do.
         if let Some(Secret(key)) = gateway.config.borrow().source.engine_key()
             && let Ok(value) = HeaderValue::try_from(format!("Bearer {key}"))
         {

@@ -14,13 +14,14 @@ use crate::cores::routing::{Input, Proof};
 /// The reason shown to operators. It completes the sentence "its agent is gone, and …".
 const WHY: &str = "that agent's mesh secret is no longer accepted";
 
-/// The last record, with its certificate, of each member and of each agent that has left orphans.
+/// The last known node record of each agent, including its certificate. It covers the current members, and the agents
+/// that are gone but whose engines remain as orphans.
 #[derive(Default)]
 pub(super) struct LastRecords(BTreeMap<NodeName, Arc<NodeRecord>>);
 
 impl LastRecords {
-    /// Abandons each orphan whose agent had no secret that is still accepted. Call this before the checks of new
-    /// orphans start, so that no check can put such an orphan back into service first.
+    /// Stops routing to an orphan if none of its former agent's mesh secrets is still accepted. Call this before the
+    /// checks of new orphans start, so that no check can put such an orphan back into service first.
     pub(super) fn abandon_untrusted_orphans(&mut self, cores: &Cores) {
         let identity = cores.mesh.get().map(MeshHandle::identity);
         let Some(identity) = identity.filter(|identity| identity.secrets().is_some()) else { return };

@@ -18,7 +18,8 @@ const CRASH: &str = "EngineCore encountered an issue";
 const REPEATED: [&str; 10] =
     ["metadata", "tools", "tool_choice", "text", "instructions", "prompt", "user", "output", "content", "results"];
 
-/// One marker, as JSON, as text or as a key, and nested under the keys that surround the real ones.
+/// Generates a value that contains one of the markers that the gateway looks for. The marker appears as JSON, as text
+/// or as a key, and may be nested under the same keys that surround a real marker.
 fn client_value() -> impl Strategy<Value = Value> {
     let markers = vec![
         json!({"finish_reason": "abort"}),

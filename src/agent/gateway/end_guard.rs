@@ -43,8 +43,8 @@ pub(super) struct EndGuard {
     held: Vec<u8>,
     doubt: Option<End>,
     has_call: bool,
-    /// Whether the engine adds the usage to every event without the gateway's asking. Such an engine would also have
-    /// sent the final usage event anyway.
+    /// Whether the engine adds the usage to every event although the gateway did not ask for that. Such an engine would
+    /// have sent the final usage event without being asked too, so that event is not removed.
     has_running_usage: bool,
     is_overflowed: bool,
 }

@@ -15,7 +15,8 @@ use crate::engines::info_routes;
 /// The timeout is long because SGLang responds only after its current forward pass has finished.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Asks one engine of each kind, until one has the route. `names` are all names of that route.
+/// Asks one engine of each kind in turn, and returns the response of the first that has the route. `names` lists all
+/// aliases of that route.
 pub(super) async fn get(
     gateway: &Gateway,
     names: &[&str],

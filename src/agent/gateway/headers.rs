@@ -65,7 +65,8 @@ pub(super) fn client(headers: &HeaderMap, name: Option<&str>) -> u64 {
     hash.and_then(|hash| hash.as_bytes().first_chunk().copied()).map_or(0, u64::from_le_bytes)
 }
 
-/// The tenant that this header names, as a label, and the hash that identifies it among the tenants of `client`.
+/// Reads the tenant from the header `name`. Returns a sanitized label for the tenant, and a hash that distinguishes it
+/// from the other tenants of `client`.
 pub(super) fn tenant(headers: &HeaderMap, name: &str, client: u64) -> Option<(String, u64)> {
     let value = Some(headers.get(name)?.as_bytes().trim_ascii()).filter(|value| !value.is_empty())?;
     let plain = |letter: char| if is_allowed_in_tenant(letter) { letter } else { '_' };
@@ -122,8 +123,8 @@ pub(super) fn authorize(headers: &mut HeaderMap, engine: &Credentials, is_authen
             key.and_then(|key| HeaderValue::try_from(format!("Bearer {key}")).ok()).map(|it| (AUTHORIZATION, it)),
         );
     } else if engine.is_untrusted {
-        // The client's key is meant for the other engines, so forward it only if it equals this engine's own key.
-        // Hashes compare in constant time.
+        // The client's key is meant for the other engines, so forward it only if it equals this engine's own key. The
+        // keys are compared by their hashes, because that comparison takes constant time.
         let is_own =
             |shown: &str| key.is_some_and(|key| blake3::hash(key.as_bytes()) == blake3::hash(shown.as_bytes()));
         if !bearer(headers).is_some_and(is_own) {

@@ -12,7 +12,7 @@ use tokio::time::{Sleep, sleep};
 
 use crate::base::sse;
 
-/// The maximum time by which the gateway lengthens a gap in a stream.
+/// How long the gateway may withhold an engine's data before it sends the client a heartbeat.
 pub(super) const DELAY: Duration = Duration::from_millis(500);
 
 /// The kind of data that the gateway has withheld from the client.

@@ -69,7 +69,8 @@ pub(super) async fn serve(
     let has_keep_alive = request.demand.is_streamed && !interval.is_zero();
     let keep_alive = has_keep_alive.then(|| KeepAlive::new(route, interval, &caller.headers));
     if parts.is_some() || has_keep_alive || request.needs_prompt_logprobs || gateway.resumes(&request.demand) {
-        // Ask for an uncompressed response: the gateway will parse it, or sends its own headers before the engine does.
+        // Ask the engine for an uncompressed response. Either the gateway will parse the response, or it may send the
+        // client its own headers before the engine's headers have arrived.
         caller.headers.remove(ACCEPT_ENCODING);
     }
     caller.calls = keep_alive.as_ref().map(|keep_alive| keep_alive.calls.clone());
@@ -209,7 +210,8 @@ fn auxiliary(route: Route, line: &RequestLine, headers: &HeaderMap, body: Bytes)
 }
 
 /// Selects the request's class. In order of precedence, it comes from the client's explicit choice, the llm-d objective
-/// header, the first matching rule, or the default. A rule that names the client caps the criticality.
+/// header, the first matching rule, or the default. If a matching rule names the client, the request cannot get a class
+/// that is more critical than that rule's class.
 fn class(
     gateway: &Gateway,
     headers: &HeaderMap,

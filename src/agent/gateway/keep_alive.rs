@@ -22,7 +22,8 @@ use super::{error, headers, heartbeat};
 use crate::base::sse;
 use crate::cores::routing::{Phase, Route};
 
-/// A queued request gets comments after this long. Proxies commonly close a connection that is idle for a minute.
+/// A queued request starts to get keep-alive comments after this long. That is well before one minute, after which
+/// proxies commonly close an idle connection.
 const MAX_SILENT_WAIT: Duration = Duration::from_secs(30);
 /// The keep-alive event of Anthropic's API.
 pub(super) const PING: &str = "event: ping\ndata: {\"type\":\"ping\"}\n\n";

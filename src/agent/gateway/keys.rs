@@ -25,13 +25,15 @@ const MAX_WARNINGS: usize = 20;
 /// The client that a key belongs to.
 #[derive(Clone)]
 pub(super) struct Owner {
-    /// The name in the file, for class rules and fairness. It may contain a key, so it must never be printed.
+    /// The name as written in the key file, used for class rules and fair queueing. A malformed line can put an API key
+    /// into the name, so the name must never be printed.
     pub(super) name: String,
-    /// The name for logs, metrics and messages: `line-N` if the real one may contain a key.
+    /// The name to show in logs, metrics and messages. It is `line-N` if the real name may contain an API key.
     pub(super) label: String,
 }
 
-/// Keys and their owners. They are stored as HMAC tags under a random key, so that lookup times reveal nothing.
+/// The clients' API keys and their owners. Each API key is stored as its HMAC tag under a random secret, so that the
+/// time of a lookup reveals nothing about the API keys.
 pub(crate) struct Keys {
     key: hmac::Key,
     owners: BTreeMap<Vec<u8>, Owner>,
@@ -148,7 +150,7 @@ fn parse(text: &str) -> Result<Vec<Entry<'_>>, String> {
     let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim).enumerate();
     let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#') && !line.starts_with("sep="));
     for (index, (number, line)) in lines.enumerate() {
-        // What follows a key after a space and a # is a comment.
+        // Strip a trailing comment, which begins with a space followed by `#`.
         let line = line.split(" #").next().unwrap_or(line).trim_end();
         let refuse = |problem: &str| Err(format!("line {}: {problem}", number + 1));
         let Some((name, secret)) = parts(line) else {
@@ -193,11 +195,11 @@ fn contains_any(name: &str, secrets: &BTreeSet<&str>) -> bool {
     ranges.filter_map(|range| name.get(range)).any(|part| secrets.contains(part))
 }
 
-/// Whether a name has a word that looks like a key.
+/// Whether a name contains a word that looks like an API key.
 ///
-/// If a line break is missing, a key ends up in a name, after its first word. Any later word that would be a valid key
-/// therefore counts. The first word is often a long name, such as `customer-support-bot`, so it counts only if it looks
-/// random.
+/// If a line break is missing in the key file, a key ends up inside a name, somewhere after the name's first word. Any
+/// later word that would be a valid key is therefore suspect. The first word is often just a long name, such as
+/// `customer-support-bot`, so it is suspect only if it looks random.
 fn may_contain_key(name: &str) -> bool {
     let (first, rest) = name.split_once(is_separator).unwrap_or((name, ""));
     looks_random(first) || rest.split(|it: char| !it.is_ascii_graphic()).any(|word| word.len() >= MIN_KEY)

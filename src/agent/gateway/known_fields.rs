@@ -11,7 +11,8 @@ use crate::cores::routing::EngineId;
 /// How long to remember whether an engine accepts a field. The entry expires because the engine may be upgraded or
 /// reconfigured at the same address.
 const REMEMBERED_FOR: Duration = Duration::from_secs(600);
-/// The limit on remembered reactions: five fields for each of 4,096 engines.
+/// The maximum number of entries, each of which says whether one engine accepts one field. It allows five fields for
+/// each of 4,096 engines.
 const MAX_REMEMBERED: usize = 20_480;
 
 /// Which optional fields each engine has accepted or rejected, and when.

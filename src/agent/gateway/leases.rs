@@ -26,7 +26,8 @@ use crate::cores::routing::{LeaseTerms, NoPlacement, Placement};
 const LEASE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The TTL of a lease whose request has not reached the engine yet, in milliseconds.
 const TTL_MS: u64 = 10_000;
-/// The limit on unsent notices: more than the requests that can be in flight.
+/// The maximum number of notices to decode hosts that can wait to be sent. It exceeds the number of requests that can
+/// be in flight.
 const MAX_UNSENT: usize = 65_536;
 /// Notices are batched for this long, because a message for each request would cost as much as proxying the request.
 const BATCH_WINDOW: Duration = Duration::from_millis(10);
@@ -169,8 +170,9 @@ impl Leases {
         self.cores.runtime.spawn(async move { call_one::<Ack>(&cores, &own, &node, &rpc).await });
     }
 
-    /// Asks a decode host for a lease for an aggregated request. `Ok(None)` if its agent does not respond, or grants no
-    /// leases: its engine may still be able to serve the request.
+    /// Asks a decode host for a lease for an aggregated request. Returns `Ok(None)` if the host's agent does not
+    /// respond or grants no leases. That is not an error, because the host's engine may still be able to serve the
+    /// request.
     pub(super) async fn acquire(
         self: &Arc<Self>,
         terms: LeaseTerms,

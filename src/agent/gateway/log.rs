@@ -62,7 +62,7 @@ impl Log {
         records.take(100).collect()
     }
 
-    /// The times of the recent KV transfers of each prefill and decode engine.
+    /// The durations of recent KV transfers, for each pair of a prefill engine and a decode engine.
     pub(crate) fn transfer_times(&self) -> BTreeMap<(NodeName, NodeName), TransferTimes> {
         let since_ms = wall_ms().saturating_sub(millis(TRANSFERS_WINDOW));
         let mut times = BTreeMap::<_, Vec<f64>>::new();
@@ -160,7 +160,7 @@ fn error_of(record: &RequestRecord) -> Option<String> {
     }
     // Report the first failure: later attempts often fail only because the first one's engine is excluded.
     let attempt = record.tries.iter().find_map(|attempt| attempt.failed.as_deref());
-    // If the stream broke, omit that cause: it belongs to an earlier attempt, which was retried.
+    // If the stream broke, leave out the first failure. That failure belongs to an earlier attempt, which was retried.
     let cause = attempt.filter(|cause| !is_broken && !ended.contains(cause));
     let cause = cause.map(|cause| format!(" ({cause})")).unwrap_or_default();
     Some(if is_broken { format!("{ended}, after status {status}") } else { format!("{status}, {ended}{cause}") })

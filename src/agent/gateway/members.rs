@@ -25,8 +25,8 @@ use crate::engines::Credentials;
 
 /// How often the members are compared with the subscriptions.
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(250);
-/// The number of rounds between refreshes of which hosts are blamed for degraded paths, and which models belong to
-/// engines that are not up.
+/// Two facts are refreshed only once in this many rounds: which hosts are blamed for degraded paths, and which models
+/// belong to engines that are not up.
 const ROUNDS_PER_BLAME: u32 = 4;
 const FIRST_BACKOFF: Duration = Duration::from_secs(1);
 /// The backoff limit for a member that has never reported an engine. Agents of Seam 0.1 never do.
@@ -74,7 +74,8 @@ pub(crate) async fn follow(
         while tasks.try_join_next().is_some() {}
         let hosts = cores.hosts(|record| record.has_role(Role::Prefill) || record.has_role(Role::Decode));
         engine_hosts.keep_only(&hosts);
-        // This also catches a last report that arrived while its task was being aborted.
+        // Find the hosts that the router still knows, but to which this gateway no longer subscribes. This also finds a
+        // host whose last report reached the router while its subscription was being aborted.
         let is_gone = |host: &&NodeName| **host != node && !engine_hosts.0.contains_key(*host);
         let gone =
             cores.router.read(|fleet, _| BTreeSet::from_iter(fleet.engines.agent_hosts().filter(is_gone).cloned()));

@@ -16,7 +16,7 @@ use crate::engines::adapter::MODELS_ROUTE;
 use crate::engines::{Model, parse_models};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The maximum number of engines that one request queries for models that the gateway cannot list by itself.
+/// Some engines list their models only when they get a client's key. One request asks at most this many of them.
 const MAX_ASKED: usize = 16;
 
 #[derive(Serialize)]

@@ -105,8 +105,8 @@ pub(super) async fn subscribe(cores: Arc<Cores>, own: NodeName, member: NodeName
     }
 }
 
-/// Copies a peer's prefix index once for each endpoint, to learn of prompts routed before this subscription. Never
-/// returns.
+/// Copies the entries of a peer gateway's prefix index, once for each endpoint. This tells the router about prompts
+/// that the peer routed before this gateway subscribed to it. Never returns.
 async fn inherit_prefixes(cores: &Arc<Cores>, own: &NodeName, gateway: &NodeName) {
     let mut inherited = BTreeSet::<(NodeName, u16)>::new();
     loop {

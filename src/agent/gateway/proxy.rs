@@ -75,19 +75,22 @@ pub(super) struct Proxy {
     pub(super) awaits_usage: bool,
     /// Whether the response comes from a decode leg that has not reported its KV transfer time yet.
     pub(super) awaits_transfer_time: bool,
-    /// Whether the prompt is long enough for the prefix index, which is updated from the usage that the engine reports.
+    /// Whether the prompt is long enough to be in the prefix index. If so, the index is updated from the usage that the
+    /// engine reports.
     is_indexed: bool,
     /// Whether an engine has counted the prompt's tokens, replacing the gateway's estimate.
     has_prompt_count: bool,
     /// Whether the usage that the current leg reports gives the prompt's real cache hits.
     has_cache_usage: bool,
-    /// The usage of the current prefill leg, if the decode engine will misreport its cache hits.
+    /// The token counts that the current prefill leg reported. They are kept only if the decode engine will misreport
+    /// the prompt's cache hits.
     pub(super) prefill_counts: Option<PromptCounts>,
     /// A pooled connection to an engine was found closed, so later attempts open a new one.
     needs_new_connection: bool,
     /// The number of tokens that the client has received, from all engines that served its stream.
     pub(super) output_tokens: u64,
-    /// The router's count of exclusions at the last check of whether this request's endpoints are excluded.
+    /// The router's count of exclusions when this request last checked whether its endpoints are excluded. The check is
+    /// repeated only if the count has changed.
     exclusions: u64,
     /// Whether the request has been queued. If so, fair queueing has charged its client for the estimated output.
     has_waited: bool,

@@ -43,7 +43,8 @@ pub(super) struct Relay {
     has_ended: bool,
     /// Whether the last frame ended at an event boundary, so that the gateway can append an event of its own.
     is_between_events: bool,
-    /// The error that cuts the response off, and whether the error event before it has been flushed.
+    /// The error with which the client's connection is about to be aborted. The flag says whether the error event,
+    /// which the client must get first, has been flushed.
     cut_off: Option<(String, bool)>,
 }
 

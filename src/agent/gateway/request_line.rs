@@ -9,7 +9,8 @@ use super::forms;
 use super::handshake::Handshake;
 use crate::cores::routing::Route;
 
-/// The limit on a path with its query. A URL may have 64 KiB, and the rest is left for the engine's address.
+/// The size limit of a path with its query, in bytes. A whole URL may have 64 KiB, so this leaves 1 KiB for the
+/// engine's address.
 const MAX_TARGET_BYTES: usize = 63 << 10;
 
 pub(super) struct RequestLine {

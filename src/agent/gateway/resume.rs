@@ -33,12 +33,14 @@ use crate::io::config::GatewayOptions;
 use continuation::Continuation;
 use migrate::WarmUp;
 
-/// The limit on the token ids and kept fields of all streams, in KiB: 10,000 streams of 23,000 tokens.
+/// The memory limit for the transcripts of all streams, in KiB. A transcript holds the token ids and fields that are
+/// needed to resume a stream. The limit is enough for 10,000 streams of 23,000 tokens.
 pub(super) const MAX_TRANSCRIPTS_KIB: usize = 1 << 20;
 /// The prompts' token ids are parsed into a compact form only when the free part of `MAX_TRANSCRIPTS_KIB` falls to this
 /// many KiB. Parsing shrinks the ids by a third, but costs a lot of CPU time.
 const COMPACT_BELOW_FREE_KIB: usize = MAX_TRANSCRIPTS_KIB / 4 * 3;
-/// The limit on what one stream holds back: the events of some 50,000 tokens.
+/// The size limit of the events that one stream holds back from its client, in bytes. It is enough for about 50,000
+/// tokens.
 const MAX_HELD_EVENT_BYTES: usize = 16 << 20;
 /// How often a running stream asks the router whether it should move. While it waits for the move budget, it uses
 /// `WAITING_REVIEW_INTERVAL` instead.
@@ -61,7 +63,8 @@ pub(super) struct ResumableStream {
     buffered: Buffered,
     heartbeat: Heartbeat,
     warm_up: Option<Box<WarmUp>>,
-    /// A continuation has shown that the engines cannot continue this stream, so it is moved only if it breaks.
+    /// Set once an attempted continuation has shown that the engines cannot continue this stream. The stream then stays
+    /// on its engine, and a move is tried again only if it breaks.
     is_pinned: bool,
     /// Whether to continue this chat as a text completion, because an engine could not resume it as a chat.
     prefers_text: bool,

@@ -12,7 +12,8 @@ use crate::cores::policy::Costs;
 use crate::io::journal::{Entry, Part, Turn};
 use crate::io::metrics::Metrics;
 
-/// Takes the gateway's costs out of an input. Not a method of [`Recorded`], because that trait is stable API.
+/// A function that removes from an input the per-host costs that a gateway sent with it, and returns them. It is not a
+/// method of [`Recorded`], because that trait is stable API.
 pub(super) type TakeCosts<I> = fn(&mut I) -> Costs;
 
 /// Clones each step and queues it for the writer.
@@ -41,7 +42,8 @@ impl<C: Recorded> Recorder<C> {
         if self.epoch == epoch && self.lost.is_none() {
             return true;
         }
-        // Hysteresis: resuming on the first free slot would only drop the next step.
+        // After steps were dropped, wait until half of the queue is free. If recording resumed at the first free slot,
+        // the queue would be full again at the next step.
         if self.lost.is_some() && !self.sender.is_half_free() {
             return false;
         }

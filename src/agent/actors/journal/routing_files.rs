@@ -42,7 +42,7 @@ struct Open {
 }
 
 impl RoutingFiles {
-    /// `wants_snapshot` must be set, so that the recorder begins with a snapshot.
+    /// The flag `wants_snapshot` must already be true, so that the recorder's first entry is a snapshot.
     pub(super) fn new(config: JournalConfig, metrics: Arc<Metrics>, wants_snapshot: Arc<AtomicBool>) -> Self {
         let outage = Outage::new("routing log");
         Self { config, metrics, wants_snapshot, has_asked: true, next: 0, open: None, lost: 0, outage }
@@ -67,7 +67,8 @@ impl RoutingFiles {
         }
     }
 
-    /// Writes the buffer to the file, and starts the rotation of a full one.
+    /// Writes the buffer to the file. If the file is then full, asks the recorder for a snapshot, which starts the next
+    /// file.
     pub(super) fn write_out(&mut self) {
         let Some(open) = &mut self.open else { return };
         match open.writer.flush().and_then(|()| open.writer.get_mut().write_out()) {

@@ -9,7 +9,8 @@ use crate::cores::routing::{Input, Router};
 use crate::io::journal::routing::RoutingEntry;
 use crate::io::metrics::Metrics;
 
-/// The pause in recording after the queue was full, in milliseconds. Resuming needs a snapshot, which delays requests.
+/// How long recording pauses after the queue was full, in milliseconds. The pause keeps recording from resuming too
+/// often, because each resumption takes a snapshot of the router, which delays requests.
 const PAUSE_MS: u64 = 5_000;
 /// The assumed size of an engine's status.
 const STATUS_BYTES: usize = 4_096;

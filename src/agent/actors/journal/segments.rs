@@ -69,8 +69,8 @@ struct Open {
     writer: Writer<Output>,
     /// Steps that are still buffered.
     unwritten: Losses,
-    /// The dropped steps that are reported by gap entries not yet written to disk. `gaps` is the number of those
-    /// entries.
+    /// The dropped steps whose gap entries are still buffered. A gap entry reports a run of dropped steps, and `gaps`
+    /// is the number of such entries in the buffer.
     unwritten_gaps: Losses,
     gaps: u64,
     /// External events that are still buffered.
@@ -151,7 +151,8 @@ impl Segments {
         self.metrics.dropped_many(JOURNAL_QUEUE, count);
     }
 
-    /// Records dropped steps for which the recorder will not send a new snapshot.
+    /// Counts steps that a recorder dropped just before it stopped or its core panicked. Dropped steps are normally
+    /// reported with the next snapshot, but this recorder will send none.
     pub(super) fn add_lost(&mut self, part: Part, lost: Lost) {
         self.lost.merge(part, Some(lost));
     }
@@ -263,8 +264,9 @@ impl Segments {
         appended.inspect_err(|error| tracing::error!(%error, "journal append failed; dropping the entry")).is_ok()
     }
 
-    /// Writes a full buffer, and rotates a full segment. Every segment starts with snapshots, so a segment may grow to
-    /// twice the size of its snapshots, even if that exceeds `segment_size`.
+    /// Rotates the segment if it is full, or else writes the buffer to the file if the buffer is full. A segment is
+    /// full at `segment_size` or at twice the size of its snapshots, whichever is larger. Otherwise large snapshots
+    /// would fill every new segment at once.
     fn flush_or_rotate(&mut self) {
         let Some(open) = &mut self.open else { return };
         let written = open.writer.written();

@@ -35,7 +35,8 @@ pub(super) enum QueueState {
     Disconnected,
 }
 
-/// Pending flush and close requests, each with the number of rounds since it was seen.
+/// The pending flush and close requests. Each is stored with the number of rounds of writes that have passed since the
+/// writer first saw it.
 #[derive(Default)]
 struct Pending {
     /// The oldest pending flush.
@@ -43,8 +44,9 @@ struct Pending {
     close: Option<u32>,
 }
 
-/// The number of rounds that is sure to write every entry queued before a flush or close request, even if more keep
-/// arriving. One round writes up to `MAX_ENTRIES` entries, and the queue can hold `SLACK` more.
+/// After this many rounds of writes, every entry that was queued before a flush or close request has been written, even
+/// if more entries keep arriving. One round is not enough: it writes up to `MAX_ENTRIES` entries, but the queue can
+/// hold `SLACK` more than that.
 const ROUNDS: u32 = 2;
 
 impl Pending {

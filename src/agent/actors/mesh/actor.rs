@@ -189,7 +189,8 @@ impl State {
         *self.deps.shared.departed.lock().unwrap_or_else(PoisonError::into_inner) = departed;
     }
 
-    /// Performs one output. A signature is returned as the core's next input.
+    /// Performs one output. If the output asks for a signature, returns the input that gives that signature to the
+    /// core.
     fn execute(&mut self, output: Output, channels: &mut ReplyChannels) -> Option<Input> {
         let deps = &self.deps;
         match output {

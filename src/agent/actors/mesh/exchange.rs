@@ -13,7 +13,8 @@ use super::stats::{MeshStats, TrafficKind};
 use crate::base::model::NodeName;
 use crate::cores::mesh::Input;
 
-/// Sends the request, passes the response to the actor, and sends the actor's final message.
+/// Runs an exchange that this node starts. Sends the request to the peer, passes the peer's response to the gossip
+/// actor, and then sends the peer the final message that the actor produces.
 pub(super) async fn initiate(
     peers: Arc<Peers>,
     stats: Arc<MeshStats>,

@@ -23,7 +23,8 @@ pub(super) enum Kind {
     Lease = 3,
     /// See [`super::requests`].
     Json = 4,
-    /// As [`Sync`](Self::Sync), with named fields. Agents of version 0.1 close such a stream.
+    /// Like [`Sync`](Self::Sync), but the messages are encoded with field names. Agents of version 0.1 close such a
+    /// stream.
     Named = 5,
     /// See [`super::shared_stream`].
     SharedStream = 6,
@@ -153,8 +154,8 @@ pub(super) async fn read_call(stream: &mut (impl AsyncRead + Unpin)) -> Result<(
     Ok((call, bytes.len()))
 }
 
-/// Validates the reply of `node`: a granted lease must be its own and of the requested size, and the quote must be
-/// plausible.
+/// Validates a reply from `node`. A granted lease must belong to that node and have the requested size. If the reply
+/// quotes a time per token, that time must be finite and not negative.
 pub(super) fn check_reply(node: &NodeName, call: &LeaseCall, reply: &LeaseCallReply) -> Result<(), StreamError> {
     let (LeaseCall::Ask(ask), LeaseCallReply::Lease(reply)) = (call, reply) else { return Ok(()) };
     let quote = match reply {

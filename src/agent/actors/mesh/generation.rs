@@ -10,9 +10,10 @@ use crate::cores::mesh::MAX_AHEAD_MS;
 
 const FILE: &str = "generation";
 
-/// Computes, stores and returns the new generation: `max(persisted + 1, now, highest seen + 1)`. `now` is the latest of
-/// this node's clock and its peers' clocks. Peers' values are capped at `MAX_AHEAD_MS` ahead, because peers would
-/// refuse a larger generation: one faulty peer must not lock this node out.
+/// Computes, stores and returns the new generation: `max(persisted + 1, now, highest seen + 1)`, where `now` is the
+/// latest time on this node's clock or a peer's clock. A value that comes from a peer is capped at `MAX_AHEAD_MS` ahead
+/// of this node's clock. Peers refuse a larger generation, so without the cap one faulty peer could lock this node out
+/// of the mesh.
 pub(super) fn next(data_dir: Option<&Path>, now_ms: u64, seen: SeedReport) -> Result<Generation, MeshStartError> {
     let above = |number: Option<Generation>| number.map_or(0, |number| number.saturating_add(1));
     let from_peers = seen.wall_ms.max(above(seen.generation)).min(now_ms.saturating_add(MAX_AHEAD_MS));

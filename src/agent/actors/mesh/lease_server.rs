@@ -7,8 +7,8 @@ use crate::base::model::{LeaseCall, LeaseCallReply, NodeName};
 
 /// Serves other agents' lease calls.
 pub trait LeaseServer: Send + Sync + 'static {
-    /// Handles one call. `from` is the name in the caller's certificate, and is the holder that a lease request names.
-    /// Runs on the mesh's thread, or on the runtime that started the mesh.
+    /// Handles one call. `from` is the node name in the caller's certificate. If the call requests a lease, the holder
+    /// that it names is that same node. This method runs on the mesh's thread, or on the runtime that started the mesh.
     fn call<'a>(&'a self, from: &'a NodeName, call: LeaseCall) -> BoxFuture<'a, LeaseCallReply>;
 
     /// Handles a JSON request with one response or a stream of them. `responses` closes when the caller is gone. An

@@ -13,7 +13,8 @@ pub(super) enum Message {
     Input(Input, Option<OwnedSemaphorePermit>),
     /// Another member opened an exchange and waits for the response.
     SyncAsked { from: NodeName, bytes: Vec<u8>, reply: oneshot::Sender<Vec<u8>>, permit: OwnedSemaphorePermit },
-    /// A peer responded to this node's exchange. The final message goes to `push`.
+    /// A peer has responded to an exchange that this node started. The actor sends the exchange's final message through
+    /// `push`.
     SyncReplied { exchange: u64, from: NodeName, bytes: Vec<u8>, push: oneshot::Sender<Vec<u8>> },
     /// `Latest` has a record to publish.
     Publish,

@@ -88,7 +88,8 @@ impl Peers {
         }
     }
 
-    /// Marks a member as down, so that it gets no calls. Evicts earlier down members that have no connection.
+    /// Marks a member as down, so that it gets no calls. Also forgets the members that were already down and have no
+    /// connection.
     pub(super) fn mark_down(&self, name: &NodeName) {
         let mut table = self.lock();
         table.retain(|_, peer| {
@@ -130,8 +131,9 @@ impl Peers {
         opened(opening).await
     }
 
-    /// Returns the shared RPC stream to a live, connected member, opening it if necessary. The first caller's runtime
-    /// drives it, so that the mesh's thread is woken once per batch of calls.
+    /// Returns the shared RPC stream to a live, connected member, and opens the stream if necessary. The stream's task
+    /// runs on the runtime of the caller that opened it, so that the mesh's thread is woken only once per batch of
+    /// calls.
     pub(super) fn rpc_channel(&self, to: &NodeName) -> Option<Arc<RpcChannel>> {
         let mut table = self.lock();
         let peer = table.get_mut(to).filter(|peer| peer.is_up)?;

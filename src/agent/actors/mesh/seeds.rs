@@ -28,9 +28,9 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(1);
 const HOLDER_TIMEOUT: Duration = Duration::from_millis(400);
 /// Initial and maximum backoff for a seed that does not respond.
 const RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
-/// A lower cap on the backoff, and the period for which that cap applies. The period counts from startup, or from the
-/// last contact with the seed. Early retries are fast because a headless Kubernetes Service gets its addresses only as
-/// its pods start.
+/// The maximum backoff for early retries, and how long retries count as early. That period begins at startup, or at the
+/// last contact with the seed. Early retries are fast because a seed may be a headless Kubernetes Service, which gets
+/// its addresses only as its pods start.
 const EAGER_RETRY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(60));
 /// Interval between lookups of a connected seed.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(10);
@@ -148,7 +148,8 @@ pub(super) trait SeedNetwork: Send + Sync + 'static {
 pub(super) async fn follow(seed: HostPort, network: impl SeedNetwork) {
     let mut retry = RETRY.0;
     let mut known: Option<(NodeName, SocketAddr)> = None;
-    // Retries never end, so each cause is logged once until the seed responds again.
+    // The cause of the last logged failure. Retries never end, so the same cause is not logged again until the seed has
+    // responded.
     let mut warned = None;
     let mut last_contact = Instant::now();
     loop {
@@ -177,9 +178,9 @@ pub(super) async fn follow(seed: HostPort, network: impl SeedNetwork) {
     }
 }
 
-/// Looks for a node at one of the seed's addresses that sorts lower than `known`. A name may resolve to many agents, in
-/// a different order for each client. Nodes that kept their first result could form separate meshes; moving to the
-/// lowest address makes them converge.
+/// Looks for a node at those addresses of the seed that sort before `known`. A seed's name may resolve to many agents,
+/// in a different order for each client. If every node kept its first result, the nodes could form separate meshes.
+/// They end up in one mesh because they all move to the lowest address.
 async fn find_lower(seed: &HostPort, network: &impl SeedNetwork, known: SocketAddr) -> Option<(NodeName, SocketAddr)> {
     let mut addrs = network.resolve(seed).await;
     addrs.retain(|addr| addr.is_ipv4() == known.is_ipv4() && *addr < known);

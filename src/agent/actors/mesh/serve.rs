@@ -69,7 +69,8 @@ impl Server {
     pub(super) async fn accept(self, endpoint: Endpoint, peers: Arc<Peers>) {
         while let Some(connection) = endpoint.accept().await {
             if *connection.peer() == self.me {
-                // A process with the same name may only send `Hello`, to resolve the conflict.
+                // This peer is another process with this node's name. It may only send `Hello`, which is used to
+                // resolve the name conflict.
                 tokio::spawn(self.clone().serve_streams(connection));
             } else {
                 let initiator = connection.peer().clone();

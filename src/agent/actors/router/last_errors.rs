@@ -7,8 +7,8 @@ use std::sync::{Mutex, PoisonError};
 use crate::cores::routing::EngineId;
 use crate::engines::error_responses;
 
-/// The maximum number of engines whose last error is kept. Beyond it, the oldest engine's entry is dropped. That engine
-/// is probably gone, and if it is not, its next error adds it again.
+/// The maximum number of engines whose last error is kept. Beyond this number, the entry of the oldest engine is
+/// dropped. That engine is probably gone; otherwise its next error creates a new entry.
 const MAX_ENGINES: usize = 4_096;
 
 #[derive(Default)]

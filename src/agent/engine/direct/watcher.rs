@@ -22,7 +22,8 @@ use crate::engines::{EngineStatus, State};
 const MAX_ENGINES_AT_FULL_RATE: usize = 16;
 /// The poll interval for idle engines. It is shorter than the pool's idle timeout, so that connections are reused.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// The poll interval for an engine that is down, while requests are finding no engine that is up.
+/// The poll interval for an engine that is down. This short interval applies only while requests are arriving and no
+/// engine is up to serve them.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How often the gateway checks whether the agent that polls an engine is still there.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -109,8 +110,8 @@ impl Watcher<'_> {
     }
 
     /// Whether an order drains the engine, by naming either the engine or its former agent. The former agent counts
-    /// because operators usually drain a host and then stop its agent. The lookup uses generation 0, because an engine
-    /// is not a mesh member.
+    /// because operators usually drain a host and then stop its agent. An engine is not a mesh member and has no
+    /// generation, so the lookup passes generation 0.
     fn is_drained(&self) -> bool {
         let former_agent = self.direct.cores.router.read(|fleet, _| fleet.engines.last_host_of(self.name()));
         let book = self.direct.console.orders.book();

@@ -106,8 +106,9 @@ impl Guard {
         false
     }
 
-    /// Checks whether the process at the address is still the pod's engine. Asks the API server last, because another
-    /// pod could take over the address after the API server has responded.
+    /// Checks whether the process at the address is still the pod's engine. The process is polled first, and the API
+    /// server is asked afterwards. In the opposite order, another pod could take over the address between the API
+    /// server's response and the poll.
     async fn verify(&mut self, cores: &Cores, discovery: &Discovery, spec: &EngineSpec, credentials: &Credentials) {
         if Instant::now() < self.confirm_at {
             return;

@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use crate::base::core::Mono;
 use crate::engines::EngineStatus;
 
-/// After a different process appears at a pod's address, ignore the API server's claim that the pod is ready for this
-/// many milliseconds. The pods of a dead node stay ready until its heartbeats time out, by default up to 50 s.
+/// After a different process appears at a pod's address, the API server's claim that the pod is ready is ignored for
+/// this many milliseconds. The claim may be stale: the pods of a dead Kubernetes node stay ready until the node's
+/// heartbeats time out, which by default takes up to 50 s.
 const NODE_GRACE_MS: u64 = 60_000;
 
 /// What identifies an engine process. Either field may be unknown.
@@ -41,8 +42,8 @@ impl Process {
 /// Why an address gets neither requests nor the engine key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Doubt {
-    /// Only an agent has polled the address so far. A poll that does not contradict that agent's last report clears
-    /// this.
+    /// So far only an agent has polled the address, and the gateway has not. The doubt is cleared when a poll by the
+    /// gateway does not contradict that agent's last report.
     Unwatched,
     /// A connection has failed, so whatever listens next may be another pod.
     Unreachable,

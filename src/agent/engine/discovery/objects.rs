@@ -24,8 +24,9 @@ impl Pod {
         matches!(self.status.phase.as_str(), "Succeeded" | "Failed")
     }
 
-    /// The restarts of the containers that may run the engine at `port`: those with accelerators, or else those that
-    /// declare the port, or else all. The restart of a sidecar does not make a new engine.
+    /// The total restart count of the containers that may run the engine at `port`. These are the containers with
+    /// accelerators. If there are none, they are the containers that declare the port, and failing that, all
+    /// containers. Other containers are left out, so that a sidecar's restart is not mistaken for a new engine.
     pub(super) fn restarts(&self, port: u16) -> u64 {
         let named = |is_engine: &dyn Fn(&Container) -> bool| {
             let names = self.spec.containers.iter().flatten().filter(|it| is_engine(it)).map(|it| &it.name);

@@ -198,7 +198,8 @@ impl Pods {
             Event::Bookmark(it) => (false, it),
             Event::Error(_) => return false,
         };
-        // An empty version would start the next watch from the present, and skip deletions.
+        // Never store an empty resource version. The next watch would then start from the present, and miss the
+        // deletions that happened in between.
         if !object.metadata.resource_version.is_empty() {
             self.resource_version = object.metadata.resource_version;
         }

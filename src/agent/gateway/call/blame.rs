@@ -47,8 +47,8 @@ impl Call<'_> {
         if lacks_route { Some(Cause::Unsupported) } else { Cause::of_status(status.as_u16(), &self.request.demand) }
     }
 
-    /// Whether the engine has rejected a key that the gateway is responsible for. The rejection of an output check that
-    /// was sent without a key does not count, because clients may have keys of their own.
+    /// Whether the engine has rejected an API key that the gateway supplied. A 401 for an output check that was sent
+    /// without any key does not count, because clients may send keys of their own that the engine accepts.
     fn is_own_key_rejected(&self, status: StatusCode) -> bool {
         let is_keyless_check = self.caller.is_check() && self.target.engine.credentials.key.is_none();
         status == StatusCode::UNAUTHORIZED && self.caller.uses_gateway_key && !is_keyless_check
@@ -97,7 +97,8 @@ impl Call<'_> {
         let has_crashed = || crash_message.is_some_and(|text| error_responses::begins_with(body, text));
         let failure = match self.cause(status) {
             Some(Cause::ServerError) if has_crashed() => Cause::Disconnected.because("the engine has crashed"),
-            // Only a 500 gets a signature: other 5xx statuses come from proxies, and say nothing about the request.
+            // A `signature` marks a failure that the request itself may have caused. Set it only for status 500,
+            // because other 5xx statuses come from proxies and say nothing about the request.
             Some(cause) => Failure {
                 signature: (status == StatusCode::INTERNAL_SERVER_ERROR).then_some(0),
                 ..cause.because(format!("the engine returned {status}"))

@@ -86,8 +86,8 @@ impl Call<'_> {
                 && may_add(TOKEN_IDS);
             let extras = generates.then(|| self.request.extras(engine));
             fields.extras = extras.filter(|extras| extras.field().is_some_and(may_add)).unwrap_or_default();
-            // This field also becomes the id of the response. Set it only if the client sent an id, and otherwise let
-            // the engine choose one.
+            // The engine also uses the request id field as the id of its response. Set the field only if the client
+            // sent an id, and otherwise let the engine choose one.
             let id_field = adapter
                 .request_id_field
                 .filter(|(name, paths)| self.caller.id.is_some() && paths.contains(&route.path()) && may_add(name));

@@ -93,7 +93,8 @@ impl<'a> Exchange<'a> {
         let caller = Caller {
             headers: HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]),
             line: None,
-            // Name the caller like an authenticated client, whose requests are sent with the engine's own key.
+            // Give the caller a name, as an authenticated client has, so that the request is sent with the engine's own
+            // API key.
             name: Some(name.clone()),
             uses_gateway_key: true,
             label: None,

@@ -14,7 +14,8 @@ use crate::engines::Features;
 
 /// The time within which a failed KV fetch shows up in a poll of the engine.
 const FAILURE_SHOWS_AFTER: Duration = Duration::from_millis(1_500);
-/// A model name in JSON that makes an engine reject a leg, and free its KV cache without a transfer.
+/// A model name that no engine serves, as a JSON string. A decode engine rejects a leg with this name, and the leg's KV
+/// cache is then freed without a transfer.
 const UNKNOWN_MODEL: &str = r#""seam-frees-this-kv-cache""#;
 
 /// A guard for a KV offer. If the guard is dropped while the prefill engine still holds the KV cache, it asks a decode
@@ -22,7 +23,8 @@ const UNKNOWN_MODEL: &str = r#""seam-frees-this-kv-cache""#;
 pub(in crate::agent::gateway) struct HeldKv {
     pub(in crate::agent::gateway) offer: Arc<KvOffer>,
     prefill: Arc<OwnedCall>,
-    /// The decode rank that may have fetched the KV cache. A second fetch could return another prompt's cache.
+    /// The decode rank that may already have fetched the KV cache. It is remembered because the cache must not be
+    /// fetched twice: a second fetch could return another prompt's cache.
     sent_to: Option<EndpointId>,
     has_response: bool,
 }
@@ -87,7 +89,8 @@ struct Leftover {
 }
 
 impl Leftover {
-    /// The call that would free the KV cache, and whether its engine can do so without a transfer.
+    /// Builds the call to a decode engine that would free the KV cache. Also returns whether that engine can free the
+    /// cache by rejecting the call, which needs no transfer.
     fn discarder(&self) -> Option<(OwnedCall, bool)> {
         let OwnedCall { gateway, target: prefill, request, .. } = &*self.prefill;
         let (target, can_reject) = gateway.cores.router.read(|fleet, _| {
@@ -127,7 +130,7 @@ impl Leftover {
     }
 
     /// Frees a KV cache after its fetch over a bad path was interrupted or failed. The prefill engine is not notified
-    /// of such a failure.
+    /// of such a failure, so it would otherwise keep the cache.
     async fn free_after_failure(self, decode: EndpointId, has_response: bool) {
         sleep(FAILURE_SHOWS_AFTER).await;
         let source = self.prefill.target.endpoint;

@@ -119,7 +119,8 @@ impl Proxy {
         self.end_attempt(Attempt::describe_move(after_tokens, why));
     }
 
-    /// Records and counts a stream that has failed for good. `result` is the label of the moves counter.
+    /// Logs and records that a stream has failed and will not be resumed. The failure is counted in the metric for
+    /// moves, with `result` as its label.
     pub(in crate::agent::gateway) fn record_not_resumed(&self, failure: &str, why: &str, result: &'static str) {
         if !self.is_over {
             let engine = self.responder_name();

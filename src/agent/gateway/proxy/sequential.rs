@@ -15,7 +15,8 @@ use crate::cores::routing::{Cause, Leg, Phase, PlacementQuery, StepResult, Targe
 use crate::engines::signals::PromptCounts;
 
 impl Proxy {
-    /// Sends the prefill leg. Meanwhile it asks for a decode host if there is a `query`, and renews the lease.
+    /// Sends the prefill leg. While the leg runs, this also asks for a decode host if `query` is set, and keeps
+    /// renewing the lease on the decode host.
     pub(super) async fn prefill(
         &mut self,
         attempt: Attempt<'_>,

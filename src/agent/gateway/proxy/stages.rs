@@ -80,7 +80,8 @@ impl Proxy {
         }
     }
 
-    /// Reports the stages so far as those of the client's request. Later calls have no effect.
+    /// Writes the stage times that were measured so far to the record of the client's request. Later calls have no
+    /// effect.
     pub(super) fn report_stages(&mut self) {
         if let Some(clock) = self.clock.take() {
             self.accounting.set_stage_times(clock.stop(), &self.attempt, self.connector);

@@ -24,7 +24,8 @@ const TIMEOUT_FACTOR: u64 = 4;
 /// The timeout for finding the cut. The client gets no tokens meanwhile, so the move is abandoned if the tokenizer is
 /// slow.
 const CUT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The limit on the old engine's frames that are held back, in bytes. Beyond it, they wait in the connection.
+/// The size limit of the old engine's frames that are held back, in bytes. At this limit the gateway stops reading, so
+/// further frames wait in the connection.
 const MAX_HELD_BYTES: usize = 1 << 20;
 
 /// A preliminary continuation that only computes the prompt, so that the real continuation gets a cache hit. The stream
@@ -124,8 +125,9 @@ impl ResumableStream {
         };
         let tokens_at_cut = old_tokens.load(Ordering::Relaxed);
         let lateness = async {
-            // Do not start the timeout while the failed engine stays silent. Giving up then would only lose the
-            // continuation's place in the queue.
+            // If the stream moves because its engine failed, do not start the timeout while that engine stays silent
+            // and the continuation has not begun. Giving up then would gain nothing, and would lose the continuation's
+            // place in the queue.
             while granted.cause == MoveCause::Failure
                 && !has_begun.load(Ordering::Relaxed)
                 && old_tokens.load(Ordering::Relaxed) == tokens_at_cut
@@ -157,7 +159,8 @@ impl ResumableStream {
     }
 }
 
-/// Reads the old engine's stream into `keep`, and adds up its tokens. Returns only if the response is complete.
+/// Reads the old engine's stream, passes what it reads to `keep`, and adds the number of tokens to `tokens`. Returns
+/// only if the old engine completes the response.
 async fn hold(upstream: &mut Upstream, mut keep: impl FnMut(Read), tokens: &AtomicUsize) {
     let mut bytes = 0;
     let mut buffered = Buffered::default();

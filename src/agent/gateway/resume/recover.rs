@@ -12,14 +12,15 @@ use super::find_cut::find_cut;
 use crate::cores::routing::{Attempt, Cause, Cut, Mismatch, MoveCause, Verdict};
 use crate::io::config::GatewayOptions;
 
-/// How often a broken stream asks for its turn in the move budget.
+/// How often a broken stream asks the router whether the move budget now allows it to move.
 const BUDGET_POLL: Duration = Duration::from_millis(25);
-/// How long a broken stream retries its tokenizer calls. The other engines are busiest just after a failure.
+/// How long a broken stream keeps retrying failed tokenizer calls. The calls go to the other engines, which are at
+/// their busiest just after an engine has failed.
 const TOKENIZER_PATIENCE: Duration = Duration::from_secs(10);
 /// The maximum number of continuations to try, in search of one that begins with the text that the client already has.
 const MAX_SAMPLES: usize = 4;
 
-/// The reason why a broken stream ends, and the `result` label that counts it.
+/// Why a broken stream was not resumed, and the value of the `result` label under which the metrics count it.
 type NotResumed = (String, &'static str);
 
 impl ResumableStream {

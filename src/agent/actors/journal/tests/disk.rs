@@ -41,7 +41,8 @@ fn failed_segment_creation_is_retried_with_the_same_number() {
     fixture.samples(3);
     fixture.writer.round(Instant::now());
     assert_eq!((fixture.entries().len(), replay(&fixture.entries()[0]), fixture.counted(LOST)), (1, 4, 0));
-    // A foreign file is left alone; once it is gone, the next segment takes its name.
+    // If another file already has the next segment's name, the writer leaves that file alone. It creates the segment
+    // once the file is gone.
     let next = fixture.folder().join(journal::segment_name(&node(), GENERATION, 1));
     std::fs::write(&next, "no segment").unwrap();
     std::fs::remove_file(&path).unwrap();

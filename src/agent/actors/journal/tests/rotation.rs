@@ -77,7 +77,7 @@ fn segment_grows_to_twice_the_size_of_large_snapshots() {
         fixture.step(Input::Tick);
         fixture.writer.round(Instant::now());
     }
-    // Each segment begins with a snapshot of more than the size of a segment.
+    // Each segment begins with a snapshot that is larger than the configured segment size.
     assert!(fixture.entries().len() <= before + 1, "{} from {before}", fixture.entries().len());
 }
 

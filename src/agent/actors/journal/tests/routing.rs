@@ -48,7 +48,7 @@ impl Recording {
         paths
     }
 
-    /// For each file, the loss that its snapshot reports and its number of steps.
+    /// Returns two numbers for each file: the dropped entries that its snapshot reports, and the steps in the file.
     fn files(&self) -> Vec<(u64, usize)> {
         let read = |path| {
             let mut reader = Reader::open(BufReader::new(File::open(path).unwrap())).unwrap();

@@ -10,7 +10,7 @@ fn prepared(dir: &Path) -> Result<Option<Prepared>, FolderError> {
     prepare(settings(dir), Arc::new(Metrics::new("mesh", 8)))
 }
 
-/// A directory with one segment of an incarnation that did not close it.
+/// Creates a directory with one segment that was never closed, as if its agent had crashed.
 fn left_behind() -> (TempDir, PathBuf, PathBuf) {
     let mut fixture = Fixture::new(|_| {});
     // Write one pack (a batch of entries) per round, so that a torn end loses only the last pack.
