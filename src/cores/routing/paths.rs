@@ -7,9 +7,8 @@
 //!                         other gateways ◀─▶ sharing.rs               └─▶ remedies/: tests, permits and budgets
 //! ```
 //!
-//! The events come from `lifecycle/transfers.rs` (a request's legs) and `fleet/transfers.rs` (tests, polls and upkeep).
-//! `placement/path_terms.rs` turns assessments into costs, and `lifecycle/state/choices.rs` writes them into the
-//! decision record.
+//! Every event enters through `Fleet::update_paths` in `fleet/transfers.rs`. `placement/path_terms.rs` turns
+//! assessments into costs, and `report/path_choice.rs` writes them into the decision record.
 //!
 //! All health state is in `estimates/`. The component reads the list of engines, but changes nothing outside itself.
 //! Anything that other components need to know is returned as a [`SignOfLife`].
