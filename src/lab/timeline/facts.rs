@@ -33,7 +33,7 @@ pub(super) struct Facts {
     pub(super) requested: Window,
     pub(super) incarnations: Vec<Incarnation>,
     pub(super) incarnation_of: BTreeMap<(NodeName, Generation), usize>,
-    /// The index of the incarnation being fed.
+    /// The index in `incarnations` of the one whose journal is being read.
     pub(super) current: Option<usize>,
     pub(super) lanes: Vec<Lane>,
     /// Lane indexes, by observer and path.

@@ -38,7 +38,7 @@ pub enum Decision {
 }
 
 impl Decision {
-    /// The decision in an output; `None` if the output only reports earlier ones.
+    /// Returns the decision that `output` contains, or `None` if it only reports decisions that were made earlier.
     #[must_use]
     pub fn of(output: &Output) -> Option<Self> {
         Some(match output {

@@ -122,7 +122,7 @@ impl<E: Engine> Link for WorkerLink<E> {
     }
 }
 
-/// The receiving end, for a library that cannot fence a peer.
+/// The receiving end of a link, for a library that cannot block a peer's writes after the link is closed.
 pub(super) struct WorkerEntry<E: Engine> {
     worker: Arc<Worker<E>>,
     token: Token,
