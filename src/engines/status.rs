@@ -222,7 +222,7 @@ impl EngineStatus {
         !self.takes_global_ranks && routes.contains(&route) && Version::parse(&self.version) >= Some(since)
     }
 
-    /// The features that the engine's kind and version cannot split.
+    /// The request features that an engine of this kind and version does not support in a split request.
     pub(crate) fn unsplittable(&self) -> Features {
         // Agents of Seam 0.2 report the version only in `pairing.facts`.
         let version = Version::parse(&self.version).or_else(|| Version::parse(self.pairing.facts.get("version")?));

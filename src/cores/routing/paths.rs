@@ -7,7 +7,7 @@
 //!                         other gateways ◀─▶ sharing.rs               └─▶ remedies/: tests, permits and budgets
 //! ```
 //!
-//! Every event enters through `Fleet::update_paths` in `fleet/transfers.rs`. `placement/path_terms.rs` turns
+//! Events about transfers enter through `Fleet::update_paths` in `fleet/transfers.rs`. `placement/path_terms.rs` turns
 //! assessments into costs, and `report/path_choice.rs` writes them into the decision record.
 //!
 //! All health state is in `estimates/`. The component reads the list of engines, but changes nothing outside itself.

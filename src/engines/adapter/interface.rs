@@ -89,7 +89,8 @@ pub(crate) struct Adapter {
 }
 
 impl Adapter {
-    /// The features that this version cannot split. An unknown version counts as the newest.
+    /// The request features that this version does not support in a split request. An unknown version counts as the
+    /// newest.
     pub(crate) fn unsplittable(&self, version: Option<Version>) -> Features {
         let mut features = Features::default();
         for (feature, fixed_in) in self.split_limits {

@@ -196,7 +196,8 @@ mod tests {
 
     #[test]
     fn sessions_are_chosen_for_sixty_percent_load_within_bounds() {
-        // 1,000 requests over 10 s, each held 350 ms: 35 sessions, 17.5 on each of two hosts.
+        // 100 requests arrive each second, and each holds a session for 350 ms. On average, 35 sessions are therefore
+        // open at once, or 17.5 on each of the two decode hosts.
         let trace: Vec<_> = (0..1_000).map(|index| request(f64::from(index) * 10.01, 10, 5)).collect();
         let options = Options { speedup: 1.0, decode: 2, ..Options::default() };
         let steady = plan(&options, &trace);

@@ -138,7 +138,7 @@ impl Proxy {
         event.trim_end_matches(sse::DONE).to_owned().into()
     }
 
-    /// Adds the attempts of a request that has ended to the client's record.
+    /// Adds a request's attempts to the client's record, once the request has its first token or has ended.
     pub(super) fn record_trace(&self, output: Option<Output>) {
         let Some(Output::Routed(_, mut trace)) = output else { return };
         if self.is_over && self.accounting.is_continuation() {

@@ -104,7 +104,8 @@ impl Engines {
         is_only.then(|| key_of(base.as_bytes()))
     }
 
-    /// The engines that are up, and list their models only for a client's key, or not at all.
+    /// The running engines whose model list Seam cannot read, either because that needs an API key which Seam lacks, or
+    /// because the engine has no such list.
     pub(crate) fn engines_with_hidden_models(&self) -> impl Iterator<Item = &Arc<Contact>> {
         self.iter()
             .filter(|it| (it.status.hides_models || it.status.lacks_model_list) && (it.is_up() || it.is_resting()))
