@@ -357,7 +357,7 @@ impl Router {
 
     fn end(&mut self, request: u64, is_cancelled: bool) -> Option<Output> {
         let mut state = self.requests.remove(&request)?;
-        self.fleet.dispatcher(None).end_handover(request, Ending::Cancelled);
+        self.fleet.end_handover(request, Ending::Cancelled);
         self.fleet.paths.transfers.end_response(request);
         if is_cancelled {
             state.cancel(&mut self.fleet.dispatcher(None));
@@ -461,9 +461,7 @@ impl Core for Router {
             Input::Result(request, result) => {
                 if let Some(state) = self.requests.get_mut(&request) {
                     let has_failed = matches!(&result, StepResult::Failed(failure) | StepResult::PrefillFailed(failure) if failure.cause.may_be_failed_fetch());
-                    fleet
-                        .dispatcher(None)
-                        .end_handover(request, if has_failed { Ending::Failed } else { Ending::Cancelled });
+                    fleet.end_handover(request, if has_failed { Ending::Failed } else { Ending::Cancelled });
                     let step = state.advance(&mut fleet.dispatcher(None), result);
                     state.time_step(&mut fleet.dispatcher(None), &step);
                     out.push(Output::Step { request, attempt: state.attempt_name().to_owned(), step });
@@ -477,7 +475,7 @@ impl Core for Router {
             }
             Input::Invalid(request) => {
                 if let Some(state) = self.requests.get_mut(&request) {
-                    fleet.dispatcher(None).end_handover(request, Ending::Cancelled);
+                    fleet.end_handover(request, Ending::Cancelled);
                     state.mark_invalid(&mut fleet.dispatcher(None));
                 }
             }
@@ -517,7 +515,7 @@ impl Core for Router {
             }
             Input::FirstByte(request) => {
                 if let Some(state) = self.requests.get_mut(&request) {
-                    fleet.dispatcher(None).end_handover(request, Ending::Arrived);
+                    fleet.end_handover(request, Ending::Arrived);
                     state.start_response(&mut fleet.dispatcher(None));
                     out.extend(state.take_trace().map(|trace| Output::Routed(request, trace)));
                 }

@@ -5,8 +5,8 @@ use super::peers::PeerUpdate;
 use crate::cores::routing::engines::EndpointId;
 use crate::cores::routing::health::CheckTarget;
 use crate::cores::routing::paths::{
-    Assessment, Context, Owner, PathCondition, Paths, Planner, RECENT_MS, Reported, SignOfLife, TestEvent, Transfer,
-    TransferTest,
+    Assessment, Context, Ending, Owner, PathCondition, Paths, Planner, RECENT_MS, Reported, SignOfLife, TestEvent,
+    Transfer, TransferTest,
 };
 
 use crate::base::core::Mono;
@@ -27,6 +27,11 @@ impl Fleet {
                 SignOfLife::Answered(_) => rank.silence.record_check(self.now, true),
             }
         }
+    }
+
+    /// Stops timing a request's handover, if it has one in flight.
+    pub(crate) fn end_handover(&mut self, request: u64, ending: Ending) {
+        self.update_paths(|paths, cx| paths.end_transfer(cx, Owner::Request(request), ending));
     }
 
     pub(crate) fn record_test(&mut self, test: u64, event: TestEvent) {

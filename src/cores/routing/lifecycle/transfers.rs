@@ -4,7 +4,7 @@
 use super::dispatcher::Dispatcher;
 use crate::cores::routing::engines::Target;
 use crate::cores::routing::fleet::Fleet;
-use crate::cores::routing::paths::{Ending, Owner, Part, Path};
+use crate::cores::routing::paths::{Part, Path};
 use crate::cores::routing::placement::StallCost;
 use crate::cores::routing::request::RequestProfile;
 
@@ -44,11 +44,6 @@ impl Dispatcher<'_> {
         if let Some(part) = permit {
             self.fleet.paths.remedies.return_permit(part);
         }
-    }
-
-    /// Stops timing a request's handover, if it has one in flight.
-    pub(crate) fn end_handover(&mut self, request: u64, ending: Ending) {
-        self.fleet.update_paths(|paths, cx| paths.end_transfer(cx, Owner::Request(request), ending));
     }
 
     /// Charges the hedge budget for a request whose prompt is computed a second time to avoid this path.

@@ -53,7 +53,7 @@ impl RequestState {
     pub(crate) fn time_prefill_end(&self, fleet: &mut Dispatcher<'_>) {
         match &self.stage {
             Stage::Concurrent { prefill, .. } if prefill_awaits_transfer(prefill) => {
-                fleet.end_handover(self.number, Ending::Arrived)
+                fleet.fleet.end_handover(self.number, Ending::Arrived)
             }
             Stage::Concurrent { prefill, decode } => {
                 fleet.begin_handover(self.number, &self.demand, (prefill, decode), self.needs().permit)
