@@ -220,6 +220,11 @@ impl Pick<'_> {
     /// Whether the faults of its KV paths make an engine costlier for this request than the picked one.
     fn has_costlier_path(&self, engine: &Engine, tokens: u64, needs: Needs) -> bool {
         let Placer { paths, .. } = self.placer;
+        if let Purpose::Decode { prefill } = self.purpose
+            && self.placer.path_between(prefill, engine).is_some_and(|path| paths.is_gray_at_no_cost(path, needs))
+        {
+            return false;
+        }
         let penalty_us = |engine: &Engine| match self.purpose {
             Purpose::Decode { prefill } => self.placer.penalty_between(prefill, engine, needs).total_us(tokens),
             _ => paths.penalty_of_end(Side::Prefill, engine.end(None), needs).total_us(tokens),
@@ -240,6 +245,11 @@ impl Pick<'_> {
     /// Like `has_costlier_path`, for the faults of one rank.
     fn has_costlier_rank(&self, id: EndpointId, tokens: u64, needs: Needs) -> bool {
         let Placer { engines, paths, .. } = self.placer;
+        if let Purpose::Decode { prefill } = self.purpose
+            && engines.path(prefill, id).is_some_and(|path| paths.is_gray_at_no_cost(path, needs))
+        {
+            return false;
+        }
         let penalty_us = |id: EndpointId| {
             let path = if let Purpose::Decode { prefill } = self.purpose { engines.path(prefill, id) } else { None };
             Some(paths.penalty_of_rank(engines.by_id(id.engine)?.end(Some(id.rank)), path, needs).total_us(tokens))

@@ -100,6 +100,15 @@ impl Paths {
         Penalty { token_us: (weight * token_us) as u64, fixed_us: ((weight * fixed_us) as u64).min(MAX_QUEUE_US) }
     }
 
+    /// Whether the path is gray, but none of its gray parts costs this request anything. A suspect on the same path may
+    /// still add a penalty for a moment.
+    pub(crate) fn is_gray_at_no_cost(&self, path: Path, needs: Needs) -> bool {
+        let mut gray = self.estimates.exposures(path).filter(|it| it.condition == PathCondition::Gray).peekable();
+        gray.peek().is_some()
+            && gray.all(|it| self.penalty_of(it, needs) == Penalty::default())
+            && !self.estimates.link_faults().contains_key(&path.pair())
+    }
+
     /// The penalty that applies to every path of this sender or receiver.
     pub(crate) fn penalty_of_end(&self, side: Side, end: End, needs: Needs) -> Penalty {
         let exposures = self.estimates.exposures_of_end(side, end);

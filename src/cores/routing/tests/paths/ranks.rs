@@ -33,6 +33,9 @@ fn a_jittery_host_keeps_its_finding_and_its_batch_until_it_is_repaired() {
     assert!(cluster.finding().contains("one in 5 stalls for about 1."), "{}", cluster.finding());
     assert_eq!((cluster.count(true, "d0"), cluster.count(false, "d0") > 10), (0, true));
     let fleet = cluster.lab.gateway.fleet();
+    let path = fleet.path_findings()[0].example;
+    let is_free = |class: Class| fleet.paths.is_gray_at_no_cost(path, class.default_limits().into());
+    assert_eq!([BATCH, Class::FIRST].map(is_free), [true, false]);
     let health = fleet.pair_views()[0].health;
     assert_eq!((health.state, health.p99_latency_ms), (PathState::DegradedRestricted, 1_500.0));
     let degraded = fleet.engine_scores().into_iter().filter(|(.., gfs)| *gfs > 0.1);
