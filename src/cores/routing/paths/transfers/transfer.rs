@@ -74,7 +74,7 @@ pub(crate) struct Handshake {
     /// The deadline after which a handshake no longer excuses a delay.
     pub(super) until: Mono,
     /// Whether this transfer started the handshake. Only such a transfer is used to measure the handshake's duration,
-    /// because later transfers join a handshake that is already under way.
+    /// because later transfers join a handshake that is already in flight.
     pub(super) is_initiator: bool,
 }
 
