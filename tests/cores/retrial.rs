@@ -13,6 +13,7 @@ use seam::replay::retrial::{Chooser, ClassRow, Explained, Import, Report, Retria
 use seam::rivals::{Choosable, Policy as Rival};
 use seam::sim::{Action, Arrivals, Fault, World};
 use seam::trace::Traffic;
+use seam::unstable::routing_log::{ClassChanges, change_classes};
 
 const SECOND: u64 = 1_000;
 /// A seed with a clear result. The worst of a hundred interactive requests decides p99. With this seed none takes the
@@ -396,4 +397,22 @@ fn invalid_requests_are_counted_and_a_broken_trace_is_an_error() {
 
 fn is_of(entry: &Entry, part: Part) -> bool {
     entry.part() == Some(part)
+}
+
+#[test]
+fn one_changed_limit_applies_to_requests_that_no_gateway_has_sent() {
+    let entries = journal(CLEAR_CASE);
+    let changed_classes = |setting: &str| {
+        let mut classes = ClassChanges::default();
+        classes.set(setting).unwrap();
+        let rules = Rules { workloads: Some(Vec::new()), named: Some(Vec::new()), ..Rules::default() };
+        let mut retrial = Retrial::new(Settings { rules, ..settings() }).unwrap();
+        change_classes(&mut retrial, classes);
+        entries.iter().cloned().for_each(|entry| retrial.entry(entry));
+        let (report, _) = retrial.finish().unwrap();
+        let changed = report.classes.iter().filter(|it| it.row.chooser == Chooser::Changed && it.row.differs > 0);
+        Vec::from_iter(changed.map(|it| it.workload.to_string()))
+    };
+    assert_eq!(changed_classes("policy.workloads.batch.jitter_limit=1ms"), ["batch"]);
+    assert_eq!(changed_classes("policy.workloads.unused.jitter_limit=1ms"), [""; 0]);
 }

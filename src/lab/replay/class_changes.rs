@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::base::model::{Workload, WorkloadName};
-use crate::cores::policy::Costs;
 use crate::cores::policy::limits::Limits;
+use crate::cores::policy::{Costs, Settings};
 use crate::io::config::PolicyText;
 
 const KEY_PREFIX: &str = "policy.workloads.";
@@ -105,6 +105,16 @@ impl ClassChanges {
 
     pub(super) fn get(&self, name: &WorkloadName) -> Option<&ClassChange> {
         self.0.get(name)
+    }
+
+    /// Changes the classes in an agent's own settings. They apply to the requests that no gateway has sent.
+    pub(super) fn apply_to_agent(&self, mut settings: Settings) -> Settings {
+        for class in &mut settings.workloads {
+            if let Some(change) = self.get(&class.name) {
+                *class = Arc::new(change.class(class));
+            }
+        }
+        settings
     }
 
     /// Rewrites `costs` to what the gateway would have sent to the agent if it had been configured with these classes.

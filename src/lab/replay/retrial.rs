@@ -187,7 +187,7 @@ impl Retrial {
         let opened = settings.import.as_ref().map(Import::open).transpose()?;
         let mut retrial = Self {
             baselines: Vec::new(),
-            recorded: World::new(Rules::default()),
+            recorded: World::new(Rules::default(), ClassChanges::default()),
             changed: None,
             classes: ClassChanges::default(),
             pending: PendingRequests::default(),
@@ -216,9 +216,9 @@ impl Retrial {
             }
         }
         self.baselines = baselines;
-        self.recorded = World::new(Rules::default());
+        self.recorded = World::new(Rules::default(), ClassChanges::default());
         let rules = Some(&self.settings.rules).filter(|rules| !rules.is_empty());
-        self.changed = rules.map(|rules| World::new(rules.clone()));
+        self.changed = rules.map(|rules| World::new(rules.clone(), self.classes.clone()));
         self.pending = PendingRequests::default();
         self.ideals.clear();
         self.began = None;

@@ -56,7 +56,8 @@ pub(crate) fn problems(prefix: &str, files: &[FileReport]) -> String {
 pub(super) fn what_if(replay: &Replay, logs: &RoutingLogs) -> Result<Option<Alternatives>, Failure> {
     if logs.is_empty() {
         let message = "--set changes a gateway's rules, but the inputs have no routing log (*.routing)";
-        return if replay.set.is_empty() { Ok(None) } else { Err(Failure::usage(anyhow::anyhow!(message))) };
+        let changes_only_classes = replay.set.iter().all(|setting| ClassChanges::accepts(setting));
+        return if changes_only_classes { Ok(None) } else { Err(Failure::usage(anyhow::anyhow!(message))) };
     }
     config::load(replay)?;
     let file = replay.config.iter().map(|file| format!("--config {}", file.display()));

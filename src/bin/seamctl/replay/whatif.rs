@@ -232,8 +232,7 @@ fn wanted(replay: &Replay, logs: &RoutingLogs) -> Result<Option<(RequestId, Opti
 fn changed(replay: &Replay, rules: Option<config::Rules>) -> Rules {
     let Some(config::Rules { profile, policy, said, .. }) = rules else {
         if replay.class_settings().next().is_some() {
-            // Pass empty lists of overrides. The agents' own rules then stay as recorded, but the agents still decide
-            // again, with the class that each request carries.
+            // Pass empty lists of overrides, so that the agents decide again although only their classes change.
             return Rules {
                 profile: replay.profile,
                 workloads: Some(Vec::new()),

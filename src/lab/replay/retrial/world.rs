@@ -8,6 +8,7 @@ use crate::cores::health::{self, HealthCore};
 use crate::cores::policy::record::DecisionRecord;
 use crate::cores::policy::{self, Costs, Policy, RouteProblem};
 use crate::io::journal::{Part, Snapshot};
+use crate::lab::replay::class_changes::ClassChanges;
 
 /// A decision, or the reason why the request is invalid.
 pub(super) type RouteResult = Result<Arc<DecisionRecord>, RouteProblem>;
@@ -18,6 +19,7 @@ pub(super) type RouteResult = Result<Arc<DecisionRecord>, RouteProblem>;
 /// transfers) are not replayed: every decision here is a dry run.
 pub(super) struct World {
     rules: Rules,
+    classes: ClassChanges,
     health: Option<HealthCore>,
     policy: Option<Policy>,
     now: Mono,
@@ -26,10 +28,10 @@ pub(super) struct World {
 }
 
 impl World {
-    pub(super) fn new(rules: Rules) -> Self {
+    pub(super) fn new(rules: Rules, classes: ClassChanges) -> Self {
         let reports = Vec::new();
         let policy_outputs = Vec::new();
-        Self { rules, health: None, policy: None, now: Mono::default(), reports, policy_outputs }
+        Self { rules, classes, health: None, policy: None, now: Mono::default(), reports, policy_outputs }
     }
 
     /// Restores a core from a snapshot, unless that core is already running.
@@ -48,7 +50,7 @@ impl World {
             Snapshot::Policy(snapshot) if self.policy.is_none() => {
                 let mut core = Policy::restore((**snapshot).clone());
                 core.forget_requests();
-                let rules = self.rules.policy(core.settings().clone());
+                let rules = self.classes.apply_to_agent(self.rules.policy(core.settings().clone()));
                 core.step(self.monotonic(now), policy::Input::Configure(Box::new(rules)), &mut self.policy_outputs);
                 self.policy_outputs.clear();
                 self.policy = Some(core);
@@ -88,7 +90,9 @@ impl World {
         let Some(core) = &mut self.policy else { return };
         let input = match input {
             policy::Input::Report(_) if self.health.is_some() => return,
-            policy::Input::Configure(settings) => policy::Input::Configure(Box::new(self.rules.policy(*settings))),
+            policy::Input::Configure(settings) => {
+                policy::Input::Configure(Box::new(self.classes.apply_to_agent(self.rules.policy(*settings))))
+            }
             policy::Input::Route { .. }
             | policy::Input::Serve { .. }
             | policy::Input::LeaseAnswer { .. }
