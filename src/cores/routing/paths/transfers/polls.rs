@@ -202,6 +202,10 @@ impl Transfers {
         let load = if transfer.path.to.rank.is_some() { &rank.load } else { &engine.status.load };
         if transfer.late().is_some() {
             transfer.engine_report.peers_read_ms = peers_read_ms(cx.engines, &transfer).unwrap_or(0);
+            let is_sibling =
+                |other: &&Engine| other.sibling_group.is_some() && other.sibling_group == engine.sibling_group;
+            let is_losing = |sibling: &Engine| estimates.has_losing_path_to(transfer.path.model, sibling.id);
+            transfer.engine_report.is_beside_recomputation = cx.engines.iter().filter(is_sibling).any(is_losing);
         }
         let report = &mut transfer.engine_report;
         report.is_beside_fault =

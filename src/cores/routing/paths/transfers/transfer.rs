@@ -96,6 +96,10 @@ pub(super) struct EngineReport {
     pub(super) has_company: bool,
     /// Another sender's path to the rank is gray, so slow reads are to be expected there.
     pub(super) is_beside_fault: bool,
+    /// Fetches fail on a rank that may step together with this one. That rank then computes the prompts itself, which
+    /// delays this rank's steps too. It is set only for a late transfer.
+    #[serde(default)]
+    pub(super) is_beside_recomputation: bool,
     /// `counted` includes all reads of this transfer, because the final poll has arrived and the rank counts every
     /// read.
     pub(super) has_all_reads: bool,

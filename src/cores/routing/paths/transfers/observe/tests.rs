@@ -128,6 +128,21 @@ fn a_brief_delay_is_confirmed_only_by_the_engine_or_by_a_test() {
 }
 
 #[test]
+fn a_sibling_that_computes_lost_prompts_again_may_explain_a_brief_delay_but_not_a_long_one() {
+    let limit = Limit::of(Some(USUAL_MS), None, None, Margin::measured(0.25, 0));
+    let test = |took_ms| Transfer {
+        owner: Owner::Test(1),
+        limit,
+        timely_ms: limit.ms,
+        ..transfer(Signal::FirstToken, Ending::Arrived, took_ms)
+    };
+    let beside = |report| EngineReport { is_beside_recomputation: true, ..report };
+    assert!(confirmed_after(observe(&test(180), &group(8, 0, 0))).is_some());
+    assert!(matches!(observe(&test(180), &beside(group(8, 0, 0))), Reading::Late(late) if !late.is_confirmed));
+    assert!(confirmed_after(observe(&test(SLOW_MS), &beside(group(7, 1, 0)))).is_some());
+}
+
+#[test]
 fn the_engines_own_time_decides_what_the_group_cannot() {
     let timed = |ms| EngineReport { own_ms: Some(ms), ..group(7, 1, 0) };
     let unstreamed = transfer(Signal::Polls, Ending::Arrived, 3_000);
