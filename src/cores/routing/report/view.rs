@@ -15,6 +15,10 @@ use crate::cores::routing::request::hash_of;
 
 use crate::engines::State;
 
+/// The lifetime of a model's caches is the median over at most this many of its ranks. Finding the age of one rank's
+/// cache takes dozens of lookups, all under the router's lock.
+const MAX_AGED_RANKS: usize = 32;
+
 /// One engine that a gateway routes to.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct EngineView {
@@ -179,7 +183,8 @@ impl Fleet {
         let view = |model: &str| {
             let reuse = self.protection.models.get(&hash_of(Some(model)))?;
             let ranks = self.engines.iter().filter(|it| it.base_model() == Some(model)).flat_map(|it| &it.endpoints);
-            let oldest = ranks.filter(|rank| rank.is_index_full()).filter_map(|rank| {
+            let full = Vec::from_iter(ranks.filter(|rank| rank.is_index_full()));
+            let oldest = full.iter().step_by(full.len().div_ceil(MAX_AGED_RANKS).max(1)).filter_map(|rank| {
                 let is_overcommitted = rank.young.tokens > rank.cache_tokens();
                 rank.prefixes
                     .oldest()
