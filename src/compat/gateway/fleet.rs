@@ -215,7 +215,7 @@ impl Fleet {
     }
 
     pub fn inherit(&mut self, node: &NodeName, cached: &[(u64, u64)]) {
-        self.real.engines.inherit_prefixes(node, 0, cached);
+        self.real.inherit_prefixes(node, 0, cached);
     }
 
     pub fn computing(&self) -> impl Iterator<Item = &NodeName> {

@@ -15,7 +15,7 @@ pub(super) use misses::Misses;
 pub(super) use offload::Offload;
 pub use prefix::Blocks;
 pub(crate) use prefix::PREFIX_HASH_VERSION;
-pub(super) use prefix::{PrefixIndex, blocks, samples, tokens_of};
+pub(super) use prefix::{BLOCKS_PER_SAMPLE, PrefixIndex, blocks, samples, tokens_of};
 pub(super) use protection::PinnedPrompt;
 pub(super) use reuse::Protection;
 pub(super) use young_tokens::YoungTokens;

@@ -56,7 +56,8 @@ pub struct Fleet {
 
 impl Fleet {
     pub(crate) fn new(seed: u64) -> Self {
-        let mut fleet = Self { placement: History { seed, ..History::default() }, ..Self::default() };
+        let mut fleet = Self::default();
+        fleet.placement.seed = seed;
         fleet.checks.may_aggregate = true;
         fleet.checks.ticket = seed;
         fleet
@@ -105,6 +106,7 @@ impl Fleet {
         self.engines.expire_cancelled_slots(now);
         self.health.refresh(now, &mut self.engines);
         self.engines.group_siblings();
+        self.placement.fit_to(&self.engines);
         self.refresh_paths();
         self.engines.expire(now);
         self.unsplit_runs.expire(now);

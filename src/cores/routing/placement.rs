@@ -7,6 +7,7 @@ mod choice;
 pub(crate) mod cost;
 mod estimates;
 mod exclusions;
+mod homes;
 mod legs;
 mod offers;
 mod options;
@@ -15,6 +16,7 @@ mod pick;
 mod query;
 mod recent_prompts;
 mod search;
+mod shortlist;
 mod stalls;
 mod weights;
 
@@ -30,6 +32,7 @@ pub use agents::LeaseTerms;
 pub(super) use choice::{DecodeSearch, Scope};
 pub(super) use cost::{EXPECTED_TOKENS, Hits, Quote, SPLIT_US, SUSPICION_US, Terms};
 pub(super) use exclusions::Exclusions;
+use homes::Homes;
 pub(crate) use offers::OfferedEndpoint;
 pub(super) use pick::{Choice, Explanation, Pick};
 pub use query::PlacementQuery;
@@ -48,6 +51,11 @@ pub(crate) struct History {
     /// `random` policy.
     pub(super) choices: u64,
     pub(super) seed: u64,
+    #[serde(default)]
+    pub(super) homes: Homes,
+    /// The fleet is searched through shortlists.
+    #[serde(default)]
+    is_fleet_large: bool,
 }
 
 impl History {

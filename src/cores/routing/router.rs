@@ -434,7 +434,7 @@ impl Core for Router {
             Input::Unreachable(engines) => fleet.health.unreachable = engines,
             Input::KeyRejected(engine) => fleet.record_rejected_key(engine),
             Input::Peer(gateway, update) => fleet.apply_peer_update(&gateway, &update),
-            Input::PeerPrefixes(engine, rank, blocks) => fleet.engines.inherit_prefixes(&engine, rank, &blocks),
+            Input::PeerPrefixes(engine, rank, blocks) => fleet.inherit_prefixes(&engine, rank, &blocks),
             Input::Transfer { .. } => {}
             Input::Paused(pause) => fleet.update_paths(|paths, cx| paths.record_pause(cx, pause)),
             Input::Test(test, event) => fleet.record_test(test, event),

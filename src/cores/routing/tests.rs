@@ -12,6 +12,7 @@ mod concurrent;
 mod costs;
 mod fairness;
 mod fullness;
+mod large_fleets;
 mod last_resorts;
 mod least_shares;
 mod membership;

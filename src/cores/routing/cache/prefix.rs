@@ -24,7 +24,7 @@ const MAX_BLOCKS: usize = 11 * BLOCKS_PER_SIZE;
 /// The maximum number of blocks in one index, however large the cache is.
 pub(super) const MAX_INDEXED: usize = 65_536;
 /// One block in this many is sampled. Statistics track only the sampled block, which represents its neighbours.
-const BLOCKS_PER_SAMPLE: usize = 8;
+pub(crate) const BLOCKS_PER_SAMPLE: usize = 8;
 /// The list of uses is compacted when its length exceeds twice the number of blocks by this much.
 const COMPACTION_SLACK: usize = 1_024;
 

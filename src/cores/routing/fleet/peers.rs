@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Fleet;
 use crate::cores::health::Handover;
-use crate::cores::routing::cache::{Blocks, PREFIX_HASH_VERSION, samples};
-use crate::cores::routing::engines::{Endpoint, EndpointId, Engines, Work};
+use crate::cores::routing::cache::{BLOCKS_PER_SAMPLE, Blocks, PREFIX_HASH_VERSION, samples};
+use crate::cores::routing::engines::{Endpoint, Engines, Work};
 use crate::cores::routing::health::{CheckMode, SharedCheck, SharedVerdict};
 use crate::cores::routing::paths::{SharedMember, SharedPair, SharedSample};
 use crate::cores::routing::placement::RecentPrompts;
@@ -118,6 +118,15 @@ impl Fleet {
         (update, dropped.saturating_sub(known))
     }
 
+    /// Merges another gateway's [`prefixes`](Engines::prefixes).
+    pub(crate) fn inherit_prefixes(&mut self, name: &NodeName, rank: u16, blocks: &[(u64, u64)]) {
+        let Some(engine) = self.engines.id_of(name).and_then(|id| self.engines.by_id_mut(id)) else { return };
+        let Some(endpoint) = engine.endpoints.get_mut(usize::from(rank)) else { return };
+        endpoint.inherit_prefixes(blocks);
+        let sampled = blocks.iter().step_by(BLOCKS_PER_SAMPLE).map(|(block, _)| *block);
+        self.placement.homes.record_blocks(engine, sampled);
+    }
+
     pub(crate) fn apply_peer_update(&mut self, gateway: &NodeName, update: &PeerUpdate) {
         if *update == PeerUpdate::default() {
             self.other_gateways.remove(gateway);
@@ -138,6 +147,7 @@ impl Fleet {
                 endpoint.remember_prompt(blocks);
                 endpoint.served_at = self.now;
                 self.protection.record_arrival(self.now, blocks);
+                self.placement.homes.record_prompt(engine, blocks);
             }
         }
         for engine in self.engines.iter_mut() {
@@ -172,13 +182,6 @@ impl Engines {
     pub(crate) fn prefixes(&self, engine: &NodeName, rank: u16) -> Vec<(u64, u64)> {
         let endpoint = self.named(engine).and_then(|engine| engine.endpoints.get(usize::from(rank)));
         endpoint.map(|endpoint| endpoint.prefixes.entries().collect()).unwrap_or_default()
-    }
-
-    /// Merges another gateway's [`prefixes`](Self::prefixes).
-    pub(crate) fn inherit_prefixes(&mut self, engine: &NodeName, rank: u16, blocks: &[(u64, u64)]) {
-        if let Some(endpoint) = self.id_of(engine).and_then(|engine| self.endpoint_mut(EndpointId { engine, rank })) {
-            endpoint.inherit_prefixes(blocks);
-        }
     }
 
     /// The available prefill and aggregated engines, each with its number of ranks.

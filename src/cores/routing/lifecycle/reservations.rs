@@ -17,6 +17,9 @@ impl Dispatcher<'_> {
         self.fleet.health.record_start(now, target, source);
         self.fleet.health.outliers.record_attempt(&mut self.fleet.engines, target.endpoint);
         self.fleet.placement.record(now, demand, choice);
+        if *remembers_prompt && let Some(engine) = self.fleet.engines.by_id(target.endpoint.engine) {
+            self.fleet.placement.homes.record_prompt(engine, &demand.blocks);
+        }
         if source.is_none() {
             self.fleet.paths.transfers.delay_by_prompt(
                 now,

@@ -56,7 +56,7 @@ impl<'a> Placer<'a> {
         let groups: Vec<_> = engines.prefill_groups(demand, context).into_iter().map(outlook).collect();
         let has_bad_pairs = self.health.has_bad_pairs();
         let receivers = OnceCell::new();
-        let candidates = engines.iter().filter_map(|engine| {
+        let candidate_of = |engine: &'a Engine| {
             if !engine.can_prefill(demand, context) || engine.no_kv_until.is_some_and(|until| until > self.now) {
                 return None;
             }
@@ -89,8 +89,8 @@ impl<'a> Placer<'a> {
                 verdict
             };
             Some(Candidate { engine, verdict, has_slow_path, path_us, is_stranded, is_leased: false })
-        });
-        self.best(Search { purpose: Purpose::Prefill, policy, demand, excluded }, candidates)
+        };
+        self.best(Search { purpose: Purpose::Prefill, policy, demand, excluded }, candidate_of)
     }
 
     /// Returns the best verdict among these decode engines. Also returns whether the requests that are now in prefill
@@ -159,34 +159,36 @@ impl<'a> Placer<'a> {
 
     /// The best decode endpoint, even if it has no free session.
     pub(crate) fn best_decode(self, search: DecodeSearch<'_>) -> Option<Pick<'a>> {
-        self.best(search.into(), self.decode_candidates(search)?)
+        self.best(search.into(), self.decode_candidate_of(search)?)
     }
 
     pub(super) fn decode_candidates(
         self,
         search: DecodeSearch<'_>,
     ) -> Option<impl Iterator<Item = Candidate<'a>> + Clone> {
+        Some(self.engines.iter().filter_map(self.decode_candidate_of(search)?))
+    }
+
+    fn decode_candidate_of(
+        self,
+        search: DecodeSearch<'_>,
+    ) -> Option<impl Clone + Fn(&'a Engine) -> Option<Candidate<'a>>> {
         let DecodeSearch { demand, scope, .. } = search;
         let prefill = search.prefill.engine;
         let source = self.engines.by_id(prefill)?;
         let context = self.engines.needed_context(demand);
-        let fits = move |engine: &&Engine| {
+        Some(move |engine: &'a Engine| {
             let is_in_scope = match scope {
                 Scope::Any => engine.id != prefill,
                 Scope::WithoutAgent => engine.id != prefill && engine.live_agent().is_none(),
                 Scope::Host(host) => engine.agent.as_ref().is_some_and(|agent| agent.host == *host),
             };
-            is_in_scope
+            let fits = is_in_scope
                 && engine.has_role(Role::Decode)
                 && engine.serves(demand)
-                && source.pairs_with(engine, demand, context)
-        };
-        Some(
-            self.engines
-                .iter()
-                .filter(fits)
-                .map(move |engine| Candidate { is_leased: matches!(scope, Scope::Host(_)), ..engine.into() }),
-        )
+                && source.pairs_with(engine, demand, context);
+            fits.then(|| Candidate { is_leased: matches!(scope, Scope::Host(_)), ..engine.into() })
+        })
     }
 
     /// Chooses an endpoint for an aggregated request. If an engine stores the request's previous response and is not
@@ -199,10 +201,12 @@ impl<'a> Placer<'a> {
     ) -> Option<Pick<'a>> {
         let search = Search { purpose: Purpose::Aggregated, policy, demand, excluded };
         let context = self.engines.needed_context(demand);
-        let fits = move |engine: &&Engine| engine.serves(demand) && engine.can_aggregate(demand, context);
-        let storing = self.history.affinity.storing_engine(demand).and_then(|id| self.engines.by_id(id)).filter(fits);
-        let stored = storing.and_then(|engine| self.best(search, [engine.into()].into_iter()));
-        stored.or_else(|| self.best(search, self.engines.iter().filter(fits).map(Candidate::from)))
+        let candidate_of = |engine: &'a Engine| {
+            (engine.serves(demand) && engine.can_aggregate(demand, context)).then(|| Candidate::from(engine))
+        };
+        let storing = self.history.affinity.storing_engine(demand).and_then(|id| candidate_of(self.engines.by_id(id)?));
+        let stored = storing.and_then(|candidate| self.best_among(search, [candidate].iter().copied()));
+        stored.or_else(|| self.best(search, candidate_of))
     }
 
     /// Decides whether a decode engine should serve the request aggregated. If so, returns the local cost and the

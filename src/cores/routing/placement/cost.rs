@@ -250,6 +250,11 @@ impl Cost {
         self.slow + self.doubt + self.wrong + self.path > 0
     }
 
+    /// Whether the cost has no term for a fault, or for capacity that other classes need.
+    pub(super) fn has_only_load(&self) -> bool {
+        self.fault_us() + self.headroom == 0
+    }
+
     /// The part of the cost that penalises gray failures.
     pub(crate) fn fault_us(&self) -> u64 {
         self.slow + self.doubt + self.wrong + self.nic + self.path

@@ -1,7 +1,6 @@
 //! Finds the best endpoint among candidates: by [`EndpointHealth`], then by [`Cost`], then by how long ago it was last chosen.
 //!
-//! Functions that run for every rank are `#[inline(always)]`. The release profile optimises for size, and would
-//! otherwise pass each quote and cost through memory.
+//! Functions that run for every rank are `#[inline(always)]`, so that no quote or cost is passed through memory.
 
 use std::hash::BuildHasher;
 
@@ -57,6 +56,14 @@ impl<'a> From<&'a Engine> for Candidate<'a> {
     }
 }
 
+/// What an endpoint can take of requests like this one.
+pub(super) struct Capacity {
+    /// The request may be sent there, although it might then queue inside the engine.
+    has_slot: bool,
+    /// The number of requests that may be sent before the endpoint's own queue reaches its limit.
+    pub(super) openings: u32,
+}
+
 /// The best endpoint so far.
 #[derive(Clone, Copy)]
 struct Leader<'a> {
@@ -80,8 +87,18 @@ struct Scan<'a> {
 }
 
 impl<'a> Placer<'a> {
-    /// The best endpoint of these engines; `None` if all are out.
+    /// The best endpoint of the engines for which `candidate_of` returns a candidate; `None` if all are out.
     pub(super) fn best(
+        self,
+        search: Search<'_>,
+        candidate_of: impl Fn(&'a Engine) -> Option<Candidate<'a>>,
+    ) -> Option<Pick<'a>> {
+        let of_all = || self.best_among(search, self.engines.iter().filter_map(&candidate_of));
+        self.best_of_shortlist(search, &candidate_of).or_else(of_all)
+    }
+
+    /// The best endpoint of these engines; `None` if all are out.
+    pub(super) fn best_among(
         self,
         search: Search<'_>,
         engines: impl Iterator<Item = Candidate<'a>> + Clone,
@@ -178,6 +195,18 @@ impl<'a> Placer<'a> {
         }
     }
 
+    #[inline(always)]
+    pub(super) fn capacity(self, search: Search<'_>, candidate: Candidate<'_>, endpoint: &Endpoint) -> Capacity {
+        let Search { demand, excluded, .. } = search;
+        let preempts = excluded.preempts_as.is_some_and(|urgency| endpoint.would_preempt_for(self.now, urgency));
+        let has_slot = !candidate.is_stranded
+            && (!excluded.is_copy || endpoint.makes_progress())
+            && (preempts || endpoint.has_slot(self.now, excluded.admission))
+            && excluded.needs_room_for.is_none_or(|urgency| endpoint.has_room(demand, urgency));
+        let openings = if has_slot { endpoint.openings(excluded.admission).max(preempts.into()) } else { 0 };
+        Capacity { has_slot, openings }
+    }
+
     /// The best endpoint if the prompt's first `free_tokens` count as cached everywhere. With `may_join_queue`, a full
     /// endpoint competes with the open ones by cost.
     fn scan(
@@ -206,16 +235,7 @@ impl<'a> Placer<'a> {
                     EndpointHealth::Out(_) => continue,
                     verdict => verdict,
                 };
-                let preempts =
-                    excluded.preempts_as.is_some_and(|urgency| endpoint.would_preempt_for(self.now, urgency));
-                let has_slot = !candidate.is_stranded
-                    && (!excluded.is_copy || endpoint.makes_progress())
-                    && (preempts || endpoint.has_slot(self.now, excluded.admission))
-                    && excluded.needs_room_for.is_none_or(|urgency| endpoint.has_room(demand, urgency));
-                let mut openings = if has_slot { endpoint.openings(excluded.admission) } else { 0 };
-                if preempts && has_slot {
-                    openings = openings.max(1);
-                }
+                let Capacity { has_slot, openings } = self.capacity(search, candidate, endpoint);
                 if !has_slot && !self.health.is_wrong_in_service(id, purpose) {
                     best_right_without_slot = best_right_without_slot.min(verdict);
                 }
