@@ -34,6 +34,9 @@ impl Proxy {
         request.needs_token_ids = true;
         request.needs_usage = true;
         proxy.awaits_usage = false;
+        // An engine that is already dead refuses a new connection. It would only reset a pooled one, which looks as if
+        // this stream had crashed a second engine.
+        proxy.needs_new_connection = true;
         Ok(async move {
             let input = Input::Continue { request: proxy.id, name, demand, origin };
             let refused = |status| format!("an engine rejected the continuation with status {status}");

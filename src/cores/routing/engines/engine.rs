@@ -106,6 +106,9 @@ pub(crate) struct Engine {
     pub(crate) learned_until: Option<Mono>,
     /// The time at which the engine went down; `None` if it is not down, or is still finishing its requests.
     pub(crate) down_since: Option<Mono>,
+    /// The last time that a connection to the engine broke during a response.
+    #[serde(default)]
+    pub(crate) disconnected_at: Option<Mono>,
     /// The time at which the engine last joined, restarted or woke up.
     pub(crate) up_since: Mono,
     /// See [`StatusUpdate::poll_began`](super::StatusUpdate::poll_began).

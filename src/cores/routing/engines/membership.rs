@@ -206,6 +206,7 @@ impl Engines {
             evacuated_at: None,
             reports_draining: false,
             choices_at_status: 0,
+            disconnected_at: None,
             polled_at: Mono(0),
             metrics_at: Mono(0),
         });

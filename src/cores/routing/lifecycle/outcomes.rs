@@ -54,6 +54,12 @@ impl Dispatcher<'_> {
         self.fleet.health.breakers.charge(self.fleet.now, target, source, cause, is_certain)
     }
 
+    pub(crate) fn record_disconnect(&mut self, target: &Target) {
+        if let Some(engine) = self.fleet.engines.by_id_mut(target.endpoint.engine) {
+            engine.disconnected_at = Some(self.fleet.now);
+        }
+    }
+
     pub(crate) fn record_abort(&mut self, engine: EngineId) {
         self.fleet.health.aborts.insert(engine, self.fleet.now);
         self.fleet.update_checks(|checker| checker.discard_failures(engine));

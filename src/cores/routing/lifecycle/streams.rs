@@ -84,6 +84,14 @@ pub(crate) struct ChatSupport {
     pub(crate) context: Option<u64>,
 }
 
+impl Endpoint {
+    /// Whether the endpoint has generated nothing for a while. One poll without new tokens does not show that, because
+    /// a step may take longer than the time between two polls.
+    fn has_stopped(&self, now: Mono) -> bool {
+        self.quiet_since.is_some_and(|since| now.ms_since(since) >= STALL_MS / 2)
+    }
+}
+
 impl Engine {
     /// The rank that a request runs on; `None` if the engine has several ranks and the request selected none.
     fn rank_of(&self, target: &Target) -> Option<&Endpoint> {
@@ -139,7 +147,7 @@ impl Engines {
         let mut states = engine.down_since.map(|_| engine.status.state).into_iter().chain(own.map(|rank| rank.state));
         // One silent stream does not prove a stall. The engine may be in one long step, or may send the stream's tokens
         // in batches. So also require that the whole endpoint has been quiet for a while.
-        let has_stopped = |it: &Endpoint| it.quiet_since.is_some_and(|since| now.ms_since(since) >= STALL_MS / 2);
+        let has_stopped = |it: &Endpoint| it.has_stopped(now);
         match states.find(|state| matches!(state, State::Dead | State::Stuck)) {
             Some(state) if silent_ms >= DOWN_SILENCE_MS => Some(Trouble::Down(state)),
             _ => (silent_ms >= STALL_MS && own.is_some_and(has_stopped)).then_some(Trouble::Stalled),
@@ -172,12 +180,12 @@ impl Engines {
 
     /// Whether a suspected failure was a false alarm. It was if the engine only answered its polls late, and the same
     /// process is now making progress again.
-    pub(crate) fn is_false_alarm(&self, SuspectedFailure { endpoint, late_process }: SuspectedFailure) -> bool {
-        let Some(process) = late_process else { return false };
+    pub(crate) fn is_false_alarm(&self, now: Mono, suspected: SuspectedFailure) -> bool {
+        let SuspectedFailure { endpoint, late_process: Some(process) } = suspected else { return false };
         let is_same = |engine: &&Engine| engine.is_up() && process.is_continued_by(engine.status.incarnation);
         let engine = self.by_id(endpoint.engine).filter(is_same);
         let rank = engine.and_then(|engine| engine.endpoints.get(usize::from(endpoint.rank)));
-        rank.is_some_and(|rank| rank.state == State::Up && rank.makes_progress())
+        rank.is_some_and(|rank| rank.state == State::Up && (rank.makes_progress() || !rank.has_stopped(now)))
     }
 
     /// Marks engines for evacuation, so that their streams move elsewhere while the engines are drained. `name` is the

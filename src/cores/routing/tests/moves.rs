@@ -229,6 +229,38 @@ fn an_engine_that_was_left_as_dead_has_not_failed_if_the_same_process_returns() 
 }
 
 #[test]
+fn a_step_that_outlasts_a_poll_does_not_turn_a_false_alarm_into_a_failure() {
+    for (quiet_ms, is_resumed) in [(500, true), (3_000, false)] {
+        let mut gateway = pool_of_three();
+        gateway.change("w0", |status| status.incarnation.start = 1);
+        let first = gateway.open_stream(100);
+        gateway.change("w0", |status| status.state = State::Dead);
+        assert!(gateway.is_granted(first, Progress { silent_ms: 1_000, ..PROGRESS }));
+        let (second, _) = gateway.continue_stream(first, short()).unwrap();
+        gateway.send(Input::FirstByte(second));
+        gateway.end(first);
+        gateway.change("w0", |status| {
+            status.state = State::Up;
+            let load = Load { is_read: true, running: 1, ..status.load.clone() };
+            status.ranks = vec![RankStatus { state: State::Up, load, is_generating: false, ..RankStatus::default() }];
+        });
+        gateway.after(quiet_ms).break_stream(second, Cause::Disconnected);
+        assert_eq!(gateway.is_granted(second, PROGRESS), is_resumed, "after {quiet_ms} ms without a token");
+    }
+}
+
+#[test]
+fn a_stream_avoids_an_engine_that_has_broken_another_until_that_engine_is_polled() {
+    let mut gateway = pool_of_three();
+    let [on_w0, on_w1, _] = [(); 3].map(|()| gateway.open_stream(100));
+    gateway.after(10).break_stream(on_w1, Cause::Disconnected).end(on_w1);
+    gateway.break_stream(on_w0, Cause::Disconnected);
+    gateway.clone().move_stream(on_w0, "w2");
+    gateway.after(10).repeat_reports(0);
+    gateway.move_stream(on_w0, "w1");
+}
+
+#[test]
 fn aborts_count_as_moves_but_not_as_engine_failures() {
     let (mut gateway, mut request) = one_stream(ResumeMode::All);
     for (count, to) in ["w1", "w0"].into_iter().cycle().take(8).enumerate() {

@@ -100,7 +100,12 @@ impl RequestState {
         match self.responder().cloned() {
             Some(_) if cause == Cause::WrongOutput => {}
             Some(target) if cause == Cause::Aborted => self.mark_aborted(fleet, &target),
-            Some(target) => self.suspect_crash(fleet, FailedLeg::Aggregated(&target), cause),
+            Some(target) => {
+                if cause == Cause::Disconnected {
+                    fleet.record_disconnect(&target);
+                }
+                self.suspect_crash(fleet, FailedLeg::Aggregated(&target), cause);
+            }
             None => {}
         }
     }

@@ -202,7 +202,8 @@ impl RequestState {
     /// a request, or cannot continue it, does not count as failed.
     fn engine_failures(&self, fleet: &Fleet, cause: MoveCause) -> (u8, Vec<SuspectedFailure>) {
         let MoveHistory { engine_failures, broken_by, suspected, .. } = &self.history;
-        let mut suspected = Vec::from_iter(suspected.iter().copied().filter(|it| !fleet.engines.is_false_alarm(*it)));
+        let mut suspected = suspected.clone();
+        suspected.retain(|it| !fleet.engines.is_false_alarm(fleet.now, *it));
         match broken_by {
             _ if cause != MoveCause::Failure => {}
             Some(Cause::Lost | Cause::Aborted | Cause::Unsupported) => {}
