@@ -1,4 +1,4 @@
-//! A KV path that hangs between two healthy engines, seen by a gateway without agents.
+//! Tests what a gateway without agents reports about the KV paths between its engines.
 
 use seam::api::{PathLine, Status};
 use seam::console::Paths;
@@ -72,5 +72,35 @@ async fn a_hanging_pair_is_copied_around_named_and_restored_and_holds_no_kv() {
     .await;
     until("no KV is held", async || engines.kv().held == 0).await;
     assert_eq!(engines.kv().expired, 0);
+    gateway.ends().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_usual_handover_and_the_smallest_visible_stall_are_reported_once_they_are_measured() {
+    const GAUGES: [&str; 2] = ["seam_gateway_usual_handover_seconds{", "seam_gateway_least_visible_stall_seconds{"];
+    let engines = Engines::default();
+    let [p0, d0] = [(); 2].map(|()| engines.start(options()));
+    let gateway = Host::direct(&[(&p0, Prefill), (&d0, Decode)], &["gateway.local=false"]).await;
+    let resolutions = async || gateway.documented::<Pairs>("/v1/mesh/pairs", "MeshPairs").await.resolutions;
+    assert_eq!(resolutions().await.len(), 0);
+    let metrics = gateway.client.text("/metrics").await.unwrap();
+    assert!(GAUGES.iter().all(|gauge| !metrics.contains(gauge)), "{metrics}");
+
+    let mut number = 0;
+    until("the delays are ranked", async || {
+        for _ in 0..16 {
+            number += 1;
+            gateway.ask(PLAIN, &with(plain(number), &json!({"stream": true}))).await;
+        }
+        !resolutions().await.is_empty()
+    })
+    .await;
+    until("the gauges show the same figures as the API", async || {
+        let (_, resolution) = resolutions().await.pop_first().unwrap();
+        let [usual, least_stall] = GAUGES;
+        metric(&gateway, usual).await == resolution.usual_ms as f64 / 1e3
+            && metric(&gateway, least_stall).await == resolution.least_stall_ms as f64 / 1e3
+    })
+    .await;
     gateway.ends().await;
 }
