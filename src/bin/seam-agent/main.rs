@@ -1,5 +1,6 @@
 //! The daemon: a gateway, a mesh agent or both, configured by flags, a file or both. It runs until a signal stops it.
 
+mod allocator;
 mod banner;
 mod cli;
 #[cfg(any(feature = "nixl", feature = "ucx"))]
@@ -26,11 +27,6 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use banner::Banner;
 use notify::ServiceManager;
 
-/// Uses mimalloc as the allocator. The libc allocator takes a sixth of a request's time, and keeps returning transfer
-/// buffers to the kernel only to allocate them again.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 fn main() -> ExitCode {
     let mut launch = cli::parse(std::env::args_os()).unwrap_or_else(|error| error.exit());
     if let Some(pid) = launch.reload {
@@ -54,6 +50,10 @@ fn main() -> ExitCode {
         // A closed pipe, as with `| head`, is not an error.
         let _ = std::io::stdout().write_all(config.to_toml().as_bytes());
         return ExitCode::SUCCESS;
+    }
+    if let Err(error) = allocator::purge_in_background() {
+        log::print_line(&format!("seam-agent: failed to start a thread: {error}"));
+        return ExitCode::FAILURE;
     }
     if let Err(error) = log::start(launch.log_format, launch.log_level) {
         log::print_line(&format!("seam-agent: {}", with_causes(error.as_ref())));
