@@ -24,7 +24,8 @@ pub fn feed_retrial(retrial: &mut Retrial, item: Item) {
 }
 
 /// Sets the classes that `retrial` uses under its changed rules, in place of the classes that a gateway sent with the
-/// recorded requests.
+/// recorded requests. Call it before the first entry, because it starts a new incarnation.
 pub fn change_classes(retrial: &mut Retrial, classes: ClassChanges) {
     retrial.classes = classes;
+    retrial.next_life();
 }
