@@ -182,6 +182,12 @@ impl Estimates {
         })
     }
 
+    /// Whether transfers hang or fail on this decode engine or one of its pairs, rather than on a sender.
+    pub(crate) fn is_losing_receiver(&self, engine: EngineId) -> bool {
+        let mut losing = self.gray_parts().filter(|(part, it)| it.harm.is_losing && part.side() != Some(Side::Prefill));
+        losing.any(|(_, suspect)| suspect.paths.iter().any(|path| path.to.engine == engine))
+    }
+
     /// All suspects that a path crosses, including those whose fault is known not to affect it.
     pub(crate) fn suspects_on(&self, path: Path) -> impl Iterator<Item = (Part, &Suspect)> {
         let suspects = &self.evidence.suspects;

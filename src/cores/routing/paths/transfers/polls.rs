@@ -204,7 +204,7 @@ impl Transfers {
             transfer.engine_report.peers_read_ms = peers_read_ms(cx.engines, &transfer).unwrap_or(0);
             let is_sibling =
                 |other: &&Engine| other.sibling_group.is_some() && other.sibling_group == engine.sibling_group;
-            let is_losing = |sibling: &Engine| estimates.has_losing_path_to(transfer.path.model, sibling.id);
+            let is_losing = |sibling: &Engine| estimates.is_losing_receiver(sibling.id);
             transfer.engine_report.is_beside_recomputation = cx.engines.iter().filter(is_sibling).any(is_losing);
         }
         let report = &mut transfer.engine_report;
