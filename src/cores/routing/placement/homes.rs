@@ -7,9 +7,9 @@
 use serde::{Deserialize, Serialize};
 
 use crate::base::model::Role;
-use crate::cores::routing::cache::{Blocks, samples};
+use crate::cores::routing::cache::{BLOCKS_PER_SAMPLE, Blocks, samples};
 use crate::cores::routing::copy_on_write::CopyOnWrite;
-use crate::cores::routing::engines::{Engine, EngineId};
+use crate::cores::routing::engines::{Engine, EngineId, Engines};
 
 /// The table has this many pages of this many slots, which is 8 MiB in all. That is about one slot for each sampled
 /// block in the caches of a thousand ranks. The pages keep the copying after a snapshot short.
@@ -33,7 +33,7 @@ pub(super) struct Home {
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Homes {
-    /// Empty while the table is switched off. A page is allocated when it is first written.
+    /// Empty until the table is switched on. A page is allocated when it is first written.
     pages: Vec<CopyOnWrite<Vec<Slot>>>,
 }
 
@@ -53,8 +53,17 @@ impl Key {
 }
 
 impl Homes {
-    pub(super) fn switch(&mut self, is_on: bool) {
-        self.pages.resize_with(if is_on { PAGES } else { 0 }, CopyOnWrite::default);
+    /// Starts the table with what the ranks have cached so far. It then stays on, because filling it takes long.
+    pub(super) fn switch_on(&mut self, engines: &Engines) {
+        if !self.pages.is_empty() {
+            return;
+        }
+        self.pages.resize_with(PAGES, CopyOnWrite::default);
+        for engine in engines.iter() {
+            for rank in &engine.endpoints {
+                self.record_blocks(engine, rank.prefixes.entries().step_by(BLOCKS_PER_SAMPLE).map(|(block, _)| block));
+            }
+        }
     }
 
     /// Records a prompt that `engine` has been sent. The last block is stored beside the sampled ones, because it is

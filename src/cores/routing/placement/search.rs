@@ -169,7 +169,7 @@ impl<'a> Placer<'a> {
         let is_overloaded = search.excluded.is_retry
             && engine.endpoints.iter().any(|rank| rank.backoffs > 0 && rank.backoff_until > self.now);
         // Engines often die together. Until its next poll, a dead engine looks like the idlest one of the fleet.
-        let may_have_died = search.excluded.is_retry && engine.disconnected_at >= Some(engine.polled_at);
+        let may_have_died = search.excluded.is_retry && engine.disconnected_at >= Some(engine.metrics_at);
         (verdict.max(own).max(of_engine))
             .max(Problem::FailedOthers.last_resort_if(is_overloaded || may_have_died))
             .max(Problem::SickRank.last_resort_if(!engine.obeys_rank(search.demand) && has_sick_rank()))

@@ -30,12 +30,14 @@ const SAMPLE_ENGINES: usize = 4;
 pub(super) type CandidateOf<'a, 'f> = &'f dyn Fn(&'a Engine) -> Option<Candidate<'a>>;
 
 impl History {
-    /// Switches the shortlists on or off. Homes are recorded from half the size of a large fleet, so that a growing
-    /// fleet already knows them when it needs them.
+    /// Switches the shortlists on or off. Homes are recorded from half the size of a large fleet, when there are
+    /// fewer caches to read.
     pub(crate) fn fit_to(&mut self, engines: &Engines) {
         let ranks: usize = engines.iter().map(|engine| engine.endpoints.len()).sum();
         self.is_fleet_large = ranks > LARGE_FLEET_RANKS;
-        self.homes.switch(ranks > LARGE_FLEET_RANKS / 2);
+        if ranks > LARGE_FLEET_RANKS / 2 {
+            self.homes.switch_on(engines);
+        }
     }
 }
 
@@ -43,8 +45,11 @@ impl<'a> Placer<'a> {
     /// Returns `None` if the whole fleet has to be searched.
     pub(super) fn best_of_shortlist(self, search: Search<'_>, candidate_of: CandidateOf<'a, '_>) -> Option<Pick<'a>> {
         let Search { purpose, policy, demand, .. } = search;
-        // No table says which ranks have an adapter loaded.
-        if !self.history.is_fleet_large || policy != Policy::Seam || demand.adapter.is_some() {
+        if !self.history.is_fleet_large || policy != Policy::Seam {
+            return None;
+        }
+        // A sample would seldom include the ranks that have an adapter loaded, or the gray part that a permit is for.
+        if demand.adapter.is_some() || search.excluded.permit.is_some() {
             return None;
         }
         let role = if purpose == Purpose::Prefill { Role::Prefill } else { Role::Decode };
@@ -98,9 +103,9 @@ impl Pick<'_> {
             return false;
         }
         if self.is_held {
-            // The request will wait, so it does not matter which full endpoint was picked. A decode leg is the
+            // The request will wait, so any full endpoint without a fault stands for the others. A decode leg is the
             // exception, because its prompt may be computed already, and it is then sent at once.
-            return !matches!(self.purpose, Purpose::Decode { .. });
+            return !matches!(self.purpose, Purpose::Decode { .. }) && self.cost.fault_us() == 0;
         }
         let cached_blocks = self.endpoint.prefixes.matching(&search.demand.blocks);
         let leaves_cache = home.is_some_and(|home| cached_blocks < home.blocks)

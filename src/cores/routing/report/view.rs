@@ -184,7 +184,9 @@ impl Fleet {
             let reuse = self.protection.models.get(&hash_of(Some(model)))?;
             let ranks = self.engines.iter().filter(|it| it.base_model() == Some(model)).flat_map(|it| &it.endpoints);
             let full = Vec::from_iter(ranks.filter(|rank| rank.is_index_full()));
-            let oldest = full.iter().step_by(full.len().div_ceil(MAX_AGED_RANKS).max(1)).filter_map(|rank| {
+            // An even stride would take the same rank of every engine.
+            let stride = full.len().div_ceil(MAX_AGED_RANKS) | 1;
+            let oldest = full.iter().step_by(stride).filter_map(|rank| {
                 let is_overcommitted = rank.young.tokens > rank.cache_tokens();
                 rank.prefixes
                     .oldest()

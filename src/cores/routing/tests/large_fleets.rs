@@ -136,3 +136,13 @@ fn a_rank_with_a_penalty_is_taken_only_after_a_search_of_the_whole_fleet() {
         gateway.end(request);
     }
 }
+
+#[test]
+fn prompts_that_were_cached_while_the_fleet_was_small_are_found() {
+    let mut gateway = Gateway::empty();
+    gateway.poll("first", ranked(unlimited(worker()), 0..RANKS as u32));
+    gateway.after(250);
+    let rank = gateway.route(&long('a'));
+    add_engines(&mut gateway, 'w', &unlimited(worker()));
+    assert!((0..10).all(|_| gateway.route(&long('a')) == rank));
+}
