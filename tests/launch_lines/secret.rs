@@ -290,7 +290,8 @@ async fn another_process_is_refused_before_a_silent_agent_is_declared_down() {
 
     let body = json!({"model": "tiny", "prompt": "Hello", "max_tokens": 1});
     let complete = async || post(&gateway.process.origin(), "/v1/completions", &body).await.unwrap().status;
-    let cause = "its agent has stopped reporting, and another process answers at its address";
+    // Once the report is stale, either a request's own check or the periodic one finds the other process first.
+    let cause = "and another process answers at its address";
     until("the report is stale", async || complete().await == 503 && gateway.process.log().contains(cause)).await;
     let before = worker.requests("/v1/completions");
     assert_eq!((complete().await, worker.requests("/v1/completions")), (503, before));
