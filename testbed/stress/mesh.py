@@ -27,6 +27,8 @@ CAPACITY_PER_S = 2 * SESSIONS * 1000 / (TOKENS * TOKEN_MS)
 USUAL, PEAK = 0.25, 4
 CALM_S, SETTLE_S, TIMEOUT_S = 15, 5, 90
 CONVERSATIONS_PER_S, TURNS = 6, 4
+# By default a request may wait for 30 minutes, so the backlog would outlast its clients, and none would be rejected.
+BATCH_CLASS = '[[policy.workloads]]\nname = "batch"\nwait = "30s"'
 
 
 def overload(report: Report, seconds: int) -> None:
@@ -82,7 +84,7 @@ def _serving(gateways: int) -> Iterator[tuple[Mesh, list[str]]]:
             limit = f"[decode]\nmax_sessions = {SESSIONS}" if role == "decode" else ""
             mesh.configure(name, role, f'[engine]\nurl = "{url}"\npriority = true\n{limit}')
         for name, bind in binds.items():
-            mesh.configure(name, "router", f'[gateway]\nbind = "{bind}"\nlocal_below_tokens = 64')
+            mesh.configure(name, "router", f'[gateway]\nbind = "{bind}"\nlocal_below_tokens = 64\n{BATCH_CLASS}')
         for name in mesh.api:
             mesh.start(programs_dir(), name)
 
