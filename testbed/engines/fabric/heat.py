@@ -84,8 +84,7 @@ def run(job: Job, program: Path, state: Path, folder: Path) -> dict[str, Any]:
             answers = asyncio.run(_play(job, requests, zero, state, repair))
         percent = 100 / (time.monotonic() - zero + before)
         shares = {it.name: round((it.cpu_s() - earlier) * percent, 1) for it, earlier in zip(processes, earlier_cpu_s)}
-        reached(lambda: _has_wound_down(Events(state / "events")), WIND_DOWN_S)
-        events = Events(state / "events")
+        events = _wind_down(state / "events")
         if exited := [process.name for process in processes if not process.is_running()]:
             raise RuntimeError(f"{', '.join(exited)} exited during the heat")
         if apis and not observer.polls:
@@ -152,9 +151,21 @@ async def _play(job: Job, requests: list[load.Request], zero: float, state: Path
     return answers
 
 
-def _has_wound_down(events: Events) -> bool:
-    abandoned, _ = events.unfreed()
-    return not events.has_pulls_in_flight() and not any(id in abandoned for _, id in events.held())
+def _wind_down(log: Path) -> Events:
+    """Waits until no pull is in flight and no abandoned KV cache is held, and returns the events as of that moment.
+
+    The gateway may start a test transfer at any time, so a later reading could show its KV cache as abandoned.
+    """
+    events = Events(log)
+
+    def has_wound_down() -> bool:
+        nonlocal events
+        events = Events(log)
+        abandoned, _ = events.unfreed()
+        return not events.has_pulls_in_flight() and not any(id in abandoned for _, id in events.held())
+
+    reached(has_wound_down, WIND_DOWN_S)
+    return events
 
 
 def _counters(apis: Sequence[str], folder: Path) -> dict[str, int]:
