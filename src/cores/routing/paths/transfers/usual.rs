@@ -93,7 +93,10 @@ impl Transfers {
         let has_waited = handshake_ms(transfer, cx.now, &transfer.engine_report).is_some_and(|ms| ms > 0);
         // The transfer time that SGLang reports also excludes the prefill.
         let lacks_prefill = transfer.lacks_prefill() || !transfer.is_timed() && !transfer.engine_report.has_all_reads;
-        if has_waited || transfer.paused_ms > 0 || lacks_prefill || engine_ms > ms {
+        // A handover may be faster than the engine's expected steps. Keep it, because the baseline of a fast fleet would
+        // otherwise consist of its stalls alone.
+        let is_behind_prompts = transfer.prompts_ms() > 0 && engine_ms > ms;
+        if has_waited || transfer.paused_ms > 0 || lacks_prefill || is_behind_prompts {
             return;
         }
         let pair = transfer.path.pair();
@@ -105,7 +108,7 @@ impl Transfers {
         } else if record.timed_at.is_some_and(|at| cx.now.ms_since(at) < RECENT_MS) {
             return;
         }
-        let sample = UsualSample { pair, size: transfer.moved(), ms: (ms - engine_ms).max(ms / 2) };
+        let sample = UsualSample { pair, size: transfer.moved(), ms: ms.saturating_sub(engine_ms).max(ms / 2) };
         record.samples.add(sample, OWN_SAMPLES);
         self.models.entry(transfer.path.model).or_default().samples.add(sample, 3 * OWN_SAMPLES);
         if sample.size.tokens >= LARGE_TOKENS

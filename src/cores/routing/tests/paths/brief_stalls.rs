@@ -18,6 +18,17 @@ fn a_quiet_fleet_names_a_host_that_stalls_briefly_and_only_batch_stays() {
 }
 
 #[test]
+fn stalls_are_found_although_a_healthy_handover_is_faster_than_two_engine_steps() {
+    let stalls: Network = |_, to, count| Some(USUAL_MS + if to == "d0" && count % 3 == 0 { 600 } else { 0 });
+    let mut cluster = Cluster::new(&["p0", "d0", "d1"], 1);
+    for engine in ["d0", "d1"] {
+        cluster.lab.gateway.change(engine, |status| status.ranks[0].load.token_time_ms = Some(0.7 * USUAL_MS as f64));
+    }
+    cluster.run(60, stalls);
+    assert_eq!(cluster.run(10, stalls), ["KV transfers from p0 to d0 are stalling"]);
+}
+
+#[test]
 fn the_same_stalls_on_every_path_are_noise() {
     let noise: Network = |_, _, count| Some(USUAL_MS + if count % 4 == 0 { 100 } else { 0 });
     let mut cluster = Cluster::new(&ENGINES, 1);
