@@ -93,10 +93,11 @@ impl Transfers {
         let has_waited = handshake_ms(transfer, cx.now, &transfer.engine_report).is_some_and(|ms| ms > 0);
         // The transfer time that SGLang reports also excludes the prefill.
         let lacks_prefill = transfer.lacks_prefill() || !transfer.is_timed() && !transfer.engine_report.has_all_reads;
-        // A handover may be faster than the engine's expected steps. Keep it, because the baseline of a fast fleet would
-        // otherwise consist of its stalls alone.
-        let is_behind_prompts = transfer.prompts_ms() > 0 && engine_ms > ms;
-        if has_waited || transfer.paused_ms > 0 || lacks_prefill || is_behind_prompts {
+        // A handover that beats the engine's expected steps only bounds the transfer's own time. Use it if the
+        // baseline is missing or exceeds that bound, because a fast fleet would otherwise learn from its stalls alone.
+        let corrects_baseline = transfer.prompts_ms() == 0 && transfer.moved_ms.is_none_or(|usual_ms| usual_ms > ms);
+        let is_mostly_engine = engine_ms > ms && !corrects_baseline;
+        if has_waited || transfer.paused_ms > 0 || lacks_prefill || is_mostly_engine {
             return;
         }
         let pair = transfer.path.pair();
