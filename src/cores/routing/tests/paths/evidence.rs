@@ -77,6 +77,22 @@ fn a_leg_that_waits_in_a_full_engine_is_not_overdue() {
 }
 
 #[test]
+fn a_leg_whose_slot_another_gateway_has_taken_is_not_overdue() {
+    let is_overdue = |max_sessions: u32| {
+        let mut lab = Lab::warm(by_cost());
+        lab.gateway.change("d0", |status| status.ranks[0].load.max_sessions = max_sessions);
+        lab.engine_delay_ms = 20_000;
+        lab.begin_over(("p0", "d0"), BATCH, true);
+        let update = serde_json::from_value(json!({"work": {"d0": {"answering": 1}}})).unwrap();
+        lab.gateway.send(Input::Peer(name("g1"), update));
+        lab.run(SLOW_MS);
+        lab.gateway.fleet().paths.estimates.has_evidence()
+    };
+    assert!(is_overdue(2), "the engine has a slot for each gateway, so the leg must be waiting for its transfer");
+    assert!(!is_overdue(1));
+}
+
+#[test]
 fn a_fetch_that_fails_quickly_and_is_recomputed_is_a_failure_of_its_pair() {
     let mut lab = Lab::warm(by_cost());
     lab.failing.push(names(("p1", "d0")));

@@ -237,3 +237,35 @@ fn the_one_good_rank_of_a_decode_engine_is_found_and_used() {
     assert!(cluster.finding().contains("ranks 0, 1, 2, 3, 4, 6, 7 of d0"), "{}", cluster.finding());
     assert_eq!(Vec::from_iter(cluster.served.iter().map(|(.., ms)| *ms)), [USUAL_MS; 40]);
 }
+
+#[test]
+fn the_delays_of_clients_beside_a_hanging_rank_are_not_confirmed() {
+    let hangs: Network = |_, to, _| Some(if to == "d0 rank 3" { 300_000 } else { USUAL_MS });
+    let has_long_steps: Network = |_, to, _| Some(if to == "d0 rank 3" { 300_000 } else { SLOW_MS });
+    let mut cluster = Cluster::warm(&["p0", "d0"], 8);
+    cluster.run(15, hangs);
+    cluster.lab.runs_tests = false;
+    let began = cluster.lab.gateway.now;
+    for _ in 0..5 {
+        cluster.run(1, has_long_steps);
+        let late = cluster.lab.gateway.fleet().paths.estimates.late_after(began);
+        let of_siblings = Vec::from_iter(late.filter(|(_, path, _)| path.to.rank != Some(3)));
+        assert!(!of_siblings.is_empty());
+        assert!(of_siblings.iter().all(|(.., late)| !late.is_confirmed), "{of_siblings:?}");
+    }
+}
+
+#[test]
+fn tests_find_a_slow_rank_beside_a_hanging_one() {
+    let hangs: Network = |_, to, _| Some(if to == "d0 rank 3" { 300_000 } else { USUAL_MS });
+    let is_also_slow: Network = |_, to, _| match to {
+        "d0 rank 3" => Some(300_000),
+        "d0 rank 5" => Some(SLOW_MS),
+        _ => Some(USUAL_MS),
+    };
+    let mut cluster = Cluster::warm(&["p0", "d0"], 8);
+    cluster.run(15, hangs);
+    cluster.run(15, is_also_slow);
+    let mut gray = cluster.lab.gateway.fleet().paths.estimates.gray_parts();
+    assert!(gray.any(|(_, suspect)| suspect.confirmed_paths.iter().any(|path| path.to.rank == Some(5))));
+}
