@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use super::observation::{Late, Observation, Outcome, Symptom, TransferId};
 use super::part::{End, Pair, Part, Path, Side, is_end_of};
-use crate::cores::routing::engines::EngineId;
+use crate::cores::routing::engines::{EngineId, Engines};
 use evidence::Evidence;
 pub(crate) use evidence::RankOutlook;
 pub(crate) use suspect::{PathCondition, Suspect};
@@ -89,6 +89,13 @@ impl Estimates {
         self.evidence.update(now);
         self.judged_at = now;
         self.is_stale = false;
+    }
+
+    /// Notes the models in which fetches hang or fail on a decode rank that has siblings.
+    pub(crate) fn read_siblings(&mut self, engines: &Engines) {
+        let has_siblings = |path: &&Path| engines.by_id(path.to.engine).is_some_and(|it| it.sibling_group.is_some());
+        let paths = self.losing_receivers().flat_map(|suspect| &suspect.paths);
+        self.evidence.recomputing_models = paths.filter(has_siblings).map(|path| path.model).collect();
     }
 
     /// Whether the work of judging all parts is negligible compared with the time since they were last judged.
@@ -182,10 +189,15 @@ impl Estimates {
         })
     }
 
+    /// The gray parts on which transfers hang or fail, except senders.
+    fn losing_receivers(&self) -> impl Iterator<Item = &Suspect> {
+        let losing = self.gray_parts().filter(|(part, it)| it.harm.is_losing && part.side() != Some(Side::Prefill));
+        losing.map(|(_, suspect)| suspect)
+    }
+
     /// Whether transfers hang or fail on this decode engine or one of its pairs, rather than on a sender.
     pub(crate) fn is_losing_receiver(&self, engine: EngineId) -> bool {
-        let mut losing = self.gray_parts().filter(|(part, it)| it.harm.is_losing && part.side() != Some(Side::Prefill));
-        losing.any(|(_, suspect)| suspect.paths.iter().any(|path| path.to.engine == engine))
+        self.losing_receivers().any(|suspect| suspect.paths.iter().any(|path| path.to.engine == engine))
     }
 
     /// All suspects that a path crosses, including those whose fault is known not to affect it.

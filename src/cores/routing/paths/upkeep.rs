@@ -12,6 +12,7 @@ impl Paths {
     /// Runs the periodic upkeep. `prs_limit` is the configured limit on a path's propagation risk score (PRS).
     pub(crate) fn refresh(&mut self, cx: Context<'_>, prs_limit: f64) {
         self.estimates.read_link_faults(cx.engines);
+        self.estimates.read_siblings(cx.engines);
         self.transfers.refresh_groups(cx, &self.estimates);
         self.take_outputs(cx);
         if !self.transfers.is_timing() {

@@ -107,6 +107,9 @@ pub(super) struct Evidence {
     pub(super) suspects: BTreeMap<Part, Suspect>,
     /// The number of late transfers that were dropped early for lack of space.
     pub(super) dropped: u64,
+    /// The models with a decode rank that loses fetches, and that may run in lockstep with other ranks.
+    #[serde(default)]
+    pub(super) recomputing_models: BTreeSet<u64>,
 }
 
 impl Entry {
@@ -388,6 +391,13 @@ impl Evidence {
         open.filter_map(candidate).collect()
     }
 
+    /// Whether the part may only seem faulty because of ranks that run in lockstep. A rank that loses fetches computes
+    /// those prompts itself, and all its siblings wait for its steps. The engines' read times include that wait, so
+    /// nothing distinguishes it from a slow fabric.
+    fn may_be_lockstep(&self, part: Part, harm: Harm) -> bool {
+        !harm.is_losing && matches!(part, Part::Fabric { model } if self.recomputing_models.contains(&model))
+    }
+
     fn suspect(&self, now: Mono, part: Part, attribution: &Attribution) -> Option<Suspect> {
         let Attribution { probability, ref claim, is_runner_up } = *attribution;
         let Tally { timely, reach, .. } = self.tallies.get(&part)?;
@@ -405,7 +415,12 @@ impl Evidence {
         // transfers are late too.
         let others = self.recent_noise().filter(|it| entries.iter().all(|own| own.id != it.id)).take(6).count();
         let needed_odds = FINDING_ODDS / claim.estimate.share.powf(others as f64 / 2.0);
-        let is_found = claim.estimate.log_odds >= needed_odds.ln() && probability > 0.5 && is_confirmed(&entries);
+        let late = entries.iter().map(|it| &it.late);
+        let harm = Harm::of(late.clone(), timely_after(claim.events.first()?));
+        let is_found = claim.estimate.log_odds >= needed_odds.ln()
+            && probability > 0.5
+            && is_confirmed(&entries)
+            && !self.may_be_lockstep(part, harm);
         let confirmed_paths = Vec::from_iter(entries.iter().filter(|it| it.late.is_confirmed).map(|it| it.path));
         let condition = match self.condition(part) {
             before if !is_runner_up && !confirmed_paths.is_empty() && (is_found || before == PathCondition::Gray) => {
@@ -414,7 +429,6 @@ impl Evidence {
             _ if now.since(late_at) < SUSPECT_FOR => PathCondition::Suspect,
             _ => return None,
         };
-        let late = entries.iter().map(|it| &it.late);
         let largest = late.clone().map(|it| it.tokens).max()?;
         // Estimate the transfer size that reveals the fault from the large transfers, if there are any. Small ones may
         // have been late only because they queued behind large ones.
@@ -422,7 +436,6 @@ impl Evidence {
         let mut sizes = Vec::from_iter(decisive.map(Late::revealing_tokens));
         let middle = (sizes.len() - 1) / 2;
         let first = entries.first()?.began;
-        let harm = Harm::of(late.clone(), timely_after(claim.events.first()?));
         let mut suspect = Suspect {
             condition,
             probability,

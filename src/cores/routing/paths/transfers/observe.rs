@@ -106,10 +106,9 @@ fn judge_time(transfer: &Transfer, ended_at: Mono, report: &EngineReport) -> Rea
         // transfers.
         let is_like_peers = bounds.is_some_and(|it| it.most_ms <= report.peers_read_ms);
         let is_ambiguous = report.is_beside_fault && report.has_company
-            || transfer.is_brief(ended_at) && is_like_peers && !transfer.is_test();
-        let lacks_proof = is_ambiguous && !is_proven || transfer.may_await_sibling(report, ended_at);
+            || transfer.is_brief(ended_at) && (report.is_beside_recomputation || is_like_peers && !transfer.is_test());
         return match reading {
-            Reading::Late(late) if lacks_proof => Reading::Late(Late { is_confirmed: false, ..late }),
+            Reading::Late(late) if is_ambiguous && !is_proven => Reading::Late(Late { is_confirmed: false, ..late }),
             reading => reading,
         };
     }

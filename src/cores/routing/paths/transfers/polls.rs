@@ -202,7 +202,10 @@ impl Transfers {
         let load = if transfer.path.to.rank.is_some() { &rank.load } else { &engine.status.load };
         if transfer.late().is_some() {
             transfer.engine_report.peers_read_ms = peers_read_ms(cx.engines, &transfer).unwrap_or(0);
-            transfer.engine_report.is_beside_recomputation = has_losing_sibling(cx.engines, estimates, engine);
+            let is_sibling =
+                |other: &&Engine| other.sibling_group.is_some() && other.sibling_group == engine.sibling_group;
+            let is_losing = |sibling: &Engine| estimates.is_losing_receiver(sibling.id);
+            transfer.engine_report.is_beside_recomputation = cx.engines.iter().filter(is_sibling).any(is_losing);
         }
         let report = &mut transfer.engine_report;
         report.is_beside_fault =
@@ -235,12 +238,6 @@ impl Transfers {
         self.groups.expire(cx.now);
         self.inquiries.expire(cx.now);
     }
-}
-
-/// Whether fetches hang or fail on a rank that may run in lockstep with the ranks of this decode engine.
-pub(super) fn has_losing_sibling(engines: &Engines, estimates: &Estimates, engine: &Engine) -> bool {
-    let mut siblings = engines.iter().filter(|other| other.sibling_group == engine.sibling_group);
-    engine.sibling_group.is_some() && siblings.any(|sibling| estimates.is_losing_receiver(sibling.id))
 }
 
 /// How long reads take on a typical other decode rank of the model, in milliseconds. Each of those ranks has an upper

@@ -3,7 +3,7 @@
 //! transfer.
 
 use super::inquiries::Question;
-use super::polls::{POLL_LAG_MS, has_losing_sibling};
+use super::polls::POLL_LAG_MS;
 use super::transfer::{Owner, Reported, Signal, Transfer};
 use super::{Context, TransferOutput, Transfers};
 use crate::cores::routing::engines::{EndpointId, Engine};
@@ -67,9 +67,7 @@ impl Transfers {
             let is_hidden = estimates.has_other_losing_path_to(transfer.path) && !estimates.is_losing(transfer.path);
             let is_fetching = may_be_fetching && (transfer.is_test() || !is_hidden);
             if is_overdue && is_fetching {
-                transfer.engine_report.is_beside_recomputation = has_losing_sibling(cx.engines, estimates, engine);
-                let mut late = transfer.late_at(cx.now, true);
-                late.is_confirmed &= late.is_lost() || !transfer.may_await_sibling(&transfer.engine_report, cx.now);
+                let late = transfer.late_at(cx.now, true);
                 self.report_late(transfer, late);
             }
             if is_fetching && (is_overdue || transfer.handshake.is_some()) && self.counts_reads(id) {

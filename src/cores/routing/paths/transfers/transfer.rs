@@ -233,13 +233,6 @@ impl Transfer {
         self.is_timed() && self.elapsed_ms(now) < self.widest_limit_ms()
     }
 
-    /// Whether its delay so far may be a wait for a sibling rank that computes lost prompts again. The engine's read
-    /// times include that wait, so they cannot rule it out. Only a test that is clearly late can, because tests are
-    /// sent while the engine has no backlog.
-    pub(super) fn may_await_sibling(&self, report: &EngineReport, now: Mono) -> bool {
-        report.is_beside_recomputation && (!self.is_test() || self.is_brief(now))
-    }
-
     pub(crate) fn due(&self) -> Mono {
         self.since.plus_ms(self.limit_ms()).plus_ms(self.handshake_ms())
     }

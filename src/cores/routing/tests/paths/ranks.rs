@@ -238,34 +238,38 @@ fn the_one_good_rank_of_a_decode_engine_is_found_and_used() {
     assert_eq!(Vec::from_iter(cluster.served.iter().map(|(.., ms)| *ms)), [USUAL_MS; 40]);
 }
 
-#[test]
-fn the_delays_of_clients_beside_a_hanging_rank_are_not_confirmed() {
-    let hangs: Network = |_, to, _| Some(if to == "d0 rank 3" { 300_000 } else { USUAL_MS });
-    let has_long_steps: Network = |_, to, _| Some(if to == "d0 rank 3" { 300_000 } else { SLOW_MS });
-    let mut cluster = Cluster::warm(&["p0", "d0"], 8);
-    cluster.run(15, hangs);
-    cluster.lab.runs_tests = false;
-    let began = cluster.lab.gateway.now;
-    for _ in 0..5 {
-        cluster.run(1, has_long_steps);
-        let late = cluster.lab.gateway.fleet().paths.estimates.late_after(began);
-        let of_siblings = Vec::from_iter(late.filter(|(_, path, _)| path.to.rank != Some(3)));
-        assert!(!of_siblings.is_empty());
-        assert!(of_siblings.iter().all(|(.., late)| !late.is_confirmed), "{of_siblings:?}");
+/// Two prefill engines, and the ranks of one decode deployment, each at a URL of its own. Transfers to d3 hang.
+fn hanging_rank_with_own_url() -> Cluster {
+    let hangs: Network = |_, to, _| Some(if to == "d3" { 300_000 } else { USUAL_MS });
+    let decodes = ["d0", "d1", "d2", "d3", "d4", "d5"];
+    let mut cluster = Cluster::new(&[&["p0", "p1"], &decodes[..]].concat(), 1);
+    for (id, engine) in (0..).zip(decodes) {
+        cluster.lab.gateway.change(engine, |status| status.ranks[0].id = id);
     }
+    cluster.run(20, HEALTHY);
+    cluster.run(20, hangs);
+    assert_eq!(cluster.run(5, hangs), ["KV transfers to d3 are hanging"]);
+    cluster
 }
 
 #[test]
-fn tests_find_a_slow_rank_beside_a_hanging_one() {
-    let hangs: Network = |_, to, _| Some(if to == "d0 rank 3" { 300_000 } else { USUAL_MS });
+fn ranks_that_wait_for_a_hanging_sibling_are_no_slow_fabric() {
+    let has_long_steps: Network = |_, to, _| Some(if to == "d3" { 300_000 } else { SLOW_MS });
+    assert_eq!(hanging_rank_with_own_url().run(5, has_long_steps), ["KV transfers to d3 are hanging"]);
+}
+
+#[test]
+fn a_slow_rank_is_named_beside_a_hanging_sibling() {
     let is_also_slow: Network = |_, to, _| match to {
-        "d0 rank 3" => Some(300_000),
-        "d0 rank 5" => Some(SLOW_MS),
+        "d3" => Some(300_000),
+        "d5" => Some(SLOW_MS),
         _ => Some(USUAL_MS),
     };
-    let mut cluster = Cluster::warm(&["p0", "d0"], 8);
-    cluster.run(15, hangs);
+    let mut cluster = hanging_rank_with_own_url();
     cluster.run(15, is_also_slow);
-    let mut gray = cluster.lab.gateway.fleet().paths.estimates.gray_parts();
-    assert!(gray.any(|(_, suspect)| suspect.confirmed_paths.iter().any(|path| path.to.rank == Some(5))));
+    let findings = cluster.lab.findings();
+    assert_eq!(findings.len(), 2, "{findings:?}");
+    for ending in ["to d3 are hanging", "to d5 are slow"] {
+        assert!(findings.iter().any(|it| it.ends_with(ending)), "{findings:?}");
+    }
 }

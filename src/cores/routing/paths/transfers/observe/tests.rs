@@ -128,7 +128,7 @@ fn a_brief_delay_is_confirmed_only_by_the_engine_or_by_a_test() {
 }
 
 #[test]
-fn a_sibling_that_computes_lost_prompts_again_may_explain_any_delay_but_a_long_one_of_a_test() {
+fn a_sibling_that_computes_lost_prompts_again_may_explain_a_brief_delay_but_not_a_long_one() {
     let limit = Limit::of(Some(USUAL_MS), None, None, Margin::measured(0.25, 0));
     let test = |took_ms| Transfer {
         owner: Owner::Test(1),
@@ -140,8 +140,6 @@ fn a_sibling_that_computes_lost_prompts_again_may_explain_any_delay_but_a_long_o
     assert!(confirmed_after(observe(&test(180), &group(8, 0, 0))).is_some());
     assert!(matches!(observe(&test(180), &beside(group(8, 0, 0))), Reading::Late(late) if !late.is_confirmed));
     assert!(confirmed_after(observe(&test(SLOW_MS), &beside(group(7, 1, 0)))).is_some());
-    let of_client = Transfer { owner: Owner::Request(1), ..test(SLOW_MS) };
-    assert!(matches!(observe(&of_client, &beside(group(0, 8, 0))), Reading::Late(late) if !late.is_confirmed));
 }
 
 #[test]
