@@ -135,7 +135,8 @@ class Guide:
         with closing(connect(self.gateway.ip)) as connection:
             complete(connection, 4, {"x-request-id": request}, prompt)
         explanation = self.namespace.kubectl("exec", self.gateway.name, "--", "seamctl", "explain", "-v", request)
-        (cached,) = re.findall(r"decode on .*? (\d+) of \d+ cached", " ".join(explanation.split()))
+        # The summary names the decode engine too, but only an attempt's line has a colon after the name.
+        (cached,) = re.findall(r"decode on \S+: .*? (\d+) of \d+ cached", " ".join(explanation.split()))
         return int(cached)
 
     def restart(self, pod: str, *containers: str) -> None:
