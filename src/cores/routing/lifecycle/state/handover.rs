@@ -167,10 +167,15 @@ impl RequestState {
 
     /// Sends the decode leg, unless its path turned bad while the prompt was being computed and a better route exists.
     pub(super) fn hand_over(&mut self, fleet: &mut Dispatcher<'_>, prefill: Target, mut choice: DecodeChoice) -> Step {
-        if fleet.troubled_path(prefill.endpoint, choice.choice.target.endpoint).is_none() {
+        let Some(trouble) = fleet.troubled_path(prefill.endpoint, choice.choice.target.endpoint) else {
             return self.decode(fleet, prefill, choice);
-        }
+        };
+        // Near an operator's session limit, a mere suspicion is no reason to give up the lease. An agent learns of the
+        // end of a session without a lease only from its next poll, and refuses other requests until then.
+        let is_only_suspect = trouble.condition != PathCondition::Gray && !trouble.is_late();
+        let keeps_lease = is_only_suspect && fleet.may_meet_session_limit(&self.demand);
         if let Some(host) = choice.placement.as_ref().map(|placement| &placement.node)
+            && !keeps_lease
             && let Ok(own) = self.choose_decode(fleet, &prefill, (Scope::Any, &format!("the agent chose {host}")))
             && own.choice.target.endpoint.engine != choice.choice.target.endpoint.engine
         {
