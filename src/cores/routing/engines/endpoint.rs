@@ -194,7 +194,7 @@ impl Endpoint {
             }
             // If the poll could not read the load, assume that a full queue is still full.
             if load.is_read || !self.queue.is_full {
-                self.queue.report(now, own, self.silence.overdue_ms_of_newest(now, own));
+                self.queue.report(now, load.running, own, self.silence.overdue_ms_of_newest(now, own));
             }
         }
         if load.is_read && state == State::Up {
@@ -382,7 +382,8 @@ impl Endpoint {
         leaves_session: bool,
     ) -> Quote<'a> {
         let pace_us = self.pace.own_us;
-        let backlog_us = self.queue.backlog_us(self.silence.unanswered()) as f64 * self.speed.slowdown();
+        let batch_size = self.batch_size();
+        let backlog_us = self.queue.backlog_us(self.silence.unanswered(), batch_size) as f64 * self.speed.slowdown();
         Quote {
             weights,
             work,
@@ -390,7 +391,7 @@ impl Endpoint {
             pace_us,
             usual_pace_us: self.pace.usual_us,
             backlog_us: (backlog_us as u64).min(MAX_QUEUE_US),
-            responses: u64::from(self.batch_size()) + u64::from(self.expected) + u64::from(self.failed_responses) + 1,
+            responses: u64::from(batch_size) + u64::from(self.expected) + u64::from(self.failed_responses) + 1,
             context_tokens: self.context_tokens(),
             young_percent: (100.0 * self.young_share().min(2.0)) as u32,
             slowdown: self.speed.slowdown(),

@@ -43,13 +43,24 @@ pub(crate) struct EngineQueue {
     pub(super) own_delay_us: u64,
     /// The median of `own_delay_us` among the endpoints with the same model that have a queue.
     pub(super) usual_delay_us: Option<u64>,
+    /// The number of requests that were running when others last had to wait for them, or any higher number reported
+    /// since; 0 if unknown.
+    #[serde(default)]
+    slots: u32,
 }
 
 impl EngineQueue {
     /// Applies a report in which `queued` of this gateway's requests are waiting. The oldest has waited `overdue_ms`
-    /// longer than expected.
-    pub(super) fn report(&mut self, now: Mono, queued: u32, overdue_ms: u64) {
+    /// longer than expected. The endpoint runs `running` requests of all senders.
+    pub(super) fn report(&mut self, now: Mono, running: u32, queued: u32, overdue_ms: u64) {
         let started = self.given.saturating_sub(queued);
+        let slots = if queued > 0 && overdue_ms > 0 {
+            running
+        } else if self.slots > 0 {
+            self.slots.max(running)
+        } else {
+            0
+        };
         *self = Self {
             reported_at: now,
             given: queued,
@@ -65,6 +76,7 @@ impl EngineQueue {
             may_open: queued == 0 || overdue_ms == 0,
             usual_delay_us: self.usual_delay_us,
             own_delay_us: (overdue_ms * 1_000).checked_div(queued.into()).unwrap_or(0),
+            slots,
         };
         self.has_reached_limit = queued >= self.limit();
     }
@@ -98,10 +110,17 @@ impl EngineQueue {
     /// The expected wait of a new request, in microseconds. The delay per waiting request is the median over the
     /// model's endpoints. The endpoint's own figure is unsuitable: it falls as the endpoint is sent more requests,
     /// which would attract even more.
+    ///
+    /// An endpoint whose queue has just run empty is expected to queue again once its `batch_size` exceeds its slots.
+    /// Otherwise it would look cheaper than all its full peers, and get every request until the next poll.
     #[inline]
-    pub(super) fn backlog_us(&self, unanswered: u32) -> u64 {
-        let delay_us = if self.own_delay_us > 0 { self.usual_delay_us.unwrap_or(self.own_delay_us) } else { 0 };
-        delay_us.saturating_mul(self.waiting(unanswered).into())
+    pub(super) fn backlog_us(&self, unanswered: u32, batch_size: u32) -> u64 {
+        let waiting = self.waiting(unanswered);
+        if self.own_delay_us > 0 {
+            return self.usual_delay_us.unwrap_or(self.own_delay_us).saturating_mul(waiting.into());
+        }
+        let beyond_slots = if self.slots > 0 { batch_size.saturating_sub(self.slots) } else { 0 };
+        self.usual_delay_us.unwrap_or(0).saturating_mul(waiting.min(beyond_slots).into())
     }
 
     /// The number of requests waiting now. `unanswered` is the number of requests in flight that have not received
