@@ -170,7 +170,7 @@ def kill_decode_engine(setup: Setup, wanted: list[Request], expected: Expected) 
     # A chat on SGLang moves by its text, which would lack the special tokens that follow an ignored end.
     only_text = {"logit_bias": dict.fromkeys(map(str, SMOLLM2_SPECIAL_TOKENS), -100)} if setup.fleet == "sglang" else {}
     cases = [Case(case.prompt, {**case.options, **only_text}) for case in long_cases(2, 2, tokens)]
-    baseline = Baseline([setup.reference], setup.model, cases)
+    baseline = Baseline([setup.reference], setup.model, cases, moves_by_text=setup.fleet == "sglang")
     # Round robin gives each decode engine one long chat and one long completion, since they begin in turn.
     gateway = setup.start_gateway(*NO_CHECKS, "--decode-policy", "round_robin")
     readers = []

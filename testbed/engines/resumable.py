@@ -10,6 +10,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field, replace
 from http.client import HTTPConnection, HTTPException
+from os.path import commonprefix
 from typing import Any
 
 from agents import Gateway
@@ -209,10 +210,15 @@ class Comparison:
 
 
 class Baseline:
-    """The unbroken stream of each case, from engines that are queried directly. The first must stay alive."""
+    """The unbroken stream of each case, from engines that are queried directly. The first must stay alive.
 
-    def __init__(self, engines: Sequence[Engine], model: str, cases: Sequence[Case]) -> None:
-        self._engines, self._model = engines, model
+    `moves_by_text` says that a moved chat continues from its text instead of its tokens, as on SGLang.
+    """
+
+    def __init__(
+        self, engines: Sequence[Engine], model: str, cases: Sequence[Case], moves_by_text: bool = False
+    ) -> None:
+        self._engines, self._model, self._moves_by_text = engines, model, moves_by_text
         found = self._read(cases)
         stopped = {case: with_stops(case, found[case].text) for case in cases if case.needs_stop}
         self._streams = found | self._read(list(stopped.values()))
@@ -239,13 +245,32 @@ class Baseline:
             expected = self[stream.case]
             if defect := stream.defect():
                 comparison.wrong.append((stream, defect))
-            elif stream.result() == expected.result():
+            elif stream.result() == expected.result() or self._continues_after_line_break(stream):
                 comparison.same += 1
             elif stream.text != expected.text and self._is_tie(stream):
                 comparison.ties += 1
             else:
                 comparison.wrong.append((stream, f"{stream.result()} instead of {expected.result()}"))
         return comparison
+
+    def _continues_after_line_break(self, stream: Stream) -> bool:
+        """Whether a chat has the text that the engine itself appends to one of its line breaks.
+
+        Line breaks at the end of a text become one token, whereas the model has generated one token for each. A chat
+        that moves by its text at such a point can therefore take another course.
+        """
+        case, expected = stream.case, self[stream.case]
+        if not (self._moves_by_text and case.prompt.chat) or stream.result()[1:] != expected.result()[1:]:
+            return False
+        same = commonprefix([stream.text, expected.text])
+        for start in (same[: at + 1] for at, character in enumerate(same) if character == "\n"):
+            messages = [*chat_messages(case.prompt), {"role": "assistant", "content": start}]
+            rest = Stream(case)
+            rest.read(self._engines[0].url, self._model, messages=messages, continue_final_message=True)
+            # The stream's limit on tokens may have cut its last character.
+            if (start + rest.text).startswith(stream.text.rstrip("\ufffd")):
+                return True
+        return False
 
     def _is_tie(self, stream: Stream) -> bool:
         """Whether the stream's first other token was as likely as the expected one."""
