@@ -170,10 +170,10 @@ impl RequestState {
         let Some(trouble) = fleet.troubled_path(prefill.endpoint, choice.choice.target.endpoint) else {
             return self.decode(fleet, prefill, choice);
         };
-        // Near an operator's session limit, a mere suspicion is no reason to give up the lease. An agent learns of the
-        // end of a session without a lease only from its next poll, and refuses other requests until then.
-        let is_only_suspect = trouble.condition != PathCondition::Gray && !trouble.is_late();
-        let keeps_lease = is_only_suspect && fleet.may_meet_session_limit(&self.demand);
+        // While requests queue for an operator's session limit, a mere suspicion is no reason to give up the lease. An
+        // agent learns of the end of a session without a lease only from its next poll, and refuses them until then.
+        let is_only_suspect = !trouble.is_late() && !trouble.is_failing();
+        let keeps_lease = is_only_suspect && !fleet.queue.is_empty() && fleet.may_meet_session_limit(&self.demand);
         if let Some(host) = choice.placement.as_ref().map(|placement| &placement.node)
             && !keeps_lease
             && let Ok(own) = self.choose_decode(fleet, &prefill, (Scope::Any, &format!("the agent chose {host}")))

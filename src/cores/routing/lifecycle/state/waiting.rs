@@ -106,7 +106,7 @@ impl RequestState {
             // A retry has a lane of its own, but remains part of the backlog that it came from. Otherwise a backlog
             // could pass through an engine that fails at once, and pile up on the next one.
             let was_in_backlog = self.failed_decode.admission == Admission::Backlog;
-            let has_backlog = self.ticket.is_some() || lane.is_some_and(|lane| was_in_backlog || fleet.queue.has(lane));
+            let has_backlog = was_in_backlog || self.ticket.is_some() || lane.is_some_and(|lane| fleet.queue.has(lane));
             self.failed_decode.admission = if has_backlog { Admission::Backlog } else { Admission::Normal };
             self.failed_prefill.admission = self.failed_decode.admission;
         }
