@@ -197,6 +197,7 @@ class Streams:
 class Comparison:
     same: int = 0
     ties: int = 0
+    retokenized: int = 0
     wrong: list[tuple[Stream, str]] = field(default_factory=list)
 
     def require(self, gateway: Gateway) -> None:
@@ -245,8 +246,10 @@ class Baseline:
             expected = self[stream.case]
             if defect := stream.defect():
                 comparison.wrong.append((stream, defect))
-            elif stream.result() == expected.result() or self._continues_after_line_break(stream):
+            elif stream.result() == expected.result():
                 comparison.same += 1
+            elif self._continues_after_line_break(stream):
+                comparison.retokenized += 1
             elif stream.text != expected.text and self._is_tie(stream):
                 comparison.ties += 1
             else:
@@ -264,13 +267,22 @@ class Baseline:
             return False
         same = commonprefix([stream.text, expected.text])
         for start in (same[: at + 1] for at, character in enumerate(same) if character == "\n"):
-            messages = [*chat_messages(case.prompt), {"role": "assistant", "content": start}]
-            rest = Stream(case)
-            rest.read(self._engines[0].url, self._model, messages=messages, continue_final_message=True)
-            # The stream's limit on tokens may have cut its last character.
-            if (start + rest.text).startswith(stream.text.rstrip("\ufffd")):
+            # The prompt's growth is the number of tokens in `start`. The model has generated up to one for each break.
+            tokens = self._continue(case, start, 1).usages[0]["prompt_tokens"] - expected.usages[0]["prompt_tokens"]
+            breaks = len(start) - len(start.rstrip("\n"))
+            limits = (case.limit - generated for generated in range(tokens, min(tokens + breaks, case.limit)))
+            if any(start + self._continue(case, start, limit).text == stream.text for limit in limits):
                 return True
         return False
+
+    def _continue(self, case: Case, start: str, tokens: int) -> Stream:
+        """The engine's continuation of a chat whose response begins with `start`."""
+        messages = [*chat_messages(case.prompt), {"role": "assistant", "content": start}]
+        rest = Stream(case)
+        rest.read(self._engines[0].url, self._model, messages=messages, continue_final_message=True, max_tokens=tokens)
+        if defect := rest.defect():
+            raise RuntimeError(f"the reference's continuation of {start!r} has {defect}")
+        return rest
 
     def _is_tie(self, stream: Stream) -> bool:
         """Whether the stream's first other token was as likely as the expected one."""
@@ -292,5 +304,7 @@ def check_streams(gateway: Gateway, baseline: Baseline, streams: Sequence[Stream
     row("  continued on another engine", moved)
     row("  with the same text and usage", comparison.same)
     row("  with another token that is equally likely", comparison.ties)
+    if comparison.retokenized:
+        row("  with the engine's own continuation of a line break", comparison.retokenized)
     comparison.require(gateway)
     return moved
