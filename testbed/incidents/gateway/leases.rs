@@ -12,6 +12,8 @@ use crate::world::{MS, SECOND, Time, World};
 const SLOW_AFTER: Time = 200 * MS;
 const MAX_WAIT: Time = 500 * MS;
 const TTL: Time = 10 * SECOND;
+/// No incident needs this many calls, unless refused requests ask again without a pause.
+const MAX_CALLS: usize = 100_000;
 
 /// What one flow holds at agents, or awaits from them.
 #[derive(Default)]
@@ -43,6 +45,7 @@ impl Seam {
         let key = self.mesh().next_key();
         self.flow(id).holdings.awaited = Some((key, world.now));
         self.agent_calls.insert(key, (id, host.clone()));
+        assert!(self.agent_calls.len() < MAX_CALLS, "the gateways have flooded the agents with calls");
         key
     }
 

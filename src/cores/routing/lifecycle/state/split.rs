@@ -383,7 +383,13 @@ impl RequestState {
         let best = fleet.placer().best_decode(self.decode_search(prefill.endpoint, &excluded, Scope::Any));
         let may_fall_back = !excluded.is_retry && self.rules.allows_aggregated(fleet, &self.demand);
         let is_best_full = !may_fall_back && best.is_some_and(|best| best.is_held && !best.verdict.is_failing());
-        if is_short_of_leases || is_best_full || fleet.placer().is_decode_full(&self.demand, excluded.admission) {
+        let is_pool_full = fleet.placer().is_decode_full(&self.demand, excluded.admission);
+        if is_best_full && !is_pool_full && self.objections.is_some() {
+            // Only engines behind this prefill engine's bad paths have free sessions, but they count for admission.
+            // Without a backoff, the queued requests would take turns asking the agent as fast as it can refuse.
+            fleet.back_off_for_leases(prefill.endpoint.engine);
+        }
+        if is_short_of_leases || is_best_full || is_pool_full {
             self.unplaced = 0;
             return self.wait(fleet, NextAttempt::Split, WaitReason::Capacity);
         }
