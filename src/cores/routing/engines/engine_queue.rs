@@ -104,6 +104,10 @@ impl EngineQueue {
     pub(crate) fn mark_empty(&mut self) {
         self.waiting = 0;
         self.is_full = false;
+        if self.own_delay_us > 0 {
+            // The median included this queue, and may have had no other. It is unknown until it is computed again.
+            self.usual_delay_us = None;
+        }
         self.own_delay_us = 0;
     }
 
