@@ -170,8 +170,9 @@ impl RequestState {
         let Some(trouble) = fleet.troubled_path(prefill.endpoint, choice.choice.target.endpoint) else {
             return self.decode(fleet, prefill, choice);
         };
-        // While requests queue for an operator's session limit, a mere suspicion is no reason to give up the lease. An
-        // agent learns of the end of a session without a lease only from its next poll, and refuses them until then.
+        // While requests queue for an operator's session limit, a mere suspicion is no reason to give up the lease. If
+        // a request runs without a lease, its host's agent sees it end only at the next poll. Until then, the agent
+        // refuses to lease the freed session to a queued request.
         let is_only_suspect = !trouble.is_late() && !trouble.is_failing();
         let keeps_lease = is_only_suspect && !fleet.queue.is_empty() && fleet.may_meet_session_limit(&self.demand);
         if let Some(host) = choice.placement.as_ref().map(|placement| &placement.node)
