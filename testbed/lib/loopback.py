@@ -10,21 +10,25 @@ from http.client import HTTPException
 from typing import Any
 
 HOST = "127.0.0.1"
-# Below Linux's ephemeral port range, so that a port is still free after a restart.
-PORTS = range(20000, 32000)
+# An agent beside an engine derives two more ports from its mesh port: one for its default rail, and one for the
+# probes of the KV network. Any port may become a mesh port, so each is reserved together with these two.
+DERIVED_OFFSETS = (1000, 3000)
+# All reserved ports are below Linux's ephemeral port range, so that a port is still free after a restart.
+PORTS = range(20000, 32000 - max(DERIVED_OFFSETS))
 
 # Ignore proxy settings in the environment.
 open_url = urllib.request.build_opener(urllib.request.ProxyHandler({})).open
-# Ports already handed out, which may not be bound yet.
-_given: set[int] = set()
+# These ports are spoken for, but may not be bound yet.
+_reserved: set[int] = set()
 
 
 def free_ports(count: int) -> list[int]:
-    """Returns consecutive ports that are free for both TCP and UDP."""
+    """Returns consecutive ports that are free for both TCP and UDP, as are the ports that agents derive from them."""
     for first in random.sample(PORTS[:-count], 50):
         ports = list(range(first, first + count))
-        if _given.isdisjoint(ports) and all(map(_is_free, ports)):
-            _given.update(ports)
+        needed = [port + offset for port in ports for offset in (0, *DERIVED_OFFSETS)]
+        if _reserved.isdisjoint(needed) and all(map(_is_free, needed)):
+            _reserved.update(needed)
             return ports
     raise RuntimeError(f"no {count} ports in a row are free on {HOST}")
 
