@@ -1,6 +1,7 @@
 //! An incident as data: a fleet, its settings, its traffic and its faults. Its JSON form leaves out all defaults.
 
 use std::fmt;
+use std::num::NonZeroUsize;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -98,6 +99,8 @@ pub(crate) struct Pool {
     pub(crate) slowness: f64,
     /// The time in which a healthy NIC transfers the KV cache of one token.
     pub(crate) transfer_us: u64,
+    /// The queues over which a prefill rank spreads its transfers. SGLang with Mooncake has 4. No seed draws this.
+    pub(crate) send_queues: Option<NonZeroUsize>,
     /// Every second engine takes half as long again.
     pub(crate) unlike: bool,
     /// Gateways poll less often if metrics are costly.
@@ -139,6 +142,7 @@ impl Default for Pool {
             kv_tokens: 1 << 20,
             slowness: 3.0,
             transfer_us: 5,
+            send_queues: None,
             unlike: false,
             poll_ms: 500,
             load: 50,

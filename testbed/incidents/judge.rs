@@ -61,6 +61,7 @@ pub(crate) enum Loss {
     GrayPath,
     FalseGray,
     HangingTransfer,
+    CostlyTests,
     /// These are the rules of the queue.
     Overstayed,
     Starved,
@@ -169,6 +170,7 @@ fn play_both(incident: &Incident, is_tracing: bool) -> Judgement {
         comparison.judge_checks(&seam, &mut judgement.losses);
         comparison.judge_paths(&mut judgement.losses);
         comparison.judge_hanging_transfers(&mut judgement.losses);
+        comparison.judge_tests(&mut judgement.losses);
         comparison.judge_findings(&seam, &mut judgement.losses);
         comparison.judge_repairs(&seam, None, &mut judgement.losses);
         if let Some((play, seam)) = &meshed {

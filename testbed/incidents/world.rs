@@ -83,6 +83,8 @@ pub(crate) struct Call {
     pub(crate) fetch_began_at: Option<Time>,
     pub(crate) fetch_ended_at: Option<Time>,
     pub(crate) has_failed_fetch: bool,
+    /// How long its KV cache has waited in a send queue behind a router's own transfers.
+    pub(crate) wait_behind_tests: Time,
     pub(crate) first_token_at: Time,
     pub(crate) last_token_at: Time,
     /// The output is wrong on a rank whose share of wrong output is above this number.

@@ -1,4 +1,5 @@
-//! The rule that strict requests leave a faulty KV path, and the rule that no healthy path is called gray.
+//! The rules about KV paths: strict requests leave a faulty path, tests of that path do not delay the healthy ones, and
+//! no healthy path is called gray.
 
 use std::collections::BTreeMap;
 
@@ -69,6 +70,22 @@ impl Comparison<'_> {
                 Loss::HangingTransfer,
                 Detail::count(count, format!("{count} requests stayed on a pair that hangs")),
             );
+        }
+    }
+
+    pub(super) fn judge_tests(&self, losses: &mut BTreeMap<Loss, Detail>) {
+        let calls = &self.ours.world.calls;
+        let is_delayed = |call: &Call| {
+            let Some(source) = call.source else { return false };
+            let is_there = |fault: &Fault| fault.kind.is_of_path() && self.crosses(fault, &calls[source], call);
+            call.wait_behind_tests > HIT_AFTER && !self.faults().any(is_there)
+        };
+        let total = self.requests().count();
+        let outcomes = self.requests().map(|at| &self.ours.outcomes[at]);
+        let delayed = outcomes.filter(|outcome| outcome.calls.iter().any(|call| is_delayed(&calls[*call]))).count();
+        if delayed > MAX_HITS + total * MAX_HIT_PERCENT / 100 {
+            let text = format!("{delayed} of {total} requests on healthy paths waited behind Seam's own transfers");
+            losses.insert(Loss::CostlyTests, Detail::count(delayed, text));
         }
     }
 

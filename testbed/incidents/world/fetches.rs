@@ -1,9 +1,13 @@
 //! The KV transfers between engines. Each rank has a NIC, which its concurrent transfers share equally.
+//!
+//! A prefill rank may also have a few send queues, as in SGLang. Each queue writes one KV cache at a time, so a slow transfer
+//! delays those behind it, wherever they go.
 
 use std::collections::BTreeMap;
 
 use super::{Call, CallId, EngineEvent, Event, Reply, SECOND, Time, World};
-use crate::incident::{FaultKind, Server};
+use crate::dice::Dice;
+use crate::incident::{FaultKind, Pool, Server};
 use crate::scheduler::{BYTES_PER_TOKEN, Job};
 
 /// A fetch that gets no byte fails after this long.
@@ -17,6 +21,10 @@ pub(super) struct Fetch {
     /// The engine and the rank at each end.
     from: (usize, usize),
     to: (usize, usize),
+    /// The sender's queue, if it has queues.
+    queue: Option<usize>,
+    /// It waits in its queue, whose first transfer is one of a router's own.
+    is_behind_test: bool,
     began: Time,
     stalled_until: Time,
     /// The workers whose reads have not been counted yet, and the bytes of each.
@@ -83,7 +91,7 @@ impl World<'_> {
         let (from, to) = ((engine, rank), (call.engine, call.rank.unwrap()));
         let stalls =
             [from, to].iter().any(|(engine, rank)| self.engines[*engine].stalls_transfer(*rank, &mut self.dice));
-        let workers = self.incident.pools[call.body.pool].workers;
+        let Pool { workers, send_queues, .. } = self.incident.pools[call.body.pool];
         let read_bytes = tokens * BYTES_PER_TOKEN / workers;
         let left_us = (healthy_fetch_time(self, call) * tokens / prompt) as f64;
         // Half of the workers are done so early that a poll may see their reads without the others.
@@ -91,10 +99,14 @@ impl World<'_> {
         let receiver = &mut self.engines[to.0].ranks[to.1];
         receiver.record_fetch_start(tokens);
         receiver.record_reads(early_reads, read_bytes, left_us as Time / 2);
+        // SGLang derives the queue from the request's random bootstrap room.
+        let queue = send_queues.map(|count| Dice::new(sink as u64, self.incident.seed).index(count.get()));
         self.fetches.push(Fetch {
             call: sink,
             from,
             to,
+            queue,
+            is_behind_test: false,
             began: self.now,
             stalled_until: if stalls { self.now + STALL } else { 0 },
             reads: workers - early_reads,
@@ -121,8 +133,12 @@ impl World<'_> {
     pub(super) fn share_links(&mut self) {
         let mut fetches = std::mem::take(&mut self.fetches);
         let mut users = BTreeMap::<_, f64>::new();
+        let mut first_in_queue = BTreeMap::new();
         for fetch in &mut fetches {
             fetch.left_us -= fetch.speed * (self.now - fetch.updated_at) as f64;
+            if fetch.is_behind_test {
+                self.calls[fetch.call].wait_behind_tests += self.now - fetch.updated_at;
+            }
             fetch.updated_at = self.now;
             let stop = self.faults_between(fetch.from, fetch.to).find_map(|kind| match kind {
                 FaultKind::FailingPair | FaultKind::FailingNic | FaultKind::FailingWorker => Some(Some(self.now)),
@@ -133,7 +149,15 @@ impl World<'_> {
                 _ => None,
             });
             fetch.fails_at = stop.flatten();
-            fetch.speed = if stop.is_some() || self.now < fetch.stalled_until { 0.0 } else { 1.0 };
+            // A transfer that hangs or fails takes no place in a queue, because SGLang soon stops writing to a receiver
+            // whose writes fail.
+            let first = match fetch.queue {
+                Some(queue) if stop.is_none() => *first_in_queue.entry((fetch.from, queue)).or_insert(fetch.call),
+                _ => fetch.call,
+            };
+            let is_queued = first != fetch.call;
+            fetch.is_behind_test = is_queued && self.calls[first].request.is_none();
+            fetch.speed = if stop.is_some() || is_queued || self.now < fetch.stalled_until { 0.0 } else { 1.0 };
             for link in [(fetch.from, fetch.from), (fetch.to, fetch.to), (fetch.from, fetch.to)] {
                 *users.entry(link).or_default() += fetch.speed;
             }
