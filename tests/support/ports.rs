@@ -4,9 +4,10 @@
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::sync::atomic::{AtomicU16, Ordering};
 
-/// The ephemeral range starts at 32,768 by default, and the testbed's ports at 27,980.
+/// The testbed's ports start at 20,000. This range ends 1,000 earlier, because an agent's default rail has its mesh
+/// port plus 1,000.
 const FIRST: u16 = 10_000;
-const COUNT: u16 = 16_000;
+const COUNT: u16 = 9_000;
 
 static NEXT: AtomicU16 = AtomicU16::new(0);
 

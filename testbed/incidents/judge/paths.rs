@@ -76,15 +76,17 @@ impl Comparison<'_> {
     pub(super) fn judge_tests(&self, losses: &mut BTreeMap<Loss, Detail>) {
         let calls = &self.ours.world.calls;
         let is_delayed = |call: &Call| {
-            let Some(source) = call.source else { return false };
-            let is_there = |fault: &Fault| fault.kind.is_of_path() && self.crosses(fault, &calls[source], call);
+            let (Some(began), Some(source)) = (call.fetch_began_at, call.source) else { return false };
+            let is_there = |fault: &Fault| {
+                fault.covers(began) && fault.kind.is_of_path() && self.crosses(fault, &calls[source], call)
+            };
             call.wait_behind_tests > HIT_AFTER && !self.faults().any(is_there)
         };
         let total = self.requests().count();
         let outcomes = self.requests().map(|at| &self.ours.outcomes[at]);
         let delayed = outcomes.filter(|outcome| outcome.calls.iter().any(|call| is_delayed(&calls[*call]))).count();
         if delayed > MAX_HITS + total * MAX_HIT_PERCENT / 100 {
-            let text = format!("{delayed} of {total} requests on healthy paths waited behind Seam's own transfers");
+            let text = format!("{delayed} of {total} requests had a healthy path, but waited behind Seam's tests");
             losses.insert(Loss::CostlyTests, Detail::count(delayed, text));
         }
     }
@@ -166,5 +168,41 @@ impl Comparison<'_> {
         let may_aggregate = pool.server == Server::Vllm && !self.incident.has(Setting::AlwaysSplit);
         carries(receivers, pool.engines) && carries(senders, pool.prefills)
             || may_aggregate && pool.load <= 25 && decodes.count() == pool.engines
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::incident::Incident;
+    use crate::judge::play_seam;
+
+    fn with_send_queues() -> Incident {
+        serde_json::from_str(include_str!("../cases/slow-decode-nic-behind-send-queues.json")).unwrap()
+    }
+
+    #[test]
+    fn transfers_wait_behind_tests_only_in_send_queues() {
+        let mut without = with_send_queues();
+        without.pools[0].send_queues = None;
+        let has_waits = [with_send_queues(), without].map(|incident| {
+            let requests = crate::traffic::requests(&incident);
+            let (play, _) = play_seam(&incident, &requests, None, false);
+            play.world.calls.iter().any(|call| call.wait_behind_tests > 0)
+        });
+        assert_eq!(has_waits, [true, false]);
+    }
+
+    #[test]
+    fn long_waits_behind_tests_are_a_loss() {
+        let incident = with_send_queues();
+        let requests = crate::traffic::requests(&incident);
+        let (mut play, _) = play_seam(&incident, &requests, None, false);
+        for (wait, is_loss) in [(HIT_AFTER, false), (HIT_AFTER + 1, true)] {
+            play.world.calls.iter_mut().for_each(|call| call.wait_behind_tests = wait);
+            let mut losses = BTreeMap::new();
+            Comparison { incident: &incident, pool: 0, ours: &play, theirs: &play }.judge_tests(&mut losses);
+            assert_eq!(losses.contains_key(&Loss::CostlyTests), is_loss);
+        }
     }
 }

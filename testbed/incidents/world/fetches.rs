@@ -1,7 +1,7 @@
 //! The KV transfers between engines. Each rank has a NIC, which its concurrent transfers share equally.
 //!
-//! A prefill rank may also have a few send queues, as in SGLang. Each queue writes one KV cache at a time, so a slow transfer
-//! delays those behind it, wherever they go.
+//! A prefill rank may also have a few send queues, as in SGLang. Each queue writes one KV cache at a time, so a slow
+//! transfer delays those behind it, wherever they go.
 
 use std::collections::BTreeMap;
 
@@ -124,8 +124,17 @@ impl World<'_> {
     }
 
     pub(super) fn cancel_fetch(&mut self, call: CallId) {
-        if self.fetches.extract_if(.., |fetch| fetch.call == call).count() > 0 {
+        let cancelled = Vec::from_iter(self.fetches.extract_if(.., |fetch| fetch.call == call));
+        if !cancelled.is_empty() {
+            cancelled.iter().for_each(|fetch| self.count_wait(fetch));
             self.share_links();
+        }
+    }
+
+    /// Adds the time that a transfer has spent behind a test since its last update.
+    fn count_wait(&mut self, fetch: &Fetch) {
+        if fetch.is_behind_test {
+            self.calls[fetch.call].wait_behind_tests += self.now - fetch.updated_at;
         }
     }
 
@@ -136,9 +145,7 @@ impl World<'_> {
         let mut first_in_queue = BTreeMap::new();
         for fetch in &mut fetches {
             fetch.left_us -= fetch.speed * (self.now - fetch.updated_at) as f64;
-            if fetch.is_behind_test {
-                self.calls[fetch.call].wait_behind_tests += self.now - fetch.updated_at;
-            }
+            self.count_wait(fetch);
             fetch.updated_at = self.now;
             let stop = self.faults_between(fetch.from, fetch.to).find_map(|kind| match kind {
                 FaultKind::FailingPair | FaultKind::FailingNic | FaultKind::FailingWorker => Some(Some(self.now)),
@@ -149,8 +156,8 @@ impl World<'_> {
                 _ => None,
             });
             fetch.fails_at = stop.flatten();
-            // A transfer that hangs or fails takes no place in a queue, because SGLang soon stops writing to a receiver
-            // whose writes fail.
+            // Only transfers that move bytes take a place in a queue. How long a hanging one holds its queue on real
+            // SGLang has not been measured.
             let first = match fetch.queue {
                 Some(queue) if stop.is_none() => *first_in_queue.entry((fetch.from, queue)).or_insert(fetch.call),
                 _ => fetch.call,
