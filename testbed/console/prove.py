@@ -96,8 +96,11 @@ def follows_a_request(page: Page) -> None:
     expect(page.locator("#why")).to_contain_text(f"Request {MARKUP} went to prefill-")
     expect(page.locator("#explained")).to_contain_text("candidates:")
     page.get_by_text("Recent decisions").click()
-    page.locator("#decisions button").first.click()
-    expect(page.locator("#explained")).to_contain_text("decision prefill-")
+    # The list also has the gateway's own decisions, and one of those may be the newest.
+    of_agent = page.locator("#decisions button", has_text=re.compile("^prefill-")).first
+    decision = of_agent.inner_text()
+    of_agent.click()
+    expect(page.locator("#explained")).to_contain_text(f"decision {decision}")
     page.reload()
 
 
