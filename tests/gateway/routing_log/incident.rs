@@ -40,15 +40,20 @@ pub(super) async fn record(
         let body = json!({"model": "tiny", "prompt": long(number).repeat(3), "max_tokens": 2, "stream": true});
         assert_eq!(gateway.ask_with(&[("x-seam-workload", class), ("x-request-id", id)], &body).await.status, 200);
     };
-    until("both pairs have a past", async || {
-        send("batch", "before").await;
-        gray.legs(Leg::Decode).min(busy.legs(Leg::Decode)) >= 12
-    })
-    .await;
+    // In an idle fleet, the pair that is a millisecond cheaper may get every request. Only load sends requests to both.
+    for (idle, loaded) in [(busy, gray), (gray, busy)] {
+        idle.set_faults(|faults| faults.extra_running = 0);
+        loaded.set_faults(|faults| faults.extra_running = 40);
+        let wanted_legs = idle.legs(Leg::Decode) + 12;
+        until("the idle engine's pair has a past", async || {
+            send("batch", "before").await;
+            idle.legs(Leg::Decode) >= wanted_legs
+        })
+        .await;
+    }
     // A gray path is a warning only if it exceeds the limits of a class in use.
     send("interactive", "before").await;
     gray.set_faults(|faults| _ = faults.slow_fetch_ms.insert(prefill.name().to_owned(), 500));
-    busy.set_faults(|faults| faults.extra_running = 40);
     until("the path is gray", async || {
         send("batch", "before").await;
         let status: Status = gateway.client.get("/v1/status").await.unwrap();
