@@ -40,12 +40,13 @@ pub(super) async fn record(
         let body = json!({"model": "tiny", "prompt": long(number).repeat(3), "max_tokens": 2, "stream": true});
         assert_eq!(gateway.ask_with(&[("x-seam-workload", class), ("x-request-id", id)], &body).await.status, 200);
     };
-    // In an idle fleet, the pair that is a millisecond cheaper may get every request. Only load sends requests to both.
+    // Both paths need a baseline of transfer times. In an idle fleet the slightly cheaper one may get every request,
+    // so each engine is loaded in turn. `busy` is loaded last, and stays so for the rest of the incident.
     for (idle, loaded) in [(busy, gray), (gray, busy)] {
         idle.set_faults(|faults| faults.extra_running = 0);
         loaded.set_faults(|faults| faults.extra_running = 40);
         let wanted_legs = idle.legs(Leg::Decode) + 12;
-        until("the idle engine's pair has a past", async || {
+        until("the idle engine has served enough requests for a baseline", async || {
             send("batch", "before").await;
             idle.legs(Leg::Decode) >= wanted_legs
         })
