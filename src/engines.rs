@@ -46,6 +46,7 @@ pub use incarnation::Incarnation;
 pub use metrics::{EngineMetrics, Fetches, Prefills, TransferFailures};
 pub(crate) use models::parse_models;
 pub use models::{AdapterSlots, Model};
+pub(crate) use pairing::REVISION;
 pub use pairing::{Facts, Pairing};
 pub use priority::Priority;
 pub(crate) use processes::Processes;

@@ -21,8 +21,8 @@
 //!
 //! # Stability
 //!
-//! Code that uses a release's documented API keeps compiling with later releases. The hidden module `unstable` is for
-//! Seam's own two programs, and may change in any commit.
+//! The names that the manual uses are stable. Other items, and the fields and variants of types, may change in any
+//! release. The hidden module `unstable` is for Seam's own two programs, and may change in any commit.
 //!
 //! # Deliberately absent
 //!

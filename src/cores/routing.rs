@@ -51,16 +51,16 @@ pub(crate) use placement::OfferedEndpoint;
 pub use placement::{LeaseTerms, PlacementQuery, Weights};
 pub use queue::WaitReason;
 pub use report::{
-    Attempt, Decision, Diagnosis, DownReason, EndpointFault, EngineView, KnownFaults, NotSplit, PairView, PathChoice,
-    PathFinding, Phase, RankView, RequestRecord, ServingMode, Span, Stage, StageKind, StageTimes, TimedRequest,
-    engine_path, explain,
+    Attempt, Decision, Diagnosis, DownReason, EndpointFault, EngineView, Estimated, KnownFaults, NotSplit, PairView,
+    PathChoice, PathFinding, Phase, RankView, RequestRecord, ServingMode, Span, Stage, StageKind, StageTimes,
+    TimedRequest, engine_path, explain,
 };
 pub(crate) use report::{Avoidance, CacheView, Coverage, MatrixCell, Topic, is_id_of, loggable_id};
 pub use request::{
     Additions, BadBody, Class, Extras, Leg, Lookup, Pieces, QueueTerms, RejectReason, Rejection, Request,
     RequestProfile, ResumePlan, Route, Unsplittable,
 };
-pub(crate) use request::{Outline, Parts};
+pub(crate) use request::{CACHE_SALT, ClientSalt, Outline, Parts};
 pub use response::{
     Cause, Cut, CutSearch, Failure, Interruption, MergeError, Mismatch, ResponseMerger, Search, TextSearch, Transcript,
     Usage, glance,

@@ -10,6 +10,9 @@ use super::connector::BootstrapServer;
 /// Properties that two engines must share, by name. A property that only one engine reports is ignored.
 pub type Facts = BTreeMap<String, String>;
 
+/// The fact that names the version of a model's weights.
+pub(crate) const REVISION: &str = "revision";
+
 /// The properties that the router needs to pair an engine with another.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

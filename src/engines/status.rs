@@ -92,6 +92,9 @@ pub struct EngineStatus {
     /// model's name, instead of giving that path.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub weights: Option<String>,
+    /// The fact `revision` was read from the engine, and not from the configuration.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub reports_revision: bool,
     /// The engine's frontend would fail to start with the flag that enables token ids as the prompt of a chat.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub refuses_chat_ids_flag: bool,
@@ -189,6 +192,12 @@ impl EngineStatus {
     pub(crate) fn chat_ids_remedy(&self) -> Option<&'static str> {
         let (_, flag) = EngineKind::from_name(&self.kind)?.adapter().token_streams.chat_ids_flag?;
         Some(if self.refuses_chat_ids_flag { "the default frontend" } else { flag })
+    }
+
+    /// The path or repository that the base model was loaded from, if the engine reports it.
+    pub(crate) fn weights_path(&self) -> Option<&str> {
+        let base = self.models.iter().find(|model| model.parent.is_none());
+        self.weights.as_deref().or(base.and_then(|model| model.root.as_deref()))
     }
 
     /// Whether the engine accepts aggregated requests.

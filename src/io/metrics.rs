@@ -40,6 +40,7 @@ pub use definitions::{DEFINITIONS, Definition, Kind};
 pub use family::{Direction, MoveResult, ProbeResult};
 pub use gauges::PathSeries;
 pub(crate) use lock::LockTimes;
+pub(crate) use usage::{RequestTokens, Tokens};
 
 /// Maximum number of classes with their own series; further ones count as `other`.
 const MAX_WORKLOADS: usize = 300;

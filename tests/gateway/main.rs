@@ -55,7 +55,9 @@ mod resume;
 mod router_routes;
 mod routing_log;
 mod scripted;
+mod separate_caches;
 mod slow_status;
+mod stored_responses;
 mod streams;
 #[path = "../../src/base/sweep.rs"]
 mod sweep;

@@ -4,7 +4,8 @@ use serde_json::json;
 
 use crate::direct::aggregated;
 use crate::engines::{Engines, Kind, Options};
-use crate::mesh::{Host, chat, with};
+use crate::mesh::{Host, PLAIN, chat, plain, with};
+use crate::support::http::call;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_tenant_has_the_engines_own_counts_also_for_a_stream_without_usage() {
@@ -39,6 +40,26 @@ async fn events_with_many_tokens_are_counted_by_their_tokens() {
         let reply = gateway.ask_with(&[("x-tenant", "a")], &body).await;
         assert!(!reply.text().contains("usage") && reply.text().ends_with("[DONE]\n\n"), "{}", reply.text());
         gateway.shows(r#"seam_gateway_client_tokens_total{client="a",model="tiny",kind="output"} 300"#).await;
+        gateway.ends().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stream_has_the_engines_cached_tokens_and_an_estimate_has_its_own_name() {
+    let stream = with(plain(1), &json!({"stream": true}));
+    for (resume, kind) in [("all", "prompt"), ("off", "estimated_prompt")] {
+        let engine = Engines::default().start(Options { prefix_cache: true, ..aggregated() });
+        let gateway = Host::pool_with(&[&engine.url()], &[&format!("gateway.resume={resume}")]).await;
+        gateway.ask(PLAIN, &stream).await;
+        // The gateway does not notice this, and expects a cache hit.
+        assert_eq!(call(&engine.url(), "/reset_prefix_cache", Some(&json!({}))).await.status, 200);
+        gateway.ask(PLAIN, &stream).await;
+        gateway.shows(r#"seam_gateway_model_requests_total{model="tiny",status="200"} 2"#).await;
+        gateway.await_idle().await;
+        gateway.shows(&format!(r#"seam_gateway_client_tokens_total{{client="",model="tiny",kind="{kind}"}}"#)).await;
+        gateway.shows(r#"seam_gateway_client_tokens_total{client="",model="tiny",kind="cached"} 0"#).await;
+        let has_estimate = gateway.client.text("/metrics").await.unwrap().contains(r#"kind="estimated_cached""#);
+        assert_eq!(has_estimate, resume == "off");
         gateway.ends().await;
     }
 }

@@ -24,7 +24,7 @@ use crate::cores::routing::EngineRole;
 use crate::engines::adapter::Mode;
 use crate::engines::{
     Condition, Credentials, EngineKind, EngineStatus, Health, Incarnation, Limits, Pairing, Poll, Priority, Processes,
-    State, StatusTracker,
+    REVISION, State, StatusTracker,
 };
 use crate::io::config::{DEFAULT_SESSIONS_PER_RANK, EngineSpec, Rack};
 
@@ -345,7 +345,8 @@ impl Poller {
         status.rack = entry.rack.as_ref().map(Rack::name);
         status.lacks_prefix_cache = settings.lacks_prefix_cache;
         status.streams_usage = settings.streams_usage;
-        status.weights.clone_from(&settings.weights);
+        status.weights = settings.current_weights.clone().or(settings.weights.clone());
+        status.reports_revision = settings.facts.contains_key(REVISION) && !entry.facts.contains_key(REVISION);
         status.site = super::shared::site_of(&status.url);
         status.adapter_slots.clone_from(&settings.adapter_slots);
         status.steps_together |= settings.steps_together;

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use super::caller::Caller;
 use super::error::GatewayError;
 use super::state::Gateway;
+use super::token_counts::TokenCounts;
 use super::{log, traces};
 use crate::cores::console::traffic::Counts;
 use crate::cores::routing::{
@@ -20,6 +21,7 @@ use crate::cores::routing::{
 };
 use crate::engines::aborts::ABORTED;
 use crate::engines::connector::Connector;
+use crate::io::metrics::{RequestTokens, Tokens};
 
 /// The tracing target of the gateway's per-request log line.
 pub const REQUEST_LOG: &str = "seam::agent::serve::gateway::account";
@@ -106,6 +108,8 @@ pub(super) struct Accounting {
     /// Set if this accounts for one part of a request that is served in parts. A part only adds its attempts to the
     /// whole request's record, and does not count as a request of its own.
     choice: Option<usize>,
+    /// Whether that part is the first choice of a prompt. Like an engine's usage, the record counts each prompt once.
+    has_own_prompt: bool,
     /// Whether this accounts for the continuation of a stream. A continuation only adds its attempts to the original
     /// request's record.
     is_continuation: bool,
@@ -156,6 +160,7 @@ impl Accounting {
             received,
             generated_id: if caller.id.is_none() { Some(id.to_owned()) } else { None },
             choice: None,
+            has_own_prompt: false,
             is_continuation: false,
             is_streamed: demand.is_streamed,
             has_choices: matches!(demand.unsplittable, Some(Unsplittable::SeveralChoices | Unsplittable::PromptList)),
@@ -165,8 +170,9 @@ impl Accounting {
         }
     }
 
-    pub(super) fn for_choice(&mut self, index: usize) -> Self {
+    pub(super) fn for_choice(&mut self, index: usize, has_own_prompt: bool) -> Self {
         let mut part = self.subordinate(Some(index), false);
+        part.has_own_prompt = has_own_prompt;
         part.generated_id = self.generated_id.take();
         part
     }
@@ -246,26 +252,24 @@ impl Accounting {
         }
     }
 
-    /// Records the prompt's tokens, and how many were cached. Does nothing for a continuation, whose prompt differs
-    /// from the client's.
-    pub(super) fn set_cached(&self, prompt_tokens: u64, cached_tokens: u64) {
-        if !self.is_continuation {
-            self.record().prompt_and_cached_tokens = Some((prompt_tokens, cached_tokens.min(prompt_tokens)));
+    /// Records what is known so far about the client's prompt, unless this is only a part or a continuation.
+    pub(super) fn set_prompt(&self, tokens: &TokenCounts) {
+        if !self.is_subordinate() {
+            tokens.write_prompt(&mut self.record());
         }
     }
 
-    /// Replaces the estimate of the prompt's tokens with an engine's count. The cached tokens are scaled so that their
-    /// share stays the same.
-    pub(super) fn set_prompt_tokens(&self, tokens: u64) {
-        if !self.is_continuation {
-            let counts = &mut self.record().prompt_and_cached_tokens;
-            *counts = Some((tokens, counts.map_or(0, |(all, cached)| cached * tokens / all.max(1))));
+    /// Records the final counts of a response.
+    pub(super) fn add_tokens(&self, tokens: &TokenCounts) {
+        self.set_prompt(tokens);
+        if self.is_continuation {
+            return;
         }
-    }
-
-    pub(super) fn add_output_tokens(&self, tokens: u64) {
-        let sum = &mut self.record().output_tokens;
-        *sum = sum.saturating_add(tokens);
+        let mut record = self.record();
+        if self.has_own_prompt {
+            tokens.add_prompt(&mut record);
+        }
+        tokens.add_output(&mut record);
     }
 
     pub(super) fn count_move(&self) {
@@ -287,25 +291,24 @@ impl Accounting {
         if has_first_token {
             self.gateway.cores.metrics.gateway_stages(&request.workload, &request.stage_ms);
         }
-        let usage @ [prompt_tokens, cached_tokens, _] = usage(request).unwrap_or_default();
+        let usage = usage(request);
         self.count_traffic(|counts| {
             counts.requests += 1;
             counts.errors += u64::from(request.is_failed);
-            counts.prompt_tokens += prompt_tokens;
-            counts.cached_tokens += cached_tokens;
+            counts.prompt_tokens += usage.prompt.count();
+            counts.cached_tokens += usage.cached.count();
             if has_first_token {
                 counts.record_stages(&request.workload, &request.stage_ms);
             }
             request.per_token_ms.into_iter().for_each(|ms| counts.per_token.record(ms));
         });
-        if usage != [0; 3] {
+        if usage.prompt.count() > 0 || usage.output.count() > 0 {
             let client = request.client.as_deref();
             let model = self.model.as_deref();
             self.gateway.cores.metrics.count_usage(client.unwrap_or(""), model.unwrap_or(""), usage);
         }
         if let Some(model) = &self.model {
-            let tokens = (prompt_tokens, cached_tokens);
-            self.gateway.cores.metrics.count_model_ending(model, request.is_failed, tokens, request.per_token_ms);
+            self.gateway.cores.metrics.count_model_ending(model, request.is_failed, usage, request.per_token_ms);
         }
     }
 
@@ -319,6 +322,7 @@ impl Accounting {
             received: self.received,
             generated_id: None,
             choice,
+            has_own_prompt: false,
             is_continuation,
             is_streamed: self.is_streamed,
             has_choices: self.has_choices,
@@ -422,9 +426,12 @@ impl Accounting {
             ended = record.ended.as_deref(),
             client = record.client.as_deref(),
             model = record.model.as_deref(),
-            prompt_tokens = usage.map(|[prompt, ..]| prompt),
-            cached_tokens = usage.map(|[_, cached, _]| cached),
-            output_tokens = usage.map(|[.., output]| output),
+            prompt_tokens = usage.prompt.reported(),
+            cached_tokens = usage.cached.reported(),
+            output_tokens = usage.output.reported(),
+            estimated_prompt_tokens = usage.prompt.estimated(),
+            estimated_cached_tokens = usage.cached.estimated(),
+            estimated_output_tokens = usage.output.estimated(),
             class = record.workload.as_str(),
             receive_ms = record.stage_ms.receive,
             queue_ms = record.stage_ms.queue,
@@ -491,10 +498,17 @@ pub(super) fn refuse_uncounted(
     error.into_response()
 }
 
-/// The prompt, cached and output tokens of a request whose response has begun successfully.
-fn usage(request: &TimedRequest) -> Option<[u64; 3]> {
+/// The tokens of a request. It has none unless its response has begun successfully.
+fn usage(request: &TimedRequest) -> RequestTokens {
+    if !(200..300).contains(&request.status) {
+        return RequestTokens::default();
+    }
     let (prompt, cached) = request.prompt_and_cached_tokens.unwrap_or_default();
-    (200..300).contains(&request.status).then_some([prompt, cached, request.output_tokens])
+    RequestTokens {
+        prompt: Tokens::new(prompt, request.estimated.prompt),
+        cached: Tokens::new(cached, request.estimated.cached),
+        output: Tokens::new(request.output_tokens, request.estimated.output),
+    }
 }
 
 fn shortened(path: &str) -> String {

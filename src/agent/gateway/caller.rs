@@ -43,6 +43,8 @@ pub(super) struct Caller {
     pub(super) definition: Option<(Arc<Workload>, Limits)>,
     pub(super) arrived: Now,
     pub(super) deadline: Option<Mono>,
+    /// The gateway has given the request its client's cache salt.
+    pub(super) has_salt: bool,
     /// The request's calls in flight to engines. Set only if the client gets keep-alive comments.
     pub(super) calls: Option<EngineCalls>,
     /// Set for a request that is served in parts. Notified when a part has finished its prefill and starts generating.

@@ -181,7 +181,7 @@ impl Choices {
         // Each part has its own copy of the prompt, so limit their total size.
         self.may_begin = self.in_flight * request.len() < MAX_BYTES_IN_FLIGHT;
         let permit = body::reserve(&self.gateway, self.caller.client, request.len())?;
-        let accounting = self.accounting.for_choice(index);
+        let accounting = self.accounting.for_choice(index, index.is_multiple_of(self.parts.choices));
         let response = respond::serve(self.gateway.clone(), self.caller.clone(), request, accounting, permit);
         self.tasks.spawn(async move { _ = sender.send(forward(response.await, index, &sender).await).await });
         self.in_flight += 1;

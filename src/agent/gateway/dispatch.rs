@@ -93,6 +93,7 @@ impl<'a> Resource<'a> {
     fn methods(self) -> &'static str {
         match self {
             Self::Forwarded(Route::LISTED | Route::LISTED_READ) => "GET, POST, PUT, PATCH, DELETE",
+            Self::Forwarded(Route::STORED_RESPONSE) => "GET, POST, DELETE",
             Self::Forwarded(route) => route.method(),
             Self::FlushCache | Self::AddWorker | Self::RemoveWorker | Self::FinishSession => "POST",
             Self::Health | Self::Readiness | Self::Liveness | Self::Models | Self::Model(_) => "GET",

@@ -23,6 +23,8 @@ pub(crate) struct ClientAccess {
     /// The admin API's credentials. Its token also lets an operator change the gateway's workers.
     pub(super) api: Access,
     tls: Option<TlsAcceptor>,
+    /// The secret for the cache salts of tenants without a key. It is empty unless the mesh has a secret.
+    pub(super) salt_secret: Vec<u8>,
 }
 
 impl ClientAccess {
@@ -36,6 +38,8 @@ impl ClientAccess {
             rule_findings,
             api: Access::load(&config.api)?,
             tls: config.gateway_options.tls.as_ref().map(gateway_acceptor).transpose()?,
+            // The mesh reads the same secrets, and reports any error.
+            salt_secret: config.secrets().ok().flatten().map(|secrets| secrets.salt_secret()).unwrap_or_default(),
         })
     }
 }

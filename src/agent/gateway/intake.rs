@@ -18,9 +18,9 @@ use super::keys::Owner;
 use super::request_line::RequestLine;
 use super::shares::Claim;
 use super::state::Gateway;
-use super::{body, broadcast, choices, forms, headers, llm_d, respond, traces};
+use super::{body, broadcast, choices, forms, headers, llm_d, respond, salts, traces};
 use crate::base::model::Workload;
-use crate::cores::routing::{Class, QueueTerms, Request, RequestProfile, Route, loggable_id};
+use crate::cores::routing::{Class, ClientSalt, QueueTerms, Request, RequestProfile, Route, loggable_id};
 use crate::io::config::GatewayOptions;
 
 const WORKLOAD: &str = "x-seam-workload";
@@ -135,9 +135,10 @@ async fn accept(
     };
     let _place = Arc::new(take_place(gateway, client)?);
     let (body, permit) = body::read(gateway, client, &mut headers, body).await?;
+    let salt = salts::of_client(gateway, owner, &headers);
     let request = match &line {
-        Some(line) => auxiliary(route, line, &headers, body)?,
-        None => Request::parse(route, body)?,
+        Some(line) => auxiliary(route, line, &headers, body, salt.as_ref())?,
+        None => Request::parse_for(route, body, salt.as_ref())?,
     };
     let names = ClientNames { of_key: name_in_file, in_records: label.as_deref() };
     let (workload, class) = class(gateway, &headers, names, &request.demand)?;
@@ -160,6 +161,7 @@ async fn accept(
             terms,
             arrived,
             deadline,
+            has_salt: salt.is_some() && request.is_json() && route.fills_cache(),
             calls: None,
             prefilled: None,
             _place,
@@ -186,7 +188,13 @@ fn take_place(gateway: &Gateway, client: u64) -> Result<Claim, GatewayError> {
 
 /// Parses a request on an auxiliary route. Its body may be JSON or a form. On a route in `gateway.forward`, it may be
 /// any data.
-fn auxiliary(route: Route, line: &RequestLine, headers: &HeaderMap, body: Bytes) -> Result<Request, GatewayError> {
+fn auxiliary(
+    route: Route,
+    line: &RequestLine,
+    headers: &HeaderMap,
+    body: Bytes,
+    salt: Option<&ClientSalt>,
+) -> Result<Request, GatewayError> {
     let invalid = |message| GatewayError::new(StatusCode::BAD_REQUEST, "invalid_body", message);
     let content_type = headers.get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
     let is_listed = [Route::LISTED, Route::LISTED_READ].contains(&route);
@@ -194,7 +202,7 @@ fn auxiliary(route: Route, line: &RequestLine, headers: &HeaderMap, body: Bytes)
     // says. When looking for the opening brace, skip whitespace, byte order marks and the zero bytes of UTF-16, which
     // those servers accept too.
     let is_padding = |byte: &&u8| byte.is_ascii_whitespace() || [0, 0xef, 0xbb, 0xbf, 0xfe, 0xff].contains(*byte);
-    let (mut request, model) = match Request::parse(route, body.clone()) {
+    let (mut request, model) = match Request::parse_for(route, body.clone(), salt) {
         Ok(request) => (request, None),
         Err(error) if body.iter().find(|byte| !is_padding(byte)) == Some(&b'{') => return Err(error.into()),
         // A form is forwarded unchanged, so one with a reserved field is rejected.
@@ -206,6 +214,9 @@ fn auxiliary(route: Route, line: &RequestLine, headers: &HeaderMap, body: Bytes)
         Err(error) => return Err(error.into()),
     };
     request.add_context(model.or_else(|| line.model()).as_deref(), line.identity())?;
+    if let Some(id) = Route::stored_response_id(&line.path) {
+        request.refer_to_response(id);
+    }
     Ok(request)
 }
 
@@ -254,7 +265,7 @@ fn class(
 fn queue_terms(gateway: &Gateway, headers: &HeaderMap, workload: &Workload, class: Class) -> QueueTerms {
     let config = gateway.config.borrow().clone();
     let share = match &config.gateway {
-        Some(section) if config.has_reserve => Some(QueueTerms::share_of(class, &gateway.classes(), &section.reserve)),
+        Some(section) if config.has_reserve => QueueTerms::share_of(class, &gateway.classes(), &section.reserve),
         _ => None,
     };
     let ttl_ms = llm_d::ttl_ms(headers, &gateway.handle.ignored_headers);

@@ -30,6 +30,9 @@ pub(super) struct Owner {
     pub(super) name: String,
     /// The name to show in logs, metrics and messages. It is `line-N` if the real name may contain an API key.
     pub(super) label: String,
+    /// The secret of the client's cache salt. It is derived from the first key of that name, so that a client keeps its
+    /// cache while it has two keys.
+    pub(super) secret: [u8; blake3::KEY_LEN],
 }
 
 /// The clients' API keys and their owners. Each API key is stored as its HMAC tag under a random secret, so that the
@@ -68,6 +71,7 @@ impl Keys {
         let mut keys = Self { key, owners: BTreeMap::new(), names: BTreeSet::new(), warnings: Vec::new() };
         let secrets: BTreeSet<&str> = entries.iter().map(|entry| entry.secret).collect();
         let mut first_lines = BTreeMap::new();
+        let mut first_keys = BTreeMap::new();
         for Entry { line, name, secret } in entries {
             let mut label = name.to_owned();
             if may_contain_key(name) || contains_any(name, &secrets) {
@@ -88,7 +92,9 @@ impl Keys {
                 ));
             }
             keys.names.extend([name.to_owned(), label.clone()]);
-            keys.owners.insert(keys.tag(secret), Owner { name: name.to_owned(), label });
+            let first_key: &str = first_keys.entry(name).or_insert(secret);
+            let salt_secret = blake3::derive_key("Seam client cache salt", first_key.as_bytes());
+            keys.owners.insert(keys.tag(secret), Owner { name: name.to_owned(), label, secret: salt_secret });
         }
         if keys.warnings.len() > MAX_WARNINGS {
             let more = keys.warnings.split_off(MAX_WARNINGS).len();

@@ -26,6 +26,7 @@ use super::leases::{ActiveLease, HeldPlacement, Placed};
 use super::shares::Claim;
 use super::stall::Stall;
 use super::state::Gateway;
+use super::token_counts::TokenCounts;
 use crate::agent::rpc::RouteRpc;
 use crate::base::model::RequestId;
 use crate::cores::policy::forecast::Forecast;
@@ -71,15 +72,15 @@ pub(super) struct Proxy {
     /// own error.
     last_error: Option<Box<Response<Bytes>>>,
     pub(super) route: Route,
-    /// No engine has reported the prompt's token usage yet.
+    /// The request continues a stream, so its prompt is not the client's.
+    is_continuation: bool,
+    /// No engine has reported the prompt's token usage in this attempt.
     pub(super) awaits_usage: bool,
     /// Whether the response comes from a decode leg that has not reported its KV transfer time yet.
     pub(super) awaits_transfer_time: bool,
     /// Whether the prompt is long enough to be in the prefix index. If so, the index is updated from the usage that the
     /// engine reports.
     is_indexed: bool,
-    /// Whether an engine has counted the prompt's tokens, replacing the gateway's estimate.
-    has_prompt_count: bool,
     /// Whether the usage that the current leg reports gives the prompt's real cache hits.
     has_cache_usage: bool,
     /// The token counts that the current prefill leg reported. They are kept only if the decode engine will misreport
@@ -87,8 +88,7 @@ pub(super) struct Proxy {
     pub(super) prefill_counts: Option<PromptCounts>,
     /// A pooled connection to an engine was found closed, so later attempts open a new one.
     needs_new_connection: bool,
-    /// The number of tokens that the client has received, from all engines that served its stream.
-    pub(super) output_tokens: u64,
+    pub(super) tokens: TokenCounts,
     /// The router's count of exclusions when this request last checked whether its endpoints are excluded. The check is
     /// repeated only if the count has changed.
     exclusions: u64,
@@ -194,14 +194,14 @@ impl Proxy {
             attempt: String::new(),
             last_error: None,
             route: demand.route,
+            is_continuation: false,
             awaits_usage: true,
             awaits_transfer_time: false,
             is_indexed: !demand.blocks.is_empty(),
-            has_prompt_count: false,
             has_cache_usage: false,
             prefill_counts: None,
             needs_new_connection: false,
-            output_tokens: 0,
+            tokens: TokenCounts::default(),
             has_waited: false,
             is_broken: false,
             is_over: false,
@@ -403,6 +403,7 @@ impl Proxy {
             self.gateway.cores.router.step(Input::Invalid(self.id));
         }
         self.begin_response();
+        self.accounting.set_prompt(&self.tokens);
         self.other_ids.extend(self.caller.id.as_deref().and_then(|logged| self.accounting.client_id_unless(logged)));
         if parts.status.is_success()
             && !self.route.is_auxiliary()
@@ -443,9 +444,9 @@ impl Proxy {
     pub(super) fn record_usage(&mut self, usage: Usage) {
         if std::mem::take(&mut self.awaits_usage) {
             if self.has_cache_usage {
-                self.record_cache_hits(usage);
+                self.tokens.count_cache_hits(usage);
             }
-            self.count_prompt(usage.prompt_tokens);
+            self.tokens.count_prompt(usage.prompt_tokens);
             if self.is_indexed {
                 self.gateway.cores.router.step(Input::Usage(self.id, usage));
             }
@@ -503,8 +504,11 @@ impl Proxy {
     pub(super) fn end(&mut self, ending: Ending<'_>) {
         if ending != Ending::Complete {
             self.mark_broken(ending.cause());
-        } else if let Some(input) = self.token_time() {
-            self.gateway.cores.router.step(input);
+        } else {
+            self.tokens.complete();
+            if let Some(input) = self.token_time() {
+                self.gateway.cores.router.step(input);
+            }
         }
         self.release(Input::End(self.id));
         self.accounting.close(ending);
@@ -524,15 +528,16 @@ impl Proxy {
         self.set_phase(None);
         self.set_stage(None);
         self.report_stages();
-        if self.output_tokens > 0 || !self.other_ids.is_empty() {
+        let output_tokens = self.tokens.output;
+        if output_tokens > 0 || !self.other_ids.is_empty() {
             let ids = std::mem::take(&mut self.other_ids);
-            self.gateway.cores.router.record_response(self.id, self.output_tokens, ids);
+            self.gateway.cores.router.record_response(self.id, output_tokens, ids);
         }
-        if self.output_tokens > 0 {
-            self.accounting.add_output_tokens(self.output_tokens);
-            if self.has_waited {
-                self.gateway.cores.router.step(Input::Generated(self.id, self.output_tokens));
-            }
+        if self.responder.is_some() {
+            self.accounting.add_tokens(&self.tokens);
+        }
+        if output_tokens > 0 && self.has_waited {
+            self.gateway.cores.router.step(Input::Generated(self.id, output_tokens));
         }
         self.record_trace(self.gateway.cores.router.step(last_input));
     }

@@ -202,8 +202,7 @@ impl ResumableStream {
                 // not get.
                 let mut events = Vec::with_capacity(data.len().min(4_096));
                 let result = self.transcript.relay(&data, &mut events);
-                self.upstream.proxy.output_tokens = self.transcript.output_tokens() as u64;
-                self.upstream.proxy.count_prompt(self.transcript.prompt_tokens() as u64);
+                self.count_tokens();
                 if events.is_empty() {
                     let is_held = self.transcript.held_bytes().is_some() && !keep_alive::is_comment(&data);
                     self.heartbeat.record_withheld(if is_held { Withheld::Event } else { Withheld::Bytes });
@@ -230,6 +229,12 @@ impl ResumableStream {
             self.upstream.proxy.end(Ending::Complete);
         }
         result
+    }
+
+    fn count_tokens(&mut self) {
+        let tokens = &mut self.upstream.proxy.tokens;
+        tokens.count_prompt(self.transcript.prompt_tokens() as u64);
+        tokens.set_output(self.transcript.output_tokens() as u64, !self.transcript.has_token_counts());
     }
 
     fn send(&mut self, events: impl Into<Bytes>) {
@@ -339,8 +344,8 @@ impl ResumableStream {
         tracing::info!(request_id, %from, %to, after_tokens = cut_tokens, why, "stream moved to another engine");
         old.record_moved(cause, cut_tokens, why);
         self.replace_upstream(upstream);
-        self.upstream.proxy.output_tokens = transcript.output_tokens() as u64;
         self.transcript = transcript;
+        self.count_tokens();
         self.send(events);
         self.account_memory();
         if self.transcript.is_done() {

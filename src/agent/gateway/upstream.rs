@@ -9,7 +9,6 @@ use hyper::body::{Body as _, Frame, SizeHint};
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::accounting::Ending;
-use super::output_tokens;
 use super::proxy::Proxy;
 use crate::agent::http::ResponseBody;
 use crate::cores::routing::{Input, Route, Signs, Usage};
@@ -124,7 +123,7 @@ impl Upstream {
             proxy.record_transfer_time(ms);
         }
         if self.counts_output {
-            proxy.output_tokens = output_tokens::count_after(proxy.output_tokens, data, found.output_tokens);
+            proxy.tokens.count_frame(data, found.output_tokens);
         }
     }
 

@@ -10,6 +10,7 @@ mod agent_pause;
 mod calibration;
 mod capacity;
 mod catalog;
+mod checkpoint;
 mod endpoint;
 mod endpoint_name;
 mod engine;
@@ -34,6 +35,7 @@ mod target;
 
 pub use address::Address;
 pub(super) use admission::Admission;
+pub(super) use checkpoint::Checkpoint;
 pub(super) use endpoint::{Endpoint, MAX_QUEUE_US, Work};
 pub use endpoint_name::EndpointName;
 pub use engine::EngineRole;

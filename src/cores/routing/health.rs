@@ -14,6 +14,7 @@ mod readiness;
 mod silence;
 mod speed;
 mod stalls;
+mod trials;
 mod verdict;
 
 use std::collections::BTreeMap;
@@ -37,9 +38,10 @@ pub(super) use checks::{Checker, Checks, Culprit, SharedVerdict};
 pub(super) use error_rate::ErrorRate;
 use outliers::Outliers;
 use poison::Failure;
-pub(super) use poison::{MAX_CRASHES, Poison};
+pub(super) use poison::{MAX_CRASHES, NEXT_POLL_MS, NOTICED_WITHIN_MS, Poison, Run};
 pub(super) use silence::Silence;
 pub(super) use speed::Speed;
+pub(super) use trials::Trials;
 pub(super) use verdict::{EndpointHealth, Problem};
 
 use crate::base::core::Mono;
@@ -56,6 +58,7 @@ pub(crate) struct Health {
     pub(super) breakers: Breakers,
     pub(super) outliers: Outliers,
     pub(crate) poison: Poison,
+    pub(crate) trials: Trials,
     pub(super) broken_streams: BrokenStreams,
     pub(super) output: Verdicts,
     /// The time at which each engine has last aborted a request, if that was recently.
@@ -120,21 +123,6 @@ impl Health {
         }
     }
 
-    /// Whether a leg would run on an endpoint or pair that gives wrong output but is not excluded.
-    #[inline]
-    pub(super) fn is_wrong_in_service(&self, id: EndpointId, purpose: Purpose) -> bool {
-        let is_wrong = |culprit| self.output.in_service.contains(&culprit);
-        !self.output.in_service.is_empty()
-            && match purpose {
-                _ if is_wrong(Culprit::Endpoint(id)) => true,
-                Purpose::Prefill => is_wrong(Culprit::Sender(id)),
-                Purpose::Decode { prefill } => {
-                    is_wrong(Culprit::Receiver(id)) || is_wrong(Culprit::Pair(prefill.engine, id.engine))
-                }
-                Purpose::Aggregated => false,
-            }
-    }
-
     /// The verdict on KV transfers between two engines.
     #[inline]
     pub(super) fn of_pair(&self, now: Mono, prefill: EngineId, decode: EngineId) -> EndpointHealth {
@@ -180,19 +168,21 @@ impl Health {
         self.key_rejections.remove(&target.endpoint.engine);
     }
 
-    /// Records that the request with this fingerprint has failed on `engine`, for the detection of poison requests.
-    /// `choices` is the sequence number of the latest routing choice. The record expires at `until`.
+    /// Records that a run has failed on `engine`, for the detection of poison requests. `choices` is the sequence number
+    /// of the latest routing choice.
     pub(super) fn record_crash(
         &mut self,
         now: Mono,
-        (fingerprint, sent_at, until, choices): (u64, Mono, Mono, u64),
+        Run { fingerprint, sent_at, until, was_alone }: Run,
+        choices: u64,
         (engine, up_since, is_crash): (EngineId, Mono, bool),
     ) {
         // Detect a restart by the time at which the engine came up. The breaker alone would miss the restart, because
         // the other requests that failed in this crash have already added new errors to it.
         let has_restarted = self.poison.last_failure(fingerprint, engine).is_some_and(|at| at < up_since);
         let has_recovered = has_restarted || !self.breakers.has_errors(BreakerKey::Engine(engine));
-        self.poison.record(fingerprint, Failure { engine, sent_at, at: now, choices, is_crash, until }, has_recovered);
+        let failure = Failure { engine, sent_at, at: now, choices, is_crash, was_alone, until };
+        self.poison.record(fingerprint, failure, has_recovered);
     }
 
     /// Excludes the engines that have just aborted requests, probably all because of the same operator command.

@@ -21,11 +21,12 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::request::RequestProfile;
+use crate::base::core::Mono;
 use account::{Account, OutputRatio, Size};
 use demand_meter::Backlog;
 pub(super) use demand_meter::{Backlogs, DemandMeter};
 pub(super) use shares::ShareClaim;
-use shares::Shares;
+use shares::{COMMON_SHARE, Shares};
 
 /// The limit on the total size of the bodies of all waiting requests, in KiB. It is half of the memory that the gateway
 /// allows for request bodies.
@@ -138,7 +139,7 @@ struct Lane {
     clock: u64,
     /// The sequence number at which the lane last started a request. Lanes of equal urgency use it to take turns.
     served: u64,
-    /// The claim of the lane's class on its minimum share. Set only if the operator has configured reserves.
+    /// The claim of the lane's class on its minimum share. `None` if no engine is known for the lane.
     claim: Option<ShareClaim>,
     /// The number of more urgent requests for the same pool that have started since this lane last started one.
     passed_over: u32,
@@ -160,6 +161,8 @@ pub(crate) struct Queue {
     /// The totals for each model. Requests without a model count under the empty name.
     pub(super) by_model: BTreeMap<Arc<str>, Backlog>,
     pub(crate) shares: Shares,
+    /// The time of the router's last input.
+    pub(crate) now: Mono,
     /// The gateway is stopping, so a request that cannot start is rejected.
     pub(crate) is_closed: bool,
     /// The number of waits since startup, by reason.
@@ -195,8 +198,15 @@ impl Queue {
             own.kib += waiter.kib;
             own.waiting.insert(ticket.position, waiter);
         });
-        if let Some(lane) = self.lanes.get_mut(&lane) {
-            lane.claim = claim;
+        if let Some(lane) = self.lanes.get_mut(&lane)
+            && lane.claim != claim
+        {
+            if let Some(claim) = claim {
+                self.shares.open_lane(self.now, claim);
+            }
+            if let Some(earlier) = std::mem::replace(&mut lane.claim, claim) {
+                self.shares.close_lane(self.now, earlier);
+            }
         }
         while self.kib > MAX_WAITING_KIB && self.shed_one().is_some() {}
         ticket
@@ -210,7 +220,7 @@ impl Queue {
         for (id, lane) in self.lanes.iter().rev() {
             let kib = kib_by_class.entry(id.urgency).or_default();
             *kib += lane.kib;
-            if *kib as f64 > lane.claim.map_or(0.0, |claim| claim.share) * self.kib as f64 {
+            if *kib as f64 > lane.claim.map_or(0.0, |claim| claim.share.unwrap_or(COMMON_SHARE)) * self.kib as f64 {
                 return Some(*id);
             }
         }
@@ -301,7 +311,9 @@ impl Queue {
             self.backlogs.insert((id.urgency, own.kib, id, client));
         }
         if lane.turns.is_empty() {
-            self.lanes.remove(&id);
+            if let Some(claim) = self.lanes.remove(&id).and_then(|lane| lane.claim) {
+                self.shares.close_lane(self.now, claim);
+            }
         } else if !own.waiting.is_empty() || own.account.unsettled > 0 {
             lane.clients.insert(client, own);
         }
@@ -327,7 +339,7 @@ impl Queue {
 
     /// Counts a request that starts, whether or not it has waited, until [`Shares::end`].
     pub(crate) fn record_start(&mut self, claim: ShareClaim) {
-        self.shares.start(claim);
+        self.shares.start(self.now, claim);
         for lane in self.lanes.values_mut() {
             if lane.claim.is_some_and(|own| own.pool == claim.pool && own.urgency < claim.urgency) {
                 lane.passed_over = lane.passed_over.saturating_add(1);

@@ -40,6 +40,6 @@ pub(crate) use request_ids::{is_id_of, loggable_id};
 pub use span::Span;
 pub(super) use split_watch::UnsplitRuns;
 pub use stage_times::StageTimes;
-pub use timing::{Stage, StageKind, TimedRequest};
+pub use timing::{Estimated, Stage, StageKind, TimedRequest};
 pub(crate) use view::CacheView;
 pub use view::{DownReason, EngineView, RankView};

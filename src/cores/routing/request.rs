@@ -14,6 +14,7 @@ mod prompt;
 mod rejection;
 mod resume_plan;
 mod route;
+mod salt;
 mod unescape;
 
 use std::borrow::Cow;
@@ -27,6 +28,7 @@ use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
 use super::BYTES_PER_TOKEN;
+use super::cache::prefix::salted;
 use super::cache::{blocks, tokens_of};
 pub use class::{Class, QueueTerms};
 pub use extras::Extras;
@@ -41,24 +43,18 @@ use prompt::Prompt;
 pub use rejection::{RejectReason, Rejection};
 pub use resume_plan::ResumePlan;
 pub use route::Route;
+pub(crate) use salt::{CACHE_SALT, ClientSalt};
 
 use crate::engines::reserved::without_reserved_members;
 
 /// The fields that are hashed into a prompt's blocks, together with its model. Engines share no cache between requests
 /// that differ in one of them. Options of a chat template are included because they may change the very start of the
 /// prompt.
-const CACHE_FIELDS: [&str; 7] = [
-    "cache_salt",
-    "extra_key",
-    "lora_path",
-    "chat_template",
-    "chat_template_kwargs",
-    "reasoning_effort",
-    "mm_processor_kwargs",
-];
+const CACHE_FIELDS: [&str; 6] =
+    ["extra_key", "lora_path", "chat_template", "chat_template_kwargs", "reasoning_effort", "mm_processor_kwargs"];
 /// Fields that a client may change when it repeats a request, and that do not change what an engine computes.
-const INCIDENTAL_FIELDS: [&str; 7] =
-    ["user", "metadata", "safety_identifier", "prompt_cache_key", "request_id", "stream", "stream_options"];
+const INCIDENTAL_FIELDS: [&str; 8] =
+    [CACHE_SALT, "user", "metadata", "safety_identifier", "prompt_cache_key", "request_id", "stream", "stream_options"];
 const MAX_FIELDS: usize = 1_000;
 const MAX_MODEL_BYTES: usize = 1_024;
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
@@ -142,7 +138,29 @@ impl Request {
     ///
     /// # Errors
     /// The body is not a JSON object, has no prompt, or has a field that the gateway cannot serve.
-    pub fn parse(route: Route, mut body: Bytes) -> Result<Self, BadBody> {
+    pub fn parse(route: Route, body: Bytes) -> Result<Self, BadBody> {
+        Self::parse_for(route, body, None)
+    }
+
+    /// Like [`parse`](Self::parse), but gives the request the cache salt of its client.
+    pub(crate) fn parse_for(route: Route, body: Bytes, salt: Option<&ClientSalt>) -> Result<Self, BadBody> {
+        let mut request = Self::parse_unsalted(route, body)?;
+        if let Some(salt) = salt
+            && route.fills_cache()
+        {
+            let own = request.text(CACHE_SALT).map(string).unwrap_or_default();
+            let json = salt.to_json(&own);
+            request = request.with_field(CACHE_SALT, json);
+        }
+        // The salt comes after the fingerprint, so that a request that crashes engines is recognised from any client.
+        if let Some(salt) = request.text(CACHE_SALT).map(string) {
+            let blocks = salted(&request.demand.blocks, &salt);
+            request.demand.blocks = blocks;
+        }
+        Ok(request)
+    }
+
+    fn parse_unsalted(route: Route, mut body: Bytes) -> Result<Self, BadBody> {
         if body.starts_with(BYTE_ORDER_MARK) {
             // Engines also skip a byte order mark.
             body = body.slice(BYTE_ORDER_MARK.len()..);
@@ -175,9 +193,6 @@ impl Request {
                 None if route.is_auxiliary() || has_embeddings => ("", "null"),
                 None => return Err(BadBody::Missing(route.prompt_fields().first().unwrap_or(&""))),
             };
-        if route == Route::Responses && non_null("background").is_some_and(|text| text != "false") {
-            return Err(BadBody::Stored("background"));
-        }
         let key = |name| Some(string(non_null(name)?)).filter(|it| !it.is_empty()).map(|it| key_of(it.as_bytes()));
         let previous_response = if route == Route::Responses { key("previous_response_id") } else { None };
         let model = non_null("model").filter(|text| *text != "\"\"").map(parse_model).transpose()?;
@@ -186,6 +201,9 @@ impl Request {
         let unsplittable = match route {
             Route::Auxiliary(_) => Some(Unsplittable::Route),
             _ if previous_response.is_some() => Some(Unsplittable::PreviousResponse),
+            Route::Responses if non_null("background").is_some_and(|text| text != "false") => {
+                Some(Unsplittable::Background)
+            }
             _ if has_embeddings => Some(Unsplittable::Embeddings),
             Route::Completions | Route::Generate | Route::GenerateTokens if is_prompt_list(prompt) => {
                 Some(Unsplittable::PromptList)
@@ -214,7 +232,8 @@ impl Request {
             let outline = outline.with_all_numbers();
             template.chain([(prompt_field, prompt)]).for_each(|(name, json)| text.add(name, json, &outline));
             let caches = CACHE_FIELDS.map(|name| non_null(name).map_or(Cow::Borrowed(""), string));
-            let model = std::iter::once(demand.model.as_deref().unwrap_or(""));
+            // The empty value is the cache salt, which `parse_for` applies afterwards.
+            let model = [demand.model.as_deref().unwrap_or(""), ""].into_iter();
             demand.blocks = blocks(model.chain(caches.iter().map(AsRef::as_ref)), text.text());
             demand.block_tokens = (text.text().len() as u64).div_ceil(BYTES_PER_TOKEN);
             demand.tokens = text.tokens();
@@ -261,6 +280,11 @@ impl Request {
         }
         self.demand.fingerprint = hash_of((self.demand.fingerprint, identity));
         Ok(())
+    }
+
+    /// Routes the request to the engine that has stored the response with this id.
+    pub(crate) fn refer_to_response(&mut self, id: &str) {
+        self.demand.previous_response = Some(key_of(id.as_bytes()));
     }
 
     /// A request on an auxiliary route whose body is forwarded without being parsed.

@@ -338,8 +338,7 @@ impl Router {
 
     /// The engines that can convert the token ids of a request's stream to text, in the order in which to ask them.
     pub(crate) fn tokenizers(&self, request: u64) -> Vec<Arc<Contact>> {
-        let stream = self.requests.get(&request).and_then(|state| state.stream());
-        stream.map(|(demand, origin)| self.fleet.tokenizers(demand, origin, request)).unwrap_or_default()
+        self.requests.get(&request).map(|state| state.tokenizers(&self.fleet)).unwrap_or_default()
     }
 
     fn begin(&mut self, request: u64, state: Option<RequestState>) -> Option<Output> {
@@ -381,6 +380,7 @@ impl Core for Router {
         let Now { mono: now, wall_ms } = now;
         let fleet = &mut self.fleet;
         fleet.now = now;
+        fleet.queue.now = now;
         fleet.checks.wall_ms = wall_ms;
         if now >= self.next_upkeep {
             fleet.expire(now);

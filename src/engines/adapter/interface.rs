@@ -184,7 +184,10 @@ pub(crate) struct Settings {
     pub(crate) max_prompt_tokens: Option<u64>,
     pub(crate) lacks_prefix_cache: bool,
     pub(crate) streams_usage: bool,
+    /// The path of the weights with which the engine was started.
     pub(crate) weights: Option<String>,
+    /// The path of the weights that the engine has now, if it can load others while it runs.
+    pub(crate) current_weights: Option<String>,
     pub(crate) adapter_slots: Option<AdapterSlots>,
     /// See [`EngineStatus::takes_global_ranks`](crate::engines::EngineStatus::takes_global_ranks).
     pub(crate) takes_global_ranks: bool,

@@ -1,4 +1,4 @@
-//! The SGLang adapter: reads `/ready`, `/v1/loads`, `/metrics` and `/server_info`.
+//! The SGLang adapter: reads `/ready`, `/v1/loads`, `/metrics`, `/model_info` and `/server_info`.
 //! Its error responses are read in `engines/error_responses.rs`.
 
 use serde::Deserialize;
@@ -54,7 +54,8 @@ pub(super) const ADAPTER: Adapter = Adapter {
     // Not `/health`, which generates a token and takes at least a second.
     health_route: "/ready",
     pause_signal: Some(PauseSignal::FailedHealthCheck),
-    load_routes: &["/ready", "/v1/loads", "/metrics"],
+    // Only `/model_info` shows a weight update. `/server_info` keeps the path with which the engine was started.
+    load_routes: &["/ready", "/v1/loads", "/metrics", "/model_info"],
     read_load,
     // SGLang has no process metrics. The durations of its startup phases identify a process instead, because they are
     // reported to a fraction of a microsecond.
@@ -82,6 +83,12 @@ const FACTS: [(&str, &str); 5] = [
 ];
 
 fn read_load(responses: &Responses, settings: &mut Settings) -> RankMetrics {
+    match responses.body("/model_info") {
+        Ok(body) => settings.current_weights = model_path(&serde_json::from_slice(body).unwrap_or_default()),
+        // A busy engine still has the weights that it last reported.
+        Err(Health::Late(_)) => {}
+        Err(_) => settings.current_weights = None,
+    }
     let loads = responses.body("/v1/loads").ok().and_then(|loads| parse_loads(loads, &responses.text("/metrics")));
     let Some((mut ranks, max_sessions)) = loads else { return Vec::new() };
     if settings.steps_together {
@@ -99,8 +106,13 @@ fn read_load(responses: &Responses, settings: &mut Settings) -> RankMetrics {
 fn read_settings(responses: &Responses, settings: &mut Settings) -> Result<(), Health> {
     let reported = parse_server_info(responses.body("/server_info")?);
     let reported = reported.ok_or_else(|| responses.invalid("/server_info", NOT_SGLANG))?;
-    *settings = Settings { max_sessions: settings.max_sessions, ..reported };
+    let current_weights = settings.current_weights.take();
+    *settings = Settings { max_sessions: settings.max_sessions, current_weights, ..reported };
     Ok(())
+}
+
+fn model_path(info: &Value) -> Option<String> {
+    Some(info.get("model_path")?.as_str()?.chars().take(MAX_PATH_CHARS).collect())
 }
 
 /// Parses `/server_info`. The response also has the engine's API key, so only known fields are kept.
@@ -144,7 +156,7 @@ pub(crate) fn parse_server_info(body: &[u8]) -> Option<Settings> {
         }),
         facts: FACTS.into_iter().filter_map(fact).collect(),
         lacks_prefix_cache: is_on("disable_radix_cache"),
-        weights: info.get("model_path").and_then(Value::as_str).map(|path| path.chars().take(MAX_PATH_CHARS).collect()),
+        weights: model_path(&info),
         streams_usage: is_on("stream_response_default_include_usage"),
         steps_together: is_on("enable_dp_attention"),
         extra_sessions_per_rank: number("disaggregation_decode_extra_slots").map_or(0, |slots| slots as u32),

@@ -1,7 +1,7 @@
 //! The list of keys that were added after `Config` was released. They are parsed separately, into `AgentConfig`.
 
 /// The keys that [`Config`](super::Config) does not have.
-pub(super) const ADDED_KEYS: [&str; 36] = [
+pub(super) const ADDED_KEYS: [&str; 37] = [
     "engine.rack",
     "engines",
     "engine_tls",
@@ -19,6 +19,7 @@ pub(super) const ADDED_KEYS: [&str; 36] = [
     "gateway.models",
     "gateway.forward",
     "gateway.tenant_header",
+    "gateway.share_cache",
     "gateway.list_ranks",
     "gateway.healthy_when_empty",
     "gateway.max_body",

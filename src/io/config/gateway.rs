@@ -100,6 +100,9 @@ pub(crate) struct GatewayOptions {
     pub(crate) forward: Vec<ForwardEntry>,
     /// The header in which a trusted proxy names the tenant of each request.
     pub(crate) tenant_header: Option<String>,
+    /// Whether clients share the engines' prefix caches, although the gateway can tell them apart.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) share_cache: bool,
     /// Whether `GET /workers` has an entry for each rank.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) list_ranks: bool,

@@ -6,18 +6,20 @@ use std::fmt::Write as _;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use super::Metrics;
 use super::definitions::{RESPONSE_BUCKETS, TOKEN_BUCKETS};
 use super::text::{describe, escape};
+use super::{Metrics, RequestTokens};
 
 const REQUESTS: &str = "seam_gateway_model_requests_total";
 const FIRST_TOKEN: &str = "seam_gateway_model_first_token_seconds";
 const PER_TOKEN: &str = "seam_gateway_model_per_token_seconds";
 /// The names of [`Series::totals`].
-const TOTALS: [&str; 3] = [
+const TOTALS: [&str; 5] = [
     "seam_gateway_model_errors_total",
     "seam_gateway_model_prompt_tokens_total",
     "seam_gateway_model_cached_tokens_total",
+    "seam_gateway_model_estimated_prompt_tokens_total",
+    "seam_gateway_model_estimated_cached_tokens_total",
 ];
 /// Maximum number of models with their own series.
 const MAX_MODELS: usize = 1_000;
@@ -32,7 +34,7 @@ struct Series {
     by_status: BTreeMap<u16, u64>,
     first_token: Histogram<{ RESPONSE_BUCKETS.len() + 1 }>,
     per_token: Histogram<{ TOKEN_BUCKETS.len() + 1 }>,
-    /// Failed requests, prompt tokens and cached tokens.
+    /// The values of [`TOTALS`].
     totals: [u64; TOTALS.len()],
     /// The time for which the model has had neither an engine nor a request.
     unused: Duration,
@@ -86,11 +88,13 @@ impl Metrics {
         &self,
         model: &str,
         is_failed: bool,
-        tokens: (u64, u64),
+        tokens: RequestTokens,
         per_token_ms: Option<f64>,
     ) {
+        let [prompt, cached, _, estimated_prompt, estimated_cached, _] = tokens.by_kind();
+        let counts = [is_failed.into(), prompt, cached, estimated_prompt, estimated_cached];
         self.change_model(model, |series| {
-            for (total, more) in series.totals.iter_mut().zip([is_failed.into(), tokens.0, tokens.1]) {
+            for (total, more) in series.totals.iter_mut().zip(counts) {
                 *total += more;
             }
             if let Some(ms) = per_token_ms {

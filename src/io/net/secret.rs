@@ -80,6 +80,11 @@ impl Secrets {
         std::iter::once(&self.issuing).chain(&self.other)
     }
 
+    /// The secret from which all gateways of the mesh derive cache salts.
+    pub(crate) fn salt_secret(&self) -> Vec<u8> {
+        self.issuing.derive("cache salt", "").to_vec()
+    }
+
     /// Whether `self` and `other` have a secret in common.
     pub(crate) fn overlaps(&self, other: &Self) -> bool {
         self.iter().any(|mine| other.iter().any(|theirs| mine == theirs))

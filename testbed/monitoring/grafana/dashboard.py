@@ -50,7 +50,10 @@ ROWS = [
          {"unit": "s", "none": NO_GATEWAY}),
         ("timeseries", "Cache hits",
          [(("sum by (model) (rate(seam_gateway_model_cached_tokens_total[1m])) "
-            "/ sum by (model) (rate(seam_gateway_model_prompt_tokens_total[1m]))"), "{{model}}")],
+            "/ sum by (model) (rate(seam_gateway_model_prompt_tokens_total[1m]))"), "{{model}}"),
+          (("(sum by (model) (rate(seam_gateway_model_estimated_cached_tokens_total[1m])) > 0) "
+            "/ sum by (model) (rate(seam_gateway_model_prompt_tokens_total[1m]) "
+            "+ rate(seam_gateway_model_estimated_prompt_tokens_total[1m]))"), "{{model}}, estimated")],
          {"unit": "percentunit", "max": 1, "none": NO_GATEWAY}),
         ("timeseries", "Tokens per second by client",
          [("topk(20, sum by (client, kind) (rate(seam_gateway_client_tokens_total[1m])))", "{{client}} {{kind}}")],

@@ -65,10 +65,11 @@ function waterfall(request) {
     one.failed && make("span", { className: "across tag warning" }, one.failed),
   ].flat();
   const before = stages.filter((stage) => !tries.some((one) => one.name === stage.attempt)).map(row());
+  const mark = (count) => (request.estimated[count] ? " (estimated)" : "");
   const facts = [
     `status ${request.status}, ${request.ended}`,
-    tokens && `${tokens[0]} prompt tokens, ${percent(tokens[1] / (tokens[0] || 1))} cached`,
-    request.output_tokens > 0 && `${request.output_tokens} output tokens`,
+    tokens && `${tokens[0]} prompt tokens${mark("prompt")}, ${percent(tokens[1] / (tokens[0] || 1))} cached${mark("cached")}`,
+    request.output_tokens > 0 && `${request.output_tokens} output tokens${mark("output")}`,
     request.per_token_ms != null && `${duration(request.per_token_ms)} per token`,
     `class ${request.workload}, at ${request.gateway}`,
   ];

@@ -7,7 +7,7 @@ use hyper::body::Frame;
 
 use super::super::known_fields::Reaction;
 use super::{Call, CallError, Outcome, Started};
-use crate::cores::routing::{Additions, Leg};
+use crate::cores::routing::{Additions, CACHE_SALT, Leg};
 use crate::engines::connector::LegFields;
 use crate::engines::{EngineKind, error_responses};
 
@@ -45,7 +45,7 @@ impl<T: MayReject> MayReject for Outcome<T> {
 impl Call<'_> {
     /// Sends a prefill leg, and returns its whole response.
     pub(in crate::agent::gateway) async fn prefill(&self, leg: Leg<'_>) -> Result<Outcome<Bytes>, CallError> {
-        let added = names(self.optional_fields(leg));
+        let added = self.added_names(leg);
         let first = self.prefill_once(leg).await?;
         let Some(suspects) = self.suspects(leg, added, &first) else { return Ok(first) };
         let second = Box::pin(self.without_optional_fields().prefill_once(leg)).await?;
@@ -55,7 +55,7 @@ impl Call<'_> {
 
     /// Sends a leg, and waits for the first bytes of its response. A 4xx response may be returned as `Served` too.
     pub(in crate::agent::gateway) async fn start(&self, leg: Leg<'_>) -> Result<Outcome<Started>, CallError> {
-        let added = names(self.optional_fields(leg));
+        let added = self.added_names(leg);
         let first = self.start_once(leg).await?;
         let Some(suspects) = self.suspects(leg, added, &first) else { return Ok(first) };
         drop(first);
@@ -77,6 +77,7 @@ impl Call<'_> {
         {
             fields.priority = Some(priority);
         }
+        fields.drops_salt = self.has_optional_salt() && !may_add(CACHE_SALT);
         if let Some(adapter) = engine.kind.map(EngineKind::adapter) {
             let generates =
                 matches!(leg, Leg::Aggregated | Leg::Decode { .. } | Leg::Concurrent(LegFields::Unlimited(_)));
@@ -94,6 +95,23 @@ impl Call<'_> {
             fields.request_id = id_field.map(|(name, _)| (name, self.attempt));
         }
         fields
+    }
+
+    /// Whether the cache salt may be left out. Only a generic server may reject that field. vLLM and SGLang always get
+    /// it, so that no client can make the gateway stop sending it.
+    fn has_optional_salt(&self) -> bool {
+        self.caller.has_salt && self.target.engine.kind == Some(EngineKind::FALLBACK)
+    }
+
+    fn added_names(&self, leg: Leg<'_>) -> Names {
+        let Additions { priority, returns_token_ids, request_id, extras, drops_salt, .. } = self.optional_fields(leg);
+        [
+            priority.map(|_| PRIORITY),
+            returns_token_ids.then_some(TOKEN_IDS),
+            request_id.map(|(name, _)| name),
+            extras.field(),
+            (self.has_optional_salt() && !drops_salt).then_some(CACHE_SALT),
+        ]
     }
 
     fn without_optional_fields(&self) -> Self {
@@ -148,16 +166,7 @@ impl Call<'_> {
 }
 
 /// The name of each optional field that a leg has.
-type Names = [Option<&'static str>; 4];
-
-fn names(Additions { priority, returns_token_ids, request_id, extras, .. }: Additions<'_>) -> Names {
-    [
-        priority.map(|_| PRIORITY),
-        returns_token_ids.then_some(TOKEN_IDS),
-        request_id.map(|(name, _)| name),
-        extras.field(),
-    ]
-}
+type Names = [Option<&'static str>; 5];
 
 fn is_rejection(status: StatusCode) -> bool {
     matches!(status, StatusCode::BAD_REQUEST | StatusCode::UNPROCESSABLE_ENTITY)

@@ -106,6 +106,7 @@ impl<'a> Exchange<'a> {
             definition: None,
             arrived: gateway.cores.clock.now(),
             deadline: None,
+            has_salt: false,
             calls: None,
             prefilled: None,
             _place: Arc::new(gateway.in_flight.claim(0)),

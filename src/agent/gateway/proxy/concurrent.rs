@@ -22,7 +22,7 @@ impl Proxy {
         let pair = Pair { prefill: self.owned_call(attempt, prefill), decode: self.owned_call(attempt, decode), legs };
         let on_prefilled = |response: &Bytes| {
             if let Some(counts) = PromptCounts::find(response) {
-                self.record_cache_hits(Usage::of(self.route, counts));
+                self.tokens.count_cache_hits(Usage::of(self.route, counts));
                 if prefill.engine.pairing.connector.protocol().counts_fetched_as_cached {
                     self.prefill_counts = Some(counts);
                 }

@@ -33,7 +33,7 @@ impl Proxy {
         let (mut proxy, name) = Self::new(self.gateway.clone(), caller, &demand, accounting, permit);
         request.needs_token_ids = true;
         request.needs_usage = true;
-        proxy.awaits_usage = false;
+        proxy.is_continuation = true;
         // An engine that is already dead refuses a new connection. It would only reset a pooled one, which looks as if
         // this stream had crashed a second engine.
         proxy.needs_new_connection = true;
@@ -57,8 +57,7 @@ impl Proxy {
     /// Hands the client's request over to `next`, and ends this proxy's own request in the router.
     pub(in crate::agent::gateway) fn hand_over(&mut self, next: &mut Self) {
         std::mem::swap(&mut self.accounting, &mut next.accounting);
-        next.has_prompt_count = true;
-        next.output_tokens = std::mem::take(&mut self.output_tokens);
+        next.tokens = std::mem::take(&mut self.tokens);
         self.release(Input::End(self.id));
     }
 

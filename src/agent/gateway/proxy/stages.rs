@@ -2,8 +2,9 @@
 
 use tokio::time::Instant;
 
+use super::super::token_counts::TokenCounts;
 use super::{Attempt, Proxy};
-use crate::cores::routing::{Input, StageKind, Step, Usage};
+use crate::cores::routing::{Input, StageKind, Step};
 use crate::engines::EngineKind;
 
 /// The minimum number of output tokens for measuring the time per token. A shorter stream says too little about its
@@ -42,24 +43,10 @@ impl Proxy {
         self.has_cache_usage = matches!(step, Step::Prefill { .. } | Step::Aggregated { .. });
         self.awaits_transfer_time = matches!(step, Step::Decode { .. });
         if let Some(target) = computes_prompt {
-            let tokens = attempt.request.demand.tokens;
-            self.has_prompt_count = false;
             self.prefill_counts = None;
-            self.accounting.set_cached(tokens, tokens.saturating_sub(target.uncached_tokens));
-        }
-    }
-
-    /// Replaces the estimated cache hits with the count from the engine that computed the prompt, if it reports one.
-    pub(super) fn record_cache_hits(&self, usage: Usage) {
-        if let Some(cached_tokens) = usage.cached_tokens {
-            self.accounting.set_cached(usage.prompt_tokens, cached_tokens);
-        }
-    }
-
-    /// Records an engine's count of the prompt's tokens, unless it is 0 or a count was already recorded.
-    pub(in crate::agent::gateway) fn count_prompt(&mut self, tokens: u64) {
-        if tokens > 0 && !std::mem::replace(&mut self.has_prompt_count, true) {
-            self.accounting.set_prompt_tokens(tokens);
+            self.tokens = TokenCounts::expect(attempt.request.demand.tokens, target.uncached_tokens);
+            self.awaits_usage = !self.is_continuation;
+            self.accounting.set_prompt(&self.tokens);
         }
     }
 
@@ -98,8 +85,8 @@ impl Proxy {
     pub(super) fn token_time(&self) -> Option<Input> {
         let target = self.responder.as_ref().filter(|target| target.engine.kind == Some(EngineKind::FALLBACK))?;
         let (StageKind::Decode, since) = self.stage? else { return None };
-        let ms = since.elapsed().as_secs_f64() * 1e3 / self.output_tokens.saturating_sub(1) as f64;
-        (self.output_tokens >= MIN_TIMED_TOKENS)
+        let ms = since.elapsed().as_secs_f64() * 1e3 / self.tokens.output.saturating_sub(1) as f64;
+        (self.tokens.output >= MIN_TIMED_TOKENS)
             .then(|| Input::TokenTime(target.endpoint, (ms * 100.0).round() / 100.0))
     }
 }

@@ -12,8 +12,10 @@ use super::find_cut::find_cut;
 use crate::cores::routing::{Attempt, Cause, Cut, Mismatch, MoveCause, Verdict};
 use crate::io::config::GatewayOptions;
 
-/// How often a broken stream asks the router whether the move budget now allows it to move.
-const BUDGET_POLL: Duration = Duration::from_millis(25);
+/// How often a broken stream asks the router whether it may move. The interval is a twentieth of its wait so far, within
+/// these limits, because the wait for a restart can last minutes.
+const MIN_POLL: Duration = Duration::from_millis(25);
+const MAX_POLL: Duration = Duration::from_secs(1);
 /// How long a broken stream keeps retrying failed tokenizer calls. The calls go to the other engines, which are at
 /// their busiest just after an engine has failed.
 const TOKENIZER_PATIENCE: Duration = Duration::from_secs(10);
@@ -72,13 +74,23 @@ impl ResumableStream {
         find_cut(&self.upstream.proxy, search, TOKENIZER_PATIENCE).await.map_err(|why| (why, "failed"))
     }
 
+    /// Finds the cut. If the tokenizers fail because all engines have died too, it waits for one to return.
+    async fn find_first_cut(&self) -> Result<Cut, NotResumed> {
+        let cut = self.find_cut(false).await;
+        if cut.is_ok() || self.ask_router(0) != Verdict::Wait {
+            return cut;
+        }
+        self.await_budget().await?;
+        self.find_cut(false).await
+    }
+
     /// Continues the stream on another engine. If a continuation fails too, `breakage` is replaced with that failure.
     async fn resume(&mut self, breakage: &mut Breakage) -> Result<(), NotResumed> {
         let is_wrong = (breakage.ending == Ending::WrongOutput).then_some(Verdict::WRONG_OUTPUT);
         is_wrong.or(self.transcript.obstacle()).map_or(Ok(()), |why| Err((why.to_owned(), "refused")))?;
         self.upstream.proxy.mark_broken(breakage.ending.cause());
         self.await_budget().await?;
-        let mut cut = self.find_cut(false).await?;
+        let mut cut = self.find_first_cut().await?;
         let mut samples = 0;
         loop {
             let started =
@@ -128,7 +140,7 @@ impl ResumableStream {
                 Verdict::Move(_) => return Ok(()),
                 Verdict::Refuse(why @ Verdict::NO_ENGINE) => return Err((why.to_owned(), "failed")),
                 Verdict::Refuse(why) => return Err((why.to_owned(), "refused")),
-                Verdict::Wait | Verdict::Stay => sleep(BUDGET_POLL).await,
+                Verdict::Wait | Verdict::Stay => sleep((began.elapsed() / 20).clamp(MIN_POLL, MAX_POLL)).await,
             }
         }
     }

@@ -181,7 +181,8 @@ fn cause(request: &TimedRequest, decisions: &[&DecisionRecord]) -> Option<String
             if stage.starts_with("prefill")
                 && let Some((tokens, cached)) = request.prompt_and_cached_tokens
             {
-                text += &format!("; {cached} of {tokens} tokens were cached");
+                let about = if request.estimated.cached { "an estimated " } else { "" };
+                text += &format!("; {about}{cached} of {tokens} tokens were cached");
             }
         }
     }

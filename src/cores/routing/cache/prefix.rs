@@ -69,6 +69,12 @@ pub(crate) fn blocks<'a>(context: impl IntoIterator<Item = &'a str>, prompt: &[u
     chain.collect()
 }
 
+/// The block hashes of a prompt that has a cache salt.
+pub(crate) fn salted(blocks: &[u64], salt: &str) -> Blocks {
+    let seed = XxHash64::oneshot(0, salt.as_bytes());
+    blocks.iter().map(|block| XxHash64::oneshot(seed, &block.to_le_bytes())).collect()
+}
+
 /// The blocks of one endpoint, with LRU eviction.
 ///
 /// A prompt is inserted from its end, so each block is newer than all that follow it. A block that is present therefore

@@ -35,6 +35,11 @@ impl Catalog {
         self.of_members.contains(model) || self.departed.contains_key(model)
     }
 
+    /// The time at which an engine with this model was last removed.
+    pub(crate) fn departed_at(&self, model: &str) -> Option<Mono> {
+        self.departed.get(model).copied()
+    }
+
     pub(super) fn depart(&mut self, now: Mono, model: String) {
         self.departed.insert(model, now);
         if self.departed.len() > MAX_DEPARTED {

@@ -402,7 +402,6 @@ impl Endpoint {
             suspicions,
             path_us,
             lockstep,
-            is_wrong: false,
         }
     }
 

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::address::Address;
 use super::agent_pause::Pause;
+use super::checkpoint::Checkpoint;
 use super::endpoint::Endpoint;
 use super::target::{Contact, EndpointId, EngineId};
 use crate::base::model::{NodeName, Role, coded};
@@ -84,6 +85,11 @@ pub(crate) struct Engine {
     pub(crate) contact: Arc<Contact>,
     /// The last status, without `ranks`, which are stored in `endpoints`.
     pub(crate) status: EngineStatus,
+    pub(super) base_checkpoint: Checkpoint,
+    /// The last time that the engine was found to have other weights than before.
+    pub(crate) weights_changed_at: Option<Mono>,
+    /// The last time that the engine was up and took new requests.
+    pub(crate) serving_at: Option<Mono>,
     /// The context length, in tokens of prompt and output together; `u64::MAX` if the engine does not report it.
     pub(crate) max_model_len: u64,
     /// One endpoint for each data-parallel rank; never empty.
@@ -301,17 +307,19 @@ impl Engine {
         (self.status.serves_aggregated() || demand.route.only_tokenizes()) && self.context(demand) >= context
     }
 
-    /// Whether the two engines' connectors and KV layouts match.
+    /// Whether the two engines' connectors, KV layouts and base checkpoints match.
     pub(crate) fn is_compatible(&self, other: &Self) -> bool {
         !self.status.aggregated_only
             && !other.status.aggregated_only
             && self.status.pairing.is_compatible(&other.status.pairing)
+            && self.base_checkpoint.matches(other.base_checkpoint)
     }
 
     /// Whether `other` can decode from this engine's KV cache, for a request that needs `context` tokens.
     pub(crate) fn pairs_with(&self, other: &Self, demand: &RequestProfile, context: u64) -> bool {
         self.prefill_context(demand).min(other.context(demand)) >= context
             && self.is_compatible(other)
+            && (demand.adapter.is_none() || self.checkpoint_for(demand).matches(other.checkpoint_for(demand)))
             && !other.unsplittable.intersects(demand.features)
             && (demand.names_one_model() || self.shares_default_model(other))
     }
@@ -322,6 +330,7 @@ impl Engine {
         let theirs = &other.status.pairing;
         ours.connector == theirs.connector
             && ours.facts == theirs.facts
+            && self.checkpoint_for(demand) == other.checkpoint_for(demand)
             && (demand.names_one_model() || self.shares_default_model(other))
     }
 

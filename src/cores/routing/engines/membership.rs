@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::address::Address;
+use super::checkpoint::Checkpoint;
 use super::endpoint::Endpoint;
 use super::engine::{AgentWatch, Engine};
 use super::registry::Engines;
@@ -191,6 +192,9 @@ impl Engines {
             address: Address::default(),
             contact: contact(name.clone(), None, &status, Credentials::default()),
             status,
+            base_checkpoint: Checkpoint::default(),
+            weights_changed_at: None,
+            serving_at: None,
             max_model_len: u64::MAX,
             endpoints: vec![Endpoint::default()],
             sibling_group: None,
@@ -270,6 +274,9 @@ impl Engines {
         self.refresh_paces(now);
         self.expire_token_ratios();
         self.catalog.expire(now);
+        for engine in self.all.iter_mut().filter(|engine| engine.is_serving()) {
+            engine.serving_at = Some(now);
+        }
         for engine in self.all.iter_mut().filter(|engine| engine.learned_until.is_some()) {
             engine.refresh_limits(now);
         }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::engine::Engine;
 use super::registry::Engines;
 use super::target::{Contact, EngineId, Target};
 use crate::cores::routing::request::{Lookup, RequestProfile, key_of};
@@ -121,6 +122,11 @@ impl Engines {
     pub(crate) fn engines_for(&self, demand: &RequestProfile) -> Vec<Arc<Contact>> {
         let engines = self.iter().filter(|it| it.is_up() || it.is_resting() || it.is_available());
         engines.filter(|it| it.serves(demand)).map(|engine| engine.contact.clone()).collect()
+    }
+
+    /// The key of the base model that serves a request; `None` if no engine is known for it.
+    pub(crate) fn pool_of(&self, demand: &RequestProfile) -> Option<u64> {
+        self.iter().find(|engine| engine.serves(demand)).map(Engine::model_key)
     }
 
     /// Forgets the prompts of an engine that has emptied its prefix cache.

@@ -246,7 +246,7 @@ impl Engines {
             let mut others = engines().filter(|other| other.has_role(role) && other.has_model(Some(model))).peekable();
             let first = *others.peek()?;
             others.all(|other| !engine.is_compatible(other)).then(|| {
-                let difference = engine.status.pairing.difference(&first.status.pairing);
+                let difference = engine.difference(first);
                 let name = &engine.contact.name;
                 let other = &first.contact.name;
                 format!(
@@ -261,10 +261,5 @@ impl Engines {
     /// again.
     pub(crate) fn readmit_restarted(&self, since: Mono, from: &mut Exclusions) {
         from.failed.retain(|(id, _)| !self.by_id(*id).is_some_and(|it| it.is_serving() && it.up_since > since));
-    }
-
-    /// Excludes all engines but one, whatever was excluded before.
-    pub(crate) fn exclude_all_but(&self, kept: EngineId, from: &mut Exclusions) {
-        from.failed = self.iter().filter(|engine| engine.id != kept).map(|engine| (engine.id, None)).collect();
     }
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::checkpoint::Checkpoint;
 use super::endpoint::Endpoint;
 use super::engine::Engine;
 use super::target::Contact;
@@ -114,7 +115,15 @@ impl Engine {
         if !is_same_version {
             self.learned_until = None;
         }
+        let checkpoint = Checkpoint::of(&status);
+        if !self.base_checkpoint.matches(checkpoint) {
+            self.weights_changed_at = Some(now);
+        }
+        self.base_checkpoint = checkpoint;
         self.status = EngineStatus { rack: status.rack.or_else(|| self.direct_rack.clone()), ..status };
+        if self.is_serving() {
+            self.serving_at = Some(now);
+        }
         self.refresh_limits(now);
     }
 

@@ -1,7 +1,8 @@
 //! Detects poison requests, which crash the engines that receive them, by their fingerprints.
 //!
-//! A crash fails all of an engine's requests, so one crash proves nothing. A request that is sent again, and is in
-//! flight when a second engine crashes, is refused for `gateway.poison_ttl`.
+//! A crash fails all of an engine's requests, so it proves nothing about any of them. Neither do two crashes, because
+//! engines also die in a row for other reasons. A request that was in two crashes is a *suspect*, and runs on trial
+//! (`trials.rs`). It is refused for `gateway.poison_ttl` only if an engine crashes while no other suspect runs.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::core::Mono;
 use crate::cores::routing::engines::EngineId;
 
-/// The maximum number of engines that one request, stream or kind of check is allowed to crash.
+/// The number of crashes that makes a request a suspect, and that pauses a kind of check.
 pub(crate) const MAX_CRASHES: usize = 2;
 /// The maximum number of tracked fingerprints: more than the requests that several engines run at once.
 const MAX_FINGERPRINTS: usize = 16_384;
@@ -18,10 +19,35 @@ const MAX_FINGERPRINTS: usize = 16_384;
 const MAX_FAILURES: usize = 8;
 /// A failure was a crash if its engine is found dead within this many milliseconds.
 pub(crate) const NOTICED_WITHIN_MS: u64 = 5_000;
+/// The time within which the next poll shows whether an engine has crashed, in milliseconds.
+pub(crate) const NEXT_POLL_MS: u64 = 750;
 /// A request is no longer blamed for a crash once it has run on another engine for this many times as long as it ran
 /// before the crash, plus `NOTICED_WITHIN_MS`. This is safe because a request that crashes engines does so at about the
 /// same point each time.
 const OUTLIVED_FACTOR: u64 = 3;
+
+/// An attempt of a request that has failed.
+#[derive(Clone, Copy)]
+pub(crate) struct Run {
+    pub(crate) fingerprint: u64,
+    pub(crate) sent_at: Mono,
+    /// The time at which the record of the failure expires.
+    pub(crate) until: Mono,
+    /// The request was on trial, and no other suspect was running.
+    pub(crate) was_alone: bool,
+}
+
+/// What the crashes of a suspect say about it.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Suspicion {
+    pub(super) fingerprint: u64,
+    pub(super) crashes: usize,
+    /// The difference between its run times before the last two crashes, in milliseconds. It is small for a request
+    /// that causes crashes, because such a request does so at about the same point each time.
+    pub(super) spread_ms: u64,
+    /// A trial that has lasted this many milliseconds has outlived the last crash.
+    pub(super) outlived_after_ms: u64,
+}
 
 /// One failure of a request on an engine.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -32,7 +58,18 @@ pub(super) struct Failure {
     /// The sequence number of the fleet's latest routing choice at that time.
     pub(super) choices: u64,
     pub(super) is_crash: bool,
+    pub(super) was_alone: bool,
     pub(super) until: Mono,
+}
+
+impl Failure {
+    fn run_time_ms(&self) -> u64 {
+        self.at.ms_since(self.sent_at)
+    }
+
+    fn outlived_after_ms(&self, prompt_ms: u64) -> u64 {
+        OUTLIVED_FACTOR * (self.run_time_ms() + prompt_ms) + NOTICED_WITHIN_MS
+    }
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -45,22 +82,28 @@ pub(crate) struct Poison {
 impl Poison {
     #[inline]
     pub(crate) fn refused_until(&self, fingerprint: u64) -> Option<Mono> {
-        let crashes = self.by_fingerprint.get(&fingerprint)?.iter().filter(|failure| failure.is_crash);
-        crashes.clone().nth(MAX_CRASHES - 1).and(crashes.map(|crash| crash.until).max())
+        let proof = self.by_fingerprint.get(&fingerprint)?.iter().find(|it| it.is_crash && it.was_alone)?;
+        Some(proof.until)
     }
 
-    /// The engine and the time of each crash recorded for a request. Empty if the request has more than `MAX_CRASHES`
-    /// failures.
-    pub(crate) fn crashes(&self, fingerprint: u64) -> impl Iterator<Item = (EngineId, Mono)> {
-        let failures = self.by_fingerprint.get(&fingerprint).filter(|failures| failures.len() <= MAX_CRASHES);
-        failures.into_iter().flatten().filter(|it| it.is_crash).map(|it| (it.engine, it.at))
+    /// Returns `None` unless the request was involved in `MAX_CRASHES` crashes or more.
+    #[inline]
+    pub(crate) fn suspicion(&self, fingerprint: u64) -> Option<Suspicion> {
+        let mut newest_first = self.by_fingerprint.get(&fingerprint)?.iter().rev().filter(|it| it.is_crash);
+        let crashes = newest_first.clone().count();
+        if crashes < MAX_CRASHES {
+            return None;
+        }
+        let last = newest_first.next()?;
+        let spread_ms = last.run_time_ms().abs_diff(newest_first.next()?.run_time_ms());
+        Some(Suspicion { fingerprint, crashes, spread_ms, outlived_after_ms: last.outlived_after_ms(0) })
     }
 
     pub(crate) fn has_crashed_another(&self, fingerprint: u64, engine: EngineId) -> bool {
         self.by_fingerprint.get(&fingerprint).into_iter().flatten().any(|it| it.is_crash && it.engine != engine)
     }
 
-    /// The engine and the time of each failure that could still prove to be the request's second crash.
+    /// The engine and the time of each failure that could still prove to be a further crash of the request.
     pub(crate) fn unconfirmed(&self, fingerprint: u64) -> impl Iterator<Item = (EngineId, Mono)> {
         let failures = self.by_fingerprint.get(&fingerprint).filter(|failures| failures.iter().any(|it| it.is_crash));
         failures.into_iter().flatten().filter(|it| !it.is_crash).map(|it| (it.engine, it.at))
@@ -101,9 +144,9 @@ impl Poison {
     /// `prompt_ms` is its prefill time on that engine. It is added to the time that the request ran before each crash,
     /// because the crashed engine may have had the prompt cached and so reached the same point sooner.
     pub(crate) fn forget_outlived(&mut self, fingerprint: u64, run_time_ms: u64, prompt_ms: u64) {
-        let could_recur =
-            |it: &Failure| run_time_ms < OUTLIVED_FACTOR * (it.at.ms_since(it.sent_at) + prompt_ms) + NOTICED_WITHIN_MS;
-        self.by_fingerprint.get_mut(&fingerprint).into_iter().for_each(|failures| failures.retain(could_recur));
+        if let Some(failures) = self.by_fingerprint.get_mut(&fingerprint) {
+            failures.retain(|failure| run_time_ms < failure.outlived_after_ms(prompt_ms));
+        }
     }
 
     /// Clears a fingerprint after an engine has served the request to completion.

@@ -27,7 +27,7 @@ pub(crate) enum Problem {
     FailedOthers,
     /// The endpoint returns more errors than its peers, and is being skipped for some attempts.
     Outlier,
-    /// The engine picks the rank on this route, and one of its ranks is down or gives wrong output.
+    /// The engine picks the rank on this route, and one of its ranks is down.
     SickRank,
     /// Several ranks of the engine have failed this request, so the fault is probably the engine's.
     FailedSiblings,

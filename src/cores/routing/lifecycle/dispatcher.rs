@@ -6,6 +6,7 @@ use super::move_budget::MoveBudget;
 use crate::cores::routing::cache::{Blocks, PinnedPrompt};
 use crate::cores::routing::engines::Target;
 use crate::cores::routing::fleet::Fleet;
+use crate::cores::routing::health::Trials;
 use crate::cores::routing::placement::Choice;
 use crate::cores::routing::queue::Queue;
 use crate::cores::routing::request::RequestProfile;
@@ -30,6 +31,19 @@ impl Fleet {
 impl Dispatcher<'_> {
     pub(crate) fn queue_mut(&mut self) -> &mut Queue {
         &mut self.fleet.queue
+    }
+
+    pub(crate) fn trials_mut(&mut self) -> &mut Trials {
+        &mut self.fleet.health.trials
+    }
+
+    pub(crate) fn start_trial(&mut self, request: u64) {
+        self.fleet.health.trials.start(self.fleet.now, request);
+    }
+
+    /// Ends the trial of a request that has failed. Returns whether it was on trial, and the only suspect that ran.
+    pub(crate) fn end_trial(&mut self, request: u64) -> bool {
+        self.fleet.health.trials.fail(self.fleet.now, request)
     }
 
     pub(crate) fn move_budget_mut(&mut self) -> &mut MoveBudget {

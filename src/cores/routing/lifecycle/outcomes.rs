@@ -5,7 +5,7 @@ use crate::base::model::NodeName;
 use crate::cores::policy::objections::Objection;
 use crate::cores::routing::engines::{EndpointId, EngineId, Target};
 use crate::cores::routing::fleet::Fleet;
-use crate::cores::routing::health::BreakerKey;
+use crate::cores::routing::health::{BreakerKey, Run};
 use crate::cores::routing::request::RequestProfile;
 use crate::cores::routing::response::Cause;
 
@@ -116,15 +116,10 @@ impl Dispatcher<'_> {
         }
     }
 
-    /// Records that the request with this fingerprint has failed on `target`, which has crashed if `is_crash`.
-    /// `partner` had the request in flight at the same time. The record expires at `until`.
-    pub(crate) fn record_crash(
-        &mut self,
-        (fingerprint, sent_at, until): (u64, Mono, Mono),
-        (target, is_crash): (&Target, bool),
-        partner: Option<&Target>,
-    ) {
-        if !self.fleet.health.poison.admit(fingerprint, target.choice) {
+    /// Records that a run has failed on `target`, which has crashed if `is_crash`. `partner` had the request in flight
+    /// at the same time.
+    pub(crate) fn record_crash(&mut self, run: Run, (target, is_crash): (&Target, bool), partner: Option<&Target>) {
+        if !self.fleet.health.poison.admit(run.fingerprint, target.choice) {
             return;
         }
         for (target, is_crash) in [(target, is_crash)].into_iter().chain(partner.map(|partner| (partner, false))) {
@@ -135,11 +130,7 @@ impl Dispatcher<'_> {
             let up_since = found.map_or(Mono(0), |it| it.up_since);
             let is_crash =
                 is_crash || status.is_some_and(|it| it.is_crashed() && !it.is_paused || it.state == State::Stuck);
-            self.fleet.health.record_crash(
-                self.fleet.now,
-                (fingerprint, sent_at, until, choices),
-                (engine, up_since, is_crash),
-            );
+            self.fleet.health.record_crash(self.fleet.now, run, choices, (engine, up_since, is_crash));
         }
     }
 
@@ -228,22 +219,5 @@ impl Fleet {
     pub(crate) fn awaits_crash_report(&self, fingerprint: u64) -> bool {
         let is_unpolled = |(id, at)| self.engines.by_id(id).is_some_and(|engine| engine.polled_at <= at);
         self.health.poison.unconfirmed(fingerprint).any(is_unpolled)
-    }
-
-    /// For a request that was involved in two crashes, returns the first engine that crashed, if that engine restarted
-    /// while the request was running on the second. `sent_at` is when the request was sent to the second engine. The
-    /// request counts as having run there only if the second engine's metrics showed no queue, because it might
-    /// otherwise only have been waiting.
-    pub(crate) fn restarted_after(&self, fingerprint: u64, sent_at: Mono) -> Option<EngineId> {
-        let mut crashes =
-            self.health.poison.crashes(fingerprint).filter_map(|(id, at)| Some((self.engines.by_id(id)?, at)));
-        let (first, crashed_at) = crashes.next()?;
-        let (second, _) = crashes.next()?;
-        let has_run = second
-            .endpoints
-            .iter()
-            .all(|rank| rank.load.is_read && rank.load.waiting == 0 && rank.quiet_since.is_none());
-        let has_third = self.engines.peers_of(first).any(|peer| peer.id != second.id);
-        (has_run && has_third && first.is_serving() && first.up_since > crashed_at.max(sent_at)).then_some(first.id)
     }
 }

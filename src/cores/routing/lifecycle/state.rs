@@ -21,7 +21,9 @@ mod handover;
 mod hanging;
 mod least_share;
 mod moves;
+mod outage;
 mod placed;
+mod poison;
 mod preemption;
 mod rejections;
 mod retry;
@@ -77,8 +79,8 @@ pub(crate) struct RequestState {
     /// The share of capacity that the next attempt must leave free. This is the class's setting, unless the class is
     /// below its minimum share.
     leaves: f64,
-    /// Set while the request counts toward the minimum share of its class.
-    counted_as: Option<ShareClaim>,
+    /// Set while the request counts toward the minimum share of its class, with the time at which it started.
+    counted_since: Option<(ShareClaim, Mono)>,
     attempts: Vec<Attempt>,
     /// The path choices made in those attempts, except choices that an agent has already recorded in full.
     choices: Vec<PathChoice>,
@@ -134,9 +136,10 @@ pub(crate) struct RequestState {
     was_admitted: bool,
     /// The start of its last attempt.
     sent_at: Mono,
-    /// The only engine on which the request may be tried again. It is set after the request was involved in two
-    /// crashes.
-    confined_to: Option<EngineId>,
+    /// The request waits for engines that restart. See `outage.rs`.
+    is_accepted: bool,
+    /// The time of the last failure, if that was a broken or refused connection.
+    connection_lost_at: Option<Mono>,
     /// The legs of the current attempt stay open, although the request no longer waits for them.
     has_abandoned_legs: bool,
     copy_of: Option<u64>,
@@ -240,7 +243,7 @@ impl RequestState {
             stage: Stage::New,
             terms: QueueTerms::default(),
             leaves: class.leaves,
-            counted_as: None,
+            counted_since: None,
             attempts: Vec::with_capacity(1),
             choices: Vec::new(),
             faults: KnownFaults::default(),
@@ -271,7 +274,8 @@ impl RequestState {
             queued_at: Mono(0),
             was_admitted: false,
             sent_at: Mono(0),
-            confined_to: None,
+            is_accepted: false,
+            connection_lost_at: None,
             has_abandoned_legs: false,
             copy_of: None,
             is_hedged: false,
@@ -415,6 +419,9 @@ impl RequestState {
         }
         if self.outcome == Outcome::Pending {
             self.outcome = Outcome::Responding;
+            if self.demand.is_streamed {
+                self.history.author = self.author(fleet);
+            }
             self.record_mode(fleet);
             fleet.confirm(&std::mem::take(&mut self.suspects));
             if let Some(target) = self.responder() {
@@ -471,6 +478,7 @@ impl RequestState {
         self.leave_queue(fleet, false);
         self.settle_charge(fleet, None);
         self.release_share(fleet);
+        fleet.trials_mut().remove(self.number);
         fleet.unpin(self.pinned.take(), self.outcome == Outcome::Responding);
         match std::mem::replace(&mut self.stage, Stage::Done) {
             Stage::New | Stage::Waiting(_) | Stage::Done => {}

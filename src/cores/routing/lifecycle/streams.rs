@@ -6,7 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use super::move_budget::Allowance;
 use crate::base::model::{NodeName, Role};
-use crate::cores::routing::engines::{Admission, Contact, Endpoint, EndpointId, Engine, Engines, Target};
+use crate::cores::routing::engines::{
+    Admission, Checkpoint, Contact, Endpoint, EndpointId, Engine, EngineId, Engines, Target,
+};
 use crate::cores::routing::fleet::Fleet;
 use crate::cores::routing::health::EndpointHealth;
 use crate::cores::routing::placement::{DecodeSearch, Exclusions, Pick, SPLIT_US, Scope};
@@ -14,7 +16,7 @@ use crate::cores::routing::request::{RequestProfile, Route};
 use crate::cores::routing::rules::Policy;
 
 use crate::base::core::Mono;
-use crate::engines::{Incarnation, State};
+use crate::engines::{EngineKind, Incarnation, State};
 
 /// A stream on an engine that is reported as down counts as failed only after this many milliseconds of silence,
 /// because the engine may only be late with its status.
@@ -56,6 +58,31 @@ pub(crate) struct SuspectedFailure {
     /// the engine answered polls but made no progress. That never counts as a false alarm, even if the engine recovers,
     /// because the request may have caused the stall.
     late_process: Option<Incarnation>,
+}
+
+/// What has begun a stream. Only an engine that is the same in all of these may continue it.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Author {
+    kind: Option<EngineKind>,
+    /// The key of the base model, if the engine lists one.
+    model: Option<u64>,
+    checkpoint: Checkpoint,
+}
+
+impl Author {
+    pub(crate) fn of(engine: &Engine, demand: &RequestProfile) -> Self {
+        let model = if engine.base_model().is_some() { Some(engine.model_key()) } else { None };
+        Self { kind: engine.contact.kind, model, checkpoint: engine.checkpoint_for(demand) }
+    }
+
+    /// Whether `engine` reads token ids in the same way. A trainer's weight update keeps the tokenizer.
+    fn shares_tokenizer(self, engine: &Engine) -> bool {
+        engine.contact.kind == self.kind && self.model.is_none_or(|model| engine.model_key() == model)
+    }
+
+    fn is_like(self, engine: &Engine, demand: &RequestProfile) -> bool {
+        self.shares_tokenizer(engine) && self.checkpoint.matches(engine.checkpoint_for(demand))
+    }
 }
 
 /// The endpoint that a continuation would get now.
@@ -103,14 +130,20 @@ impl Engine {
 impl Fleet {
     /// A few engines that can turn the token ids of a stream on `origin` into text. The list is rotated by `turn`, so
     /// that different callers start with different engines.
-    pub(crate) fn tokenizers(&self, demand: &RequestProfile, origin: &Target, turn: u64) -> Vec<Arc<Contact>> {
+    pub(crate) fn tokenizers(
+        &self,
+        demand: &RequestProfile,
+        author: Author,
+        origin: EngineId,
+        turn: u64,
+    ) -> Vec<Arc<Contact>> {
         let fits = |engine: &&Engine| {
-            (engine.is_up() || engine.is_available()) && engine.serves(demand) && self.engines.is_alike(origin, engine)
+            (engine.is_up() || engine.is_available()) && engine.serves(demand) && author.shares_tokenizer(engine)
         };
         let mut engines: Vec<&Engine> = self.engines.iter().filter(fits).collect();
         let first = turn.checked_rem(engines.len() as u64).unwrap_or(0);
         engines.rotate_left(first as usize);
-        engines.sort_by_key(|it| (it.id == origin.endpoint.engine, self.health.of_engine(self.now, it)));
+        engines.sort_by_key(|it| (it.id == origin, self.health.of_engine(self.now, it)));
         engines.into_iter().take(MAX_TOKENIZERS).map(|engine| engine.contact.clone()).collect()
     }
 
@@ -202,16 +235,11 @@ impl Engines {
         }
     }
 
-    /// Whether `engine` would interpret a stream's token ids in the same way as `origin`.
-    fn is_alike(&self, origin: &Target, engine: &Engine) -> bool {
-        let model = self.by_id(origin.endpoint.engine).and_then(Engine::base_model);
-        engine.contact.kind == origin.engine.kind && model.is_none_or(|model| engine.base_model() == Some(model))
-    }
-
-    /// Excludes the engines that could serve the request, but not continue its stream from `origin`.
-    pub(crate) fn exclude_unlike(&self, demand: &RequestProfile, origin: &Target, from: &mut Exclusions) {
-        let unlike = self.iter().filter(|engine| engine.serves(demand) && !self.is_alike(origin, engine));
-        unlike.for_each(|engine| from.add_engine(engine.id));
+    /// Excludes the engines that could serve the request, but not continue the stream that `author` has begun.
+    pub(crate) fn exclude_unlike(&self, demand: &RequestProfile, author: Author, from: &mut Exclusions) {
+        for engine in self.iter().filter(|engine| engine.serves(demand) && !author.is_like(engine, demand)) {
+            from.add_engine(engine.id);
+        }
     }
 
     /// Excludes the engines that cannot take the token ids of this continuation as its prompt.

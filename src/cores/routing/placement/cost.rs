@@ -10,9 +10,6 @@ pub(crate) const UNNOTICED_TOKENS: u64 = 256;
 /// The cost of a faulty NIC, and of each other reason for doubt, in microseconds. It is a cost rather than a ban,
 /// because such an endpoint still beats a long queue, or computing a long cached prompt again.
 pub(crate) const SUSPICION_US: u64 = 1_000_000;
-/// The cost of an endpoint that gives wrong output but cannot be excluded. It is so high that the endpoint gets only
-/// requests that would otherwise wait very long.
-const WRONG_US: u64 = 120_000_000;
 /// The factor by which the wait inside a full engine is multiplied, because the request also delays those that come
 /// after it.
 const BACKLOG_WEIGHT: u64 = 2;
@@ -114,7 +111,6 @@ pub(crate) struct Quote<'a> {
     /// The cost of a KV path that is suspect, gray or distant, in microseconds.
     pub(crate) path_us: u64,
     pub(crate) lockstep: Lockstep,
-    pub(crate) is_wrong: bool,
 }
 
 /// The terms of a cost, in microseconds. Those that do not apply to the [`Work`] are 0.
@@ -154,7 +150,6 @@ pub(crate) struct Cost {
     /// See [`SUSPICION_US`].
     nic: u64,
     doubt: u64,
-    wrong: u64,
 }
 
 /// `percent` of a time, capped so that sums of costs cannot overflow.
@@ -174,7 +169,6 @@ impl Quote<'_> {
             session: if self.leaves_session { weights.session_us.into() } else { 0 },
             backlog: self.backlog_us * BACKLOG_WEIGHT,
             doubt: self.suspicions * SUSPICION_US,
-            wrong: u64::from(self.is_wrong) * WRONG_US,
             ..Cost::default()
         };
         let prompt = |cost| Cost {
@@ -247,7 +241,7 @@ impl Cost {
     }
 
     pub(crate) fn has_penalty(&self) -> bool {
-        self.slow + self.doubt + self.wrong + self.path > 0
+        self.slow + self.doubt + self.path > 0
     }
 
     /// Whether the cost has no term for a fault, or for capacity that other classes need.
@@ -257,7 +251,7 @@ impl Cost {
 
     /// The part of the cost that penalises gray failures.
     pub(crate) fn fault_us(&self) -> u64 {
-        self.slow + self.doubt + self.wrong + self.nic + self.path
+        self.slow + self.doubt + self.nic + self.path
     }
 
     /// The part of the cost that depends on the KV path.
@@ -300,7 +294,6 @@ impl fmt::Display for Cost {
             ("session ", self.session),
             ("NIC ", self.nic),
             ("doubt ", self.doubt),
-            ("wrong ", self.wrong),
         ];
         let terms = terms.map(|(name, us)| (name, (us + 500) / 1_000));
         write!(f, "{} ms", terms.iter().map(|(_, ms)| ms).sum::<u64>())?;
@@ -337,7 +330,6 @@ mod tests {
         suspicions: 0,
         path_us: 0,
         lockstep: Lockstep { responses: 0, queue_us: 0 },
-        is_wrong: false,
     };
 
     #[test]

@@ -44,8 +44,6 @@ pub(crate) struct Pick<'a> {
     pub(crate) verdict: EndpointHealth,
     /// All endpoints with this verdict are full, so the request should wait.
     pub(crate) is_held: bool,
-    /// The endpoint gives wrong output, and was picked only because the correct endpoints have no free session.
-    pub(crate) is_wrong_overflow: bool,
     pub(crate) cost: Cost,
     pub(super) cached_tokens: u64,
     pub(super) last_cached_block: Option<u64>,

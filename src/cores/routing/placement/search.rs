@@ -13,7 +13,7 @@ use super::pick::Pick;
 use super::{History, Placer};
 use crate::cores::routing::engines::{Admission, Endpoint, EndpointId, Engine, Purpose};
 use crate::cores::routing::health::{EndpointHealth, Problem};
-use crate::cores::routing::request::RequestProfile;
+use crate::cores::routing::request::{RequestProfile, Route};
 use crate::cores::routing::rules::Policy;
 
 use crate::base::model::Role;
@@ -151,11 +151,6 @@ impl<'a> Placer<'a> {
         if search.excluded.covers_engine(engine.id) {
             return EndpointHealth::Out(Problem::Withdrawn);
         }
-        let has_sick_rank = || {
-            let is_wrong =
-                |rank| self.health.of_leg(self.now, rank, search.purpose) == EndpointHealth::Out(Problem::Wrong);
-            engine.ranks().any(|(id, rank)| rank.state.is_down() || is_wrong((id, rank)))
-        };
         let own = match search.purpose {
             Purpose::Decode { prefill } => self.health.of_pair(self.now, prefill.engine, engine.id),
             Purpose::Aggregated => Problem::PrefillOnly.last_resort_if(!engine.has_role(Role::Decode)),
@@ -163,6 +158,10 @@ impl<'a> Placer<'a> {
         };
         let of_engine = match self.health.of_engine(self.now, engine) {
             EndpointHealth::Out(problem) if is_leased && engine.is_up() => EndpointHealth::LastResort(problem),
+            // A response stays on the engine that has stored it, also during a drain.
+            EndpointHealth::Out(problem) if search.demand.route == Route::STORED_RESPONSE && engine.is_up() => {
+                EndpointHealth::LastResort(problem)
+            }
             verdict => verdict,
         };
         // A 429 or 503 may come from the server that all ranks share.
@@ -172,8 +171,26 @@ impl<'a> Placer<'a> {
         let may_have_died = search.excluded.is_retry && engine.disconnected_at >= Some(engine.metrics_at);
         (verdict.max(own).max(of_engine))
             .max(Problem::FailedOthers.last_resort_if(is_overloaded || may_have_died))
-            .max(Problem::SickRank.last_resort_if(!engine.obeys_rank(search.demand) && has_sick_rank()))
+            .max(self.judge_engines_own_choice(search, engine))
             .max(Problem::FailedSiblings.last_resort_if(search.excluded.count(engine.id) > 1))
+    }
+
+    /// The verdict on an engine that picks the rank itself on the request's route, and so may pick its worst one.
+    #[inline]
+    fn judge_engines_own_choice(self, search: Search<'_>, engine: &Engine) -> EndpointHealth {
+        let mut verdict = EndpointHealth::Usable;
+        if engine.obeys_rank(search.demand) || search.demand.route.only_tokenizes() {
+            return verdict;
+        }
+        for (id, rank) in engine.ranks() {
+            if self.health.of_leg(self.now, (id, rank), search.purpose) == EndpointHealth::Out(Problem::Wrong) {
+                return EndpointHealth::Out(Problem::Wrong);
+            }
+            if rank.state.is_down() {
+                verdict = EndpointHealth::LastResort(Problem::SickRank);
+            }
+        }
+        verdict
     }
 
     /// The verdict on a rank for one request, not including the verdict on its engine.
@@ -224,7 +241,6 @@ impl<'a> Placer<'a> {
         let mut candidates = 0;
         let mut best_open = EndpointHealth::Out(Problem::Withdrawn);
         let mut best_unlimited = best_open;
-        let mut best_right_without_slot = best_open;
         for candidate in engines {
             let engine = candidate.engine;
             let of_engine = self.judge_engine(search, candidate);
@@ -238,9 +254,6 @@ impl<'a> Placer<'a> {
                     verdict => verdict,
                 };
                 let Capacity { has_slot, openings } = self.capacity(search, candidate, endpoint);
-                if !has_slot && !self.health.is_wrong_in_service(id, purpose) {
-                    best_right_without_slot = best_right_without_slot.min(verdict);
-                }
                 let is_open = openings > 0;
                 best_open = if is_open { best_open.min(verdict) } else { best_open };
                 best_unlimited = if openings == u32::MAX { best_unlimited.min(verdict) } else { best_unlimited };
@@ -294,7 +307,6 @@ impl<'a> Placer<'a> {
             policy,
             verdict,
             is_held: best_open != verdict,
-            is_wrong_overflow: quote.is_wrong && best_right_without_slot <= verdict,
             cost: quote.cost(demand.tokens, hits),
             cached_tokens: hits.tokens,
             last_cached_block: blocks.checked_sub(1).and_then(|last| demand.blocks.get(last)).copied(),
@@ -318,7 +330,7 @@ impl<'a> Placer<'a> {
         if terms.differs_by_rank {
             quote.path_us += self.rank_path_us(search.purpose, search.demand, search.excluded.needs(), (id, rank));
         }
-        Quote { is_wrong: self.health.is_wrong_in_service(id, search.purpose), ..quote }
+        quote
     }
 
     /// The endpoint of the request's session, while it exists.

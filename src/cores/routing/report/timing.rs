@@ -52,12 +52,14 @@ pub struct TimedRequest {
     /// The request got a 5xx status, or its stream broke.
     #[serde(default)]
     pub is_failed: bool,
-    /// The number of tokens in the prompt, and how many of them were cached. These are the engine's counts if it
-    /// reported any, and otherwise the gateway's estimates.
+    /// The number of tokens in the prompt, and how many of them were cached.
     pub prompt_and_cached_tokens: Option<(u64, u64)>,
     /// The tokens of the response, over all its choices.
     #[serde(default)]
     pub output_tokens: u64,
+    /// Which of these counts are the gateway's estimates. The others are the engine's.
+    #[serde(default)]
+    pub estimated: Estimated,
     /// The mean time between the tokens of a stream with one choice, in milliseconds.
     pub per_token_ms: Option<f64>,
     /// The stages of all attempts, in the order in which they ended. Those of a copy overlap with its original's.
@@ -83,6 +85,17 @@ pub struct TimedRequest {
     /// response, so it is used only to look up the request.
     #[serde(skip)]
     pub(crate) response_id: Option<String>,
+}
+
+/// The token counts of a request that no engine has reported, so that the gateway has estimated them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Estimated {
+    /// The prompt's tokens, from the length of its text.
+    pub prompt: bool,
+    /// The cached tokens, from the gateway's prefix index.
+    pub cached: bool,
+    /// The output tokens, from the number of events.
+    pub output: bool,
 }
 
 impl TimedRequest {
@@ -112,6 +125,7 @@ impl From<RequestRecord> for TimedRequest {
             is_failed,
             prompt_and_cached_tokens: None,
             output_tokens: 0,
+            estimated: Estimated::default(),
             per_token_ms: None,
             stages: Vec::new(),
             is_streamed: false,

@@ -40,7 +40,7 @@ impl Class {
     }
 }
 
-/// Further queue settings of a request. [`Class`] is a released type, so they cannot be added to it.
+/// Further queue settings of a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct QueueTerms {
@@ -50,7 +50,8 @@ pub struct QueueTerms {
     /// The client's limit on the wait before the first attempt, in milliseconds. It can only shorten the wait.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<u64>,
-    /// The minimum share of its class among the running requests; `None` unless the operator has set reserves.
+    /// The minimum share of its class among the running requests; `None` unless the operator has set a reserve for
+    /// the class.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub share: Option<f64>,
 }
@@ -58,9 +59,9 @@ pub struct QueueTerms {
 impl QueueTerms {
     /// The minimum share of `class`. The queue tells classes apart by their urgency, so equally urgent classes pool
     /// their shares.
-    pub(crate) fn share_of(class: Class, all: &[Workload], reserve: &BTreeMap<WorkloadName, f64>) -> f64 {
+    pub(crate) fn share_of(class: Class, all: &[Workload], reserve: &BTreeMap<WorkloadName, f64>) -> Option<f64> {
         let equal = all.iter().filter(|other| hundredths(other.effective_criticality()) == class.urgency);
-        equal.filter_map(|other| reserve.get(&other.name)).sum()
+        equal.filter_map(|other| reserve.get(&other.name).copied()).reduce(|sum, share| sum + share)
     }
 
     pub(crate) fn is_default(&self) -> bool {

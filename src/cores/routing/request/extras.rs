@@ -3,7 +3,7 @@
 use super::legs::members_without;
 use super::resume_plan::is_set;
 use super::route::Route;
-use super::{Request, member};
+use super::{Request, Unsplittable, member};
 use crate::cores::routing::engines::Contact;
 
 const STREAM_OPTIONS: &str = "stream_options";
@@ -16,7 +16,7 @@ const OTHER_ENDINGS: [&str; 4] = ["stop", "stop_token_ids", "include_stop_str_in
 /// The additions that a client has not asked for itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Extras {
-    /// A final event with the usage. The gateway needs it to count the output tokens of a stream that has no token ids.
+    /// A final event with the usage. It holds the engine's counts for the gateway's logs and metrics.
     pub(crate) final_usage: bool,
     /// The usage in every event, which is needed to resume a chat without token ids.
     pub(crate) running_usage: bool,
@@ -43,18 +43,20 @@ impl Request {
         let has_ids = self.needs_token_ids && streams.routes.contains(&route.path());
         let options = self.text(STREAM_OPTIONS).unwrap_or("{}");
         match route {
-            Route::Responses if self.needs_abort_signs => {
+            Route::Responses
+                if self.needs_abort_signs && self.demand.unsplittable != Some(Unsplittable::Background) =>
+            {
                 let is_usable = |field: &&str| !OTHER_ENDINGS.iter().chain([field]).any(|name| self.has_value(name));
                 Extras { raw_output: signs.raw_output_field.filter(is_usable), ..Extras::default() }
             }
-            Route::Chat | Route::Completions if self.needs_usage && !has_ids && options.starts_with('{') => {
+            Route::Chat | Route::Completions if self.needs_usage && options.starts_with('{') => {
                 let last = member(options, FINAL_USAGE);
                 let running = member(options, RUNNING_USAGE).is_some_and(is_set);
                 Extras {
                     // Do not add `include_usage` if the client set `continuous_usage_stats`, because vLLM would then
                     // start to send the running usage too.
                     final_usage: !last.map_or(engine.streams_usage, is_set) && !running,
-                    running_usage: self.needs_token_ids && streams.continues_text.is_some() && !running,
+                    running_usage: self.needs_token_ids && !has_ids && streams.continues_text.is_some() && !running,
                     raw_output: None,
                 }
             }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::extras::Extras;
 use super::pieces::{ObjectBuilder, Pieces};
 use super::route::Route;
-use super::{Field, Request, SAMPLING_PARAMS, TopLevel};
+use super::{CACHE_SALT, Field, Request, SAMPLING_PARAMS, TopLevel};
 use crate::engines::reserved::is_reserved_field;
 
 use crate::engines::connector::LegFields;
@@ -73,6 +73,8 @@ pub struct Additions<'a> {
     pub ignores_stops: bool,
     /// Asks for the token ids of the prompt and of each event.
     pub returns_token_ids: bool,
+    /// Leaves out the cache salt, because the engine rejects that field.
+    pub drops_salt: bool,
     /// The extra data to request in the response.
     pub extras: Extras,
 }
@@ -169,6 +171,7 @@ impl Request {
         for Field { name, value } in &self.fields {
             let is_replaced = additions.priority.is_some() && &**name == "priority"
                 || additions.returns_token_ids && &**name == "return_token_ids"
+                || additions.drops_salt && &**name == CACHE_SALT
                 || additions.extras.field() == Some(name);
             if is_replaced || is_reserved_field(name) || !keep(name) {
                 continue;

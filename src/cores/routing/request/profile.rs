@@ -182,6 +182,8 @@ pub enum Unsplittable {
     BeamSearch,
     /// The request continues a response that one engine has stored.
     PreviousResponse,
+    /// The engine generates the response in the background, and stores it.
+    Background,
 }
 
 impl Unsplittable {
@@ -195,6 +197,7 @@ impl Unsplittable {
             Self::SeveralChoices => "it asks for several choices",
             Self::BeamSearch => "it asks for a beam search",
             Self::PreviousResponse => "it continues a stored response",
+            Self::Background => "it runs in the background",
         }
     }
 }

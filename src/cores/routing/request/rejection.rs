@@ -22,7 +22,7 @@ pub enum RejectReason {
     UnknownRoute,
     /// The model has no engine at present.
     ModelUnavailable,
-    /// The same request has crashed two engines.
+    /// The same request is proven to crash engines.
     Poison,
     /// A step's result did not match the step.
     Internal,

@@ -101,11 +101,12 @@ impl Request {
         }
         let messages = self.fields.iter().rfind(|field| &*field.name == "messages").map(|field| field.value.clone());
         let is_new_turn = !["continue_final_message", "input_ids", "documents"].iter().any(|name| self.is_set(name));
+        let max_tokens = chat_limit.or(count("max_tokens")?);
         Ok(ResumePlan {
             members: members.into(),
             messages: if is_new_turn { messages } else { None },
             demand: self.demand.clone(),
-            max_tokens: chat_limit.or(count("max_tokens")?),
+            max_tokens,
             min_tokens: count("min_tokens")?.unwrap_or(0),
             has_repetition_penalty: self.text("repetition_penalty").is_some_and(|it| number(it) != Some(1.0)),
             options: StreamOptions {
@@ -116,6 +117,7 @@ impl Request {
                 has_tools: self.is_set("tools"),
                 has_grammar: self.has_grammar(),
                 has_penalty: self.is_set("frequency_penalty") || self.is_set("presence_penalty"),
+                has_limit: max_tokens.is_some(),
                 lag_chars: if self.is_set("include_stop_str_in_output") { 0 } else { longest_stop.saturating_sub(1) },
                 releases_partial_tokens: false,
                 stops,

@@ -80,12 +80,25 @@ impl Route {
     /// Stands for any route listed in `gateway.forward`. `LISTED_READ` does the same for read-only requests.
     pub(crate) const LISTED: Self = Self::Auxiliary("gateway.forward");
     pub(crate) const LISTED_READ: Self = Self::Auxiliary("GET gateway.forward");
+    /// Stands for all paths that read, cancel or delete a stored response.
+    pub(crate) const STORED_RESPONSE: Self = Self::Auxiliary("/v1/responses/{id}");
 
     /// The route of a path, if the gateway forwards it.
     #[must_use]
     pub fn of(path: &str) -> Option<Self> {
+        if Self::stored_response_id(path).is_some() {
+            return Some(Self::STORED_RESPONSE);
+        }
         let auxiliary = || AUXILIARY.iter().copied().find(|known| *known == path).map(Self::Auxiliary);
         SPLITTABLE.into_iter().find(|route| route.path() == path).or_else(auxiliary)
+    }
+
+    /// The id in a path about a stored response. Its prefix tells it from routes such as `/v1/responses/render`.
+    pub(crate) fn stored_response_id(path: &str) -> Option<&str> {
+        let rest = path.strip_prefix("/v1/responses/")?;
+        let id = rest.strip_suffix("/cancel").or(rest.strip_suffix("/input_items")).unwrap_or(rest);
+        let is_plain = id.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_' || byte == b'-');
+        if is_plain && id.starts_with("resp") { Some(id) } else { None }
     }
 
     pub(crate) fn path(self) -> &'static str {
@@ -115,7 +128,7 @@ impl Route {
 
     /// The method by which clients call the route.
     pub(crate) fn method(self) -> &'static str {
-        if matches!(self, Self::Auxiliary(REALTIME | VOICES)) { "GET" } else { "POST" }
+        if matches!(self, Self::Auxiliary(REALTIME | VOICES)) || self == Self::STORED_RESPONSE { "GET" } else { "POST" }
     }
 
     /// Whether the route needs only the engine's HTTP server and tokenizer, and so works even on an engine that cannot
@@ -123,7 +136,14 @@ impl Route {
     pub(crate) fn only_tokenizes(self) -> bool {
         const ENDS: [&str; 6] =
             ["tokenize", "/count_tokens", "render", "/parse_function_call", "/separate_reasoning", VOICES];
-        matches!(self, Self::Auxiliary(path) if self == Self::LISTED_READ || ENDS.iter().any(|end| path.ends_with(end)))
+        let Self::Auxiliary(path) = self else { return false };
+        self == Self::LISTED_READ || self == Self::STORED_RESPONSE || ENDS.iter().any(|end| path.ends_with(end))
+    }
+
+    /// Whether an engine may compute a prompt on this route, and so cache it. The bodies of the routes in
+    /// `gateway.forward` are unknown, so they do not count.
+    pub(crate) fn fills_cache(self) -> bool {
+        !self.only_tokenizes() && self != Self::LISTED
     }
 
     /// Whether only one kind of engine serves the route. Such a route has its options in `sampling_params`.
@@ -177,7 +197,8 @@ impl Serialize for Route {
 impl<'de> Deserialize<'de> for Route {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let path = String::deserialize(deserializer)?;
-        let listed = || [Self::LISTED, Self::LISTED_READ].into_iter().find(|route| route.path() == path);
+        let listed =
+            || [Self::LISTED, Self::LISTED_READ, Self::STORED_RESPONSE].into_iter().find(|route| route.path() == path);
         Self::of(&path).or_else(listed).ok_or_else(|| D::Error::custom(format!("unknown route {path}")))
     }
 }
@@ -204,7 +225,7 @@ mod tests {
 
     #[test]
     fn the_routing_log_reads_back_every_route() {
-        for route in [Route::Chat, Route::REALTIME, Route::LISTED, Route::LISTED_READ] {
+        for route in [Route::Chat, Route::REALTIME, Route::LISTED, Route::LISTED_READ, Route::STORED_RESPONSE] {
             assert_eq!(serde_json::from_value::<Route>(serde_json::to_value(route).unwrap()).unwrap(), route);
         }
     }

@@ -255,7 +255,8 @@ fn each_route_has_its_own_limit_field_and_restrictions() {
     let continued = parse(Route::Responses, &json!({"input": "a", "previous_response_id": "r"})).demand;
     assert_eq!(continued.unsplittable, Some(Unsplittable::PreviousResponse));
     let background = json!({"input": "a", "background": true}).to_string();
-    assert_eq!(Request::parse(Route::Responses, background.into()).unwrap_err().field(), Some("background"));
+    let background = Request::parse(Route::Responses, background.into()).unwrap();
+    assert_eq!(background.demand.unsplittable, Some(Unsplittable::Background));
     let embeddings = parse(Route::Auxiliary("/v1/embeddings"), &json!({"input": "a", "model": "m"}));
     assert!(embeddings.demand.unsplittable.is_some() && embeddings.demand.model.as_deref() == Some("m"));
 }

@@ -513,3 +513,40 @@ fn only_the_continuation_of_a_broken_stream_queues_for_capacity() {
     assert_eq!(gateway.next(queued, StepResult::Waited), "aggregated w1");
     gateway.assert_idle_after_all_end();
 }
+
+fn with_weights(path: &str) -> EngineStatus {
+    EngineStatus { weights: Some(path.to_owned()), ..unlimited(worker()) }
+}
+
+#[test]
+fn a_stream_moves_only_to_the_checkpoint_that_began_it() {
+    let mut gateway = Gateway::direct([("w0", with_weights("/v1"))]);
+    let request = gateway.open_stream(70);
+    gateway.poll("w1", with_weights("/v2"));
+    gateway.drain_now("w0");
+    assert_eq!(gateway.review(request, PROGRESS), Verdict::Stay);
+    gateway.poll("w2", with_weights("/v1"));
+    assert!(gateway.is_granted(request, PROGRESS));
+    gateway.poll("w3", with_weights("/v2"));
+    let (continuation, step) = gateway.continue_stream(request, short()).unwrap();
+    assert_eq!(step, "aggregated w2");
+    gateway.poll("w4", with_weights("/v2"));
+    assert_eq!(gateway.next(continuation, failed(Cause::Connect)), "503 no_engine");
+}
+
+#[test]
+fn a_broken_stream_waits_for_its_only_engine_and_needs_the_same_weights_there() {
+    for path in ["/v1", "/v2"] {
+        let mut gateway = Gateway::direct([("w0", with_weights("/v1"))]);
+        let request = gateway.open_stream(70);
+        assert_eq!(gateway.break_stream(request, Cause::Disconnected).review(request, PROGRESS), Verdict::Wait);
+        gateway.change("w0", |status| status.state = State::Dead);
+        assert_eq!(gateway.after(60_000).review(request, PROGRESS), Verdict::Wait);
+        gateway.poll("w0", with_weights(path));
+        if path == "/v1" {
+            gateway.move_stream(request, "w0");
+        } else {
+            assert_eq!(gateway.review(request, PROGRESS), NO_ENGINE);
+        }
+    }
+}

@@ -6,26 +6,98 @@ fn kill(gateway: &mut Gateway, engine: &str) {
     gateway.change(engine, |status| status.state = State::Dead);
 }
 
+fn pool_of_five() -> Gateway {
+    Gateway::direct(
+        ["w0", "w1", "w2", "w3", "w4"].map(|it| (it, EngineStatus { is_pooled: true, ..unlimited(worker()) })),
+    )
+}
+
+/// Lets `ms` pass, and wakes each of these requests once, as its timer would. Returns those that have started.
+fn wake(gateway: &mut Gateway, ms: u64, requests: &[u64]) -> Vec<u64> {
+    gateway.after(ms);
+    let mut started = Vec::new();
+    for &request in requests {
+        if describe(gateway.step(request)) == "wait" && gateway.next(request, StepResult::Waited) != "wait" {
+            started.push(request);
+        }
+    }
+    started
+}
+
+/// Kills the engine of the first request, which fails all of them.
+fn crash(gateway: &mut Gateway, requests: &[u64]) {
+    let engine = gateway.target(requests[0]).to_string();
+    for &request in requests {
+        assert_eq!(gateway.target(request).to_string(), engine);
+    }
+    for &request in requests {
+        gateway.next(request, failed(Cause::Disconnected));
+    }
+    kill(gateway, &engine);
+}
+
+/// Three requests that have been on two engines when those crashed. The last was as young in both crashes.
+fn three_suspects() -> (Gateway, [u64; 3]) {
+    let status = EngineStatus { is_pooled: true, ..unlimited(worker()) };
+    let mut gateway = Gateway::direct([("w0", status.clone())]);
+    let requests = ['a', 'b', 'c'].map(|letter| gateway.after(1_000).begin(&long(letter), "aggregated w0"));
+    for next in ["w1", "w2"] {
+        gateway.after(1_000).poll(next, status.clone());
+        crash(&mut gateway, &requests);
+    }
+    (gateway, requests)
+}
+
 #[test]
-fn a_request_that_crashes_two_engines_is_refused_for_a_while() {
-    let mut gateway = pool_of_three();
+fn a_request_is_refused_for_a_while_after_it_has_crashed_an_engine_on_trial() {
+    let mut gateway = pool_of_five();
     let request = gateway.begin(&long('a'), "aggregated w0");
-    assert_eq!(
-        [(); 2].map(|()| gateway.next(request, failed(Cause::Disconnected))),
-        ["aggregated w1", "502 engines_failed"]
-    );
+    assert_eq!([(); 2].map(|()| gateway.next(request, failed(Cause::Disconnected))), ["aggregated w1", "wait"]);
+    assert_eq!(wake(&mut gateway, 750, &[request]), [request]);
+    assert_eq!(gateway.next(request, failed(Cause::Disconnected)), "502 engines_failed");
     gateway.end(request);
-    assert_eq!(gateway.at(299_000).route(&long('a')), "422 request_crashes_engines");
+    assert_eq!(gateway.at(300_000).route(&long('a')), "422 request_crashes_engines");
     assert!(gateway.route(&long('b')).starts_with("aggregated"));
-    assert!(gateway.at(300_000).route(&long('a')).starts_with("aggregated"));
+    assert!(gateway.at(301_000).route(&long('a')).starts_with("aggregated"));
+}
+
+#[test]
+fn the_likeliest_suspect_runs_first_and_only_it_is_refused() {
+    let (mut gateway, requests @ [a, b, c]) = three_suspects();
+    assert_eq!(wake(&mut gateway, 750, &requests), [c]);
+    gateway.poll("w3", EngineStatus { is_pooled: true, ..unlimited(worker()) });
+    crash(&mut gateway, &[c]);
+    assert_eq!(describe(gateway.step(c)), "502 engines_failed");
+    gateway.end(c);
+    for next in [b, a] {
+        assert_eq!(wake(&mut gateway, 750, &[a, b]), [next]);
+        gateway.send(Input::FirstByte(next));
+        gateway.end(next);
+    }
+    let again = ['a', 'b', 'c'].map(|letter| gateway.route(&long(letter)));
+    assert_eq!(again, ["aggregated w3", "aggregated w3", "422 request_crashes_engines"]);
+}
+
+#[test]
+fn suspects_join_a_trial_that_has_outlived_the_crash_and_a_crash_in_company_proves_nothing() {
+    let (mut gateway, requests @ [a, b, c]) = three_suspects();
+    assert_eq!(wake(&mut gateway, 750, &requests), [c]);
+    assert_eq!(wake(&mut gateway, 7_750, &requests), NOBODY);
+    assert_eq!(wake(&mut gateway, 250, &requests), [a, b]);
+    gateway.poll("w3", EngineStatus { is_pooled: true, ..unlimited(worker()) });
+    crash(&mut gateway, &requests);
+    assert_eq!(wake(&mut gateway, 750, &requests).len(), 1);
+    assert_eq!(wake(&mut gateway, 60_000, &requests), NOBODY, "after three crashes, a suspect runs alone");
 }
 
 #[test]
 fn the_clients_own_retries_count_also_when_the_crash_comes_mid_stream() {
-    let mut gateway = pool_of_three();
-    for (engine, cause) in [("w0", Cause::Disconnected), ("w1", Cause::ServerError)] {
-        let (request, step) = gateway.stream(&long('a'), 10);
-        assert_eq!(step, format!("aggregated {engine}"));
+    let mut gateway = pool_of_five();
+    for (engine, cause) in [("w0", Cause::Disconnected), ("w1", Cause::ServerError), ("w2", Cause::ServerError)] {
+        let (request, _) = gateway.begin_as(&long('a'), Class::FIRST, None);
+        wake(&mut gateway, 750, &[request]);
+        assert_eq!(describe(gateway.step(request)), format!("aggregated {engine}"));
+        gateway.send(Input::FirstByte(request));
         gateway.send(Input::Broken(request, cause));
         gateway.end(request);
         kill(gateway.after(500), engine);
@@ -57,8 +129,8 @@ fn identical_requests_in_one_outage_are_retried_and_a_success_clears_them() {
 }
 
 #[test]
-fn a_request_that_crashes_both_of_its_engines_gets_no_second_pair() {
-    for (dead, expected) in [(&["p0"][..], "concurrent p1 and d1"), (&["p0", "d0"], "502 engines_failed")] {
+fn a_request_that_crashes_both_of_its_engines_is_a_suspect() {
+    for (dead, expected) in [(&["p0"][..], "concurrent p1 and d1"), (&["p0", "d0"], "wait")] {
         let mut gateway = Gateway::direct(two_pairs().map(|(engine, status)| (engine, sglang(status))));
         let request = gateway.begin(&long('a'), "concurrent p0 and d0");
         assert_eq!(gateway.next(request, prefill_failed(Cause::Disconnected)), "wait");
@@ -68,8 +140,8 @@ fn a_request_that_crashes_both_of_its_engines_gets_no_second_pair() {
 }
 
 #[test]
-fn a_request_that_hangs_two_engines_is_refused_but_not_one_that_they_abort() {
-    for (hangs, expected) in [(true, "502 engines_failed"), (false, "aggregated w2")] {
+fn a_request_that_hangs_two_engines_is_a_suspect_but_not_one_that_they_abort() {
+    for (hangs, expected) in [(true, "wait"), (false, "aggregated w2")] {
         let mut gateway = pool_of_three();
         let request = gateway.begin(&long('a'), "aggregated w0");
         let steps = ["w0", "w1"].map(|engine| {
@@ -82,10 +154,8 @@ fn a_request_that_hangs_two_engines_is_refused_but_not_one_that_they_abort() {
 }
 
 #[test]
-fn a_request_that_runs_far_beyond_the_point_of_its_first_crash_gets_a_third_engine() {
-    for (seconds, waiting, expected) in
-        [(15, 0, "aggregated w2"), (9, 0, "502 engines_failed"), (60, 1, "502 engines_failed")]
-    {
+fn a_request_that_runs_far_beyond_the_point_of_its_first_crash_is_no_suspect() {
+    for (seconds, waiting, expected) in [(15, 0, "aggregated w2"), (9, 0, "wait"), (60, 1, "wait")] {
         let mut status = ranked(EngineStatus { is_pooled: true, ..worker() }, 0..1);
         (status.ranks[0].load.is_read, status.ranks[0].is_generating) = (true, true);
         let mut gateway = Gateway::direct(["w0", "w1", "w2"].map(|it| (it, status.clone())));
@@ -97,35 +167,4 @@ fn a_request_that_runs_far_beyond_the_point_of_its_first_crash_gets_a_third_engi
         }
         assert_eq!(gateway.next(request, failed(Cause::Disconnected)), expected, "after {seconds} s");
     }
-}
-
-#[test]
-fn a_request_that_meets_two_restarts_goes_back_to_the_first_engine_and_to_no_third() {
-    let mut status = EngineStatus { is_pooled: true, ..worker() };
-    status.load.is_read = true;
-    let mut gateway = Gateway::direct(["w0", "w1", "w2"].map(|it| (it, status.clone())))
-        .with_rules(Rules { retries: 9, ..Rules::default() });
-    let request = gateway.begin(&long('a'), "aggregated w0");
-    for (crashed, next) in [("w0", "aggregated w1"), ("w1", "aggregated w0"), ("w0", "502 engines_failed")] {
-        assert_eq!(gateway.next(request, failed(Cause::Disconnected)), next);
-        kill(gateway.after(500), crashed);
-        gateway.after(5_000).change(crashed, |status| status.state = State::Up);
-    }
-}
-
-#[test]
-fn a_request_that_waits_to_go_back_to_the_first_engine_takes_none_that_joins_meanwhile() {
-    let mut status = EngineStatus { is_pooled: true, ..worker() };
-    status.load.is_read = true;
-    let mut gateway = Gateway::direct(["w0", "w1", "w2"].map(|it| (it, status.clone())));
-    let request = gateway.begin(&long('a'), "aggregated w0");
-    assert_eq!(gateway.next(request, failed(Cause::Disconnected)), "aggregated w1");
-    kill(gateway.after(500), "w0");
-    gateway.after(5_000).change("w0", |status| (status.state, status.load.running) = (State::Up, 4));
-    assert_eq!(gateway.next(request, failed(Cause::Disconnected)), "wait");
-    gateway.poll("w3", status);
-    assert_eq!(gateway.hand_off(), NOBODY);
-    gateway.change("w0", |status| status.load.running = 0);
-    assert_eq!(gateway.hand_off(), [request]);
-    assert_eq!(describe(gateway.step(request)), "aggregated w0");
 }

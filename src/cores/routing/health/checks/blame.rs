@@ -1,5 +1,6 @@
 //! Finds the smallest set of faulty endpoints and pairs (*culprits*) that explains the convicted cases, and excludes
-//! those that the fleet can spare.
+//! them. A culprit is excluded even if it is the last endpoint, because a client can retry after an error, but cannot
+//! recognise a wrong answer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Deref, DerefMut};
@@ -23,15 +24,14 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
             if self.is_being_narrowed(conviction.subject, culprit) {
                 continue;
             }
-            excluded.insert(culprit);
-            let not_excluded = self.obstacle((conviction, culprit), &excluded);
-            excluded.retain(|it| *it != culprit || not_excluded.is_none());
+            let not_excluded = self.obstacle(conviction, culprit);
+            if not_excluded.is_none() {
+                excluded.insert(culprit);
+            }
             blames.push(Blame { conviction, culprit, not_excluded });
         }
 
         self.checks.verdicts.excluded = excluded;
-        let in_service = blames.iter().filter(|blame| blame.not_excluded == Some(NotExcluded::TooMany));
-        self.checks.verdicts.in_service = in_service.map(|blame| blame.culprit).collect();
         self.checks.culprits = blames.iter().map(|blame| blame.culprit).collect();
         self.update_findings(&blames);
     }
@@ -124,47 +124,22 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
         self.checks.cases.get(&(subject, kind)).map(|case| self.checks.rate(&case.model, kind)).unwrap_or_default()
     }
 
-    /// The reason not to exclude a culprit, if there is one. `excluded` already contains the culprit.
-    fn obstacle(
-        &self,
-        (conviction, culprit): (Conviction, Culprit),
-        excluded: &BTreeSet<Culprit>,
-    ) -> Option<NotExcluded> {
-        let engines = || conviction.subject.endpoints().filter_map(|id| self.engines.by_id(id.engine));
-        let model = engines().find_map(Engine::base_model).unwrap_or_default();
+    /// The reason not to exclude a culprit, if there is one.
+    fn obstacle(&self, conviction: Conviction, culprit: Culprit) -> Option<NotExcluded> {
+        let mut engines = conviction.subject.endpoints().filter_map(|id| self.engines.by_id(id.engine));
         // Apply hysteresis, so that a pass rate near the threshold does not make a faulty endpoint flap in and out of
         // service.
         let rate = self.rate_of(conviction);
         let is_reliable = rate.is_reliable() || self.checks.verdicts.excludes(culprit) && !rate.is_hopeless();
         if self.checks.mode != CheckMode::Enforce {
             Some(NotExcluded::Observing)
-        } else if engines().any(|engine| engine.status.is_balancer) {
+        } else if engines.any(|engine| engine.status.is_balancer) {
             Some(NotExcluded::Balancer)
         } else if !is_reliable {
             Some(NotExcluded::WeakModel)
         } else {
-            (!self.keeps_half(model, excluded)).then_some(NotExcluded::TooMany)
+            None
         }
-    }
-
-    /// Whether at least half of a model's endpoints could still get requests. Endpoints that are down count, because
-    /// waiting for them is better than getting garbage. Drained endpoints do not count.
-    fn keeps_half(&self, model: &str, excluded: &BTreeSet<Culprit>) -> bool {
-        let counts = |it: &&Engine| it.is_listed() && !it.status.draining && it.base_model() == Some(model);
-        let pool = Vec::from_iter(self.engines.iter().filter(counts));
-        let engines = || pool.iter().copied();
-        let is_clear = |subject| Culprit::all_of(subject).all(|it| !excluded.contains(&it));
-        let is_usable = |engine: &Engine, id: EndpointId| {
-            let serves_alone =
-                engine.status.is_pooled || engine.status.serves_aggregated() && self.checks.may_aggregate;
-            let has_partner = |other: &Engine| {
-                engine.sends_to(other) && other.ranks().any(|(to, _)| is_clear(CheckTarget::split(id, to)))
-                    || other.sends_to(engine) && other.ranks().any(|(from, _)| is_clear(CheckTarget::split(from, id)))
-            };
-            is_clear(CheckTarget::aggregated(id)) && (serves_alone || engines().any(has_partner))
-        };
-        let usable = engines().map(|engine| engine.ranks().filter(|(id, _)| is_usable(engine, *id)).count());
-        2 * usable.sum::<usize>() >= engines().map(|engine| engine.endpoints.len()).sum()
     }
 
     /// The error message for a request on these endpoints, if one of them or their pair is excluded for wrong output.

@@ -92,15 +92,9 @@ impl Checkpoint {
 }
 
 impl Engine {
-    /// The path or repository that the engine's base model was loaded from; empty if the engine reports none.
-    fn root(&self) -> &str {
-        let base = self.status.models.iter().find(|model| model.parent.is_none());
-        self.status.weights.as_deref().or_else(|| base?.root.as_deref()).unwrap_or_default()
-    }
-
     /// The key of its checkpoint.
     pub(super) fn checkpoint(&self) -> u64 {
-        hash_of((self.base_model(), self.root()))
+        hash_of((self.base_model(), self.status.weights_path().unwrap_or_default()))
     }
 
     fn continues_chats(&self) -> bool {
@@ -171,7 +165,7 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
                 }
                 None if is_passable && checkpoint.has_switched && !has_passed(engine) => Some(format!(
                     "no engine with {:?} has copied the words; those weights may be unable to, or be broken",
-                    engine.root()
+                    engine.status.weights_path().unwrap_or_default()
                 )),
                 None => None,
             }

@@ -49,7 +49,7 @@ coded!(
         Balancer = "balancer",
         /// The model's healthy endpoints pass fewer than four prompts in five.
         WeakModel = "weak_model",
-        /// Fewer than half of the model's endpoints would be left.
+        /// All endpoints of the model fail, so no control can confirm the verdict.
         TooMany = "too_many",
         /// One of the other reasons applies, but the engine is drained and so gets no requests anyway.
         Drained = "drained",
@@ -181,7 +181,9 @@ impl Finding {
                 "it still gets requests, because healthy endpoints often fail the check too"
             }
             Some(NotExcluded::Drained) => "it is drained",
-            Some(NotExcluded::TooMany) => "it still gets requests, because too few endpoints would be left",
+            Some(NotExcluded::TooMany) => {
+                "it still gets requests, because no endpoint passes the check and confirms it"
+            }
         }
     }
 }

@@ -269,8 +269,6 @@ pub(crate) struct SharedVerdict {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Verdicts {
     pub(crate) excluded: BTreeSet<Culprit>,
-    /// The faulty parts that stay in service, because excluding them would leave too few endpoints.
-    pub(crate) in_service: BTreeSet<Culprit>,
     /// The endpoints that await their first check. Requests avoid each of them until that check, or at most until the
     /// given time.
     pub(crate) unchecked: BTreeMap<EndpointId, Mono>,

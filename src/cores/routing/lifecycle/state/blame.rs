@@ -5,17 +5,9 @@
 
 use super::retry::FailedLeg;
 use super::{Outcome, RequestState};
-use crate::cores::routing::fleet::Fleet;
+use crate::cores::routing::health::NEXT_POLL_MS;
 use crate::cores::routing::lifecycle::dispatcher::Dispatcher;
-use crate::cores::routing::lifecycle::step::Step;
-use crate::cores::routing::request::RejectReason;
 use crate::cores::routing::response::{Cause, Failure};
-
-use crate::base::core::Mono;
-
-/// How long a request waits before a retry, in milliseconds, so that the next poll can show whether the engines that
-/// failed it have crashed.
-pub(super) const NEXT_POLL_MS: u64 = 750;
 
 impl RequestState {
     pub(super) fn suspect(&mut self, fleet: &mut Dispatcher<'_>, leg: FailedLeg<'_>, failure: &Failure) {
@@ -34,69 +26,11 @@ impl RequestState {
         self.suspects.extend(fleet.charge((leg.target(), leg.source()), failure.cause, is_certain));
     }
 
-    /// Records that the request was running on an engine that may have crashed, for poison request detection.
-    pub(super) fn suspect_crash(&mut self, fleet: &mut Dispatcher<'_>, leg: FailedLeg<'_>, cause: Cause) {
-        if self.rules.poison_ttl_ms == 0 {
-            return;
-        }
-        let fingerprint = self.demand.fingerprint;
-        let until = fleet.now.plus_ms(self.rules.poison_ttl_ms);
-        let is_certain = match cause {
-            Cause::Lost => fleet.engines.has_hung(fleet.now, leg.target()),
-            _ => matches!(cause, Cause::Disconnected | Cause::StaleConnection),
-        };
-        fleet.forget_outlived_crashes(&self.demand, leg.target(), self.sent_at);
-        fleet.record_crash((fingerprint, self.sent_at, until), (leg.target(), is_certain), leg.partner());
-        let needs_poll = match cause {
-            Cause::ServerError => fleet.awaits_crash_report(fingerprint),
-            _ => leg.partner().is_some() && fleet.engines.can_split(&self.demand),
-        };
-        if needs_poll {
-            self.not_before = fleet.now.plus_ms(NEXT_POLL_MS);
-        }
-    }
-
-    /// After a request's second failure, extends its wait if the poll that would show a crash has not arrived yet. The
-    /// wait cannot last for ever, because the record of the failure expires.
-    pub(super) fn await_late_poll(&mut self, fleet: &Fleet) {
-        let has_waited = self.failures > 1 && self.sent_at < self.not_before && self.not_before <= fleet.now;
-        if has_waited && fleet.awaits_crash_report(self.demand.fingerprint) {
-            self.not_before = fleet.now.plus_ms(NEXT_POLL_MS);
-        }
-    }
-
-    /// Rejects a request that has crashed two engines.
-    pub(super) fn reject_if_poison(&mut self, fleet: &Fleet) -> Option<Step> {
-        // The failures that led to a continuation are counted by `moves.rs`.
-        if self.history.is_continuation() && self.failures == 0 {
-            return None;
-        }
-        let seconds = fleet.health.poison.refused_until(self.demand.fingerprint)?.ms_since(fleet.now).div_ceil(1_000);
-        // Instead of refusing the request, retry it on the first engine that crashed, if that engine has restarted. In
-        // a rolling restart, a harmless request can run into two crashes, and this retry puts no third engine at risk.
-        let restarted = || fleet.restarted_after(self.demand.fingerprint, self.sent_at);
-        self.confined_to = if self.is_pooled && self.failures > 1 { self.confined_to.or_else(restarted) } else { None };
-        if let Some(engine) = self.confined_to {
-            fleet.engines.exclude_all_but(engine, &mut self.failed_decode);
-            self.failed_at = Mono(u64::MAX);
-            return None;
-        }
-        let message = format!(
-            "two engines failed while serving this request, so it may have crashed them; identical requests are \
-             rejected for {seconds} s (gateway.poison_ttl)"
-        );
-        Some(
-            self.reject(
-                if self.attempt_count == 0 { RejectReason::Poison } else { RejectReason::EnginesFailed },
-                message,
-            ),
-        )
-    }
-
     /// Records that the response has failed after it began.
     pub(crate) fn mark_broken(&mut self, fleet: &mut Dispatcher<'_>, cause: Cause) {
         self.outcome = Outcome::Broken;
         self.history.broken_by = Some(cause);
+        self.record_lost_connection(fleet.now, cause);
         match self.responder().cloned() {
             Some(_) if cause == Cause::WrongOutput => {}
             Some(target) if cause == Cause::Aborted => self.mark_aborted(fleet, &target),

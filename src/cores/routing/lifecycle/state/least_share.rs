@@ -1,22 +1,20 @@
 //! Counts a request toward the minimum share of its class, and lets it use that share. `queue/shares.rs` has the rule.
 
 use super::RequestState;
-use crate::cores::routing::engines::{Admission, Engine};
+use crate::cores::routing::engines::Admission;
 use crate::cores::routing::fleet::Fleet;
 use crate::cores::routing::lifecycle::dispatcher::Dispatcher;
 use crate::cores::routing::queue::{LaneId, ShareClaim};
 use crate::cores::routing::rules::QueueMode;
 
 impl RequestState {
-    /// The request's claim on its class's share. `None` if the operator has set no reserves, or no engine is known for
-    /// the request.
+    /// The request's claim on its class's share. `None` if no engine is known for the request.
     pub(super) fn share_claim(&self, fleet: &Fleet) -> Option<ShareClaim> {
-        let share = self.terms.share?;
         if self.demand.route.only_tokenizes() {
             return None;
         }
-        let pool = fleet.engines.iter().find(|engine| engine.serves(&self.demand)).map(Engine::model_key)?;
-        Some(ShareClaim { pool, urgency: self.class.urgency, share, leaves: self.class.leaves })
+        let pool = fleet.engines.pool_of(&self.demand)?;
+        Some(ShareClaim { pool, urgency: self.class.urgency, share: self.terms.share, leaves: self.class.leaves })
     }
 
     /// Decides how much capacity the next attempt must leave free. `lane` is the request's lane, or `None` if the queue
@@ -39,18 +37,19 @@ impl RequestState {
     }
 
     pub(super) fn count_in_share(&mut self, fleet: &mut Dispatcher<'_>) {
-        if self.counted_as.is_none()
+        if self.counted_since.is_none()
             && let Some(claim) = self.share_claim(fleet)
         {
             fleet.queue_mut().record_start(claim);
-            self.counted_as = Some(claim);
+            self.counted_since = Some((claim, fleet.now));
         }
     }
 
     /// Stops counting the request toward its class's share. Calling it again has no effect.
     pub(super) fn release_share(&mut self, fleet: &mut Dispatcher<'_>) {
-        if let Some(claim) = self.counted_as.take() {
-            fleet.queue_mut().shares.end(claim);
+        if let Some((claim, started_at)) = self.counted_since.take() {
+            let now = fleet.now;
+            fleet.queue_mut().shares.end(now, claim, started_at);
         }
     }
 }

@@ -3,15 +3,18 @@
 //! A broken stream moves as soon as the move budget allows. One that still flows moves only if the gain clearly exceeds
 //! the cost, or its engine is about to stop. Either way the continuation is routed as a request of its own.
 
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
 
+use super::retry::FailedLeg;
 use super::{Outcome, RequestState};
-use crate::cores::routing::engines::{Admission, Target};
+use crate::cores::routing::engines::{Admission, Contact};
 use crate::cores::routing::fleet::Fleet;
 use crate::cores::routing::health::MAX_CRASHES;
 use crate::cores::routing::lifecycle::dispatcher::Dispatcher;
 use crate::cores::routing::lifecycle::move_budget::Claim;
-use crate::cores::routing::lifecycle::streams::{Offer, SuspectedFailure, Trouble};
+use crate::cores::routing::lifecycle::streams::{Author, Offer, SuspectedFailure, Trouble};
 use crate::cores::routing::placement::{EXPECTED_TOKENS, Exclusions};
 use crate::cores::routing::request::{RequestProfile, hash_of};
 use crate::cores::routing::response::Cause;
@@ -107,6 +110,8 @@ impl Verdict {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct MoveHistory {
     moves: u8,
+    /// Set once the stream has begun.
+    pub(super) author: Option<Author>,
     /// The engines that broke the stream.
     engine_failures: u8,
     /// The endpoints that the stream left because they seemed to have failed, although the connection was still open.
@@ -165,6 +170,9 @@ impl RequestState {
             Some(false) => return refuse("no other engine is running"),
             None => return Verdict::Wait,
         }
+        if is_broken && progress.silent_ms < self.rules.wait_ms && self.awaits_restart(fleet, &excluded) {
+            return Verdict::Wait;
+        }
         let Some((prefill_ms, allowance)) = fleet.engines.move_allowance(fleet.now, &demand, &excluded) else {
             let may_recover = is_broken
                 && progress.silent_ms < self.rules.wait_ms
@@ -179,9 +187,8 @@ impl RequestState {
                 None => return Verdict::Stay,
             }
         };
-        let (failures, suspected) = self.engine_failures(fleet, granted.cause);
-        if usize::from(failures) + suspected.len() >= MAX_CRASHES {
-            return refuse("two engines have failed while they served it");
+        if granted.cause == MoveCause::Failure && self.may_crash_engines(fleet) {
+            return refuse("three engines have failed while they served it");
         }
         if self.history.moves >= if granted.cause == MoveCause::Slow { MAX_MOVES_FOR_SPEED } else { MAX_MOVES } {
             return refuse("it has been moved too often");
@@ -195,6 +202,22 @@ impl RequestState {
         }
         self.history.granted = Some(granted.cause);
         Verdict::Move(granted)
+    }
+
+    /// Whether a stream whose engine has failed must not get another. A suspect that had company on its engine may go
+    /// on, because its next attempt runs alone and settles the question.
+    fn may_crash_engines(&mut self, fleet: &mut Dispatcher<'_>) -> bool {
+        if self.outcome != Outcome::Broken
+            && fleet.health.trials.is_running(self.number)
+            && let Some(origin) = self.responder().cloned()
+        {
+            self.suspect_crash(fleet, FailedLeg::Aggregated(&origin), Cause::Lost);
+        }
+        let poison = &fleet.health.poison;
+        let (failures, suspected) = self.engine_failures(fleet, MoveCause::Failure);
+        let has_many_failures = usize::from(failures) + suspected.len() > MAX_CRASHES;
+        poison.refused_until(self.demand.fingerprint).is_some()
+            || has_many_failures && poison.suspicion(self.demand.fingerprint).is_none()
     }
 
     /// The stream's failure history, assuming that it now leaves its engine for `cause`. Returns the number of engines
@@ -263,7 +286,12 @@ impl RequestState {
         let mut excluded = if is_same_move { self.failed_decode.clone() } else { Exclusions::default() };
         if let Some(origin) = self.responder() {
             excluded.add(origin, !matches!(self.history.broken_by, Some(Cause::Disconnected | Cause::Unsupported)));
-            fleet.engines.exclude_unlike(&self.demand, origin, &mut excluded);
+        }
+        if let Some(lost_at) = self.connection_lost_at {
+            fleet.engines.readmit_restarted(lost_at, &mut excluded);
+        }
+        if let Some(author) = self.history.author {
+            fleet.engines.exclude_unlike(&self.demand, author, &mut excluded);
         }
         excluded.is_retry = true;
         excluded.admission = Admission::Granted;
@@ -274,11 +302,11 @@ impl RequestState {
     /// The state of a request that continues this one's stream. `None` unless a move was granted.
     pub(crate) fn continuation(&self, fleet: &Fleet, name: String, demand: RequestProfile) -> Option<Self> {
         let cause = self.history.granted?;
-        let mut excluded = self.excluded_for_move(fleet);
-        fleet.engines.exclude_ignoring_ids(&demand, &mut excluded);
+        let excluded = self.excluded_for_move(fleet);
         let (engine_failures, suspected) = self.engine_failures(fleet, cause);
         let history = MoveHistory {
             moves: self.history.moves + 1,
+            author: self.history.author,
             engine_failures,
             suspected,
             is_optional: cause != MoveCause::Failure,
@@ -287,11 +315,32 @@ impl RequestState {
         Some(Self {
             failed_prefill: excluded.clone(),
             failed_decode: excluded,
+            failed_at: fleet.now,
             was_admitted: true,
+            is_accepted: cause == MoveCause::Failure,
             terms: self.terms,
             history,
             ..Self::new(demand, self.rules, name, self.class, None)
         })
+    }
+
+    /// Excludes the engines that cannot take this continuation. Call it before each attempt, because engines may have
+    /// joined or restarted with other weights meanwhile.
+    pub(super) fn exclude_unfit_for_continuation(&mut self, fleet: &Fleet) {
+        let Some(author) = self.history.author else { return };
+        for excluded in [&mut self.failed_prefill, &mut self.failed_decode] {
+            fleet.engines.exclude_unlike(&self.demand, author, excluded);
+            fleet.engines.exclude_ignoring_ids(&self.demand, excluded);
+        }
+    }
+
+    /// The author of the stream: the engine that has begun it, or that would begin it if the response started now.
+    pub(super) fn author(&self, fleet: &Fleet) -> Option<Author> {
+        if self.history.author.is_some() {
+            return self.history.author;
+        }
+        let (_, target) = self.legs()?;
+        Some(Author::of(fleet.engines.by_id(target.endpoint.engine)?, &self.demand))
     }
 
     /// Records that the stream stays after a granted move.
@@ -309,8 +358,11 @@ impl RequestState {
         }
     }
 
-    /// The request's demand, and the endpoint that generates its stream.
-    pub(crate) fn stream(&self) -> Option<(&RequestProfile, &Target)> {
-        Some((&self.demand, self.legs()?.1))
+    /// The engines that can convert the stream's token ids to text, in the order in which to ask them.
+    pub(crate) fn tokenizers(&self, fleet: &Fleet) -> Vec<Arc<Contact>> {
+        match self.author(fleet).zip(self.legs()) {
+            Some((author, (_, origin))) => fleet.tokenizers(&self.demand, author, origin.endpoint.engine, self.number),
+            None => Vec::new(),
+        }
     }
 }

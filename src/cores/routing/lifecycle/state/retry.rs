@@ -1,10 +1,9 @@
 //! Decides whether a failed leg is retried, and which endpoints the retry must avoid.
 
-use super::blame::NEXT_POLL_MS;
 use super::{NextAttempt, RequestState};
 use crate::cores::routing::engines::{Engine, EngineId, Target};
 use crate::cores::routing::fleet::Fleet;
-use crate::cores::routing::health::{BreakerKey, MAX_OPEN_MS};
+use crate::cores::routing::health::{BreakerKey, MAX_OPEN_MS, NEXT_POLL_MS};
 use crate::cores::routing::lifecycle::dispatcher::Dispatcher;
 use crate::cores::routing::lifecycle::step::Step;
 use crate::cores::routing::placement::{Exclusions, Scope};
@@ -84,6 +83,7 @@ impl RequestState {
         self.failed_decode.is_retry = true;
         self.readmit(fleet, self.failed_at);
         self.failed_at = fleet.now;
+        self.record_lost_connection(fleet.now, failure.cause);
         let since = self.error_from.map_or(fleet.now, |(_, since)| since);
         self.error_from = match failure.cause {
             Cause::ServerError => Some((target.endpoint.engine, since)),
@@ -153,9 +153,10 @@ impl RequestState {
                 fleet.mark_no_kv(target, Some(&self.demand));
                 (false, false)
             }
+            // The engine has done no work, so the attempt does not use up a retry, unless retries are off.
             Cause::Connect => {
                 fleet.eject_engine(target);
-                (true, false)
+                (self.rules.retries == 0, false)
             }
             // The engine has done no work, so the attempt does not use up a retry. It does use one up if the engine was
             // already known to be failing, because such an engine is chosen only when no better one is left.
@@ -176,7 +177,7 @@ impl RequestState {
                 split &=
                     !(self.suspects.iter().any(is_same_source) && self.rules.allows_aggregated(fleet, &self.demand));
                 self.suspect(fleet, leg, failure);
-                (true, failure.cause != Cause::Disconnected)
+                (!self.has_trial_ahead(fleet), failure.cause != Cause::Disconnected)
             }
         };
         let is_only_engine = fleet.engines.peer_count(target) == 0;
@@ -201,6 +202,7 @@ impl RequestState {
         self.waiting_since = self.waiting_since.map(|since| since.plus_ms(fleet.now.ms_since(self.sent_at)));
         let is_last_decode = || {
             !self.rules.allows_aggregated(fleet, &self.demand)
+                && !self.awaits_restart(fleet, &self.failed_decode)
                 && !fleet.engines.has_decode(&self.demand, &self.failed_decode)
         };
         if self.failures > self.rules.retries || source.is_some() && is_retry && is_last_decode() {
@@ -221,10 +223,15 @@ impl RequestState {
 
     /// Gives the engines that have come up after this time another chance.
     pub(super) fn readmit(&mut self, fleet: &Fleet, since: Mono) {
-        if !self.history.is_continuation() {
-            fleet.engines.readmit_restarted(since, &mut self.failed_prefill);
-            fleet.engines.readmit_restarted(since, &mut self.failed_decode);
-        }
+        fleet.engines.readmit_restarted(since, &mut self.failed_prefill);
+        fleet.engines.readmit_restarted(since, &mut self.failed_decode);
+    }
+
+    /// Notes whether the last failure suggests that its engine has gone away.
+    pub(super) fn record_lost_connection(&mut self, now: Mono, cause: Cause) {
+        let was_on_engine = matches!(cause, Cause::Disconnected | Cause::StaleConnection);
+        self.is_accepted |= was_on_engine && !self.is_copy();
+        self.connection_lost_at = if was_on_engine || cause == Cause::Connect { Some(now) } else { None };
     }
 
     /// Whether an endpoint that has not failed the request could take its first leg, now or after a pause.
@@ -313,13 +320,12 @@ impl RequestState {
     ) -> Option<Step> {
         let connector = prefill.engine.pairing.connector;
         let is_bound_to_attempt = connector.is_concurrent() || connector.protocol().pushes_by_id;
-        if failure.cause != Cause::Connect || is_bound_to_attempt || self.failures >= self.rules.retries {
+        if failure.cause != Cause::Connect || is_bound_to_attempt || self.rules.retries == 0 {
             return None;
         }
         self.failed_decode.add_engine(decode.endpoint.engine);
         let choice = self.choose_decode(fleet, prefill, (Scope::Any, "")).ok()?;
         fleet.eject_engine(decode);
-        self.failures += 1;
         self.update_attempt(|attempt| attempt.failed = Some(format!("{decode}: {failure}")));
         self.start_attempt();
         self.faults = KnownFaults::default();

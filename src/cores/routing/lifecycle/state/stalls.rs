@@ -95,7 +95,7 @@ impl RequestState {
         }
         // If the request has already crashed one engine, running this leg and a copy together could crash two more, so
         // abandon the leg instead. The exception is when this leg's engine has hung. That counts as the request's
-        // second crash, so the copy will be rejected.
+        // second crash, so the copy will run on trial.
         if fleet.health.poison.has_crashed_another(self.demand.fingerprint, target.endpoint.engine)
             && !fleet.engines.has_hung(fleet.now, target)
             && let Some(remedy) = abandon(why.to_owned())

@@ -20,9 +20,6 @@ use crate::cores::routing::request::RejectReason;
 use crate::base::core::Mono;
 
 pub(crate) const QUEUE_FULL: &str = "all engines are at capacity and the queue is full; retry later, or add engines";
-/// The longest time that a request waits for an engine whose output is correct, in milliseconds. After that, it falls
-/// back to an engine that gives wrong output.
-const WAIT_FOR_RIGHT_MS: u64 = 60_000;
 const STOPPING: &str = "this gateway is stopping, and no engine had capacity for the request; send it to another one";
 
 impl RequestState {
@@ -37,14 +34,13 @@ impl RequestState {
         };
         let is_engine_expected = || {
             self.awaits_model(fleet)
+                || self.awaits_weight_update(fleet)
                 || fleet.engines.expects_engine(fleet.now, &self.demand, &self.failed_decode, self.error_from)
                 || self.failures == 0 && fleet.engines.wanted_polls(self.arrived).is_some()
         };
-        let can_wait_for_right = || fleet.now.ms_since(self.arrived) < WAIT_FOR_RIGHT_MS.min(self.wait_ms() / 2);
         match best {
             Some(best) if self.is_copy() && best.verdict.is_failing() => Ok(None),
             Some(best) if best.is_held || is_reserved(&best) => Err(WaitReason::Capacity),
-            Some(best) if best.is_wrong_overflow && can_wait_for_right() => Err(WaitReason::Capacity),
             Some(best) => self.find_room(fleet, best).map(Some).ok_or(WaitReason::Cache),
             None if !self.is_model_missing && self.wait_ms() > 0 && is_engine_expected() => Err(WaitReason::Engine),
             None => Ok(None),
@@ -72,6 +68,7 @@ impl RequestState {
     /// Starts an attempt, unless the request is over, or others in the queue are ahead of it.
     pub(super) fn proceed(&mut self, fleet: &mut Dispatcher<'_>, next: NextAttempt) -> Step {
         self.readmit(fleet, self.readmits_since(fleet.now));
+        self.exclude_unfit_for_continuation(fleet);
         // The last attempt may have been aggregated only because a decode endpoint had most of the prompt cached. That
         // endpoint has not served the request, so split this attempt.
         let next = if self.local_costs.take().is_some() { NextAttempt::Split } else { next };
@@ -86,6 +83,9 @@ impl RequestState {
             None => return self.pause(fleet, next, fleet.now.plus_ms(BACKOFF_MS)),
         }
         self.await_late_poll(fleet);
+        if !self.may_run_as_suspect(fleet) {
+            return self.pause(fleet, next, fleet.now.plus_ms(BACKOFF_MS));
+        }
         if fleet.now < self.not_before {
             // Wait until `not_before` outside the queue, which would otherwise wake the request whenever capacity is
             // freed. This wait protects the engines, so neither free capacity nor `gateway.wait` shortens it.
@@ -100,6 +100,9 @@ impl RequestState {
         let claim = self.share_claim(fleet);
         if lane.is_some_and(|lane| fleet.queue.is_behind(lane, self.ticket, claim)) {
             return self.enqueue(fleet, next, self.waited_for.unwrap_or(WaitReason::Capacity));
+        }
+        if self.wait_ms() > 0 && self.awaits_restart(fleet, &self.failed_decode) {
+            return self.wait(fleet, next, WaitReason::Engine);
         }
         self.claim_share(fleet, lane, claim);
         if matches!(self.failed_decode.admission, Admission::Normal | Admission::Backlog) {
@@ -126,7 +129,7 @@ impl RequestState {
             _ => {
                 self.was_admitted = true;
                 self.sent_at = fleet.now;
-                self.confined_to = None;
+                fleet.start_trial(self.number);
                 self.explain_wait(fleet.now);
                 self.count_in_share(fleet);
             }
@@ -212,6 +215,7 @@ impl RequestState {
         if !matches!(step, Step::Wait(_)) {
             return step;
         }
+        self.is_accepted |= reason != WaitReason::Engine && !self.is_copy();
         if self.waited_for.is_none() {
             self.queued_at = fleet.now;
         }

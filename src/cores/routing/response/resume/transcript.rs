@@ -41,6 +41,9 @@ pub(crate) struct StreamOptions {
     /// The request has a sampling penalty that counts only output tokens. A move to another engine resets such a
     /// penalty, because the output so far becomes part of the prompt.
     pub(crate) has_penalty: bool,
+    /// The request limits its output tokens. Otherwise the engine's default limit applies, which the gateway does not
+    /// know, and which would start again after a move.
+    pub(crate) has_limit: bool,
     pub(crate) stops: Vec<String>,
     /// The characters that the engine holds back in case they begin a stop string.
     pub(crate) lag_chars: usize,
@@ -489,10 +492,10 @@ impl Transcript {
     }
 
     /// Whether moving the stream to another engine would change the rest of the response. Such a stream is moved only
-    /// if its engine fails.
+    /// if its engine fails. An engine that continues from text may split it into other tokens than were generated.
     #[must_use]
     pub fn is_changed_by_move(&self) -> bool {
-        self.options.has_penalty
+        self.options.has_penalty || !self.options.has_limit || self.text.is_some()
     }
 
     /// The bytes of the events that are held back; `None` while the client gets them as they come.
@@ -571,6 +574,11 @@ impl Transcript {
     #[must_use]
     pub fn is_verified(&self) -> bool {
         self.splice.is_none()
+    }
+
+    /// Whether [`output_tokens`](Self::output_tokens) is the engines' own count, and not a count of events.
+    pub(crate) fn has_token_counts(&self) -> bool {
+        self.prompt_tokens > 0 || self.has_final_usage
     }
 
     /// Whether the last token has been generated.

@@ -85,16 +85,26 @@ fn the_only_pair_is_replaced_by_aggregated_requests_if_those_are_allowed() {
     assert_eq!(Vec::from_iter(steps(&mut lab, &long('a'))), ["aggregated d0"]);
 
     let mut lab = Lab::healthy(pair().with_rules(always_split()));
-    assert!(lab.spoil(|it| it.contains('>')).run(45_000).findings()[0].ends_with("(too_many)"));
-    assert_eq!(Vec::from_iter(steps(&mut lab, &long('a'))), ["decode d0 from p0"]);
+    assert!(lab.spoil(|it| it.contains('>')).run(45_000).findings()[0].ends_with("give wrong output"));
+    assert_eq!(lab.gateway().route(&long('a')), "503 no_way");
 }
 
 #[test]
-fn at_most_half_of_the_endpoints_are_excluded() {
+fn every_endpoint_with_a_confirmed_verdict_is_excluded() {
     let mut lab = Lab::healthy(round_robin(pool_of(5)));
-    let findings = lab.spoil(|it| it != "w2").run(45_000).findings();
-    assert_eq!((findings.len(), findings.iter().filter(|it| it.ends_with("(too_many)")).count()), (4, 2));
-    assert_eq!(steps(&mut lab, &short()).len(), 3);
+    assert_eq!(lab.spoil(|it| it != "w2").run(45_000).findings().len(), 4);
+    assert_eq!(Vec::from_iter(steps(&mut lab, &short())), ["aggregated w2"]);
+    lab.gateway().change("w2", |status| status.state = State::Dead);
+    assert_eq!(Vec::from_iter(steps(lab.run(120_000), &short())), ["503 no_engine"]);
+}
+
+#[test]
+fn an_engine_that_picks_the_rank_itself_gets_no_request_while_one_rank_is_wrong() {
+    let mut lab = Lab::healthy(Gateway::direct([("w0", ranked(pooled(), 0..2))]));
+    assert_eq!(lab.spoil(|it| it == "w0/1").run(45_000).findings().len(), 1);
+    assert_eq!(Vec::from_iter(steps(&mut lab, &short())), ["aggregated w0 rank 0"]);
+    let unranked = demand(Route::Responses, &json!({"model": "m", "input": "a"}));
+    assert_eq!(lab.gateway().route(&unranked), "503 no_engine");
 }
 
 #[test]
@@ -146,15 +156,13 @@ fn a_new_engine_waits_for_its_first_check_unless_it_is_alone() {
 }
 
 #[test]
-fn a_wrong_endpoint_that_cannot_be_excluded_takes_only_the_overflow() {
+fn a_request_waits_for_the_last_right_endpoint() {
     let mut lab = Lab::healthy(Gateway::direct(["w0", "w1", "w2"].map(|engine| (engine, worker()))));
     assert_eq!(lab.spoil(|it| it != "w2").run(45_000).findings().len(), 2);
     let gateway = lab.gateway();
     let [.., overflow] = ["aggregated w2", "aggregated w2", "aggregated w2", "aggregated w2", "wait"]
         .map(|step| gateway.begin(&short(), step));
-    assert_eq!(gateway.after(59_000).next(overflow, StepResult::Waited), "wait");
-    let step = gateway.after(1_000).next(overflow, StepResult::Waited);
-    assert!(["aggregated w0", "aggregated w1"].contains(&step.as_str()), "{step}");
+    assert_eq!(gateway.after(600_000).next(overflow, StepResult::Waited), "wait");
 }
 
 #[test]

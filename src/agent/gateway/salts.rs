@@ -1,0 +1,43 @@
+//! Decides which requests get a cache salt, and from which secret it is derived.
+//!
+//! The secret is the client's own key, so all gateways derive the same salt, also after a restart and without a mesh.
+//! Tenants without a key take the mesh's secret. A gateway may have neither. The salts can then be computed, but a
+//! client still cannot use another's, because the gateway replaces every salt that a client sends.
+
+use axum::http::HeaderMap;
+use axum::http::header::AUTHORIZATION;
+
+use super::keys::{API_KEY, Owner};
+use super::state::Gateway;
+use crate::agent::server::bearer;
+use crate::cores::routing::ClientSalt;
+
+/// The salt of a request's client; `None` if clients share the cache, or if the gateway cannot tell them apart.
+pub(super) fn of_client(gateway: &Gateway, owner: Option<&Owner>, headers: &HeaderMap) -> Option<ClientSalt> {
+    let config = gateway.config.borrow().clone();
+    let options = &config.gateway_options;
+    if options.share_cache {
+        return None;
+    }
+    let tenant = options.tenant_header.as_deref().and_then(|name| headers.get(name));
+    let tenant = tenant.map(|value| value.as_bytes().trim_ascii()).unwrap_or_default();
+    if let Some(owner) = owner {
+        return Some(ClientSalt::new(&owner.secret, tenant));
+    }
+    let has_tenants = options.tenant_header.is_some();
+    // With `--api-key`, all clients have the same key.
+    let has_own_keys = config.source.engine_key().is_none();
+    match forwarded_key(headers) {
+        Some(key) if has_own_keys || has_tenants => Some(ClientSalt::new(key, tenant)),
+        None if has_tenants => Some(ClientSalt::new(&gateway.handle.access().salt_secret, tenant)),
+        Some(_) | None => None,
+    }
+}
+
+/// The key that a client sends for the engines to check.
+fn forwarded_key(headers: &HeaderMap) -> Option<&[u8]> {
+    match bearer(headers) {
+        Some(key) => Some(key.as_bytes()),
+        None => Some(headers.get(AUTHORIZATION).or(headers.get(API_KEY))?.as_bytes()),
+    }
+}

@@ -1,0 +1,84 @@
+//! Identifies the weights behind a model's name, which a rollout changes.
+//!
+//! A KV cache, and the rest of a stream, are valid only on the checkpoint that began the work. A checkpoint is known by
+//! the path from which it was loaded, and by its revision. What only one of two engines reports is ignored.
+
+use serde::{Deserialize, Serialize};
+
+use super::engine::Engine;
+use crate::cores::routing::request::{RequestProfile, key_of};
+use crate::engines::{EngineStatus, Model, REVISION};
+
+/// The hashes of everything that identifies the weights with which an engine serves a request.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Checkpoint {
+    path: Option<u64>,
+    /// The path of the request's LoRA adapter.
+    adapter_path: Option<u64>,
+    revision: Option<u64>,
+    /// The operator has configured the revision. One that an engine reports, such as `main`, means nothing without its
+    /// repository.
+    is_revision_configured: bool,
+}
+
+impl Checkpoint {
+    /// The checkpoint of an engine's base model.
+    pub(super) fn of(status: &EngineStatus) -> Self {
+        Self {
+            path: status.weights_path().map(key_of_path),
+            adapter_path: None,
+            revision: status.pairing.facts.get(REVISION).map(|revision| key_of(revision.as_bytes())),
+            is_revision_configured: !status.reports_revision,
+        }
+    }
+
+    /// Whether both may be the same weights. An equal configured revision says so even if the paths differ.
+    #[inline]
+    pub(crate) fn matches(self, other: Self) -> bool {
+        if !agree(self.revision, other.revision) {
+            return false;
+        }
+        let is_declared_equal = self.has_configured_revision() && other.has_configured_revision();
+        is_declared_equal || agree(self.path, other.path) && agree(self.adapter_path, other.adapter_path)
+    }
+
+    fn has_configured_revision(self) -> bool {
+        self.revision.is_some() && self.is_revision_configured
+    }
+}
+
+impl Engine {
+    /// The checkpoint with which the engine would serve this request.
+    #[inline]
+    pub(crate) fn checkpoint_for(&self, demand: &RequestProfile) -> Checkpoint {
+        if demand.adapter.is_none() {
+            return self.base_checkpoint;
+        }
+        let adapter = self.status.models.iter().find(|model| Some(model.id.as_str()) == demand.model.as_deref());
+        Checkpoint { adapter_path: adapter.and_then(adapter_path), ..self.base_checkpoint }
+    }
+
+    /// Describes the difference that keeps two engines from being a pair.
+    pub(super) fn difference(&self, other: &Self) -> String {
+        if !self.status.pairing.is_compatible(&other.status.pairing) {
+            return self.status.pairing.difference(&other.status.pairing);
+        }
+        let ours = self.status.weights_path().unwrap_or_default();
+        let theirs = other.status.weights_path().unwrap_or_default();
+        format!(
+            "the weights {ours:?} and {theirs:?}; if those are the same, give both engines the same fact `revision`"
+        )
+    }
+}
+
+fn adapter_path(adapter: &Model) -> Option<u64> {
+    adapter.root.as_deref().map(key_of_path)
+}
+
+fn key_of_path(path: &str) -> u64 {
+    key_of(path.trim_end_matches('/').as_bytes())
+}
+
+fn agree(one: Option<u64>, other: Option<u64>) -> bool {
+    one.is_none() || other.is_none() || one == other
+}
