@@ -184,6 +184,35 @@ async fn polling_gateway(mesh: &Mesh, name: &str, engines: &[Arc<Engine>; 2]) ->
     Host { agent, engine: None, client }
 }
 
+/// The gateway g0 of release 0.8 stored a drain of d1, and an order that takes the path from p0 to d0 out of service.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_gateway_starts_from_the_data_dir_of_0_8_and_obeys_its_orders() {
+    let mut mesh = Mesh::new();
+    let data_dir = mesh.dir.path().join("g0");
+    std::fs::create_dir(&data_dir).unwrap();
+    for entry in std::fs::read_dir("tests/data/data-dir-2743c37").unwrap() {
+        let entry = entry.unwrap();
+        std::fs::copy(entry.path(), data_dir.join(entry.file_name())).unwrap();
+    }
+    // An order lasts for at most a week, so postpone the stored expiry to make the test independent of the date.
+    let file = data_dir.join("orders.json");
+    let mut stored: serde_json::Value = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
+    for item in stored["orders"].as_array_mut().unwrap() {
+        item["until_ms"] = u64::MAX.into();
+    }
+    std::fs::write(&file, stored.to_string()).unwrap();
+
+    let engine = mesh.engines.start(aggregated());
+    let more = format!("[[engines]]\nname = 'd1'\nurl = '{}'\nrole = 'both'\n", engine.url());
+    let gateway = mesh.gateway_with("g0", &more).await;
+    until("d1 is drained", async || gateway.engines().await.iter().any(|it| it.draining)).await;
+    let overview: Overview = gateway.client.get("/v1/mesh").await.unwrap();
+    let mut reasons: Vec<&str> = overview.orders.iter().map(|line| line.order.reason.as_str()).collect();
+    reasons.sort_unstable();
+    assert_eq!(reasons, ["cable", "repair"]);
+    gateway.ends().await;
+}
+
 #[derive(Clone, Copy, Debug)]
 enum Event {
     DrainTheOther,

@@ -233,6 +233,21 @@ fn the_routing_log_of_0_7_still_opens_whole() {
     assert_eq!(["Overdue", "Test"].map(count), [13, 19]);
 }
 
+/// It has split and aggregated requests on vLLM and SGLang, retries, a hedged copy, drains, moved streams, a killed
+/// engine and an engine with wrong output.
+#[test]
+fn the_routing_log_of_0_8_still_opens_whole() {
+    let log = Path::new("tests/data/routing-log-2743c37");
+    assert_opens_whole(log, 45);
+    let entries = lines(log, "journal cat --snapshots");
+    assert_eq!(entries.len(), 948);
+    let expected = [("Begin", 46), ("Checked", 61), ("Continue", 3), ("Hedge", 1), ("Peer", 68), ("Status", 298)];
+    for (input, count) in expected {
+        let found = entries.iter().filter(|line| line["entry"]["input"].get(input).is_some()).count();
+        assert_eq!(found, count, "{input}");
+    }
+}
+
 fn assert_opens_whole(log: &Path, requests: usize) {
     let files = &lines(log, "journal verify --json")[0]["files"];
     assert!(files.as_array().unwrap().iter().all(|file| file["state"] == "sound"), "{files}");

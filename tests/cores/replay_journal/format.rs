@@ -257,6 +257,18 @@ fn the_journals_of_0_7_open_whole_and_replay() {
     assert!(!replay.contains("this build decided") && replay.contains("this build nothing (health core"), "{replay}");
 }
 
+/// A gateway, a prefill and two decode hosts of 0.8 served split requests, with drains and a path taken out of service.
+/// One decode host's agent was killed.
+#[test]
+fn the_journals_of_0_8_open_whole_and_replay() {
+    let dir = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/journal-2743c37"));
+    assert_eq!(stdout_of(dir, &["journal", "verify", "--json", "."]).matches(r#""sound""#).count(), 6);
+    let entries = stdout_of(dir, &["journal", "cat", "--snapshots", "."]);
+    assert_eq!(entries.lines().count(), 6382);
+    assert!(!entries.contains(r#""kind":"unknown""#));
+    assert!(!stdout_of(dir, &["replay", "--verify", "."]).contains("this build decided"));
+}
+
 /// Runs `seamctl`, which must succeed.
 fn stdout_of(dir: &Path, args: &[&str]) -> String {
     let output = seamctl(dir, args);
