@@ -16,7 +16,7 @@ concurrency:
   cancel-in-progress: true
 
 env:
-  # Pinned, because clippy's lints, the instruction counts and rustdoc's JSON all change with the compiler.
+  # Pinned, because clippy's lints and the instruction counts change with the compiler.
   RUSTUP_TOOLCHAIN: "1.95.0"
   # The bindings of rdma-sys cannot be generated with libclang 16 or later.
   LIBCLANG_PATH: /usr/lib/llvm-14/lib
@@ -44,7 +44,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          # The stages api and last-release compile the programs of earlier releases.
+          # The stage last-release compiles the programs of the last release.
           fetch-depth: 0
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
       - uses: Swatinem/rust-cache@v2
