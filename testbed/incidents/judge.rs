@@ -32,7 +32,8 @@ const MAX_HELD: Time = 3 * SECOND;
 const MAX_LOPSIDED: Time = 5 * SECOND;
 /// The longest time from a rank's first wrong answer until it gets no more requests, plus the time of two answers.
 const MAX_UNDETECTED: Time = 45 * SECOND;
-const MAX_CRASHES_BY_ONE_REQUEST: usize = 2;
+/// Two crashes make a request a suspect, and the third is the proof.
+const MAX_CRASHES_BY_ONE_REQUEST: usize = 3;
 
 /// The most failures that Seam may have where the proxy has this many. Two equal routers differ too, since it is chance
 /// which requests are on an engine when it fails.

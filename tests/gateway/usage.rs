@@ -5,7 +5,7 @@ use serde_json::json;
 use crate::direct::aggregated;
 use crate::engines::{Engines, Kind, Options};
 use crate::mesh::{Host, PLAIN, chat, plain, with};
-use crate::support::http::call;
+use crate::support::http::post;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_tenant_has_the_engines_own_counts_also_for_a_stream_without_usage() {
@@ -52,7 +52,7 @@ async fn a_stream_has_the_engines_cached_tokens_and_an_estimate_has_its_own_name
         let gateway = Host::pool_with(&[&engine.url()], &[&format!("gateway.resume={resume}")]).await;
         gateway.ask(PLAIN, &stream).await;
         // The gateway does not notice this, and expects a cache hit.
-        assert_eq!(call(&engine.url(), "/reset_prefix_cache", Some(&json!({}))).await.status, 200);
+        assert_eq!(post(&engine.url(), "/reset_prefix_cache", &json!({})).await.unwrap().status, 200);
         gateway.ask(PLAIN, &stream).await;
         gateway.shows(r#"seam_gateway_model_requests_total{model="tiny",status="200"} 2"#).await;
         gateway.await_idle().await;

@@ -80,7 +80,7 @@ impl Author {
         engine.contact.kind == self.kind && self.model.is_none_or(|model| engine.model_key() == model)
     }
 
-    fn is_like(self, engine: &Engine, demand: &RequestProfile) -> bool {
+    pub(crate) fn is_like(self, engine: &Engine, demand: &RequestProfile) -> bool {
         self.shares_tokenizer(engine) && self.checkpoint.matches(engine.checkpoint_for(demand))
     }
 }

@@ -465,7 +465,8 @@ fn a_chat_with_a_grammar_can_move_only_until_its_content_begins() {
 
 #[test]
 fn the_kind_of_engine_decides_which_streams_move_without_a_change() {
-    let can_move = |route: Route, options: Value, kind: Option<EngineKind>| {
+    let can_move = |route: Route, mut options: Value, kind: Option<EngineKind>| {
+        options.as_object_mut().unwrap().entry("max_tokens").or_insert(9.into());
         let Ok(mut transcript) = streamed(route, &options).resume_plan().unwrap().transcript(kind) else {
             return false;
         };
@@ -473,7 +474,10 @@ fn the_kind_of_engine_decides_which_streams_move_without_a_change() {
         transcript.obstacle().is_none() && !transcript.is_changed_by_move()
     };
     for (route, options, expected) in [
-        (Route::Chat, json!({"frequency_penalty": 0.0}), [true, true, false]),
+        (Route::Chat, json!({"frequency_penalty": 0.0}), [true, false, false]),
+        (Route::Chat, json!({"max_tokens": null}), [false; 3]),
+        (Route::Chat, json!({"max_tokens": null, "max_completion_tokens": 9}), [true, false, false]),
+        (Route::Completions, json!({"max_tokens": null}), [false; 3]),
         (Route::Chat, json!({"logprobs": true}), [true, false, false]),
         (Route::Chat, json!({"frequency_penalty": 0.5}), [false; 3]),
         (Route::Completions, json!({"presence_penalty": "-1"}), [false; 3]),

@@ -35,8 +35,8 @@ fn requests_that_fail_everywhere_eject_nothing() {
 }
 
 #[test]
-fn a_third_engine_is_tried_only_after_a_poll_has_shown_that_the_first_two_have_not_crashed() {
-    for (state, expected) in [(State::Up, "aggregated w2"), (State::Dead, "502 engines_failed")] {
+fn a_third_engine_is_tried_without_a_trial_only_after_a_poll_has_shown_that_the_first_two_have_not_crashed() {
+    for (state, expected) in [(State::Up, "aggregated w2"), (State::Dead, "wait")] {
         let mut gateway = pool_of_three();
         let request = gateway.begin(&short(), "aggregated w0");
         for (engine, next) in [("w0", "aggregated w1"), ("w1", "wait")] {

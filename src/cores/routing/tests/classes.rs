@@ -47,17 +47,17 @@ fn a_free_session_goes_to_the_most_urgent_request_and_then_to_the_oldest() {
 }
 
 #[test]
-fn a_full_queue_sheds_the_least_urgent_class_first() {
+fn a_full_queue_sheds_the_least_urgent_class_down_to_its_tenth() {
     let mut gateway = mesh();
     let demand = RequestProfile { body_bytes: 32 << 20, ..short() };
     fill(&mut gateway, INTERACTIVE, 8);
-    let batch = [(); 2].map(|()| gateway.begin_as(&demand, BATCH, None).0);
-    let shed = (0..65).flat_map(|_| {
+    let batch = [(); 8].map(|()| gateway.begin_as(&demand, BATCH, None).0);
+    let shed = (0..59).flat_map(|_| {
         gateway.begin_as(&demand, INTERACTIVE, None);
         gateway.hand_off()
     });
-    assert_eq!(Vec::from_iter(shed), [batch[1], batch[0], batch[1] + 65], "2 GiB may wait");
-    assert_eq!(gateway.message(batch[0]), QUEUE_FULL);
+    assert_eq!(Vec::from_iter(shed), [batch[7], batch[6], batch[7] + 59], "2 GiB may wait");
+    assert_eq!(gateway.message(batch[7]), QUEUE_FULL);
 }
 
 #[test]

@@ -40,10 +40,8 @@ fn a_request_cancelled_during_its_transfer_holds_its_slot_for_thirty_seconds() {
 fn a_disconnected_prefill_leg_holds_its_decode_slot_but_a_failed_connect_does_not() {
     for (cause, may_write) in [(Cause::Disconnected, true), (Cause::Connect, false)] {
         let (mut gateway, request) = in_flight();
-        if gateway.next(request, prefill_failed(cause)) == "wait" {
-            gateway.after(1_000).next(request, StepResult::Waited);
-        }
-        assert_eq!(describe(gateway.step(request)), "502 engines_failed");
+        assert_eq!(gateway.next(request, prefill_failed(cause)), if may_write { "wait" } else { "503 no_way" });
+        gateway.end(request);
         assert_eq!((is_slot_held(&gateway), gateway.fleet().is_idle()), (may_write, true));
     }
 }

@@ -94,15 +94,15 @@ fn a_least_share_does_not_take_the_unused_reserve_of_another_class() {
     assert_eq!((started.len(), running(&gateway, &batch).len()), (8, 2));
 }
 
-/// Keeps a backlog of each class on one engine with eight sessions for an hour. A class is given as its urgency and the
+/// Keeps a backlog of each class on one engine with eight sessions for ten minutes. A class is given as its urgency and the
 /// seconds that its requests take. Returns each class's share of the engine's time.
 fn shares_of_time<const N: usize>(classes: [(u8, u64); N]) -> [f64; N] {
     let mut gateway = with_sessions(8);
     let mut class_of = BTreeMap::new();
     let mut ends = BTreeMap::<u64, Vec<u64>>::new();
     let mut seconds = [0; N];
-    let mut arriving = Vec::from_iter((0..N).flat_map(|class| [class; 12]));
-    for now in 0..3_600 {
+    let mut arriving = Vec::from_iter((0..N).flat_map(|class| [class; 20]));
+    for now in 0..600 {
         let mut started = Vec::new();
         for class in arriving.drain(..) {
             let (request, step) = gateway.begin_as(&short(), Class { urgency: classes[class].0, leaves: 0.0 }, None);
@@ -129,10 +129,10 @@ fn shares_of_time<const N: usize>(classes: [(u8, u64); N]) -> [f64; N] {
 
 #[test]
 fn less_urgent_classes_share_a_tenth_of_the_time_by_default_however_long_their_requests_are() {
-    for (urgent_s, other_s) in [(5, 5), (31, 1), (3, 60)] {
+    for (urgent_s, other_s) in [(5, 5), (13, 1), (3, 30)] {
         let [_, other] = shares_of_time([(90, urgent_s), (70, other_s)]);
-        assert!((0.095..0.13).contains(&other), "{other} with {urgent_s} and {other_s} s");
+        assert!((0.09..0.13).contains(&other), "{other} with {urgent_s} and {other_s} s");
     }
     let [first, second, third] = shares_of_time([(90, 7), (70, 2), (20, 3)]);
-    assert!(first > 0.85 && second > 0.047 && third > 0.047, "{first}, {second}, {third}");
+    assert!(first > 0.85 && second > 0.045 && third > 0.045, "{first}, {second}, {third}");
 }

@@ -176,7 +176,7 @@ fn a_broken_stream_continues_on_an_engine_that_is_only_late_with_its_status() {
 fn another_rank_continues_an_aborted_stream_but_not_one_whose_connection_broke() {
     let mut gateway = Gateway::direct([("w0", ranked(worker(), 0..2))]);
     let request = gateway.open_stream(100);
-    assert_eq!(gateway.clone().break_stream(request, Cause::Disconnected).review(request, PROGRESS), NO_ENGINE);
+    assert_eq!(gateway.clone().break_stream(request, Cause::Disconnected).review(request, PROGRESS), Verdict::Wait);
     gateway.break_stream(request, Cause::Lost).move_stream(request, "w0 rank 1");
     gateway.assert_idle_after_all_end();
 }
@@ -191,16 +191,33 @@ fn the_other_engines_are_asked_first_for_the_text_of_a_streams_tokens() {
 }
 
 #[test]
-fn a_stream_that_has_seen_two_engines_fail_is_not_moved_again() {
+fn a_stream_that_has_seen_three_engines_fail_is_not_moved_again() {
     for cause in [Cause::Disconnected, Cause::ServerError] {
         let mut gateway = pool_of_three();
         let first = gateway.open_stream(100);
         let second = gateway.break_stream(first, cause).move_stream(first, "w1");
-        let verdict = gateway.break_stream(second, cause).review(second, PROGRESS);
-        assert_eq!(verdict, Verdict::Refuse("two engines have failed while they served it"));
-        assert_eq!(gateway.continue_stream(second, short()), None);
+        gateway.after(10).poll("w3", unlimited(worker()));
+        assert!(gateway.break_stream(second, cause).is_granted(second, PROGRESS));
+        let (third, step) = gateway.continue_stream(second, short()).unwrap();
+        assert_eq!(step == "wait", cause == Cause::Disconnected, "a suspect waits for its trial");
+        if step == "wait" {
+            gateway.after(750).next(third, StepResult::Waited);
+        }
+        gateway.send(Input::FirstByte(third));
+        let verdict = gateway.break_stream(third, cause).review(third, PROGRESS);
+        assert_eq!(verdict, Verdict::Refuse("three engines have failed while they served it"));
+        assert_eq!(gateway.continue_stream(third, short()), None);
         gateway.assert_idle_after_all_end();
     }
+}
+
+/// Fails a stream that has moved once on two more engines. Returns whether it may move after that.
+fn survives_two_more_failures(gateway: &mut Gateway, second: u64) -> bool {
+    assert!(gateway.break_stream(second, Cause::ServerError).is_granted(second, PROGRESS));
+    let (third, _) = gateway.continue_stream(second, short()).unwrap();
+    gateway.send(Input::FirstByte(third));
+    gateway.end(second);
+    gateway.break_stream(third, Cause::ServerError).is_granted(third, PROGRESS)
 }
 
 #[test]
@@ -223,8 +240,11 @@ fn an_engine_that_was_left_as_dead_has_not_failed_if_the_same_process_returns() 
         gateway.send(Input::FirstByte(second));
         gateway.end(first);
         set_process(&mut gateway, state, start);
-        gateway.break_stream(second, Cause::Disconnected);
-        assert_eq!(gateway.is_granted(second, PROGRESS), is_resumed, "{left_as:?}, then {state:?} as {start}");
+        assert_eq!(
+            survives_two_more_failures(&mut gateway, second),
+            is_resumed,
+            "{left_as:?}, then {state:?} as {start}"
+        );
     }
 }
 
@@ -244,8 +264,11 @@ fn a_step_that_outlasts_a_poll_does_not_turn_a_false_alarm_into_a_failure() {
             let load = Load { is_read: true, running: 1, ..status.load.clone() };
             status.ranks = vec![RankStatus { state: State::Up, load, is_generating: false, ..RankStatus::default() }];
         });
-        gateway.after(quiet_ms).break_stream(second, Cause::Disconnected);
-        assert_eq!(gateway.is_granted(second, PROGRESS), is_resumed, "after {quiet_ms} ms without a token");
+        assert_eq!(
+            survives_two_more_failures(gateway.after(quiet_ms), second),
+            is_resumed,
+            "after {quiet_ms} ms without a token"
+        );
     }
 }
 

@@ -105,7 +105,7 @@ fn only_connection_failures_concern_all_ranks_of_an_engine() {
         (Cause::Lost, "aggregated w0 rank 1", ["ejected", "up"]),
         (Cause::Overloaded, "aggregated w0 rank 1", ["up", "up"]),
         (Cause::Connect, "503 no_engine", ["ejected", "ejected"]),
-        (Cause::Disconnected, "503 no_engine", ["ejected", "ejected"]),
+        (Cause::Disconnected, "wait", ["ejected", "ejected"]),
     ] {
         let mut gateway = two_ranks();
         let request = gateway.begin(&short(), "aggregated w0 rank 0");

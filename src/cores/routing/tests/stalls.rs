@@ -74,7 +74,7 @@ fn a_copy_waits_for_a_full_engine_ahead_of_newer_requests() {
 }
 
 #[test]
-fn a_request_that_hangs_its_copys_engine_too_reaches_no_third() {
+fn a_request_that_hangs_its_copys_engine_too_reaches_a_third_only_on_trial() {
     let mut gateway = two();
     gateway.poll("w2", by_default(worker()));
     let request = gateway.begin(&short(), "aggregated w0");
@@ -84,7 +84,12 @@ fn a_request_that_hangs_its_copys_engine_too_reaches_no_third() {
     gateway.hang("w1");
     assert_eq!(gateway.remedy(copy, &gateway.target(copy)), "abandon");
     assert_eq!(gateway.next(copy, failed(Cause::Lost)), "502 engines_failed");
-    assert_eq!(gateway.copy(request).1, "422 request_crashes_engines");
+    let (trial, step) = gateway.copy(request);
+    assert_eq!(step, "wait");
+    assert_eq!(gateway.after(750).next(trial, StepResult::Waited), "aggregated w2");
+    gateway.hang("w2");
+    assert_eq!(gateway.next(trial, failed(Cause::Lost)), "502 engines_failed");
+    assert_eq!(gateway.route(&short()), "422 request_crashes_engines");
 }
 
 #[test]

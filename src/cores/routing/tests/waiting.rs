@@ -77,7 +77,7 @@ fn a_gateway_that_stops_answers_all_that_it_holds() {
 }
 
 #[test]
-fn requests_wait_through_a_restart_only_for_a_listed_model_and_a_wait_that_is_set() {
+fn requests_wait_through_a_long_outage_only_for_a_listed_model_and_a_wait_that_is_set() {
     for (model, awaits_models, expected) in
         [("m", true, "aggregated w0"), ("m", false, "503 no_engine"), ("x", true, "503 no_engine")]
     {
@@ -90,7 +90,7 @@ fn requests_wait_through_a_restart_only_for_a_listed_model_and_a_wait_that_is_se
         if step == "wait" {
             gateway.after(750).next(0, StepResult::Waited);
         }
-        gateway.hand_off();
+        gateway.after(600_000).hand_off();
         gateway.after(4_000).change("w0", |status| status.state = State::Up);
         gateway.hand_off();
         assert_eq!([0, queued].map(|request| describe(gateway.step(request))), [expected; 2]);

@@ -170,7 +170,7 @@ impl RequestState {
             Some(false) => return refuse("no other engine is running"),
             None => return Verdict::Wait,
         }
-        if is_broken && progress.silent_ms < self.rules.wait_ms && self.awaits_restart(fleet, &excluded) {
+        if is_broken && progress.silent_ms < self.rules.wait_ms && self.awaits_restart(fleet, [&excluded; 2]) {
             return Verdict::Wait;
         }
         let Some((prefill_ms, allowance)) = fleet.engines.move_allowance(fleet.now, &demand, &excluded) else {

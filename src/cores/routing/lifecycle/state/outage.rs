@@ -14,10 +14,9 @@ use crate::cores::routing::placement::Exclusions;
 const RESTART_MS: u64 = 600_000;
 
 impl RequestState {
-    /// Whether no engine or pair can serve the request now, but one is expected back. `failed` holds the engines that
-    /// the request may not use for its response. A gateway that is stopping does not wait, because its engines may be
-    /// stopping with it.
-    pub(super) fn awaits_restart(&self, fleet: &Fleet, failed: &Exclusions) -> bool {
+    /// Whether no engine or pair can serve the request now, but one is expected back. `failed` holds the exclusions of
+    /// both legs. A gateway that is stopping does not wait, because its engines may be stopping with it.
+    pub(super) fn awaits_restart(&self, fleet: &Fleet, failed: [&Exclusions; 2]) -> bool {
         if !self.is_accepted || fleet.queue.is_closed || self.has_live_route(fleet, failed) {
             return false;
         }
@@ -33,7 +32,7 @@ impl RequestState {
             && fleet.engines.iter().any(|it| it.serves(&self.demand) && is_recent(fleet, it.weights_changed_at))
     }
 
-    fn has_live_route(&self, fleet: &Fleet, failed: &Exclusions) -> bool {
+    fn has_live_route(&self, fleet: &Fleet, failed: [&Exclusions; 2]) -> bool {
         let demand = &self.demand;
         let live = fleet.engines.iter().filter(|engine| {
             engine.serves(demand) && !self.is_gone(fleet, failed, engine) && !gives_wrong_output(fleet, engine)
@@ -55,8 +54,10 @@ impl RequestState {
 
     /// Whether an engine is down, drained or still loading. An engine that the request has just lost counts as down
     /// until its polls have had time to show that.
-    fn is_gone(&self, fleet: &Fleet, failed: &Exclusions, engine: &Engine) -> bool {
-        let has_failed = failed.covers_engine(engine.id) || self.failed_prefill.covers_engine(engine.id);
+    fn is_gone(&self, fleet: &Fleet, failed: [&Exclusions; 2], engine: &Engine) -> bool {
+        // An engine with other weights is excluded from a stream without having failed.
+        let has_failed = failed.iter().any(|leg| leg.covers_engine(engine.id))
+            && self.history.author.is_none_or(|author| author.is_like(engine, &self.demand));
         let is_unconfirmed = self.connection_lost_at.is_some_and(|at| fleet.now.ms_since(at) < NOTICED_WITHIN_MS);
         !engine.is_available()
             || engine.status.is_loading

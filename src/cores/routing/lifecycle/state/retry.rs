@@ -202,7 +202,7 @@ impl RequestState {
         self.waiting_since = self.waiting_since.map(|since| since.plus_ms(fleet.now.ms_since(self.sent_at)));
         let is_last_decode = || {
             !self.rules.allows_aggregated(fleet, &self.demand)
-                && !self.awaits_restart(fleet, &self.failed_decode)
+                && !self.awaits_restart(fleet, [&self.failed_prefill, &self.failed_decode])
                 && !fleet.engines.has_decode(&self.demand, &self.failed_decode)
         };
         if self.failures > self.rules.retries || source.is_some() && is_retry && is_last_decode() {

@@ -101,7 +101,7 @@ impl RequestState {
         if lane.is_some_and(|lane| fleet.queue.is_behind(lane, self.ticket, claim)) {
             return self.enqueue(fleet, next, self.waited_for.unwrap_or(WaitReason::Capacity));
         }
-        if self.wait_ms() > 0 && self.awaits_restart(fleet, &self.failed_decode) {
+        if self.wait_ms() > 0 && self.awaits_restart(fleet, [&self.failed_prefill, &self.failed_decode]) {
             return self.wait(fleet, next, WaitReason::Engine);
         }
         self.claim_share(fleet, lane, claim);
