@@ -27,7 +27,7 @@ pub(crate) fn probable_cause(
     use FaultKind::*;
     use Loss::{CutStreams, Failures, Held, Lopsided, Slower, Stranded, Undetected, WrongAnswers};
     let count = |is_kind: fn(FaultKind) -> bool| faults.iter().filter(|fault| is_kind(fault.kind)).count();
-    let stops = count(|kind| matches!(kind, Crash | Hang | Stall | PowerLoss));
+    let stops = count(FaultKind::stops_engine);
     let outage = worst_outage(pool, faults);
     let has_bad_metrics = count(|kind| matches!(kind, LateMetrics | LatePolls | FrozenMetrics | PhantomLoad)) > 0;
     let is_late_at_start = faults.iter().any(|it| it.from_s == 0 && matches!(it.kind, Hang | LatePolls));

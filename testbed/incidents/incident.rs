@@ -274,6 +274,10 @@ pub(crate) enum FaultKind {
 }
 
 impl FaultKind {
+    pub(crate) fn stops_engine(self) -> bool {
+        matches!(self, Self::Crash | Self::Hang | Self::Stall | Self::PowerLoss)
+    }
+
     /// Whether it concerns only the KV transfers from the pool's first prefill engine.
     pub(crate) fn is_of_pair(self) -> bool {
         use FaultKind::*;

@@ -28,6 +28,8 @@ const SLOWER_BY: Time = SECOND;
 const MAX_STRANDED: Time = 60 * SECOND;
 /// The longest time for which requests may be held beside a healthy rank that is half idle.
 const MAX_HELD: Time = 3 * SECOND;
+/// The further time for which requests may take turns after two engines have stopped, to show whether one is the cause.
+const MAX_TRIALS: Time = 15 * SECOND;
 /// A healthy rank may be idle beside another's backlog for this much longer than behind the proxy.
 const MAX_LOPSIDED: Time = 5 * SECOND;
 /// The longest time from a rank's first wrong answer until it gets no more requests, plus the time of two answers.
@@ -320,7 +322,9 @@ impl Comparison<'_> {
             );
         }
         let held = observer.held[self.pool];
-        if held.longest > MAX_HELD && !seam.has_deferred() {
+        let stops = self.faults().filter(|fault| fault.kind.stops_engine()).count();
+        let max_held = if stops > 1 { MAX_HELD + MAX_TRIALS } else { MAX_HELD };
+        if held.longest > max_held && !seam.has_deferred() {
             losses.insert(
                 Loss::Held,
                 Detail::time(

@@ -2,7 +2,7 @@
 //!
 //! A crash fails all of an engine's requests, so it proves nothing about any of them. Neither do two crashes, because
 //! engines also die in a row for other reasons. A request that was in two crashes is a *suspect*, and runs on trial
-//! (`trials.rs`). It is refused for `gateway.poison_ttl` only if an engine crashes while no other suspect runs.
+//! (`trials.rs`). It is refused for `gateway.poison_ttl` only if it then crashes an engine that has no other suspect.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +33,7 @@ pub(crate) struct Run {
     pub(crate) sent_at: Mono,
     /// The time at which the record of the failure expires.
     pub(crate) until: Mono,
-    /// The request was on trial, and no other suspect was running.
+    /// The request was on trial, and no other suspect was on its engines.
     pub(crate) was_alone: bool,
 }
 
@@ -42,10 +42,12 @@ pub(crate) struct Run {
 pub(crate) struct Suspicion {
     pub(super) fingerprint: u64,
     pub(super) crashes: usize,
-    /// The difference between its run times before the last two crashes, in milliseconds. It is small for a request
-    /// that causes crashes, because such a request does so at about the same point each time.
+    /// The range of its run times before the crashes, in milliseconds. It is small for a request that causes crashes,
+    /// because such a request does so at about the same point each time.
     pub(super) spread_ms: u64,
-    /// A trial that has lasted this many milliseconds has outlived the last crash.
+    /// A trial that has lasted this many milliseconds has probably passed that point.
+    pub(super) turn_ms: u64,
+    /// A trial that has lasted this many milliseconds has certainly passed it.
     pub(super) outlived_after_ms: u64,
 }
 
@@ -89,14 +91,21 @@ impl Poison {
     /// Returns `None` unless the request was involved in `MAX_CRASHES` crashes or more.
     #[inline]
     pub(crate) fn suspicion(&self, fingerprint: u64) -> Option<Suspicion> {
-        let mut newest_first = self.by_fingerprint.get(&fingerprint)?.iter().rev().filter(|it| it.is_crash);
-        let crashes = newest_first.clone().count();
-        if crashes < MAX_CRASHES {
+        let crashes = self.by_fingerprint.get(&fingerprint)?.iter().filter(|failure| failure.is_crash);
+        let count = crashes.clone().count();
+        if count < MAX_CRASHES {
             return None;
         }
-        let last = newest_first.next()?;
-        let spread_ms = last.run_time_ms().abs_diff(newest_first.next()?.run_time_ms());
-        Some(Suspicion { fingerprint, crashes, spread_ms, outlived_after_ms: last.outlived_after_ms(0) })
+        // A run time includes any wait in the engine, so the shortest one is nearest to the point of the crash.
+        let quickest = crashes.clone().min_by_key(|crash| crash.run_time_ms())?;
+        let shortest_ms = quickest.run_time_ms();
+        Some(Suspicion {
+            fingerprint,
+            crashes: count,
+            spread_ms: crashes.map(Failure::run_time_ms).max()? - shortest_ms,
+            turn_ms: shortest_ms + shortest_ms / 2 + NEXT_POLL_MS,
+            outlived_after_ms: quickest.outlived_after_ms(0),
+        })
     }
 
     pub(crate) fn has_crashed_another(&self, fingerprint: u64, engine: EngineId) -> bool {

@@ -1,8 +1,9 @@
-//! Runs the suspects of crashes one at a time, so that the next crash shows which of them causes it.
+//! Starts the suspects of crashes one at a time, so that the next crash shows which of them causes it.
 //!
-//! The likeliest suspect of a model goes first. Usually all suspects are harmless, so the wait has a limit: once a trial
-//! has had the time to repeat the last crash, the others join it. A crash in such company proves nothing. The suspects
-//! that were in it then run strictly alone, so one request crashes engines three times, or at most four.
+//! The likeliest suspect of a model goes first. The next one starts when the last has finished, or has passed the point
+//! at which its engines crashed before. Usually all suspects are harmless, so their wait has a limit, and then they
+//! start together. A crash proves nothing while another suspect is on the same engine. Those suspects go on trial
+//! again, with more patience.
 
 use std::collections::BTreeMap;
 
@@ -10,6 +11,13 @@ use serde::{Deserialize, Serialize};
 
 use super::poison::{MAX_CRASHES, NEXT_POLL_MS, Suspicion};
 use crate::base::core::Mono;
+use crate::cores::routing::engines::EngineId;
+
+/// How long a suspect waits behind others, in milliseconds. Each further crash makes it four times as long.
+const PATIENCE_MS: u64 = 15_000;
+
+/// The engines of an attempt's prefill leg and of its response.
+pub(crate) type Legs = [Option<EngineId>; 2];
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 enum Stage {
@@ -17,10 +25,13 @@ enum Stage {
         /// The other requests of the last crash have reported their failures by this time, and a poll has shown which
         /// engine is dead.
         ready_at: Mono,
-        /// The time since which the suspect has waited behind another one's trial.
+        /// The time at which another suspect first went ahead of this one.
         passed_at: Option<Mono>,
     },
     Running {
+        since: Mono,
+        legs: Legs,
+        /// Another suspect has just failed on one of these engines.
         has_company: bool,
     },
 }
@@ -34,12 +45,22 @@ struct Suspect {
 }
 
 impl Suspect {
-    fn is_running(&self) -> bool {
-        matches!(self.stage, Stage::Running { .. })
+    fn is_waiting(&self) -> bool {
+        matches!(self.stage, Stage::Waiting { .. })
     }
 
-    fn must_run_alone(&self) -> bool {
-        self.suspicion.crashes > MAX_CRASHES
+    /// Whether the suspect runs, and has done so for less than `limit_ms`.
+    fn is_younger_than(&self, now: Mono, limit_ms: u64) -> bool {
+        matches!(self.stage, Stage::Running { since, .. } if now.ms_since(since) < limit_ms)
+    }
+
+    /// Whether the suspect runs, and may still repeat its crashes.
+    fn may_crash(&self, now: Mono) -> bool {
+        self.is_younger_than(now, self.suspicion.outlived_after_ms)
+    }
+
+    fn patience_ms(&self) -> u64 {
+        PATIENCE_MS << (2 * (self.suspicion.crashes - MAX_CRASHES))
     }
 }
 
@@ -50,51 +71,53 @@ pub(crate) struct Trials(BTreeMap<u64, Suspect>);
 impl Trials {
     /// Adds a suspect unless it is known, and returns whether it is its turn.
     pub(crate) fn may_start(&mut self, now: Mono, request: u64, pool: Option<u64>, suspicion: Suspicion) -> bool {
-        let is_busy = self.running(pool).next().is_some();
-        let passed_at = if is_busy { Some(now) } else { None };
-        let stage = Stage::Waiting { ready_at: now.plus_ms(NEXT_POLL_MS), passed_at };
+        let stage = Stage::Waiting { ready_at: now.plus_ms(NEXT_POLL_MS), passed_at: None };
+        let is_busy = self.of_pool(pool).any(|(_, other)| other.is_younger_than(now, other.suspicion.turn_ms));
         let own = self.0.entry(request).or_insert(Suspect { pool, suspicion, stage });
         own.pool = pool;
-        let own = *own;
-        let Stage::Waiting { ready_at, passed_at } = own.stage else { return true };
-        if now < ready_at {
+        let patience_ms = own.patience_ms();
+        let Stage::Waiting { ready_at, passed_at } = &mut own.stage else { return true };
+        if is_busy {
+            passed_at.get_or_insert(now);
+        }
+        if now < *ready_at {
             return false;
         }
-        if !is_busy {
-            return self.likeliest(pool) == Some(request);
-        }
+        let has_waited_enough = passed_at.is_some_and(|at| now.ms_since(at) >= patience_ms);
         // Identical requests never run together, because each of them could crash another engine.
-        passed_at.is_some_and(|at| now.ms_since(at) >= own.suspicion.outlived_after_ms)
-            && !own.must_run_alone()
-            && self.running(pool).all(|it| !it.must_run_alone() && it.suspicion.fingerprint != suspicion.fingerprint)
+        if self.of_pool(pool).any(|(_, it)| it.suspicion.fingerprint == suspicion.fingerprint && it.may_crash(now)) {
+            return false;
+        }
+        has_waited_enough || !is_busy && self.likeliest(pool) == Some(request)
     }
 
-    /// Records that a request has been sent to an engine. It has no effect unless the request is a waiting suspect.
-    pub(crate) fn start(&mut self, now: Mono, request: u64) {
-        let Some(own) = self.0.remove(&request) else { return };
-        if own.is_running() {
-            self.0.insert(request, own);
-            return;
+    /// Records that a leg of a request has been sent. It has no effect unless the request is a suspect.
+    pub(crate) fn start(&mut self, now: Mono, request: u64, legs: Legs) {
+        let Some(own) = self.0.get_mut(&request) else { return };
+        match &mut own.stage {
+            Stage::Waiting { .. } => own.stage = Stage::Running { since: now, legs, has_company: false },
+            Stage::Running { legs: known, .. } => *known = legs,
         }
-        let has_company = self.running(own.pool).next().is_some();
-        for other in self.0.values_mut().filter(|other| other.pool == own.pool) {
-            match &mut other.stage {
-                Stage::Waiting { passed_at, .. } => _ = passed_at.get_or_insert(now),
-                Stage::Running { has_company } => *has_company = true,
-            }
-        }
-        self.0.insert(request, Suspect { stage: Stage::Running { has_company }, ..own });
     }
 
-    /// Ends the trial of a request that has failed. Returns whether it was on trial, and had no company.
+    /// Ends the trial of a request that has failed. Returns whether it was on trial, with no other suspect on its
+    /// engines.
     pub(crate) fn fail(&mut self, now: Mono, request: u64) -> bool {
         let Some(own) = self.0.remove(&request) else { return false };
+        let Stage::Running { legs: failed, has_company, .. } = own.stage else { return false };
+        let mut is_alone = !has_company;
         for other in self.0.values_mut().filter(|other| other.pool == own.pool) {
-            if let Stage::Waiting { ready_at, .. } = &mut other.stage {
-                *ready_at = now.plus_ms(NEXT_POLL_MS);
+            let may_be_the_cause = other.may_crash(now);
+            match &mut other.stage {
+                Stage::Waiting { ready_at, .. } => *ready_at = now.plus_ms(NEXT_POLL_MS),
+                Stage::Running { legs, has_company, .. } if share_an_engine(*legs, failed) => {
+                    *has_company = true;
+                    is_alone &= !may_be_the_cause;
+                }
+                Stage::Running { .. } => {}
             }
         }
-        matches!(own.stage, Stage::Running { has_company: false })
+        is_alone
     }
 
     pub(crate) fn remove(&mut self, request: u64) {
@@ -102,15 +125,19 @@ impl Trials {
     }
 
     pub(crate) fn is_running(&self, request: u64) -> bool {
-        self.0.get(&request).is_some_and(Suspect::is_running)
+        self.0.get(&request).is_some_and(|suspect| !suspect.is_waiting())
     }
 
-    fn running(&self, pool: Option<u64>) -> impl Iterator<Item = &Suspect> {
-        self.0.values().filter(move |suspect| suspect.pool == pool && suspect.is_running())
+    fn of_pool(&self, pool: Option<u64>) -> impl Iterator<Item = (&u64, &Suspect)> {
+        self.0.iter().filter(move |(_, suspect)| suspect.pool == pool)
     }
 
     fn likeliest(&self, pool: Option<u64>) -> Option<u64> {
-        let suspects = self.0.iter().filter(|(_, suspect)| suspect.pool == pool);
-        suspects.min_by_key(|(_, suspect)| suspect.suspicion.spread_ms).map(|(request, _)| *request)
+        let waiting = self.of_pool(pool).filter(|(_, suspect)| suspect.is_waiting());
+        waiting.min_by_key(|(_, suspect)| suspect.suspicion.spread_ms).map(|(request, _)| *request)
     }
+}
+
+fn share_an_engine(one: Legs, other: Legs) -> bool {
+    one.iter().any(|engine| engine.is_some() && other.contains(engine))
 }

@@ -3,6 +3,7 @@
 use std::ops::Deref;
 
 use super::move_budget::MoveBudget;
+use super::step::Step;
 use crate::cores::routing::cache::{Blocks, PinnedPrompt};
 use crate::cores::routing::engines::Target;
 use crate::cores::routing::fleet::Fleet;
@@ -37,11 +38,22 @@ impl Dispatcher<'_> {
         &mut self.fleet.health.trials
     }
 
-    pub(crate) fn start_trial(&mut self, request: u64) {
-        self.fleet.health.trials.start(self.fleet.now, request);
+    /// Records the engines of a request's step, if the request is a suspect of crashes.
+    pub(crate) fn start_trial(&mut self, request: u64, step: &Step) {
+        let legs = match step {
+            Step::Place { prefill, .. } | Step::Prefill { prefill, .. } => [Some(prefill), None],
+            Step::Decode { prefill, decode, .. } | Step::Concurrent { prefill, decode, .. } => {
+                [Some(prefill), Some(decode)]
+            }
+            Step::Aggregated { target } => [None, Some(target)],
+            Step::Wait(_) | Step::Reject(_) => return,
+        };
+        let engines = legs.map(|leg| leg.map(|target| target.endpoint.engine));
+        self.fleet.health.trials.start(self.fleet.now, request, engines);
     }
 
-    /// Ends the trial of a request that has failed. Returns whether it was on trial, and the only suspect that ran.
+    /// Ends the trial of a request that has failed. Returns whether it was on trial, and the only suspect on its
+    /// engines.
     pub(crate) fn end_trial(&mut self, request: u64) -> bool {
         self.fleet.health.trials.fail(self.fleet.now, request)
     }

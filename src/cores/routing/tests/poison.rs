@@ -79,15 +79,28 @@ fn the_likeliest_suspect_runs_first_and_only_it_is_refused() {
 }
 
 #[test]
-fn suspects_join_a_trial_that_has_outlived_the_crash_and_a_crash_in_company_proves_nothing() {
+fn a_suspect_starts_when_the_last_has_passed_its_point_and_a_crash_in_company_proves_nothing() {
     let (mut gateway, requests @ [a, b, c]) = three_suspects();
     assert_eq!(wake(&mut gateway, 750, &requests), [c]);
-    assert_eq!(wake(&mut gateway, 7_750, &requests), NOBODY);
-    assert_eq!(wake(&mut gateway, 250, &requests), [a, b]);
+    assert_eq!(wake(&mut gateway, 2_000, &requests), NOBODY);
+    assert_eq!(wake(&mut gateway, 250, &requests), [b]);
+    assert_eq!(wake(&mut gateway, 2_250, &requests), [a]);
     gateway.poll("w3", EngineStatus { is_pooled: true, ..unlimited(worker()) });
     crash(&mut gateway, &requests);
+    assert_eq!(requests.map(|request| describe(gateway.step(request))), ["wait"; 3]);
     assert_eq!(wake(&mut gateway, 750, &requests).len(), 1);
-    assert_eq!(wake(&mut gateway, 60_000, &requests), NOBODY, "after three crashes, a suspect runs alone");
+}
+
+#[test]
+fn suspects_wait_for_each_other_for_at_most_fifteen_seconds() {
+    let status = EngineStatus { is_pooled: true, ..unlimited(worker()) };
+    let mut gateway = Gateway::direct([("w0", status.clone())]);
+    let requests = ['a', 'b', 'c'].map(|letter| gateway.begin(&long(letter), "aggregated w0"));
+    for next in ["w1", "w2"] {
+        gateway.after(60_000).poll(next, status.clone());
+        crash(&mut gateway, &requests);
+    }
+    assert_eq!([750, 14_999, 1].map(|ms| wake(&mut gateway, ms, &requests).len()), [1, 0, 2]);
 }
 
 #[test]

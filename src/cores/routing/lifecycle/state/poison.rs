@@ -52,7 +52,6 @@ impl RequestState {
     pub(super) fn has_trial_ahead(&self, fleet: &Fleet) -> bool {
         self.rules.retries > 0
             && (self.attempt_count as usize) < MAX_ATTEMPTS
-            && self.connection_lost_at.is_some()
             && fleet.health.poison.suspicion(self.demand.fingerprint).is_some()
     }
 

@@ -129,7 +129,7 @@ impl RequestState {
             _ => {
                 self.was_admitted = true;
                 self.sent_at = fleet.now;
-                fleet.start_trial(self.number);
+                fleet.start_trial(self.number, &step);
                 self.explain_wait(fleet.now);
                 self.count_in_share(fleet);
             }
