@@ -172,9 +172,13 @@ pub(super) fn host_record(parts: &Parts) -> HostRecord {
     HostRecord { build: crate::BUILD.to_owned(), engine, ..HostRecord::default() }
 }
 
-/// The lease marker, which the next incarnation reads.
+/// The lease marker, which the next incarnation reads. Without a data directory or an arena there is none, because a
+/// forgotten lease then guards no memory.
 pub(super) fn lease_marker(config: &AgentConfig) -> LeaseMarker {
-    if config.fallbacks.no_data_dir { LeaseMarker::default() } else { LeaseMarker::in_dir(&config.node.data_dir) }
+    if !config.fallbacks.no_data_dir {
+        return LeaseMarker::in_dir(&config.node.data_dir);
+    }
+    config.arena.as_ref().map(|arena| LeaseMarker::beside(&arena.path)).unwrap_or_default()
 }
 
 pub(super) async fn start_cores(

@@ -123,6 +123,12 @@ pub struct EngineStatus {
     /// key.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub hides_models: bool,
+    /// The gateway that polls the engine has its API key.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_key: bool,
+    /// The facts that the polling gateway has from its configuration or from pod labels. An empty value removes a fact.
+    #[serde(skip_serializing_if = "super::Facts::is_empty")]
+    pub configured_facts: super::Facts,
     /// The engine is healthy, but has no route that lists its models.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lacks_model_list: bool,

@@ -104,7 +104,9 @@ impl DirectEngine {
         self.update(initial_status(&self.spec), Mono(0))
     }
 
-    fn update(&self, status: EngineStatus, poll_began: Mono) -> Input {
+    fn update(&self, mut status: EngineStatus, poll_began: Mono) -> Input {
+        status.has_key = self.credentials.key.is_some();
+        status.configured_facts.clone_from(&self.spec.entry.facts);
         let name = self.spec.name.clone();
         let address = self.address();
         let credentials = self.credentials.clone();

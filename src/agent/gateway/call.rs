@@ -324,8 +324,11 @@ impl<'a> Call<'a> {
         if self.caller.handshake().is_some() {
             handshake::add_upgrade(&mut headers);
         }
+        // A generic server may reject the salt.
+        let epoch = if engine.kind == Some(EngineKind::FALLBACK) { 0 } else { engine.cache_epoch };
+        let resalted = self.request.in_cache_epoch(epoch);
         let mut request = request
-            .body(Full::new(self.request.body(leg, additions)))
+            .body(Full::new(resalted.as_ref().unwrap_or(&self.request).body(leg, additions)))
             .map_err(|error| CallError::in_gateway(route, error))?;
         *request.headers_mut() = headers;
         if needs_new_connection {

@@ -76,11 +76,13 @@ pub(crate) fn print_line(line: &str) {
     let _ = writeln!(io::stderr(), "{line}");
 }
 
-/// Exports dropped log lines as `seam_queue_dropped_total{queue="log"}`. Never returns.
+/// Offers waiting lines to a reader that had stalled, and exports dropped lines as
+/// `seam_queue_dropped_total{queue="log"}`. Never returns.
 pub(crate) async fn count_lost(metrics: &Metrics) {
     let mut interval = tokio::time::interval(COUNT_EVERY);
     loop {
         interval.tick().await;
+        LINES.flush();
         let lost = LINES.lost.swap(0, Ordering::Relaxed);
         if lost > 0 {
             metrics.dropped_many("log", lost);
@@ -90,5 +92,5 @@ pub(crate) async fn count_lost(metrics: &Metrics) {
 
 /// Flushes buffered lines. Call it before the process exits.
 pub(crate) fn flush() {
-    LINES.flush();
+    LINES.finish();
 }

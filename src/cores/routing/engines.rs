@@ -11,6 +11,7 @@ mod calibration;
 mod capacity;
 mod catalog;
 mod checkpoint;
+mod configured;
 mod endpoint;
 mod endpoint_name;
 mod engine;

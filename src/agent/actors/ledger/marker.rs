@@ -1,10 +1,10 @@
 //! The lease marker, which tells a decode host whether its previous incarnation crashed after granting leases, and how
 //! long those leases can last.
 //!
-//! The marker is a file in `node.data_dir` that exists from an incarnation's first lease until its clean shutdown. It
-//! is not synced, because a machine crash also ends the engine that used the leases. It holds two numbers in
-//! milliseconds: the longest TTL, and the longest fence (the time after a lease ends in which its sender may still
-//! write). A file with only the first is also accepted.
+//! The marker is a file in `node.data_dir`, or else beside the arena. It exists from an incarnation's first lease until
+//! its clean shutdown. It is not synced, because a machine crash also ends the engine that used the leases. It holds two
+//! numbers in milliseconds: the longest TTL, and the longest fence (the time after a lease ends in which its sender may
+//! still write). A file with only the first is also accepted.
 
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
@@ -17,13 +17,19 @@ const FILE: &str = "leases";
 /// The lease marker file.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LeaseMarker {
-    /// The path of the marker, or `None` if the agent has no data directory.
+    /// The path of the marker, or `None` if the agent has neither a data directory nor an arena.
     path: Option<PathBuf>,
 }
 
 impl LeaseMarker {
     pub(crate) fn in_dir(data_dir: &Path) -> Self {
         Self { path: Some(data_dir.join(FILE)) }
+    }
+
+    pub(crate) fn beside(arena: &Path) -> Self {
+        let mut path = arena.as_os_str().to_owned();
+        path.push(format!(".{FILE}"));
+        Self { path: Some(path.into()) }
     }
 
     /// The longest lease of the previous incarnation, or `None` if it left no marker. An unreadable marker counts as
@@ -107,6 +113,14 @@ mod tests {
         marker.remove();
         marker.remove();
         assert_eq!(marker.longest_lease(), None);
+    }
+
+    #[test]
+    fn each_arena_in_a_directory_has_its_own_marker() {
+        let dir = tempfile::tempdir().unwrap();
+        let beside = |arena: &str| LeaseMarker::beside(&dir.path().join(arena));
+        beside("seam.0").write(longest(30_000, 0));
+        assert_eq!([beside("seam.0"), beside("seam.1")].map(|it| it.longest_lease()), [Some(longest(30_000, 0)), None]);
     }
 
     #[test]

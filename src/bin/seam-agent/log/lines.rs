@@ -1,11 +1,14 @@
-//! A batching writer of whole lines to standard error. A full disk or a closed pipe does not stop the process: lines
-//! that cannot be written are dropped and counted.
+//! A batching writer of whole lines to standard error. A full disk, a closed pipe or a stalled reader does not stop the
+//! process. Lines wait in memory for a stalled reader, and lines that cannot be written are dropped and counted.
 
+use std::collections::VecDeque;
 use std::io::{self, Write};
+use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
 use tracing::Metadata;
@@ -15,6 +18,23 @@ use tracing_subscriber::fmt::MakeWriter;
 const BATCH_WINDOW: Duration = Duration::from_millis(10);
 /// Maximum bytes in a batch: `PIPE_BUF`, so that writes to a shared pipe are atomic.
 const MAX_BATCH_BYTES: usize = 4_096;
+/// Maximum bytes that wait for a stalled reader.
+const MAX_BACKLOG_BYTES: usize = 32 << 20;
+/// The time for which the process waits for a stalled reader before it exits.
+const LAST_WAIT: Timespec = Timespec { tv_sec: 2, tv_nsec: 0 };
+
+/// An output that can tell whether a write would block.
+pub(super) trait Sink: Write + Send + 'static {
+    /// Whether the next batch can be written without blocking, after waiting for up to `wait`.
+    fn is_ready(&self, wait: Timespec) -> bool;
+}
+
+impl<W: Write + AsFd + Send + 'static> Sink for W {
+    fn is_ready(&self, wait: Timespec) -> bool {
+        // A closed pipe counts as ready, because a write to it fails at once.
+        poll(&mut [PollFd::new(self, PollFlags::OUT)], Some(&wait)) != Ok(0)
+    }
+}
 
 /// The log sink and its buffer.
 pub(super) struct Lines<W> {
@@ -26,23 +46,40 @@ pub(super) struct Lines<W> {
 struct Buffer<W> {
     out: W,
     bytes: Vec<u8>,
+    /// The batches that `out` has not taken yet.
+    backlog: VecDeque<Vec<u8>>,
+    backlog_bytes: usize,
     /// When the last request log line arrived. Not updated while a flush is scheduled.
     since: Option<Instant>,
     /// Whether a task is scheduled to flush the buffer.
     is_flush_scheduled: bool,
 }
 
-impl<W: Write + Send + 'static> Lines<W> {
+impl<W: Sink> Lines<W> {
     pub(super) const fn to(out: W) -> Self {
         Self {
-            buffer: Mutex::new(Buffer { out, bytes: Vec::new(), since: None, is_flush_scheduled: false }),
+            buffer: Mutex::new(Buffer {
+                out,
+                bytes: Vec::new(),
+                backlog: VecDeque::new(),
+                backlog_bytes: 0,
+                since: None,
+                is_flush_scheduled: false,
+            }),
             lost: AtomicU64::new(0),
         }
     }
 
-    /// Writes the buffered lines.
+    /// Writes as many of the buffered lines as the output takes without blocking.
     pub(super) fn flush(&self) {
         self.write(&mut self.lock());
+    }
+
+    /// Writes all buffered lines, unless the reader has stalled.
+    pub(super) fn finish(&self) {
+        let mut buffer = self.lock();
+        self.write(&mut buffer);
+        self.write_backlog(&mut buffer, LAST_WAIT);
     }
 
     fn take(&'static self, line: &[u8], may_wait: bool) {
@@ -73,12 +110,30 @@ impl<W: Write + Send + 'static> Lines<W> {
         });
     }
 
-    fn write(&self, Buffer { out, bytes, .. }: &mut Buffer<W>) {
-        if out.write_all(bytes).is_err() {
-            self.lost.fetch_add(memchr::memchr_iter(b'\n', bytes).count() as u64, Ordering::Relaxed);
+    fn write(&self, buffer: &mut Buffer<W>) {
+        if buffer.backlog_bytes < MAX_BACKLOG_BYTES {
+            buffer.backlog.extend(buffer.bytes.chunks(MAX_BATCH_BYTES).map(<[u8]>::to_vec));
+            buffer.backlog_bytes += buffer.bytes.len();
+        } else {
+            self.count_lost(&buffer.bytes);
         }
-        bytes.clear();
-        bytes.shrink_to(MAX_BATCH_BYTES);
+        buffer.bytes.clear();
+        buffer.bytes.shrink_to(MAX_BATCH_BYTES);
+        self.write_backlog(buffer, Timespec::default());
+    }
+
+    fn write_backlog(&self, buffer: &mut Buffer<W>, wait: Timespec) {
+        while !buffer.backlog.is_empty() && buffer.out.is_ready(wait) {
+            let batch = buffer.backlog.pop_front().unwrap_or_default();
+            buffer.backlog_bytes -= batch.len();
+            if buffer.out.write_all(&batch).is_err() {
+                self.count_lost(&batch);
+            }
+        }
+    }
+
+    fn count_lost(&self, lines: &[u8]) {
+        self.lost.fetch_add(memchr::memchr_iter(b'\n', lines).count() as u64, Ordering::Relaxed);
     }
 
     fn lock(&self) -> MutexGuard<'_, Buffer<W>> {
@@ -92,7 +147,7 @@ pub(super) struct Line<W: 'static> {
     may_wait: bool,
 }
 
-impl<W: Write + Send> MakeWriter<'_> for &'static Lines<W> {
+impl<W: Sink> MakeWriter<'_> for &'static Lines<W> {
     type Writer = Line<W>;
 
     fn make_writer(&self) -> Line<W> {
@@ -104,7 +159,7 @@ impl<W: Write + Send> MakeWriter<'_> for &'static Lines<W> {
     }
 }
 
-impl<W: Write + Send> Write for Line<W> {
+impl<W: Sink> Write for Line<W> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         self.lines.take(line, self.may_wait);
         Ok(line.len())
@@ -132,6 +187,29 @@ mod tests {
         fn flush(&mut self) -> io::Result<()> {
             Ok(())
         }
+    }
+
+    impl Sink for Writes {
+        fn is_ready(&self, _: Timespec) -> bool {
+            true
+        }
+    }
+
+    #[test]
+    fn lines_wait_for_a_stalled_reader_up_to_a_limit() {
+        let (reader, writer) = io::pipe().unwrap();
+        let lines = &*Box::leak(Box::new(Lines::to(writer)));
+        let line = "x".repeat(1_023) + "\n";
+        let sent = 2 * MAX_BACKLOG_BYTES / line.len();
+        (0..sent).for_each(|_| lines.take(line.as_bytes(), false));
+        let kept = sent - lines.lost.load(Ordering::Relaxed) as usize;
+        assert!((sent / 2..sent).contains(&kept), "{kept} of {sent}");
+
+        let reading = std::thread::spawn(move || io::BufRead::lines(io::BufReader::new(reader)).take(kept).count());
+        while !lines.lock().backlog.is_empty() {
+            lines.finish();
+        }
+        assert_eq!(reading.join().unwrap(), kept);
     }
 
     #[tokio::test(start_paused = true)]

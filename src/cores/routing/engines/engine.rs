@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::address::Address;
 use super::agent_pause::Pause;
 use super::checkpoint::Checkpoint;
+use super::configured::Configured;
 use super::endpoint::Endpoint;
 use super::target::{Contact, EndpointId, EngineId};
 use crate::base::model::{NodeName, Role, coded};
@@ -77,8 +78,7 @@ pub(crate) struct Engine {
     /// The engine's name in the gateway's configuration, if it has one. The gateway polls such an engine whenever no
     /// agent does.
     pub(crate) direct_name: Option<NodeName>,
-    /// The engine's rack in the gateway's configuration. A rack that the agent reports takes precedence.
-    pub(super) direct_rack: Option<String>,
+    pub(super) configured: Configured,
     /// The engine was removed because its pod is not ready. It keeps its prefix indexes for as long as that pod exists.
     pub(super) may_return: bool,
     pub(crate) address: Address,
@@ -88,6 +88,8 @@ pub(crate) struct Engine {
     pub(super) base_checkpoint: Checkpoint,
     /// The last time that the engine was found to have other weights than before.
     pub(crate) weights_changed_at: Option<Mono>,
+    /// How often the engine's prefix cache may have been corrupted since it started. See [`Contact::cache_epoch`].
+    pub(super) cache_epoch: u32,
     /// The last time that the engine was up and took new requests.
     pub(crate) serving_at: Option<Mono>,
     /// The context length, in tokens of prompt and output together; `u64::MAX` if the engine does not report it.

@@ -5,11 +5,13 @@
 //! its requests in flight and its prefix index.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use super::address::Address;
 use super::checkpoint::Checkpoint;
+use super::configured::Configured;
 use super::endpoint::Endpoint;
 use super::engine::{AgentWatch, Engine};
 use super::registry::Engines;
@@ -121,6 +123,13 @@ impl Engines {
         };
         // Look for the same engine under another name: polled by the gateway, or reported by an agent that is gone.
         let direct = may_match.then(|| self.iter().find(is_match)).flatten().map(|engine| engine.id);
+        if let Some(engine) = direct.or(known).and_then(|id| self.by_id(id))
+            && engine.configured.needs_own_polls(&update.status, engine.live_agent().is_some())
+        {
+            self.dismiss_agent(engine.id);
+            self.unreported_hosts.remove(&host);
+            return None;
+        }
         let id = match (direct, known) {
             // The gateway goes on watching until the agent has polled the engine.
             (Some(_), _) if update.status.state == State::Unknown => return None,
@@ -144,7 +153,7 @@ impl Engines {
     }
 
     /// Finds or adds an engine that the gateway polls itself. Returns `None` while an agent watches it.
-    fn admit_direct(&mut self, now: Mono, update: &StatusUpdate) -> Option<EngineId> {
+    fn admit_direct(&mut self, now: Mono, update: &mut StatusUpdate) -> Option<EngineId> {
         let known = self.by_direct_name.get(&update.name).and_then(|id| self.by_id(*id));
         let may_match = known.is_none_or(|engine| engine.agent.is_none() && engine.address != update.address);
         let known = known.map(|engine| engine.id);
@@ -163,19 +172,24 @@ impl Engines {
         let engine = self.position(id).and_then(|at| self.all.get_mut(at))?;
         engine.direct_name = Some(update.name.clone());
         engine.may_return = false;
-        engine.direct_rack.clone_from(&update.status.rack);
+        engine.configured = Configured::take_from(&mut update.status);
         if engine.live_agent().is_some() {
             engine.status.draining |= self.restrictions.drains(engine);
             return None;
         }
+        self.dismiss_agent(id);
+        Some(id)
+    }
+
+    /// Discards the status and the name that an engine's agent has reported. Only the address is known to be the same,
+    /// so the gateway's own polls may find another process.
+    fn dismiss_agent(&mut self, id: EngineId) {
+        let Some(engine) = self.position(id).and_then(|at| self.all.get_mut(at)) else { return };
         if let Some(gone) = engine.agent.take() {
-            // Discard the status and the name that the previous agent reported. Only the address is known to be the
-            // same, so this may be another process.
             engine.status = EngineStatus::default();
             engine.endpoints.iter_mut().for_each(Endpoint::reset);
             self.by_agent_name.remove(&gone.name);
         }
-        Some(id)
     }
 
     fn add_engine(&mut self, name: &NodeName) -> EngineId {
@@ -187,13 +201,14 @@ impl Engines {
             agent: None,
             last_host: None,
             direct_name: None,
-            direct_rack: None,
+            configured: Configured::default(),
             may_return: false,
             address: Address::default(),
-            contact: contact(name.clone(), None, &status, Credentials::default()),
+            contact: Arc::new(contact(name.clone(), None, &status, Credentials::default())),
             status,
             base_checkpoint: Checkpoint::default(),
             weights_changed_at: None,
+            cache_epoch: 0,
             serving_at: None,
             max_model_len: u64::MAX,
             endpoints: vec![Endpoint::default()],
@@ -223,7 +238,7 @@ impl Engines {
         let id = self.by_direct_name.remove(name);
         if let Some(engine) = self.all.iter_mut().find(|engine| Some(engine.id) == id) {
             engine.direct_name = None;
-            engine.direct_rack = None;
+            engine.configured = Configured::default();
             let unready = engine.address.sockets().find(|socket| self.unready_pods.contains(socket));
             engine.may_return = unready.is_some();
             if let Some((socket, model)) = unready.zip(engine.base_model()) {

@@ -9,6 +9,7 @@ use super::target::{Contact, EngineId, Target};
 use crate::cores::routing::request::{Lookup, RequestProfile, key_of};
 
 use crate::base::core::Mono;
+use crate::base::model::Role;
 use crate::engines::Model;
 
 impl Engines {
@@ -72,13 +73,19 @@ impl Engines {
         matches!(demand.lookup, Lookup::Listed | Lookup::OnDemand(_))
     }
 
-    /// Whether a request for this model should be tried on engines whose models are unknown. A server without a model
-    /// list may answer under any name, so it is never sent a model that is known to belong to another engine.
+    /// Whether a request for this model should be tried on engines whose models are unknown. A server that may answer
+    /// under any name is never sent a model that is known to belong to another engine.
     pub(crate) fn may_be_unlisted(&self, model: &str) -> bool {
         let is_known =
             || self.catalog.has_had_engine(model) || matches!(self.catalog.lookup(model), Some(Lookup::Alias(_)));
-        let mut engines = self.iter().filter(|it| it.is_up() || it.is_resting());
-        engines.any(|it| it.status.hides_models || it.status.lacks_model_list && !is_known())
+        let engines = self.iter().filter(|it| it.is_up() || it.is_resting());
+        let mut unlisted = engines.filter(|it| it.status.hides_models || it.status.lacks_model_list);
+        unlisted.any(|it| it.status.hides_models && it.checks_name(model) || !is_known())
+    }
+
+    /// Whether an engine is not up and has never listed its models, so that it may turn out to have any model.
+    pub(crate) fn has_unseen_engine(&self) -> bool {
+        self.iter().any(|it| it.is_watched() && !it.has_any_model() && !it.is_up())
     }
 
     fn listed_models(&self) -> impl Iterator<Item = &Model> {
@@ -139,6 +146,13 @@ impl Engines {
         let base = self.by_id(target.endpoint.engine).and_then(|engine| engine.base_model());
         let own = target.endpoint.engine;
         self.iter().filter(move |it| it.id == own || base.is_some() && it.base_model() == base).map(|it| it.id)
+    }
+
+    /// The decode engines that may have KV caches from the engine `id`.
+    pub(crate) fn receivers_of(&self, id: EngineId) -> impl Iterator<Item = EngineId> {
+        let sender = self.by_id(id).filter(|it| it.has_role(Role::Prefill) && !it.status.aggregated_only);
+        let receivers = self.iter().filter(|it| it.has_role(Role::Decode) && !it.status.aggregated_only);
+        receivers.filter(move |it| sender.is_some_and(|sender| sender.model_key() == it.model_key())).map(|it| it.id)
     }
 
     /// Records that `target` has begun to serve a request. If no engine lists the request's model, the name is

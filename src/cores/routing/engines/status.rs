@@ -7,7 +7,7 @@ use super::endpoint::Endpoint;
 use super::engine::Engine;
 use super::target::Contact;
 use crate::base::model::NodeName;
-use crate::engines::{Credentials, EngineKind, EngineStatus, MAX_RANKS, RankStatus, State};
+use crate::engines::{Connector, Credentials, EngineKind, EngineStatus, MAX_RANKS, RankStatus, State};
 
 use crate::base::core::Mono;
 
@@ -48,6 +48,7 @@ impl Engine {
         if changes.has_restarted {
             self.endpoints.iter_mut().for_each(Endpoint::reset);
             self.learned_until = None;
+            self.cache_epoch = 0;
         }
         self.set_status(now, status);
         self.refresh_contact(credentials);
@@ -115,12 +116,13 @@ impl Engine {
         if !is_same_version {
             self.learned_until = None;
         }
+        self.configured.complete(&mut status);
         let checkpoint = Checkpoint::of(&status);
         if !self.base_checkpoint.matches(checkpoint) {
             self.weights_changed_at = Some(now);
         }
         self.base_checkpoint = checkpoint;
-        self.status = EngineStatus { rack: status.rack.or_else(|| self.direct_rack.clone()), ..status };
+        self.status = status;
         if self.is_serving() {
             self.serving_at = Some(now);
         }
@@ -137,7 +139,18 @@ impl Engine {
     pub(super) fn refresh_contact(&mut self, credentials: Credentials) {
         let name = self.agent.as_ref().map(|agent| &agent.name).or(self.direct_name.as_ref());
         let name = name.unwrap_or(&self.contact.name).clone();
-        self.contact = contact(name, self.live_agent().cloned(), &self.status, credentials);
+        let contact = contact(name, self.live_agent().cloned(), &self.status, credentials);
+        self.contact = Arc::new(Contact { cache_epoch: self.cache_epoch, ..contact });
+    }
+
+    /// Makes later requests miss everything that the engine has cached so far.
+    pub(crate) fn abandon_cache(&mut self) {
+        self.endpoints.iter_mut().for_each(|rank| rank.forget_prefixes());
+        // Both engines of a pair must find a shared cache's blocks under the same salt.
+        if self.status.pairing.connector != Connector::SharedCache {
+            self.cache_epoch += 1;
+            self.refresh_contact(self.contact.credentials.clone());
+        }
     }
 }
 
@@ -146,10 +159,10 @@ pub(super) fn contact(
     agent: Option<NodeName>,
     status: &EngineStatus,
     credentials: Credentials,
-) -> Arc<Contact> {
+) -> Contact {
     let url = status.url.clone();
     let kind = EngineKind::from_name(&status.kind);
-    Arc::new(Contact {
+    Contact {
         name,
         agent,
         process: twox_hash::XxHash64::oneshot(status.site ^ status.incarnation.start, url.as_bytes()),
@@ -159,6 +172,7 @@ pub(super) fn contact(
         priority: status.priority,
         streams_usage: status.streams_usage,
         takes_global_ranks: status.takes_global_ranks,
+        cache_epoch: 0,
         credentials,
-    })
+    }
 }

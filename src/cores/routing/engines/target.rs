@@ -52,6 +52,10 @@ pub struct Contact {
     /// Requests select a rank by its number in the whole deployment, and not by its position.
     #[serde(default)]
     pub takes_global_ranks: bool,
+    /// Becomes part of every request's cache salt unless it is 0, so that no request hits KV blocks from before a verdict
+    /// of wrong output. Flushing the cache is no alternative, because engines refuse that while they are busy.
+    #[serde(default)]
+    pub cache_epoch: u32,
     /// The engine's credentials. They are passed through to the gateway, and left out of recordings.
     #[serde(skip)]
     pub credentials: Credentials,

@@ -1,5 +1,7 @@
 //! Connects the output check to health and placement.
 
+use std::collections::BTreeSet;
+
 use super::Fleet;
 use crate::cores::routing::engines::{EndpointId, Engine};
 use crate::cores::routing::health::{CheckResult, Checker, Checks, Culprit, Grade};
@@ -40,17 +42,22 @@ impl Fleet {
         }
     }
 
-    /// Forgets the prefixes and sessions on the endpoints whose caches may have been corrupted by the faulty endpoint
-    /// or pair.
+    /// Abandons the caches that the faulty endpoint or pair may have corrupted, with their sessions.
     fn forget_caches(&mut self, culprit: Culprit) {
-        let is_spoilt = |id: EndpointId| match culprit {
-            Culprit::Endpoint(own) | Culprit::Sender(own) | Culprit::Receiver(own) => id == own,
-            Culprit::Pair(_, decode) => id.engine == decode,
-        };
-        let spoilt = self.engines.iter().flat_map(Engine::ranks).map(|(id, _)| id).filter(|id| is_spoilt(*id));
-        for id in Vec::from_iter(spoilt) {
-            self.engines.endpoint_mut(id).into_iter().for_each(|rank| rank.forget_prefixes());
+        let mut spoilt = BTreeSet::new();
+        match culprit {
+            Culprit::Endpoint(own) | Culprit::Sender(own) | Culprit::Receiver(own) => {
+                spoilt.insert(own.engine);
+                if !matches!(culprit, Culprit::Receiver(_)) {
+                    spoilt.extend(self.engines.receivers_of(own.engine));
+                }
+            }
+            Culprit::Pair(_, decode) => _ = spoilt.insert(decode),
         }
+        for id in &spoilt {
+            self.engines.by_id_mut(*id).into_iter().for_each(Engine::abandon_cache);
+        }
+        let is_spoilt = |id: EndpointId| spoilt.contains(&id.engine);
         self.placement.affinity.forget_sessions(is_spoilt);
     }
 }

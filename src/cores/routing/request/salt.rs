@@ -5,6 +5,8 @@ use std::fmt::Write as _;
 
 use ring::hmac;
 
+use super::Request;
+
 /// The field with which vLLM and SGLang divide their prefix caches.
 pub(crate) const CACHE_SALT: &str = "cache_salt";
 /// The length of a salt, in bytes before they are written as hexadecimal digits.
@@ -32,12 +34,23 @@ impl ClientSalt {
     }
 }
 
+impl Request {
+    /// The request as it goes to an engine whose cache has this epoch; `None` if it goes there unchanged.
+    pub(crate) fn in_cache_epoch(&self, epoch: u32) -> Option<Self> {
+        if epoch == 0 || !self.is_json() || !self.demand.route.fills_cache() {
+            return None;
+        }
+        let salt = ClientSalt::new(&epoch.to_be_bytes(), b"epoch").to_json(self.text(CACHE_SALT).unwrap_or_default());
+        Some(self.clone().with_field(CACHE_SALT, salt))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::cores::routing::{Additions, Leg, Request, Route};
+    use crate::cores::routing::{Additions, Leg, Route};
 
     fn parse(own: Option<&str>, salt: Option<&ClientSalt>) -> Request {
         let body = json!({"prompt": "a".repeat(1_000), "cache_salt": own});
@@ -61,6 +74,17 @@ mod tests {
             assert_ne!(first.demand.blocks[0], other.demand.blocks[0]);
             assert_eq!(first.demand.fingerprint, other.demand.fingerprint);
         }
+    }
+
+    #[test]
+    fn each_cache_epoch_has_other_salts_and_still_keeps_clients_apart() {
+        let requests = [None, Some("one"), Some("two")].map(|own| parse(own, None));
+        let mut salts = std::collections::BTreeSet::new();
+        for request in &requests {
+            assert!(request.in_cache_epoch(0).is_none());
+            salts.extend([1, 2].map(|epoch| sent_salt(&request.in_cache_epoch(epoch).unwrap())));
+        }
+        assert_eq!(salts.len(), 6);
     }
 
     #[test]

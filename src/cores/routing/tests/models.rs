@@ -31,6 +31,25 @@ fn a_server_without_a_model_list_does_not_stand_in_for_an_engine_that_has_left()
 }
 
 #[test]
+fn an_engine_with_hidden_models_stands_in_for_one_that_has_left_only_if_it_checks_the_name() {
+    let hidden = || EngineStatus { models: Vec::new(), hides_models: true, ..worker() };
+    for (hidden, expected) in [(hidden(), "aggregated w0"), (sglang(hidden()), "503 model_unavailable")] {
+        let mut gateway =
+            Gateway::direct([("w0", hidden), ("w1", EngineStatus { models: vec![model("gone")], ..worker() })]);
+        gateway.send(Input::EngineRemoved(name("w1")));
+        assert_eq!(gateway.route(&named(&gateway, "gone")), expected);
+    }
+}
+
+#[test]
+fn a_model_is_not_unknown_while_an_engine_is_loading() {
+    let loading = EngineStatus { models: Vec::new(), state: State::Dead, ..worker() };
+    let mut gateway = Gateway::direct([("w0", worker()), ("w1", loading)]);
+    let request = gateway.begin(&named(&gateway, "new"), "aggregated w0");
+    assert_eq!(gateway.next(request, failed(Cause::NoModel)), "503 model_unavailable");
+}
+
+#[test]
 fn an_unknown_model_is_tried_on_one_engine_of_each_base_model() {
     let other = EngineStatus { models: vec![model("other")], ..worker() };
     let mut gateway = Gateway::direct([("w0", worker()), ("w1", worker()), ("w2", other)]);

@@ -51,6 +51,37 @@ fn an_engine_that_its_agent_reported_first_is_not_added_again() {
 }
 
 #[test]
+fn the_gateway_keeps_watching_an_engine_whose_agent_lacks_the_key() {
+    for is_agent_first in [false, true] {
+        let mut gateway = Gateway::empty();
+        let hidden = || EngineStatus { models: Vec::new(), hides_models: true, ..worker() };
+        if is_agent_first {
+            agent_reports(&mut gateway, hidden());
+        }
+        for _ in 0..2 {
+            gateway.poll("w0", EngineStatus { has_key: true, ..worker() });
+            agent_reports(&mut gateway, hidden());
+        }
+        assert_eq!(gateway.route(&short()), "aggregated w0");
+        agent_reports(&mut gateway, worker());
+        assert_eq!(gateway.route(&short()), "aggregated gpu0");
+    }
+}
+
+#[test]
+fn the_facts_from_the_gateways_configuration_outlast_a_takeover() {
+    let facts = |pairs: &[(&str, &str)]| pairs.iter().map(|(name, it)| (name.to_string(), it.to_string())).collect();
+    let configured_facts = facts(&[("revision", "v2"), ("zone", "a"), ("version", ""), ("tier", "x")]);
+    let mut gateway = Gateway::direct([("w0", EngineStatus { configured_facts, ..worker() })]);
+    let mut reported = EngineStatus { reports_revision: true, ..worker() };
+    reported.pairing.facts = facts(&[("revision", "main"), ("version", "1"), ("tier", "y")]);
+    agent_reports(&mut gateway, reported);
+    let request = gateway.begin(&short(), "aggregated gpu0");
+    let expected = facts(&[("revision", "v2"), ("zone", "a"), ("tier", "y")]);
+    assert_eq!(gateway.target(request).engine.pairing.facts, expected);
+}
+
+#[test]
 fn the_gateways_own_polls_are_ignored_while_an_agent_watches() {
     let mut gateway = Gateway::direct([("w0", worker())]);
     agent_reports(&mut gateway, worker());

@@ -31,7 +31,16 @@ impl RequestState {
     pub(super) fn reject_model(&mut self, fleet: &Fleet) -> Step {
         let model = self.demand.model.as_deref().unwrap_or_default();
         let known: Vec<_> = fleet.engines.models(fleet.now).into_iter().take(20).map(|model| model.id).collect();
-        let message = format!("the model `{model}` does not exist here; available models: {}", known.join(", "));
+        let known = known.join(", ");
+        // Clients do not retry after a 404.
+        if fleet.engines.has_unseen_engine() {
+            let message = format!(
+                "no running engine has the model `{model}`, but one that is still loading or down may have it; \
+                 available models: {known}"
+            );
+            return self.reject(RejectReason::ModelUnavailable, message);
+        }
+        let message = format!("the model `{model}` does not exist here; available models: {known}");
         self.reject(RejectReason::UnknownModel, message)
     }
 

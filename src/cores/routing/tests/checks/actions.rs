@@ -75,6 +75,22 @@ fn only_the_wrong_transfers_are_avoided() {
 }
 
 #[test]
+fn caches_that_a_wrong_transfer_may_have_filled_are_abandoned_until_the_engine_restarts() {
+    let epochs =
+        |lab: &mut Lab| Vec::from_iter(lab.gateway().fleet().engines.iter().map(|it| it.contact.cache_epoch > 0));
+    let mut lab = Lab::healthy(Gateway::direct(two_pairs()));
+    let names = lab.gateway().engine_names();
+    let only = |spoilt: &[&str]| Vec::from_iter(names.iter().map(|name| spoilt.contains(&name.as_str())));
+    lab.spoil(|it| it == "p0>d0").run(45_000);
+    assert_eq!(epochs(&mut lab), only(&["d0"]));
+    lab.spoil(|it| it.starts_with("p0>")).run(45_000);
+    assert_eq!(epochs(&mut lab), only(&["p0", "d0", "d1"]));
+    lab.gateway().change("d1", |status| status.state = State::Dead);
+    lab.gateway().change("d1", |status| status.state = State::Up);
+    assert_eq!(epochs(&mut lab), only(&["p0", "d0"]));
+}
+
+#[test]
 fn the_only_pair_is_replaced_by_aggregated_requests_if_those_are_allowed() {
     let pair = || Gateway::direct([("p0", prefill()), ("d0", decode())]);
     let mut lab = Lab::healthy(pair());
