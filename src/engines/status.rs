@@ -92,9 +92,12 @@ pub struct EngineStatus {
     /// model's name, instead of giving that path.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub weights: Option<String>,
-    /// The fact `revision` was read from the engine, and not from the configuration.
+    /// The label that a trainer has given the weights. Most of its updates change only this, and not the path.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub weight_version: Option<String>,
+    /// The fact `revision` is from the configuration, and not from the engine.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub reports_revision: bool,
+    pub has_configured_revision: bool,
     /// The engine's frontend would fail to start with the flag that enables token ids as the prompt of a chat.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub refuses_chat_ids_flag: bool,

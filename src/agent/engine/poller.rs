@@ -346,7 +346,8 @@ impl Poller {
         status.lacks_prefix_cache = settings.lacks_prefix_cache;
         status.streams_usage = settings.streams_usage;
         status.weights = settings.current_weights.clone().or(settings.weights.clone());
-        status.reports_revision = settings.facts.contains_key(REVISION) && !entry.facts.contains_key(REVISION);
+        status.weight_version.clone_from(&settings.weight_version);
+        status.has_configured_revision = entry.facts.contains_key(REVISION);
         status.site = super::shared::site_of(&status.url);
         status.adapter_slots.clone_from(&settings.adapter_slots);
         status.steps_together |= settings.steps_together;

@@ -140,6 +140,9 @@ async fn accept(
         Some(line) => auxiliary(route, line, &headers, body, salt.as_ref())?,
         None => Request::parse_for(route, body, salt.as_ref())?,
     };
+    if salt.is_some() && label.is_some() && route.is_auxiliary() {
+        salts::check_route(gateway, &request.demand)?;
+    }
     let names = ClientNames { of_key: name_in_file, in_records: label.as_deref() };
     let (workload, class) = class(gateway, &headers, names, &request.demand)?;
     let deadline = headers.get(DEADLINE).map(deadline_ms).transpose()?.map(|ms| arrived.mono.plus_ms(ms));

@@ -4,13 +4,14 @@
 //! Tenants without a key take the mesh's secret. A gateway may have neither. The salts can then be computed, but a
 //! client still cannot use another's, because the gateway replaces every salt that a client sends.
 
-use axum::http::HeaderMap;
 use axum::http::header::AUTHORIZATION;
+use axum::http::{HeaderMap, StatusCode};
 
+use super::error::GatewayError;
 use super::keys::{API_KEY, Owner};
 use super::state::Gateway;
 use crate::agent::server::bearer;
-use crate::cores::routing::ClientSalt;
+use crate::cores::routing::{ClientSalt, RequestProfile};
 
 /// The salt of a request's client; `None` if clients share the cache, or if the gateway cannot tell them apart.
 pub(super) fn of_client(gateway: &Gateway, owner: Option<&Owner>, headers: &HeaderMap) -> Option<ClientSalt> {
@@ -32,6 +33,20 @@ pub(super) fn of_client(gateway: &Gateway, owner: Option<&Owner>, headers: &Head
         None if has_tenants => Some(ClientSalt::new(&gateway.handle.access().salt_secret, tenant)),
         Some(_) | None => None,
     }
+}
+
+/// Refuses a named client's request on a route where an engine would cache the prompt without a salt.
+pub(super) fn check_route(gateway: &Gateway, demand: &RequestProfile) -> Result<(), GatewayError> {
+    let path = demand.route.path();
+    let engines = gateway.cores.router.read(|fleet, _| fleet.engines.engines_for(demand));
+    if !engines.iter().any(|engine| engine.lacks_salt_on(path)) {
+        return Ok(());
+    }
+    let message = format!(
+        "the engines cannot keep the prefix caches of clients apart on {path}; use /v1/chat/completions, or ask the \
+         operator to set gateway.share_cache"
+    );
+    Err(GatewayError::new(StatusCode::FORBIDDEN, "shared_cache", message))
 }
 
 /// The key that a client sends for the engines to check.

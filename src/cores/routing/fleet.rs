@@ -74,23 +74,24 @@ impl Fleet {
         self.queue.is_empty() && self.move_budget.is_empty() && self.engines.iter().all(Engine::is_idle)
     }
 
-    /// Describes up to five engines that cannot serve, for an error message.
-    pub(super) fn problems(&self) -> String {
+    /// Says what keeps engines from serving a request. The text is for its client, so it names no engine.
+    pub(super) fn problems(&self, demand: &RequestProfile) -> String {
         let problem = |engine: &Engine| match engine.status.state {
-            State::Up if engine.status.models.is_empty() => {
-                Some(format!("{} lists no models, and `seamctl status` says why", engine.contact.name))
-            }
-            State::Up if engine.status.draining => Some(format!("{} is draining", engine.contact.name)),
-            State::Up if engine.ranks().any(|(id, _)| self.checks.is_wrong(id)) => {
-                Some(format!("{} gives wrong output", engine.contact.name))
-            }
+            State::Up if engine.status.models.is_empty() => Some("no list of models"),
+            State::Up if engine.status.draining => Some("draining"),
+            State::Up if engine.ranks().any(|(id, _)| self.checks.is_wrong(id)) => Some("wrong output"),
             State::Up => None,
-            _ if engine.orphan().is_some() => Some(format!("{} has lost its agent", engine.contact.name)),
-            state => Some(format!("{} is {}", engine.contact.name, state.as_str())),
+            _ if engine.orphan().is_some() => Some("agent lost"),
+            state => Some(state.as_str()),
         };
-        let unreported = self.engines.unreported_hosts.iter().map(|host| format!("{host} has not reported"));
-        let listed = self.engines.iter().filter(|engine| engine.is_listed());
-        listed.filter_map(problem).chain(unreported).take(5).collect::<Vec<_>>().join(", ")
+        let engines = self.engines.iter().filter(|it| it.is_listed() && (it.serves(demand) || !it.has_any_model()));
+        let mut problems: Vec<&str> = engines.filter_map(problem).collect();
+        if !self.engines.unreported_hosts.is_empty() {
+            problems.push("not reported yet");
+        }
+        problems.sort_unstable();
+        problems.dedup();
+        problems.join(", ")
     }
 
     /// The engine that stores the previous response that this request continues, if known.

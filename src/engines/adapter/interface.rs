@@ -54,6 +54,8 @@ pub(crate) struct Adapter {
     pub(crate) fixed_connector: Option<Connector>,
     /// The engine-specific generation routes that the gateway forwards.
     pub(crate) native_routes: &'static [&'static str],
+    /// The routes that generate text, but on which the engine ignores or rejects a cache salt.
+    pub(crate) unsalted_routes: &'static [&'static str],
     /// The route that empties the prefix cache.
     pub(crate) flush_route: &'static str,
     pub(crate) token_streams: TokenStreams,
@@ -188,6 +190,8 @@ pub(crate) struct Settings {
     pub(crate) weights: Option<String>,
     /// The path of the weights that the engine has now, if it can load others while it runs.
     pub(crate) current_weights: Option<String>,
+    /// See [`EngineStatus::weight_version`](crate::engines::EngineStatus::weight_version).
+    pub(crate) weight_version: Option<String>,
     pub(crate) adapter_slots: Option<AdapterSlots>,
     /// See [`EngineStatus::takes_global_ranks`](crate::engines::EngineStatus::takes_global_ranks).
     pub(crate) takes_global_ranks: bool,

@@ -23,6 +23,7 @@ pub(super) const ADAPTER: Adapter = Adapter {
     // Forward these routes, because the server may be vLLM or SGLang with its status routes hidden. Other servers
     // respond with 404.
     native_routes: &["/generate", "/inference/v1/generate"],
+    unsalted_routes: &[],
     flush_route: "/flush_cache",
     // Never used, because the engine reports no ranks.
     rank_selector: RankSelector::HEADER,

@@ -31,6 +31,7 @@ pub(super) const ADAPTER: Adapter = Adapter {
     continues_chats: true,
     fixed_connector: Some(Connector::Sglang),
     native_routes: &["/generate"],
+    unsalted_routes: &["/api/chat", "/api/generate", "/v1/decisions", "/v1/systemone"],
     flush_route: "/flush_cache",
     rank_selector: RankSelector::BodyField("routed_dp_rank"),
     rank_aware_routes: &["/v1/chat/completions", "/v1/completions", "/generate"],
@@ -83,11 +84,12 @@ const FACTS: [(&str, &str); 5] = [
 ];
 
 fn read_load(responses: &Responses, settings: &mut Settings) -> RankMetrics {
-    match responses.body("/model_info") {
-        Ok(body) => settings.current_weights = model_path(&serde_json::from_slice(body).unwrap_or_default()),
-        // A busy engine still has the weights that it last reported.
-        Err(Health::Late(_)) => {}
-        Err(_) => settings.current_weights = None,
+    let info = responses.body("/model_info");
+    // A busy engine still has the weights that it last reported.
+    if !matches!(info, Err(Health::Late(_))) {
+        let info = serde_json::from_slice(info.unwrap_or_default()).unwrap_or_default();
+        settings.current_weights = short_text(&info, "model_path");
+        settings.weight_version = short_text(&info, "weight_version");
     }
     let loads = responses.body("/v1/loads").ok().and_then(|loads| parse_loads(loads, &responses.text("/metrics")));
     let Some((mut ranks, max_sessions)) = loads else { return Vec::new() };
@@ -107,12 +109,13 @@ fn read_settings(responses: &Responses, settings: &mut Settings) -> Result<(), H
     let reported = parse_server_info(responses.body("/server_info")?);
     let reported = reported.ok_or_else(|| responses.invalid("/server_info", NOT_SGLANG))?;
     let current_weights = settings.current_weights.take();
-    *settings = Settings { max_sessions: settings.max_sessions, current_weights, ..reported };
+    let weight_version = settings.weight_version.take();
+    *settings = Settings { max_sessions: settings.max_sessions, current_weights, weight_version, ..reported };
     Ok(())
 }
 
-fn model_path(info: &Value) -> Option<String> {
-    Some(info.get("model_path")?.as_str()?.chars().take(MAX_PATH_CHARS).collect())
+fn short_text(info: &Value, field: &str) -> Option<String> {
+    Some(info.get(field)?.as_str()?.chars().take(MAX_PATH_CHARS).collect())
 }
 
 /// Parses `/server_info`. The response also has the engine's API key, so only known fields are kept.
@@ -156,7 +159,7 @@ pub(crate) fn parse_server_info(body: &[u8]) -> Option<Settings> {
         }),
         facts: FACTS.into_iter().filter_map(fact).collect(),
         lacks_prefix_cache: is_on("disable_radix_cache"),
-        weights: model_path(&info),
+        weights: short_text(&info, "model_path"),
         streams_usage: is_on("stream_response_default_include_usage"),
         steps_together: is_on("enable_dp_attention"),
         extra_sessions_per_rank: number("disaggregation_decode_extra_slots").map_or(0, |slots| slots as u32),

@@ -44,6 +44,7 @@ pub(super) const ADAPTER: Adapter = Adapter {
     continues_chats: true,
     fixed_connector: None,
     native_routes: &["/inference/v1/generate"],
+    unsalted_routes: &["/cohere/v2/chat"],
     // vLLM has this route only with VLLM_SERVER_DEV_MODE=1.
     flush_route: "/reset_prefix_cache",
     // In this header, the Python frontend expects the rank's index among the ranks behind its port. The Rust frontend

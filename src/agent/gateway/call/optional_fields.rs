@@ -77,7 +77,7 @@ impl Call<'_> {
         {
             fields.priority = Some(priority);
         }
-        fields.drops_salt = self.has_optional_salt() && !may_add(CACHE_SALT);
+        fields.drops_salt = engine.lacks_salt_on(route.path()) || self.has_optional_salt() && !may_add(CACHE_SALT);
         if let Some(adapter) = engine.kind.map(EngineKind::adapter) {
             let generates =
                 matches!(leg, Leg::Aggregated | Leg::Decode { .. } | Leg::Concurrent(LegFields::Unlimited(_)));

@@ -1,7 +1,8 @@
 //! Identifies the weights behind a model's name, which a rollout changes.
 //!
 //! A KV cache, and the rest of a stream, are valid only on the checkpoint that began the work. A checkpoint is known by
-//! the path from which it was loaded, and by its revision. What only one of two engines reports is ignored.
+//! the path from which it was loaded, by its revision, and by the version that a trainer gives it. What only one of two
+//! engines reports is ignored.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,6 +16,7 @@ pub(crate) struct Checkpoint {
     path: Option<u64>,
     /// The path of the request's LoRA adapter.
     adapter_path: Option<u64>,
+    version: Option<u64>,
     revision: Option<u64>,
     /// The operator has configured the revision. One that an engine reports, such as `main`, means nothing without its
     /// repository.
@@ -27,19 +29,22 @@ impl Checkpoint {
         Self {
             path: status.weights_path().map(key_of_path),
             adapter_path: None,
+            version: status.weight_version.as_ref().map(|version| key_of(version.as_bytes())),
             revision: status.pairing.facts.get(REVISION).map(|revision| key_of(revision.as_bytes())),
-            is_revision_configured: !status.reports_revision,
+            is_revision_configured: status.has_configured_revision,
         }
     }
 
     /// Whether both may be the same weights. An equal configured revision says so even if the paths differ.
     #[inline]
     pub(crate) fn matches(self, other: Self) -> bool {
-        if !agree(self.revision, other.revision) {
+        if !agree(self.revision, other.revision) || !agree(self.version, other.version) {
             return false;
         }
-        let is_declared_equal = self.has_configured_revision() && other.has_configured_revision();
-        is_declared_equal || agree(self.path, other.path) && agree(self.adapter_path, other.adapter_path)
+        if agree(self.path, other.path) {
+            return agree(self.adapter_path, other.adapter_path);
+        }
+        self.has_configured_revision() && other.has_configured_revision()
     }
 
     fn has_configured_revision(self) -> bool {
@@ -62,6 +67,11 @@ impl Engine {
     pub(super) fn difference(&self, other: &Self) -> String {
         if !self.status.pairing.is_compatible(&other.status.pairing) {
             return self.status.pairing.difference(&other.status.pairing);
+        }
+        if let (Some(ours), Some(theirs)) = (&self.status.weight_version, &other.status.weight_version)
+            && ours != theirs
+        {
+            return format!("the weight versions {ours:?} and {theirs:?}");
         }
         let ours = self.status.weights_path().unwrap_or_default();
         let theirs = other.status.weights_path().unwrap_or_default();

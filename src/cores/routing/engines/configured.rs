@@ -24,7 +24,8 @@ impl Configured {
             status.rack.clone_from(&self.rack);
         }
         let facts = &mut status.pairing.facts;
-        if self.facts.contains_key(REVISION) && std::mem::take(&mut status.reports_revision) {
+        if self.facts.contains_key(REVISION) && !status.has_configured_revision {
+            status.has_configured_revision = true;
             facts.remove(REVISION);
         }
         for (name, value) in &self.facts {

@@ -61,6 +61,13 @@ pub struct Contact {
     pub credentials: Credentials,
 }
 
+impl Contact {
+    /// Whether the engine is known to ignore or reject a cache salt on the route with this path.
+    pub(crate) fn lacks_salt_on(&self, path: &str) -> bool {
+        self.kind.is_some_and(|kind| kind.adapter().unsalted_routes.contains(&path))
+    }
+}
+
 /// The leg that an endpoint is chosen for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {

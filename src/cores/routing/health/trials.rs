@@ -73,11 +73,13 @@ impl Trials {
     pub(crate) fn may_start(&mut self, now: Mono, request: u64, pool: Option<u64>, suspicion: Suspicion) -> bool {
         let stage = Stage::Waiting { ready_at: now.plus_ms(NEXT_POLL_MS), passed_at: None };
         let is_busy = self.of_pool(pool).any(|(_, other)| other.is_younger_than(now, other.suspicion.turn_ms));
-        let own = self.0.entry(request).or_insert(Suspect { pool, suspicion, stage });
-        own.pool = pool;
+        self.0.entry(request).or_insert(Suspect { pool, suspicion, stage }).pool = pool;
+        // The likeliest suspect may be unable to start, so the time behind it counts too.
+        let is_turn = !is_busy && self.likeliest(pool) == Some(request);
+        let Some(own) = self.0.get_mut(&request) else { return true };
         let patience_ms = own.patience_ms();
         let Stage::Waiting { ready_at, passed_at } = &mut own.stage else { return true };
-        if is_busy {
+        if !is_turn {
             passed_at.get_or_insert(now);
         }
         if now < *ready_at {
@@ -88,7 +90,7 @@ impl Trials {
         if self.of_pool(pool).any(|(_, it)| it.suspicion.fingerprint == suspicion.fingerprint && it.may_crash(now)) {
             return false;
         }
-        has_waited_enough || !is_busy && self.likeliest(pool) == Some(request)
+        has_waited_enough || is_turn
     }
 
     /// Records that a leg of a request has been sent. It has no effect unless the request is a suspect.

@@ -248,7 +248,7 @@ fn a_gateway_whose_engines_all_drain_is_not_ready() {
     gateway.change("a", |status| status.draining = true);
     assert!(!gateway.router.is_ready());
     let request = gateway.begin(&short(), "503 no_engine");
-    assert!(gateway.message(request).contains("a is draining"));
+    assert!(gateway.message(request).contains("(draining)"));
 }
 
 #[test]

@@ -93,7 +93,7 @@ fn another_process_gets_nothing_even_if_no_engine_is_left() {
         let mut gateway = orphaned(Input::AgentGone);
         gateway.prove("d0").check("d0", proof).prove("d0");
         let request = gateway.begin(&short(), "503 no_engine");
-        assert!(gateway.message(request).contains("d0 has lost its agent"));
+        assert!(gateway.message(request).contains("(agent lost)"));
         assert!(gateway.views()[0].detail.contains(why), "{:?}", gateway.views());
         assert_eq!(
             (gateway.fleet().engines.any_engine(), gateway.fleet().engines_to_check(&name("g")).count()),

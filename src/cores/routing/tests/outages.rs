@@ -32,6 +32,26 @@ fn running_and_queued_requests_wait_for_the_restart_and_a_new_one_is_refused() {
 }
 
 #[test]
+fn an_engine_that_stops_with_errors_or_aborts_loses_no_request() {
+    for cause in [Cause::ServerError, Cause::Aborted] {
+        let mut gateway = Gateway::direct([("w0", pooled())]);
+        let (stream, _) = gateway.stream(&long('a'), 10);
+        let request = gateway.begin(&long('b'), "aggregated w0");
+        let progress = Progress { tokens: 1_010, output_tokens: 10, remaining_tokens: None, silent_ms: 0 };
+        let waits = [Output::Reviewed(stream, Verdict::Wait)];
+        gateway.send(Input::Broken(stream, cause));
+        assert_eq!(gateway.send(Input::Review(stream, progress)), waits, "{cause:?}");
+        assert_eq!(gateway.next(request, failed(cause)), "wait", "{cause:?}");
+        gateway.after(500).change("w0", |status| status.state = State::Dead);
+        assert_eq!(gateway.after(60_000).next(request, StepResult::Waited), "wait", "{cause:?}");
+        assert_eq!(gateway.send(Input::Review(stream, progress)), waits, "{cause:?}");
+        gateway.after(1).change("w0", |status| status.state = State::Up);
+        gateway.hand_off();
+        assert_eq!(describe(gateway.step(request)), "aggregated w0", "{cause:?}");
+    }
+}
+
+#[test]
 fn the_wait_ends_after_ten_minutes_or_when_the_gateway_stops() {
     for is_stopping in [false, true] {
         let (mut gateway, [.., queued]) = full_engine();

@@ -131,7 +131,7 @@ fn when_all_engines_are_down_the_error_names_them() {
     let dead = two_pairs().map(|(engine, status)| (engine, EngineStatus { state: State::Dead, ..status }));
     let mut gateway = Gateway::with_agents(dead);
     let request = gateway.begin(&long('a'), "503 no_engine");
-    assert!(gateway.message(request).contains("(p0 is dead, p1 is dead, d0 is dead, d1 is dead)"));
+    assert!(gateway.message(request).contains("is up (dead);"));
 }
 
 #[test]

@@ -9,7 +9,7 @@ fn with_weights(path: &str, mut status: EngineStatus) -> EngineStatus {
 
 fn with_revision(revision: &str, is_reported: bool, mut status: EngineStatus) -> EngineStatus {
     status.pairing.facts.insert("revision".to_owned(), revision.to_owned());
-    EngineStatus { reports_revision: is_reported, ..status }
+    EngineStatus { has_configured_revision: !is_reported, ..status }
 }
 
 fn first_step(prefill: EngineStatus, decode: EngineStatus) -> String {
@@ -22,6 +22,9 @@ fn engines_pair_only_within_one_checkpoint() {
     assert_eq!(first_step(with_weights("/v1", prefill()), with_weights("/v1/", decode())), paired);
     assert_eq!(first_step(with_weights("/v1", prefill()), decode()), paired);
     assert_eq!(first_step(with_weights("/v1", prefill()), with_weights("/v2", decode())), refused);
+    let with_version = |version: &str, status| EngineStatus { weight_version: Some(version.to_owned()), ..status };
+    assert_eq!(first_step(with_version("7", prefill()), with_version("7", decode())), paired);
+    assert_eq!(first_step(with_version("7", prefill()), with_version("8", decode())), refused);
     for (is_reported, expected) in [(false, paired), (true, refused)] {
         let prefill = with_revision("main", is_reported, with_weights("/v1", prefill()));
         assert_eq!(first_step(prefill, with_revision("main", is_reported, with_weights("/v2", decode()))), expected);

@@ -73,7 +73,7 @@ fn the_facts_from_the_gateways_configuration_outlast_a_takeover() {
     let facts = |pairs: &[(&str, &str)]| pairs.iter().map(|(name, it)| (name.to_string(), it.to_string())).collect();
     let configured_facts = facts(&[("revision", "v2"), ("zone", "a"), ("version", ""), ("tier", "x")]);
     let mut gateway = Gateway::direct([("w0", EngineStatus { configured_facts, ..worker() })]);
-    let mut reported = EngineStatus { reports_revision: true, ..worker() };
+    let mut reported = worker();
     reported.pairing.facts = facts(&[("revision", "main"), ("version", "1"), ("tier", "y")]);
     agent_reports(&mut gateway, reported);
     let request = gateway.begin(&short(), "aggregated gpu0");

@@ -30,7 +30,9 @@ impl RequestState {
     pub(crate) fn mark_broken(&mut self, fleet: &mut Dispatcher<'_>, cause: Cause) {
         self.outcome = Outcome::Broken;
         self.history.broken_by = Some(cause);
-        self.record_lost_connection(fleet.now, cause);
+        // An engine whose core has died ends its streams with an error event before it exits.
+        let may_have_died = cause == Cause::ServerError;
+        self.record_lost_connection(fleet.now, if may_have_died { Cause::Disconnected } else { cause });
         match self.responder().cloned() {
             Some(_) if cause == Cause::WrongOutput => {}
             Some(target) if cause == Cause::Aborted => self.mark_aborted(fleet, &target),

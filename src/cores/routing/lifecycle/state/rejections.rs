@@ -48,7 +48,7 @@ impl RequestState {
         if self.is_model_missing {
             return self.reject_model(fleet);
         }
-        let problems = fleet.problems();
+        let problems = fleet.problems(&self.demand);
         let problems = if problems.is_empty() { problems } else { format!(" ({problems})") };
         let message = format!("no engine that could serve this request is up{problems}; `seamctl engines` shows why");
         self.reject(RejectReason::NoEngine, message)

@@ -91,6 +91,7 @@ impl RequestState {
             _ => None,
         };
 
+        let is_only_engine = fleet.engines.peer_count(target) == 0;
         // Decide whether the failure uses up a retry, and whether it concerns only one rank. Many causes concern the
         // whole engine, because its ranks share one server, with the same routes and connector.
         let (is_retry, is_rank_fault) = match failure.cause {
@@ -153,10 +154,11 @@ impl RequestState {
                 fleet.mark_no_kv(target, Some(&self.demand));
                 (false, false)
             }
-            // The engine has done no work, so the attempt does not use up a retry, unless retries are off.
+            // The engine has done no work, so the attempt does not use up a retry. It does if retries are off, or if the
+            // request will try the same engine again.
             Cause::Connect => {
                 fleet.eject_engine(target);
-                (self.rules.retries == 0, false)
+                (self.rules.retries == 0 || is_only_engine && self.awaits_model(fleet), false)
             }
             // The engine has done no work, so the attempt does not use up a retry. It does use one up if the engine was
             // already known to be failing, because such an engine is chosen only when no better one is left.
@@ -180,7 +182,6 @@ impl RequestState {
                 (!self.has_trial_ahead(fleet), failure.cause != Cause::Disconnected)
             }
         };
-        let is_only_engine = fleet.engines.peer_count(target) == 0;
         match failure.cause {
             // The request will wait for this engine's next process.
             Cause::Connect | Cause::Disconnected if is_only_engine && self.awaits_model(fleet) => {
@@ -191,7 +192,10 @@ impl RequestState {
             cause => self.exclude(fleet, leg, cause, is_rank_fault),
         }
         if failure.cause == Cause::ServerError && source.is_none() && !self.has_route(fleet) {
-            // No other endpoint is left, so allow the failed ones again in case the error was transient.
+            // No other endpoint is left, so allow the failed ones again in case the error was transient. An engine that
+            // is stopping returns such errors too, so first wait for its next poll.
+            self.is_accepted |= !self.is_copy();
+            self.not_before = fleet.now.plus_ms(NEXT_POLL_MS);
             for key in &self.suspects {
                 self.failed_prefill.remove(*key);
                 self.failed_decode.remove(*key);
@@ -229,9 +233,9 @@ impl RequestState {
 
     /// Notes whether the last failure suggests that its engine has gone away.
     pub(super) fn record_lost_connection(&mut self, now: Mono, cause: Cause) {
-        let was_on_engine = matches!(cause, Cause::Disconnected | Cause::StaleConnection);
-        self.is_accepted |= was_on_engine && !self.is_copy();
-        self.connection_lost_at = if was_on_engine || cause == Cause::Connect { Some(now) } else { None };
+        let has_lost_work = matches!(cause, Cause::Disconnected | Cause::StaleConnection);
+        self.is_accepted |= (has_lost_work || cause == Cause::Aborted) && !self.is_copy();
+        self.connection_lost_at = if has_lost_work || cause == Cause::Connect { Some(now) } else { None };
     }
 
     /// Whether an endpoint that has not failed the request could take its first leg, now or after a pause.

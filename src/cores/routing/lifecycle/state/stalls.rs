@@ -9,6 +9,7 @@ use super::{RequestState, Stage};
 use crate::cores::routing::engines::Target;
 use crate::cores::routing::fleet::Fleet;
 use crate::cores::routing::health::ABORT_SETTLES_MS;
+use crate::cores::routing::health::NEXT_POLL_MS;
 use crate::cores::routing::lifecycle::dispatcher::Dispatcher;
 use crate::cores::routing::placement::Exclusions;
 use crate::cores::routing::request::{RequestProfile, Route};
@@ -216,6 +217,11 @@ impl RequestState {
         others.add_engine(origin.endpoint.engine);
         fleet.health.exclude_aborting(&mut others);
         let has_other = fleet.engines.has_healthy_decode(demand, &others);
-        (!has_other || fleet.now.ms_since(*at) >= ABORT_SETTLES_MS).then_some(has_other)
+        // An engine also aborts its requests when it stops, which its next poll shows.
+        let settles_ms = if has_other { ABORT_SETTLES_MS } else { NEXT_POLL_MS };
+        if fleet.now.ms_since(*at) < settles_ms {
+            return None;
+        }
+        Some(has_other)
     }
 }

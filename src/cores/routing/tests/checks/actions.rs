@@ -33,7 +33,7 @@ fn a_wrong_engine_is_no_last_resort_and_loses_its_prefixes_and_sessions() {
     let mut alone = lab.gateway().clone();
     alone.change("w1", |status| status.state = State::Dead);
     let request = alone.begin(&short(), "503 no_engine");
-    assert!(alone.message(request).contains("w0 gives wrong output"), "{}", alone.message(request));
+    assert!(alone.message(request).contains("(dead, wrong output)"), "{}", alone.message(request));
 
     let gateway = lab.spoil(|_| false).run(65_000).gateway();
     let request = gateway.begin_as(&session, Class::FIRST, None).0;
