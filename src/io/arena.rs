@@ -5,10 +5,10 @@
 
 mod run;
 
-use std::fs::{File, OpenOptions};
+use std::fs::{File, Metadata, OpenOptions};
 use std::io;
 use std::os::fd::AsRawFd as _;
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use memmap2::{MmapOptions, MmapRaw};
@@ -38,6 +38,22 @@ pub enum ArenaError {
         found: u64,
         /// The configured size.
         expected: u64,
+    },
+    /// Another user could change the KV caches in the file.
+    #[error(
+        "arena.path: {} has the owner {owner} and the mode {mode:04o}, allowed a file that only this process's user \
+         ({user}) owns and can write; remove it",
+        path.display()
+    )]
+    NotPrivate {
+        /// The file, or the symbolic link to it.
+        path: PathBuf,
+        /// Its owner's user id.
+        owner: u32,
+        /// Its permission bits.
+        mode: u32,
+        /// This process's user id.
+        user: u32,
     },
     /// There is not enough memory, or the file cannot be created or mapped.
     #[error("failed to map the arena {} ({bytes} bytes): {source}", path.display())]
@@ -100,10 +116,12 @@ impl Arena {
             .mode(0o600)
             .open(path)
             .map_err(io)?;
-        let found = file.metadata().map_err(io)?.len();
+        let metadata = file.metadata().map_err(io)?;
+        let found = metadata.len();
         if found != 0 && found != bytes {
             return Err(ArenaError::OtherSize { path: path.to_owned(), found, expected: bytes });
         }
+        check_private(path, &metadata)?;
         let arena = Self::map(&file, path, bytes);
         if arena.is_err() && found == 0 {
             // Best effort: release the space that was reserved for a newly created file.
@@ -249,6 +267,19 @@ impl Arena {
     }
 }
 
+/// Refuses a file that another user owns or can write, or whose symbolic link another user has made. Changing the mode
+/// would not help, because that user may already have the file open.
+pub(crate) fn check_private(path: &Path, file: &Metadata) -> Result<(), ArenaError> {
+    let user = rustix::process::geteuid().as_raw();
+    let link = path.symlink_metadata().ok().filter(Metadata::is_symlink);
+    let found = match &link {
+        Some(link) if link.uid() != user && link.uid() != 0 => link,
+        _ if file.uid() != user || file.mode() & 0o022 != 0 => file,
+        _ => return Ok(()),
+    };
+    Err(ArenaError::NotPrivate { path: path.to_owned(), owner: found.uid(), mode: found.mode() & 0o7777, user })
+}
+
 fn mappable(bytes: u64) -> Result<usize, ArenaError> {
     let length = usize::try_from(bytes).ok().filter(|length| (1..=isize::MAX as usize).contains(length));
     length.ok_or(ArenaError::Size { bytes })
@@ -295,6 +326,29 @@ mod tests {
         assert_eq!(std::fs::read(&path).unwrap(), b"precious");
         assert!(matches!(Arena::anonymous(0), Err(ArenaError::Size { bytes: 0 })));
         assert!(matches!(Arena::anonymous(u64::MAX), Err(ArenaError::Size { .. })));
+    }
+
+    #[test]
+    fn a_file_that_others_can_write_or_own_is_refused() {
+        use std::os::unix::fs::{PermissionsExt as _, chown, lchown, symlink};
+
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("arena");
+        let link = dir.path().join("link");
+        std::fs::write(&path, [0; 16]).unwrap();
+        symlink(&path, &link).unwrap();
+        for (mode, is_refused) in [(0o666, true), (0o620, true), (0o602, true), (0o640, false), (0o600, false)] {
+            std::fs::set_permissions(&path, std::fs::Permissions::from_mode(mode)).unwrap();
+            for name in [&path, &link] {
+                assert_eq!(matches!(Arena::open(name, 16), Err(ArenaError::NotPrivate { .. })), is_refused, "{mode:o}");
+            }
+        }
+        if lchown(&link, Some(12_345), None).is_err() {
+            return println!("skipped: only root can give a file away");
+        }
+        assert!(matches!(Arena::open(&link, 16), Err(ArenaError::NotPrivate { owner: 12_345, .. })));
+        chown(&path, Some(12_345), None).unwrap();
+        assert!(matches!(Arena::open(&path, 16), Err(ArenaError::NotPrivate { owner: 12_345, .. })));
     }
 
     #[test]

@@ -82,6 +82,11 @@ fn memory(path: &Path, size: u64, node: &str) -> Finding {
     if let Some(holder) = HeldFile::holder(path).filter(others) {
         return Finding::fail(WHAT, format!("{} is in use by {holder}", path.display()), "choose another arena.path");
     }
+    if let Ok(found) = fs::metadata(path)
+        && let Err(error) = crate::io::arena::check_private(path, &found)
+    {
+        return Finding::fail(WHAT, error.to_string(), "the agent creates a private file if there is none");
+    }
     // A failed reservation leaves an empty file, which the agent reuses.
     if let Ok(found) = fs::metadata(path)
         && found.len() > 0
@@ -280,6 +285,10 @@ mod tests {
         assert_eq!(memory(&path, 65_536, "p0").verdict, Verdict::Ok);
         assert_eq!(memory(&path, u64::MAX, "p0").verdict, Verdict::Fail);
         fs::write(&path, []).unwrap();
+        for (mode, verdict) in [(0o666, Verdict::Fail), (0o600, Verdict::Ok)] {
+            fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(mode)).unwrap();
+            assert_eq!(memory(&path, 65_536, "p0").verdict, verdict);
+        }
         assert_eq!(memory(&path, u64::MAX, "p0").verdict, Verdict::Fail);
         assert_eq!(memory(&path, 65_536, "p0").verdict, Verdict::Ok);
         fs::write(&path, [0; 10]).unwrap();
