@@ -13,7 +13,7 @@ use bytes::Bytes;
 use flate2::read::{MultiGzDecoder, ZlibDecoder};
 use http_body_util::BodyExt;
 use hyper::body::{Body as _, Frame, Incoming, SizeHint};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::error::GatewayError;
 use super::shares::{Claim, Exhausted};
@@ -25,6 +25,10 @@ use crate::io::config::{GatewayOptions, format_size};
 /// sends nothing for `LINGER_PAUSE`.
 const LINGER: Duration = Duration::from_secs(30);
 const LINGER_PAUSE: Duration = Duration::from_secs(2);
+/// Once an upload has taken this long, it must average [`MIN_BYTES_PER_SECOND`], so that a trickle cannot hold its
+/// connection and its memory for ever.
+const SLOW_UPLOAD_GRACE: Duration = Duration::from_secs(600);
+const MIN_BYTES_PER_SECOND: u64 = 500;
 /// A body is decompressed in steps of this many bytes.
 const UNPACK_STEP: u64 = 256 << 10;
 /// The maximum number of bytes that are preallocated for a body based on its `Content-Length`.
@@ -38,6 +42,10 @@ enum BodyError {
     NoMemory,
     /// The upload was among the slowest when memory or connections ran short.
     Shed,
+    /// The client has sent nothing for `gateway.read_timeout`.
+    Stalled,
+    /// The upload has fallen below the minimum rate.
+    TooSlow,
     Broken(String),
 }
 
@@ -70,7 +78,8 @@ pub(super) async fn read(
     headers: &mut HeaderMap,
     body: Body,
 ) -> Result<(Bytes, Claim), GatewayError> {
-    let (max_bytes, limit) = gateway.option(|options| (options.max_body(), options.read_timeout()));
+    let max_bytes = gateway.option(GatewayOptions::max_body);
+    let max_pause = gateway.option(GatewayOptions::read_timeout);
     let encoding = take_encoding(headers)?;
     let declared = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
     let read = async {
@@ -78,7 +87,7 @@ pub(super) async fn read(
             return Err(BodyError::TooLarge);
         }
         let mut allowance = Allowance { kib: gateway.body_memory.claim(client), max_bytes };
-        let body = collect(body, declared, &mut allowance, &gateway.uploads).await?;
+        let body = collect(body, declared, &mut allowance, &gateway.uploads, max_pause).await?;
         if body.is_empty() {
             return Ok((body, allowance.kib));
         }
@@ -87,11 +96,7 @@ pub(super) async fn read(
             tokio::task::spawn_blocking(move || Ok((unpack(encoding, &body, &mut allowance)?, allowance.kib)));
         unpacked.await.unwrap_or_else(|error| Err(BodyError::Broken(error.to_string())))
     };
-    let Ok(result) = timeout(limit, read).await else {
-        let message = format!("the request body did not arrive within {} s (gateway.read_timeout)", limit.as_secs());
-        return Err(GatewayError::new(StatusCode::REQUEST_TIMEOUT, "slow_body", message));
-    };
-    result.map_err(|error| explain(gateway, error))
+    read.await.map_err(|error| explain(gateway, error))
 }
 
 /// Reserves memory for a body that the gateway has made itself.
@@ -118,6 +123,15 @@ fn explain(gateway: &Gateway, error: BodyError) -> GatewayError {
             gateway.cores.metrics.dropped("gateway_uploads");
             let message = "the request body arrived too slowly while the gateway was overloaded; retry later";
             GatewayError::new(StatusCode::SERVICE_UNAVAILABLE, "bodies_full", message).retry_later()
+        }
+        BodyError::Stalled => {
+            let seconds = gateway.option(GatewayOptions::read_timeout).as_secs();
+            let message = format!("no part of the request body arrived for {seconds} s (gateway.read_timeout)");
+            GatewayError::new(StatusCode::REQUEST_TIMEOUT, "slow_body", message)
+        }
+        BodyError::TooSlow => {
+            let message = format!("the request body arrived at less than {MIN_BYTES_PER_SECOND} bytes per second");
+            GatewayError::new(StatusCode::REQUEST_TIMEOUT, "slow_body", message)
         }
         BodyError::Broken(why) => GatewayError::new(StatusCode::BAD_REQUEST, "broken_body", why),
     }
@@ -150,10 +164,14 @@ async fn collect(
     declared: Option<usize>,
     allowance: &mut Allowance,
     uploads: &Uploads,
+    max_pause: Duration,
 ) -> Result<Bytes, BodyError> {
     let mut all = Vec::new();
     let upload = uploads.begin();
-    while let Some(frame) = upload.unless_shed(body.frame()).await.ok_or(BodyError::Shed)? {
+    let began = Instant::now();
+    loop {
+        let next = upload.unless_shed(timeout(max_pause, body.frame())).await.ok_or(BodyError::Shed)?;
+        let Some(frame) = next.map_err(|_| BodyError::Stalled)? else { break };
         let frame = frame.map_err(|error| BodyError::Broken(format!("reading the body failed: {error}")))?;
         let Ok(piece) = frame.into_data() else { continue };
         uploads.shed_if_short(allowance.kib.pool().free());
@@ -162,6 +180,10 @@ async fn collect(
             return Ok(piece);
         }
         upload.record_size(allowance.kib.amount());
+        let earned = Duration::from_secs((all.len() + piece.len()) as u64 / MIN_BYTES_PER_SECOND);
+        if began.elapsed() > SLOW_UPLOAD_GRACE.max(max_pause).max(earned) {
+            return Err(BodyError::TooSlow);
+        }
         // If preallocation fails, the buffer grows as data arrives.
         let _ = all.try_reserve_exact(declared.unwrap_or(0).min(MAX_PREALLOCATED).saturating_sub(all.len()));
         all.extend_from_slice(&piece);
@@ -241,6 +263,7 @@ mod tests {
     use crate::agent::gateway::shares::Pool;
 
     const MAX: usize = 1 << 20;
+    const PAUSE: Duration = Duration::from_secs(60);
 
     fn in_pieces(pieces: Vec<Bytes>) -> Body {
         Body::from_stream(stream::iter(pieces.into_iter().map(Ok::<_, Infallible>)))
@@ -257,9 +280,9 @@ mod tests {
         let [mut first, mut second] = [(); 2].map(|()| Allowance { kib: memory.claim(0), max_bytes: MAX });
         let sent = stream::iter([Ok::<_, Infallible>(Bytes::from(vec![0; 800 << 10]))]);
         let mut stalled =
-            pin!(collect(Body::from_stream(sent.chain(stream::pending())), Some(MAX), &mut first, &uploads));
+            pin!(collect(Body::from_stream(sent.chain(stream::pending())), Some(MAX), &mut first, &uploads, PAUSE));
         assert_eq!((stalled.as_mut().now_or_never(), memory.free()), (None, 224));
-        assert_eq!(collect("new".into(), Some(3), &mut second, &uploads).await.unwrap(), "new");
+        assert_eq!(collect("new".into(), Some(3), &mut second, &uploads, PAUSE).await.unwrap(), "new");
         assert_eq!(stalled.await, Err(BodyError::Shed));
     }
 
@@ -268,14 +291,38 @@ mod tests {
         let uploads = Uploads::new(0, 100);
         for declared in [None, Some(2), Some(5), Some(100)] {
             let body = in_pieces(["", "ab", "c", "de"].map(Bytes::from).into());
-            assert_eq!(collect(body, declared, &mut allowance(8), &uploads).await.unwrap(), "abcde", "{declared:?}");
+            assert_eq!(
+                collect(body, declared, &mut allowance(8), &uploads, PAUSE).await.unwrap(),
+                "abcde",
+                "{declared:?}"
+            );
         }
         let one = Bytes::from(vec![7; 100]);
-        let collected = collect(one.clone().into(), Some(100), &mut allowance(1), &uploads).await.unwrap();
+        let collected = collect(one.clone().into(), Some(100), &mut allowance(1), &uploads, PAUSE).await.unwrap();
         assert_eq!(collected.as_ptr(), one.as_ptr(), "a single frame must not be copied");
         for (kib, error) in [(2_048, BodyError::TooLarge), (1_023, BodyError::NoMemory)] {
             let long = in_pieces(vec![vec![0; MAX].into(), "x".into()]);
-            assert_eq!(collect(long, None, &mut allowance(kib), &uploads).await, Err(error));
+            assert_eq!(collect(long, None, &mut allowance(kib), &uploads, PAUSE).await, Err(error));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_upload_may_take_long_unless_it_stalls_or_trickles() {
+        let uploads = Uploads::new(0, 100);
+        for (pieces, bytes, pause_s, expected) in [
+            (65, 10_000, 1, Ok(650_000)),
+            (20, 30_000, 59, Ok(600_000)),
+            (10, 1, 59, Ok(10)),
+            (2, 100_000, 61, Err(BodyError::Stalled)),
+            (20, 1, 59, Err(BodyError::TooSlow)),
+            (20, 0, 59, Err(BodyError::TooSlow)),
+        ] {
+            let body = Body::from_stream(stream::iter(0..pieces).then(move |_| async move {
+                tokio::time::sleep(Duration::from_secs(pause_s)).await;
+                Ok::<_, Infallible>(vec![0; bytes])
+            }));
+            let collected = collect(body, None, &mut allowance(2_048), &uploads, PAUSE).await;
+            assert_eq!(collected.map(|body| body.len()), expected, "{bytes} bytes every {pause_s} s");
         }
     }
 
