@@ -231,7 +231,12 @@ impl Agent {
             }
         }
         let _ = cores.own_record.set(own_record.clone().into());
-        let order_file = data_dir.as_ref().map(|dir| OrderFile::load(dir.path(), &parts.console.orders));
+        let order_file = match &data_dir {
+            Some(dir) => Some(OrderFile::in_data_dir(dir, &parts.console.orders)),
+            None => {
+                config.gateway_state_dir().and_then(|dir| OrderFile::in_state_dir(dir, &node, &parts.console.orders))
+            }
+        };
         let order_applier = Arc::new(OrderApplier {
             cores: cores.clone(),
             console: parts.console.clone(),
@@ -398,23 +403,29 @@ impl Agent {
         &self.service
     }
 
-    /// Shuts down gracefully: refuses new work, waits for transfers, releases leases and leaves the mesh.
-    pub async fn shutdown(mut self) {
-        if let Some(gateway) = self.gateway.take() {
-            if let Some(handle) = self.parts.gateway.get() {
-                handle.mark_stopping();
-            }
-            // Keep serving for the notice period, so that load balancers see the shutdown first.
-            let notice = self.config.borrow().gateway.as_ref().map(|gateway| gateway.notice);
-            tokio::time::sleep(notice.unwrap_or_default()).await;
-            self.parts.cores.router.step(routing::Input::Stop);
-            let drain = self.config.borrow().gateway.as_ref().map(|gateway| gateway.drain);
-            let deadline = Instant::now() + drain.unwrap_or_default();
-            gateway.shutdown().await;
-            if let Some(handle) = self.parts.gateway.get() {
-                _ = tokio::time::timeout_at(deadline, handle.await_kv_legs()).await;
-            }
+    /// Stops the gateway, if there is one, and waits for every request that it has accepted. Only `gateway.drain`
+    /// limits the wait.
+    async fn stop_gateway(&mut self) {
+        let Some(server) = self.gateway.take() else { return };
+        let Some(handle) = self.parts.gateway.get() else { return };
+        let config = self.config.borrow().gateway.clone().unwrap_or_default();
+        handle.mark_draining();
+        // Keep serving for the notice period, so that load balancers see the shutdown first.
+        tokio::time::sleep(config.notice).await;
+        self.parts.cores.router.step(routing::Input::Stop);
+        let began = Instant::now();
+        server.shutdown().await;
+        handle.mark_stopping();
+        match config.drain {
+            Some(limit) => _ = tokio::time::timeout_at(began + limit, handle.await_kv_legs()).await,
+            None => handle.await_kv_legs().await,
         }
+    }
+
+    /// Shuts down gracefully: refuses new work, finishes the gateway's requests, waits for transfers, releases leases
+    /// and leaves the mesh.
+    pub async fn shutdown(mut self) {
+        self.stop_gateway().await;
         self.service.close();
         self.parts.cores.drain.set_leaving(|input| self.parts.cores.send_to_own_ledger(input));
         let deadline = Instant::now() + TRANSFER_DRAIN_TIMEOUT;

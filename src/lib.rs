@@ -47,7 +47,7 @@ pub use compat::paths::*;
 #[doc(hidden)]
 pub mod unstable {
     #[cfg(feature = "agent")]
-    pub use crate::agent::launch::{first_statuses, reload, shutdown_timeout, start};
+    pub use crate::agent::launch::{first_statuses, reload, start, stop_gateway};
     #[cfg(feature = "agent")]
     pub use crate::agent::reload::files::FileWatcher;
     #[cfg(feature = "agent")]

@@ -9,6 +9,7 @@
 //! [`crate::cores::routing`] decides what to do; this module does it.
 
 mod aborts;
+mod access;
 mod accounting;
 mod agent_call;
 mod anthropic_errors;
@@ -74,6 +75,7 @@ mod upstream;
 mod websocket;
 mod workers;
 
+use std::hash::RandomState;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 
@@ -174,7 +176,7 @@ fn start_shared(
         cores,
         engines,
         log,
-        name_prefix: format!("{node}.{generation}.g"),
+        name_key: RandomState::new(),
         node,
         started: tokio::time::Instant::now(),
         classes: Mutex::default(),

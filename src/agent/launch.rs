@@ -25,11 +25,10 @@ pub async fn reload(agent: &Agent) -> Result<Reloaded, ReloadError> {
     agent.reload_from(source).await
 }
 
-/// The timeout for [`Agent::shutdown`]: the gateway's notice and drain, and a margin for all later steps.
-#[must_use]
-pub fn shutdown_timeout(agent: &Agent) -> Duration {
-    const MARGIN: Duration = Duration::from_secs(30);
-    agent.config.borrow().gateway.as_ref().map_or(MARGIN, |gateway| gateway.notice + gateway.drain + MARGIN)
+/// The first step of [`Agent::shutdown`], and the only one without a time limit of its own: stops the gateway, and
+/// waits for the requests that it has accepted.
+pub async fn stop_gateway(agent: &mut Agent) {
+    agent.stop_gateway().await;
 }
 
 /// Waits up to `timeout` until every direct engine has been polled once, and returns the gateway's engines. Their first

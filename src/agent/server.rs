@@ -9,6 +9,7 @@ mod http2;
 mod limits;
 mod listen;
 mod origin;
+mod peer;
 mod socket;
 mod state;
 mod token;
@@ -28,6 +29,7 @@ pub(in crate::agent) use handoff::Handoff;
 pub use limits::Limits;
 pub(in crate::agent) use listen::{HttpService, Protocols};
 pub(in crate::agent) use origin::refuse_foreign_pages;
+pub(in crate::agent) use peer::is_from_own_user;
 pub(in crate::agent) use state::ServerState;
 pub(in crate::agent) use token::bearer;
 
@@ -98,8 +100,8 @@ impl ApiServer {
         self.state.set_access(access);
     }
 
-    /// Stops accepting connections, ends the event streams, gives requests in flight [`Limits::grace`] to finish, and
-    /// closes the rest.
+    /// Stops accepting connections, ends the event streams, and waits for the requests in flight. If there is a
+    /// [`Limits::grace`], it closes those that take longer.
     pub async fn shutdown(mut self) {
         self.state.closing.cancel();
         while self.listeners.join_next().await.is_some() {}

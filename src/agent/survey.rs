@@ -18,7 +18,7 @@ use crate::base::model::NodeName;
 use crate::cores::routing::{CheckReport, EngineView, Input};
 use crate::engines::EngineStatus;
 use crate::engines::copy_prompt::PromptKind;
-use crate::io::config::{AgentConfig, OPEN_GATEWAY};
+use crate::io::config::AgentConfig;
 use crate::io::metrics::Metrics;
 
 /// The first polls must end within this fraction of the survey's time limit.
@@ -86,8 +86,7 @@ pub(crate) async fn run(
     let failed_before =
         Vec::from_iter(first_views.iter().filter_map(|it| Some((&it.name, failed_fetches_of(&it.name)?))));
 
-    // Leave out the warning about an open gateway, because the survey opens no port for clients.
-    let mut notes = Vec::from_iter(config.warnings.iter().filter(|warning| *warning != OPEN_GATEWAY).cloned());
+    let mut notes = config.warnings.clone();
     let listed = config.direct_engines();
     let (_sender, config) = watch::channel(Arc::new(config));
     let engines = EngineAdmin { direct: parts.direct.clone(), config: config.clone() };

@@ -54,6 +54,18 @@ pub(crate) fn names(path: &str) -> Option<&'static [&'static str]> {
     ROUTES.into_iter().find(|names| names.contains(&path))
 }
 
+/// Removes the field that shows how busy the engine is, at any depth.
+pub(crate) fn remove_load(value: &mut Value) {
+    match value {
+        Value::Object(fields) => {
+            fields.remove("last_gen_throughput");
+            fields.values_mut().for_each(remove_load);
+        }
+        Value::Array(items) => items.iter_mut().for_each(remove_load),
+        _ => {}
+    }
+}
+
 /// Removes every field that is not on the allowlist, at any depth.
 pub(crate) fn retain_public_fields(value: &mut Value) {
     match value {

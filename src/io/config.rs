@@ -22,6 +22,7 @@ mod reader;
 mod secret;
 mod sections;
 pub(crate) mod source;
+mod state_dir;
 mod suggest;
 mod thresholds;
 mod units;
@@ -47,7 +48,7 @@ pub use sections::{
     ApiConfig, ApiTls, ArenaConfig, DecodeConfig, EngineConfig, EngineKind, JournalConfig, MeshConfig, MetricsConfig,
     NodeConfig, ProbeConfig, RailConfig, RecordsConfig, TlsConfig, TransferConfig,
 };
-pub(crate) use source::{ConfigSource, OPEN_GATEWAY};
+pub(crate) use source::ConfigSource;
 pub(crate) use suggest::unknown_key;
 pub use units::{format_size, parse_duration, parse_size};
 

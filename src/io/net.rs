@@ -13,6 +13,7 @@ mod netlink;
 mod reset;
 pub(crate) mod routes;
 pub(crate) mod secret;
+pub(crate) mod socket_owner;
 pub(crate) mod tcp_sockets;
 mod tls;
 pub(crate) mod trains;

@@ -47,5 +47,5 @@ def shows_only_engines(watching: Watching, page: Page, shots: Path) -> None:
     watching.set_faults("wrong", garble=False)
     expect(page.locator('#lanes .well[title^="resolved"]')).to_be_attached()
     post(f"http://{watching.gateway}/v1/completions", REQUEST)
-    expect(page.locator("#requests tbody")).to_contain_text(re.compile(r"\.g0.*(good|slow|wrong)"))
+    expect(page.locator("#requests tbody")).to_contain_text(re.compile(r"seam-[0-9a-f]{16}.*(good|slow|wrong)"))
     page.screenshot(path=shots / "without-agents.png", full_page=True)

@@ -6,6 +6,7 @@ import signal
 import subprocess
 import sys
 import time
+import uuid
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Self
@@ -28,6 +29,9 @@ class Process:
         own_session: bool = True,
     ) -> None:
         self.name, self.log = name, log
+        # A gateway must neither store its orders in the user's home, nor find those of an earlier one on its port.
+        state = log.absolute().with_name(f"state-{uuid.uuid4().hex}")
+        env = {**(os.environ if env is None else env), "XDG_STATE_HOME": str(state)}
         with log.open("ab") as out:
             self._child = subprocess.Popen(
                 command,

@@ -1,14 +1,12 @@
 //! Diagnostics for operators. Also checks that drains and leases end, whatever an engine reports.
 
-use std::os::unix::net::UnixDatagram;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use axum::http::StatusCode;
 use axum::{Json, Router, routing};
-use rustix::process::{Pid, Signal, kill_process};
 use seam::api::{MemberLine, Status};
 use seam::console::Overview;
 use seam::doctor::{Finding, Verdict};
@@ -19,7 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::direct::aggregated;
 use crate::engines::{Connector, Engines, Kind, Options, Role, options};
-use crate::mesh::{GATEWAY, Host, Mesh, NO_CHECKS_TOML, PLAIN, end, listen, plain, with};
+use crate::mesh::{Host, Mesh, NO_CHECKS_TOML, PLAIN, end, listen, plain, with};
 use crate::support::common::until;
 use crate::support::http::{json_request, open};
 
@@ -314,35 +312,4 @@ async fn a_gateway_that_cannot_connect_to_a_reported_engine_says_so_and_is_not_r
     let readiness = seam::client::Client::new(&gateway.url(), None).unwrap().text("/readiness").await;
     assert!(readiness.is_err(), "{readiness:?}");
     end([gateway, d0]).await;
-}
-
-#[test]
-fn systemd_is_asked_to_wait_for_the_gateways_drain() {
-    struct Process(std::process::Child);
-    impl Drop for Process {
-        fn drop(&mut self) {
-            let _ = (self.0.kill(), self.0.wait());
-        }
-    }
-    let temp = tempfile::tempdir().unwrap();
-    let (dir, config, path) = (temp.path().display(), temp.path().join("g0.toml"), temp.path().join("notify"));
-    let text = format!(
-        "[node]\nname = 'g0'\nroles = ['router']\ndata_dir = '{dir}/data'\n[mesh]\nbind = '127.0.0.1:0'\n\
-         [tls]\ndev = true\ndev_dir = '{dir}/ca'\n[api]\nbind = '127.0.0.1:0'\n{GATEWAY}drain = '1h'\n"
-    );
-    std::fs::write(&config, text).unwrap();
-    let socket = UnixDatagram::bind(&path).unwrap();
-    socket.set_read_timeout(Some(crate::support::common::wait_timeout())).unwrap();
-    let receive = || {
-        let mut buffer = [0; 200];
-        let count = socket.recv(&mut buffer).unwrap();
-        String::from_utf8(buffer[..count].to_vec()).unwrap()
-    };
-    let mut command = Command::new(env!("CARGO_BIN_EXE_seam-agent"));
-    command.arg("--config").arg(&config).env("NOTIFY_SOCKET", &path).env_remove("WATCHDOG_USEC");
-    let mut agent = Process(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
-    assert_eq!(receive(), "READY=1");
-    kill_process(Pid::from_child(&agent.0), Signal::TERM).unwrap();
-    assert_eq!(receive(), "STOPPING=1\nEXTEND_TIMEOUT_USEC=3630000000");
-    assert!(agent.0.wait().unwrap().success());
 }

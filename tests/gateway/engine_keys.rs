@@ -7,7 +7,7 @@ use seam::unstable::engines::Secret;
 use seam::unstable::routing::EngineRole;
 use serde_json::{Value, json};
 
-use crate::direct::{aggregated, serves};
+use crate::direct::aggregated;
 use crate::engines::{Engine, Kind, Options};
 use crate::mesh::{Host, plain, with};
 use crate::scripted::{self, Scripted};
@@ -65,15 +65,9 @@ async fn the_api_key_flag_is_sent_for_every_client_that_the_gateway_admits() {
     without_flag.ends().await;
 
     source.set_engine_key(Secret(KEY.to_owned()));
-    let open = Host::from_flags(source.clone(), &[]).await;
-    serves(&open, &plain(0)).await;
-    assert_eq!(status(&open, "EMPTY", "tiny").await, 200);
-    for (key, has_session) in [("Bearer ann", false), ("Bearer ann", true), ("Bearer bob", false)] {
-        let reply = open.ask_with(&[("authorization", key), ("x-session-id", "1")], &plain(0)).await;
-        let record = serde_json::to_string(&open.record(&reply).await).unwrap();
-        assert_eq!(record.contains("it has the session"), has_session, "clients stay apart: {record}");
-    }
-    open.ends().await;
+    let shared = Host::from_flags(source.clone(), &[]).await;
+    assert_eq!([status(&shared, KEY, "tiny").await, status(&shared, "EMPTY", "tiny").await], [200, 401]);
+    shared.ends().await;
 
     let closed = Host::from_flags(source, &[&requires_keys]).await;
     assert_eq!(
@@ -103,8 +97,9 @@ async fn an_engine_that_rejects_the_key_of_the_gateway_is_named_and_no_client_ge
         urls.iter().for_each(|url| source.add_engine(&url.parse().unwrap(), EngineRole::Both, None, None));
         source.set_engine_key(Secret(KEY.to_owned()));
         let gateway = Host::from_flags(source, &[&round_robin[..], &more].concat()).await;
+        let key = if more.is_empty() { KEY } else { "client-key-0123456789" };
         for _ in 0..2 {
-            assert_eq!(status(&gateway, "client-key-0123456789", "tiny").await, expected);
+            assert_eq!(status(&gateway, key, "tiny").await, expected);
         }
         assert!(gateway.agent.metrics().render().contains(r#"seam_gateway_retries_total{reason="key_rejected"}"#));
         let notes = gateway.client.get::<Status>("/v1/status").await.unwrap().notes.concat();
@@ -124,7 +119,7 @@ async fn the_401_of_a_route_without_a_prompt_is_the_clients_only_if_the_key_is()
             source.set_engine_key(Secret(KEY.to_owned()));
         }
         let gateway = Host::from_flags(source, &["gateway.output_check=off"]).await;
-        assert_eq!(get(&gateway.url(), "/version").await.unwrap().status, expected);
+        assert_eq!(call_with_key(&gateway.url(), Method::GET, "/version", KEY).await.unwrap().status, expected);
         gateway.ends().await;
     }
 }

@@ -119,7 +119,7 @@ async fn a_websocket_needs_a_key_finds_its_model_counts_as_load_and_outlasts_a_s
     let keys = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&keys, format!("client {KEY}")).unwrap();
     let keys = format!("gateway.token_file={}", keys.path().display());
-    let gateway = Host::pool_with(&servers.each_ref().map(|(url, _)| url.as_str()), &[&keys, "gateway.drain=1h"]).await;
+    let gateway = Host::pool_with(&servers.each_ref().map(|(url, _)| url.as_str()), &[&keys]).await;
     let (url, realtime) = (gateway.url(), &servers[2].0);
     let requests = async || gateway.engines().await.iter().find(|it| it.url == *realtime).unwrap().requests();
     assert!(handshake(&url, "?model=b", "another").await.1.starts_with("HTTP/1.1 401"));

@@ -10,6 +10,7 @@
 
 mod abandoned_legs;
 mod aborts;
+mod access;
 mod affinity;
 mod classes;
 mod clients;
@@ -57,6 +58,7 @@ mod routing_log;
 mod scripted;
 mod separate_caches;
 mod slow_status;
+mod stopping;
 mod stored_responses;
 mod streams;
 #[path = "../../src/base/sweep.rs"]

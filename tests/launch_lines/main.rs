@@ -5,6 +5,7 @@
 mod certificates;
 mod demo;
 mod secret;
+mod stopping;
 
 #[path = "../support"]
 #[allow(dead_code, reason = "each crate uses a part of the shared support")]
@@ -24,7 +25,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use support::common::until;
-use support::http::{get, post};
+use support::http::{call_with_key, get, post};
 use support::ports;
 
 const FREE_PORTS: &str = "--port 0 --set api.bind=127.0.0.1:0";
@@ -56,7 +57,11 @@ impl Gateway {
 
     /// Starts the process and waits until the whole banner is printed.
     async fn start(line: &str) -> Self {
-        let mut gateway = Self::spawn(line);
+        Self::start_with(line, &[]).await
+    }
+
+    async fn start_with(line: &str, env: &[(&str, &str)]) -> Self {
+        let mut gateway = Self::spawn_with(line, env);
         until("the banner is printed", async || {
             assert_eq!(gateway.child.try_wait().unwrap(), None, "{}", gateway.log());
             let banner = gateway.banner();
@@ -262,6 +267,17 @@ async fn an_unsupported_flag_is_a_usage_error() {
     assert_eq!(gateway.exit_code().await, Some(2));
     assert!(!only_line(&gateway.log(), "gateway.token_file").contains("hunter2"));
     assert_eq!(gateway.banner(), "");
+}
+
+#[tokio::test]
+async fn the_api_key_may_come_from_the_environment_and_the_flag_wins() {
+    for (flag, key, other) in [("", "one", "two"), ("--api-key two", "two", "one")] {
+        let gateway = Gateway::start_with(&format!("{FREE_PORTS} {flag}"), &[("SEAM_API_KEY", "one")]).await;
+        for (sent, status) in [("", 401), (other, 401), (key, 200)] {
+            let reply = call_with_key(&gateway.origin(), hyper::Method::GET, "/workers", sent).await.unwrap();
+            assert_eq!(reply.status, status, "{flag} {sent}");
+        }
+    }
 }
 
 #[tokio::test]

@@ -11,6 +11,7 @@ use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
 
 use super::body::{at_most, json, large_json, optional_json, query, segment};
+use super::guard::is_operator;
 use super::problem::Refusal;
 use super::state::ApiState;
 use crate::agent::server::trace_context::traceparent;
@@ -29,6 +30,9 @@ const DECISIONS: usize = 100;
 /// The maximum number of decisions in a response.
 const MAX_DECISIONS: usize = 1000;
 
+/// The start of the names of the metrics with the label `client`.
+const CLIENT_SERIES: &str = "seam_gateway_client_";
+
 const OPENAPI: &str = include_str!("../../../docs/openapi.json");
 
 pub(super) async fn healthz() -> &'static str {
@@ -39,8 +43,13 @@ pub(super) async fn readyz(State(api): Api) -> Result<&'static str, Refusal> {
     if api.service.ready() { Ok("ready\n") } else { Err(Refusal::not_ready()) }
 }
 
-pub(super) async fn metrics(State(api): Api) -> impl IntoResponse {
-    metrics_text(api.service.metrics_text())
+/// Other users of the host get no series that names a client.
+pub(super) async fn metrics(State(api): Api, request: Request) -> impl IntoResponse {
+    let text = api.service.metrics_text();
+    if is_operator(&api, &request) {
+        return metrics_text(text);
+    }
+    metrics_text(text.split_inclusive('\n').filter(|line| !line.starts_with(CLIENT_SERIES)).collect())
 }
 
 pub(super) fn metrics_text(text: String) -> impl IntoResponse {

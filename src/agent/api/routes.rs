@@ -55,7 +55,7 @@ fn bypass_router<F: Future<Output: IntoResponse> + Send>(
 ) -> BoxFuture<'static, Result<Response, Infallible>> {
     let api = Arc::clone(api);
     Box::pin(async move {
-        Ok(match admit(&api, request.headers()) {
+        Ok(match admit(&api, &request) {
             Ok(_permit) => handler(State(Arc::clone(&api)), request).await.into_response(),
             Err(refusal) => refusal.into_response(),
         })

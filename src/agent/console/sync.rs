@@ -30,7 +30,7 @@ const SLOW_PEERS_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) struct OrderSync {
     applier: Arc<OrderApplier>,
-    /// The file in which the orders are stored, or `None` if there is no data directory.
+    /// The file in which the orders are stored, or `None` if there is no directory for it.
     pub(crate) file: Option<OrderFile>,
     /// Whether a peer's orders have been applied since this agent started.
     is_caught_up: watch::Sender<bool>,
@@ -116,7 +116,7 @@ impl OrderSync {
         loop {
             orders.unsaved.notified().await;
             if let Err(error) = file.save(orders).await {
-                tracing::error!(%error, "storing the orders in node.data_dir failed");
+                tracing::error!(%error, "storing the orders failed");
             }
         }
     }

@@ -15,10 +15,6 @@ use crate::base::model::{Workload, WorkloadName};
 use crate::cores::policy::limits::Limits;
 use crate::cores::routing::{Class, QueueTerms};
 
-/// The hash of the API key that a client sent. It is kept when the gateway replaces that key with the engines' key.
-#[derive(Clone, Copy)]
-pub(super) struct ReplacedKey(pub(super) u64);
-
 /// The client of a request, and its priority.
 #[derive(Clone)]
 pub(super) struct Caller {

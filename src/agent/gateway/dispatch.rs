@@ -1,4 +1,4 @@
-//! The gateway's routes, client authentication, and CORS.
+//! The gateway's routes and CORS.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -6,20 +6,20 @@ use std::time::Duration;
 
 use axum::extract::Request;
 use axum::http::header::{
-    ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_REQUEST_METHOD, AUTHORIZATION,
-    CONNECTION, ORIGIN, UPGRADE, VARY,
+    ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_REQUEST_METHOD, CONNECTION, ORIGIN,
+    UPGRADE, VARY,
 };
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Version};
 use axum::response::{IntoResponse, Response};
 
-use super::caller::ReplacedKey;
+use super::access::{authenticate, authorize_listing};
 use super::error::{self, GatewayError, json};
 use super::pass_through::{PassThrough, no_engine};
 use super::request_line::without_trailing_slash;
 use super::state::{FromEngine, Gateway};
-use super::{accounting, engine_info, engine_metrics, flush, headers, intake, keys, models, workers};
+use super::{accounting, engine_info, engine_metrics, flush, headers, intake, models, workers};
 use crate::cores::routing::{Route, Router};
-use crate::engines::{Secret, info_routes, open_routes};
+use crate::engines::{info_routes, open_routes};
 
 const ANTHROPIC_REQUEST_ID: HeaderName = HeaderName::from_static("request-id");
 /// The timeout for fetching CORS headers from an engine, for a response that the gateway generates itself.
@@ -166,7 +166,9 @@ pub(super) async fn handle(gateway: Arc<Gateway>, mut request: Request) -> Resul
             Box::pin(models::get(&gateway, Some(&decode(id)), request.headers())).await.into_response()
         }
         (&Method::GET, Some(Resource::EngineInfo(names)), Ok(client)) => {
-            Box::pin(engine_info::get(&gateway, names, request.headers(), client.is_some())).await.into_response()
+            let shows_load = authorize_listing(&gateway, is_operator, &request).is_ok();
+            let info = engine_info::get(&gateway, names, request.headers(), client.is_some(), shows_load);
+            Box::pin(info).await.into_response()
         }
         (&Method::POST, Some(Resource::FlushCache), _) => {
             Box::pin(flush::flush_all(&gateway, is_operator, request.headers())).await.into_response()
@@ -182,10 +184,18 @@ pub(super) async fn handle(gateway: Arc<Gateway>, mut request: Request) -> Resul
         (&Method::POST, Some(Resource::RemoveWorker), _) => {
             workers::remove_by_query(&gateway, is_operator, request.headers(), &uri).into_response()
         }
-        (&Method::GET, Some(Resource::WorkerUrls), _) => workers::urls(&gateway),
-        (&Method::GET, Some(Resource::WorkerLoads), _) => workers::loads(&gateway),
-        (&Method::GET, Some(Resource::Workers), _) => workers::list(&gateway),
-        (&Method::GET, Some(Resource::Worker(id)), _) => workers::get(&gateway, &decode(id)).into_response(),
+        (&Method::GET, Some(Resource::WorkerUrls), _) => {
+            authorize_listing(&gateway, is_operator, &request).map(|()| workers::urls(&gateway)).into_response()
+        }
+        (&Method::GET, Some(Resource::WorkerLoads), _) => {
+            authorize_listing(&gateway, is_operator, &request).map(|()| workers::loads(&gateway)).into_response()
+        }
+        (&Method::GET, Some(Resource::Workers), _) => {
+            authorize_listing(&gateway, is_operator, &request).map(|()| workers::list(&gateway)).into_response()
+        }
+        (&Method::GET, Some(Resource::Worker(id)), _) => authorize_listing(&gateway, is_operator, &request)
+            .and_then(|()| workers::get(&gateway, &decode(id)))
+            .into_response(),
         (&Method::POST, Some(Resource::Workers), _) => {
             Box::pin(workers::add(&gateway, is_operator, request)).await.into_response()
         }
@@ -215,7 +225,7 @@ pub(super) async fn handle(gateway: Arc<Gateway>, mut request: Request) -> Resul
     }
     // While the gateway is stopping, ask an HTTP/1 client to close its connection, because load balancers redirect only
     // new connections. HTTP/2 clients get a GOAWAY frame instead.
-    if is_http1 && gateway.handle.is_stopping() && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+    if is_http1 && gateway.handle.is_draining() && response.status() != StatusCode::SWITCHING_PROTOCOLS {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
     Ok(response)
@@ -238,37 +248,12 @@ fn decode(segment: &str) -> std::borrow::Cow<'_, str> {
     percent_encoding::percent_decode_str(segment).decode_utf8_lossy()
 }
 
-/// Checks the client's API key, and returns its owner; `None` if the gateway has no keys. The key is removed from
-/// the request, so that it never reaches an engine.
-fn authenticate(gateway: &Gateway, request: &mut Request) -> Result<Option<keys::Owner>, GatewayError> {
-    let access = gateway.handle.access();
-    let Some(keys) = &access.keys else {
-        // If `--api-key` is set, send that key to the engines in place of every client's own key, as other routers do.
-        if let Some(Secret(key)) = gateway.config.borrow().source.engine_key()
-            && let Ok(value) = HeaderValue::try_from(format!("Bearer {key}"))
-        {
-            let own = ReplacedKey(headers::client(request.headers(), None));
-            request.extensions_mut().insert(own);
-            request.headers_mut().insert(AUTHORIZATION, value);
-        }
-        return Ok(None);
-    };
-    let headers = request.headers_mut();
-    let owner = keys.owner(headers).cloned();
-    let had_key = headers.remove(AUTHORIZATION).is_some() | headers.remove(keys::API_KEY).is_some();
-    owner.map(Some).ok_or_else(|| {
-        let problem = if had_key { "the API key is not valid for this gateway" } else { "no API key was sent" };
-        let message = format!("{problem}: send `Authorization: Bearer KEY` with a key from the gateway's operator");
-        GatewayError::new(StatusCode::UNAUTHORIZED, "invalid_api_key", message)
-    })
-}
-
 fn ok() -> Response {
     json(StatusCode::OK, &serde_json::json!({"status": "ok"}))
 }
 
 fn readiness(gateway: &Gateway, may_be_empty: bool) -> Response {
-    if gateway.handle.is_stopping() || gateway.cores.drain.is_operator_drained() {
+    if gateway.handle.is_draining() || gateway.cores.drain.is_operator_drained() {
         let message = "this gateway is draining; send requests to another one";
         return GatewayError::new(StatusCode::SERVICE_UNAVAILABLE, "draining", message).into_response();
     }

@@ -16,12 +16,13 @@ use crate::engines::info_routes;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Asks one engine of each kind in turn, and returns the response of the first that has the route. `names` lists all
-/// aliases of that route.
+/// aliases of that route. The engine's throughput tells of other clients' traffic, and is left out unless `shows_load`.
 pub(super) async fn get(
     gateway: &Gateway,
     names: &[&str],
     headers: &HeaderMap,
     is_authenticated: bool,
+    shows_load: bool,
 ) -> Result<Response, GatewayError> {
     let mut engines: Vec<_> =
         gateway.cores.router.read(|fleet, _| fleet.engines.engines_up().map(|(_, it)| it.clone()).collect());
@@ -31,7 +32,12 @@ pub(super) async fn get(
     let mut error = None;
     for engine in &engines {
         match ask(&request, engine, names).await {
-            Ok(Some(info)) => return Ok(json(StatusCode::OK, &info)),
+            Ok(Some(mut info)) => {
+                if !shows_load {
+                    info_routes::remove_load(&mut info);
+                }
+                return Ok(json(StatusCode::OK, &info));
+            }
             Ok(None) => {}
             Err(failure) => error = Some(failure),
         }

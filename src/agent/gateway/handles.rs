@@ -1,6 +1,6 @@
 //! How the rest of the agent reaches its gateway.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use tokio_rustls::TlsAcceptor;
@@ -46,7 +46,10 @@ impl ClientAccess {
 
 pub(crate) struct GatewayHandle {
     access: RwLock<ClientAccess>,
-    stopping: CancellationToken,
+    /// Cancelled when the gateway is told to stop. It still serves the requests that it has accepted.
+    draining: CancellationToken,
+    /// Set once the last of those requests has ended.
+    is_stopping: AtomicBool,
     /// Cancelled once the gateway knows which engines are drained, or has given up waiting for its peers.
     knows_drains: CancellationToken,
     pub(super) ignored_headers: IgnoredHeaders,
@@ -60,7 +63,8 @@ impl GatewayHandle {
     pub(crate) fn new(access: ClientAccess, knows_drains: CancellationToken) -> Self {
         Self {
             access: RwLock::new(access),
-            stopping: CancellationToken::new(),
+            draining: CancellationToken::new(),
+            is_stopping: AtomicBool::new(false),
             knows_drains,
             ignored_headers: IgnoredHeaders::default(),
             kv_legs: TaskTracker::new(),
@@ -83,19 +87,24 @@ impl GatewayHandle {
 
     pub(super) fn protocols(self: &Arc<Self>) -> Protocols {
         let handle = self.clone();
-        Protocols { tls: Arc::new(move || handle.access().tls.clone()), http2_until: Some(self.stopping.clone()) }
+        Protocols { tls: Arc::new(move || handle.access().tls.clone()), http2_until: Some(self.draining.clone()) }
     }
 
     /// From now on, fails the readiness check and asks clients to close their connections.
+    pub(crate) fn mark_draining(&self) {
+        self.draining.cancel();
+    }
+
+    /// Ends the output checks and the test transfers. Accepted requests depend on them, so call this after those.
     pub(crate) fn mark_stopping(&self) {
-        self.stopping.cancel();
+        self.is_stopping.store(true, Ordering::Relaxed);
     }
 
     /// Waits until no decode leg has its KV cache in flight.
     pub(crate) async fn await_kv_legs(&self) {
         self.kv_legs.close();
         if !self.kv_legs.is_empty() {
-            tracing::info!(legs = self.kv_legs.len(), "waiting for KV transfers in flight, within gateway.drain");
+            tracing::info!(legs = self.kv_legs.len(), "waiting for KV transfers in flight");
         }
         self.kv_legs.wait().await;
     }
@@ -104,13 +113,21 @@ impl GatewayHandle {
         self.knows_drains.is_cancelled()
     }
 
-    /// Waits until the gateway knows which engines are drained, or is stopping.
+    /// Waits until the gateway knows which engines are drained.
     pub(super) async fn await_drains(&self) {
-        self.stopping.run_until_cancelled(self.knows_drains.cancelled()).await;
+        self.knows_drains.cancelled().await;
+    }
+
+    pub(super) async fn await_draining(&self) {
+        self.draining.cancelled().await;
+    }
+
+    pub(super) fn is_draining(&self) -> bool {
+        self.draining.is_cancelled()
     }
 
     pub(super) fn is_stopping(&self) -> bool {
-        self.stopping.is_cancelled()
+        self.is_stopping.load(Ordering::Relaxed)
     }
 
     /// Moves a request between the per-phase counters. The phase is `None` before the request begins and after it ends.

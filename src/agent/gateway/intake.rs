@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::accounting::{self, Accounting};
-use super::caller::{Caller, ReplacedKey};
+use super::caller::Caller;
 use super::class_rules::ClientNames;
 use super::error::GatewayError;
 use super::keep_alive::{KeepAlive, Pending};
@@ -125,8 +125,7 @@ async fn accept(
     let mut headers = head.headers;
     let name_in_file = owner.map(|it| it.name.as_str());
     let name = owner.map(|it| it.label.clone());
-    let replaced = head.extensions.get::<ReplacedKey>();
-    let client = replaced.map_or_else(|| headers::client(&headers, name_in_file), |key| key.0);
+    let client = headers::client(&headers, name_in_file);
     let tenant = gateway.option(|options| headers::tenant(&headers, options.tenant_header.as_deref()?, client));
     let (label, client) = match (tenant, &name) {
         (Some((tenant, hash)), Some(name)) => (Some(format!("{name}/{tenant}")), hash),
@@ -151,7 +150,7 @@ async fn accept(
             headers,
             line,
             name,
-            uses_gateway_key: owner.is_some() || replaced.is_some(),
+            uses_gateway_key: owner.is_some() || gateway.config.borrow().source.engine_key().is_some(),
             label,
             client,
             id,
@@ -177,10 +176,9 @@ fn take_place(gateway: &Gateway, client: u64) -> Result<Claim, GatewayError> {
     place.grow_to(1).map(|()| place).map_err(|_| {
         gateway.cores.metrics.dropped("gateway_requests");
         let limit = gateway.in_flight.capacity();
-        let free = gateway.in_flight.free();
         let message = format!(
-            "{} requests are in flight, of at most {limit}; the last eighth is kept for clients that have few; retry later",
-            limit - free
+            "too many requests are in flight: the limit is {limit}, and the last eighth is kept for clients that have \
+             few; retry later"
         );
         GatewayError::new(StatusCode::SERVICE_UNAVAILABLE, "too_many_requests", message).retry_later()
     })

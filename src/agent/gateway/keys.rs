@@ -136,9 +136,13 @@ impl Keys {
 
     /// The owner of a request's key.
     pub(super) fn owner(&self, headers: &HeaderMap) -> Option<&Owner> {
-        let shown = bearer(headers).or_else(|| headers.get(API_KEY)?.to_str().ok());
-        self.owners.get(&self.tag(shown?))
+        self.owners.get(&self.tag(sent_in(headers)?))
     }
+}
+
+/// The API key in a request's headers.
+pub(super) fn sent_in(headers: &HeaderMap) -> Option<&str> {
+    bearer(headers).or_else(|| headers.get(API_KEY)?.to_str().ok())
 }
 
 /// A valid line of the file.

@@ -36,17 +36,23 @@ pub(super) struct Frames {
     payload_left: u64,
     /// A close frame has begun.
     pub(super) has_close: bool,
+    /// Whether the current frame is a close, ping or pong frame.
+    is_control: bool,
 }
 
 impl Frames {
-    pub(super) fn push(&mut self, mut bytes: &[u8]) {
+    /// Follows the next bytes, and returns whether they contain part of a message.
+    pub(super) fn push(&mut self, mut bytes: &[u8]) -> bool {
+        let mut has_data = false;
         loop {
             let skipped = self.payload_left.min(bytes.len() as u64);
             self.payload_left -= skipped;
-            let Some([byte, rest @ ..]) = bytes.get(skipped as usize..) else { return };
+            has_data |= skipped > 0 && !self.is_control;
+            let Some([byte, rest @ ..]) = bytes.get(skipped as usize..) else { return has_data };
             self.header.push(*byte);
             if let Some((header, _)) = Header::parse(&self.header) {
                 self.has_close |= header.opcode == CLOSE;
+                self.is_control = header.opcode >= CLOSE;
                 self.payload_left = header.payload_bytes;
                 self.header.clear();
             }
@@ -121,7 +127,7 @@ mod tests {
         let bytes = [&masked[..], &[0x88; 126], &long, &[0x88, 0], &[0x89, 0]].concat();
         for size in 1..=bytes.len() {
             let mut frames = Frames::default();
-            bytes.chunks(size).for_each(|chunk| frames.push(chunk));
+            bytes.chunks(size).for_each(|chunk| _ = frames.push(chunk));
             assert!(frames.is_between_frames() && !frames.has_close);
             frames.push(&close_frame(1000)[..3]);
             assert!(!frames.is_between_frames() && frames.has_close);

@@ -1,6 +1,7 @@
 //! The state that all requests of a gateway share.
 
 use std::collections::BTreeSet;
+use std::hash::{BuildHasher as _, RandomState};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
 
@@ -30,8 +31,8 @@ pub(super) struct Gateway {
     pub(super) decisions: Decisions,
     pub(super) node: NodeName,
     pub(super) started: Instant,
-    /// The start of every request name that this gateway generates.
-    pub(super) name_prefix: String,
+    /// The random key of the hash (SipHash) that turns the numbers of requests into their names.
+    pub(super) name_key: RandomState,
     pub(super) config: watch::Receiver<Arc<AgentConfig>>,
     /// The workload classes, cached for the configuration that they came from.
     pub(super) classes: Mutex<(Weak<AgentConfig>, Arc<[Workload]>)>,
@@ -74,9 +75,10 @@ impl Gateway {
         self.requests.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Returns the name of the request with this number. The name is unique across all gateways.
+    /// Returns the name of the request with this number. Clients see the name, so it is random: it reveals neither the
+    /// host nor how many requests came before.
     pub(super) fn request_name(&self, number: u64) -> String {
-        [self.name_prefix.as_str(), &number.to_string()].concat()
+        format!("seam-{:016x}", self.name_key.hash_one(number))
     }
 
     pub(super) fn probe_log(&self) -> Option<MutexGuard<'_, ProbeLog>> {

@@ -4,6 +4,8 @@
 //! side closes it. If the engine sends no close frame, the client gets one from the gateway.
 
 use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -14,9 +16,10 @@ use futures_util::FutureExt as _;
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf, copy, sink, split};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::accounting::Ending;
+use super::handles::GatewayHandle;
 use super::handshake::{EngineSocket, Handshake, Refusal, add_upgrade};
 use super::proxy::Proxy;
 use super::socket_frames::{Frames, close_frame};
@@ -26,6 +29,8 @@ const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the gateway waits for a client to answer a close frame. It waits because closing the socket while the
 /// client's bytes are unread would reset the connection.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// A stopping gateway closes a WebSocket that has carried no message for this long. Pings do not count.
+const IDLE_AT_SHUTDOWN: Duration = Duration::from_secs(20);
 const BUFFER_BYTES: usize = 8 << 10;
 /// The status codes of close frames (RFC 6455, section 7.4.1).
 const GOING_AWAY: u16 = 1001;
@@ -71,7 +76,9 @@ async fn relay(client: OnUpgrade, engine: EngineSocket, mut proxy: Box<Proxy>) {
 /// Relays both directions until either one ends, because a WebSocket cannot be half closed.
 async fn exchange(client: &mut Client, engine: EngineSocket, proxy: &mut Proxy) -> Ending<'static> {
     let (from_engine, socket) = split(engine.connection);
-    let mut to_engine = Writer { socket, frames: Frames::default() };
+    let has_traffic = client.writer.has_traffic.clone();
+    let mut to_engine = Writer { socket, frames: Frames::default(), has_traffic: has_traffic.clone() };
+    let handle = proxy.gateway.handle.clone();
     let found_wrong = async {
         while proxy.wrong_output().is_none() {
             sleep(REVIEW_INTERVAL).await;
@@ -83,15 +90,37 @@ async fn exchange(client: &mut Client, engine: EngineSocket, proxy: &mut Proxy) 
         // last frames.
         Ok(()) = to_engine.copy(&mut client.reader) => false,
         () = found_wrong => return Ending::WrongOutput,
+        () = idle_at_shutdown(&handle, &has_traffic) => {
+            client.close_code = GOING_AWAY;
+            return Ending::Complete;
+        }
     };
     let is_orderly = client.writer.frames.has_close || to_engine.frames.has_close;
     if has_engine_ended && !is_orderly { Ending::EngineDisconnected } else { Ending::Complete }
+}
+
+/// Resolves once the gateway is stopping and the socket is idle. An idle socket would otherwise delay the stop for ever.
+async fn idle_at_shutdown(handle: &GatewayHandle, has_traffic: &AtomicBool) {
+    handle.await_draining().await;
+    until_idle(has_traffic).await;
+}
+
+async fn until_idle(has_traffic: &AtomicBool) {
+    let mut since = Instant::now();
+    while since.elapsed() < IDLE_AT_SHUTDOWN {
+        sleep(REVIEW_INTERVAL).await;
+        if has_traffic.swap(false, Ordering::Relaxed) {
+            since = Instant::now();
+        }
+    }
 }
 
 /// One direction of a socket, and the frames that have been written to it.
 struct Writer {
     socket: WriteHalf<Socket>,
     frames: Frames,
+    /// Set whenever part of a message is written. Both directions share it.
+    has_traffic: Arc<AtomicBool>,
 }
 
 impl Writer {
@@ -113,7 +142,9 @@ impl Writer {
             if written.is_empty() {
                 return Err(io::ErrorKind::WriteZero.into());
             }
-            self.frames.push(written);
+            if self.frames.push(written) {
+                self.has_traffic.store(true, Ordering::Relaxed);
+            }
             bytes = rest;
         }
         self.socket.flush().await
@@ -123,12 +154,15 @@ impl Writer {
 struct Client {
     reader: ReadHalf<Socket>,
     writer: Writer,
+    /// The status code that the client gets if the engine has sent no close frame.
+    close_code: u16,
 }
 
 impl Client {
     fn new(connection: Upgraded) -> Self {
         let (reader, socket) = split(TokioIo::new(connection));
-        Self { reader, writer: Writer { socket, frames: Frames::default() } }
+        let writer = Writer { socket, frames: Frames::default(), has_traffic: Arc::default() };
+        Self { reader, writer, close_code: INTERNAL_ERROR }
     }
 
     async fn send_close(&mut self, code: u16) -> io::Result<()> {
@@ -140,7 +174,7 @@ impl Client {
 
     async fn close(mut self) {
         let closed = async {
-            self.send_close(INTERNAL_ERROR).await?;
+            self.send_close(self.close_code).await?;
             self.writer.socket.shutdown().await?;
             copy(&mut self.reader, &mut sink()).await
         };
@@ -149,9 +183,32 @@ impl Client {
 }
 
 impl Drop for Client {
-    /// Tries to send a close frame without blocking. At shutdown, the gateway drops its open sockets and does not wait
-    /// for their clients.
+    /// Tries to send a close frame without blocking. When `gateway.drain` has passed, the gateway drops its open sockets
+    /// and does not wait for their clients.
     fn drop(&mut self) {
         _ = self.send_close(GOING_AWAY).now_or_never();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_socket_is_idle_if_it_carries_only_pings() {
+        for (frame, is_idle) in [([0x81, 1, b'a'], false), ([0x89, 1, b'a'], true)] {
+            let has_traffic = AtomicBool::new(false);
+            let mut frames = Frames::default();
+            let talk = async {
+                for _ in 0..10 {
+                    sleep(IDLE_AT_SHUTDOWN / 2).await;
+                    has_traffic.fetch_or(frames.push(&frame), Ordering::Relaxed);
+                }
+            };
+            tokio::select! {
+                () = talk => assert!(!is_idle),
+                () = until_idle(&has_traffic) => assert!(is_idle),
+            }
+        }
     }
 }

@@ -11,6 +11,7 @@ use axum::response::Response;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::access::forbidden;
 use super::error::{GatewayError, json};
 use super::state::Gateway;
 use crate::agent::engine::admin::NewEngine;
@@ -190,7 +191,6 @@ pub(super) fn remove(
 
 /// Checks that the caller may change workers. `is_operator` means that the request has the API's token.
 pub(super) fn authorize(gateway: &Gateway, is_operator: bool, headers: &HeaderMap) -> Result<(), GatewayError> {
-    let forbidden = |message: &str| GatewayError::new(StatusCode::FORBIDDEN, "forbidden", message);
     refuse_foreign_pages(headers, is_operator).map_err(forbidden)?;
     if is_operator || gateway.config.borrow().gateway_options.allow_worker_changes {
         return Ok(());

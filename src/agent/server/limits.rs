@@ -34,8 +34,8 @@ pub struct Limits {
     pub head_timeout: Duration,
     /// The timeout for reading a request's body, and for a TLS handshake.
     pub body_timeout: Duration,
-    /// The time that requests in flight get to finish at shutdown.
-    pub grace: Duration,
+    /// The time that requests in flight get to finish at shutdown. `None` means no limit.
+    pub grace: Option<Duration>,
 }
 
 impl Default for Limits {
@@ -52,7 +52,7 @@ impl Default for Limits {
             entries: 1_000,
             head_timeout: Duration::from_secs(150),
             body_timeout: Duration::from_secs(30),
-            grace: Duration::from_secs(10),
+            grace: Some(Duration::from_secs(10)),
         }
     }
 }

@@ -25,6 +25,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::admission::{Admission, Place};
 use super::limits::{DEAD_PEER, HEAD_BYTES};
+use super::peer::Peer;
 use super::socket::EagerEof;
 use super::state::ServerState;
 use super::{handoff, http2};
@@ -34,6 +35,8 @@ use crate::agent::repoll::Repoll;
 const TLS_HANDSHAKE: u8 = 0x16;
 /// The start of the HTTP/2 preface, with which no HTTP/1.1 request begins.
 const HTTP2_PREFACE: [u8; 3] = *b"PRI";
+/// How long a stopping server waits for the rest of the headers of a connection's first request.
+const LAST_HEAD_TIMEOUT: Duration = Duration::from_secs(5);
 const NEEDS_TLS: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\nconnection: close\r\n\
     content-length: 37\r\n\r\nthis port uses TLS: call it by https\n";
 
@@ -89,7 +92,7 @@ impl<S: HttpService> Connections<S> {
 
     /// Chooses the protocol by the first bytes. The futures of the rarer protocols are boxed, because a task is as
     /// large as its largest branch.
-    async fn serve_tcp(self, stream: TcpStream, place: Place) {
+    async fn serve_tcp(self, stream: TcpStream, peer: Peer, place: Place) {
         let mut start = [0; HTTP2_PREFACE.len()];
         let peeked = tokio::select! {
             biased;
@@ -98,14 +101,16 @@ impl<S: HttpService> Connections<S> {
         };
         let Ok(Ok(1..)) = peeked else { return };
         match (self.protocols.tls)() {
-            Some(tls) if start.starts_with(&[TLS_HANDSHAKE]) => Box::pin(self.serve_tls(tls, stream, place)).await,
+            Some(tls) if start.starts_with(&[TLS_HANDSHAKE]) => {
+                Box::pin(self.serve_tls(tls, stream, peer, place)).await
+            }
             Some(_) => _ = Box::pin(timeout(Duration::from_secs(1), refuse_plain(stream))).await,
-            None if start == HTTP2_PREFACE => Box::pin(self.serve_http2(Box::new(EagerEof(stream)), place)).await,
-            None => self.serve_http1(EagerEof(stream), place).await,
+            None if start == HTTP2_PREFACE => Box::pin(self.serve_http2(Box::new(EagerEof(stream)), peer, place)).await,
+            None => self.serve_http1(EagerEof(stream), peer, place).await,
         }
     }
 
-    async fn serve_tls(self, tls: TlsAcceptor, stream: TcpStream, place: Place) {
+    async fn serve_tls(self, tls: TlsAcceptor, stream: TcpStream, peer: Peer, place: Place) {
         let handshake = timeout(self.server.limits.body_timeout, tls.accept(EagerEof(stream)));
         let handshake = tokio::select! {
             handshake = handshake => handshake,
@@ -117,23 +122,27 @@ impl<S: HttpService> Connections<S> {
             Err(_) => return tracing::debug!("TLS handshake timed out"),
         };
         match stream.get_ref().1.alpn_protocol() {
-            Some(b"h2") => self.serve_http2(Box::new(stream), place).await,
-            _ => self.serve_http1(stream, place).await,
+            Some(b"h2") => self.serve_http2(Box::new(stream), peer, place).await,
+            _ => self.serve_http1(stream, peer, place).await,
         }
     }
 
-    async fn serve_http2(self, transport: Box<dyn http2::Transport>, place: Place) {
+    async fn serve_http2(self, transport: Box<dyn http2::Transport>, peer: Peer, place: Place) {
         let Self { service, server, protocols, admission } = self;
         let Some(stopping) = protocols.http2_until else { return };
-        let handler: http2::Handler = Box::new(move |request| Box::pin(service.call(request)));
+        let handler: http2::Handler = Box::new(move |mut request| {
+            request.extensions_mut().insert(peer.clone());
+            Box::pin(service.call(request))
+        });
         http2::serve(transport, handler, (admission, place), server, stopping).await;
     }
 
-    async fn serve_http1(self, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, place: Place) {
+    async fn serve_http1(self, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, peer: Peer, place: Place) {
         let is_used = AtomicBool::new(false);
         let handoff = OnceLock::<handoff::Receiver>::new();
         let service = service_fn(|mut request: Request<Incoming>| {
             is_used.store(true, Ordering::Relaxed);
+            request.extensions_mut().insert(peer.clone());
             if request.headers().contains_key(UPGRADE) {
                 request.extensions_mut().insert(handoff.get_or_init(Default::default).0.clone());
             }
@@ -169,8 +178,17 @@ impl<S: HttpService> Connections<S> {
                 biased;
                 () = rest => {}
                 () = async { Box::pin(self.server.drained()).await } => {}
+                () = async { Box::pin(stays_unused(&is_used)).await } => {}
             }
         }
+    }
+}
+
+/// Resolves if a connection still has no request after [`LAST_HEAD_TIMEOUT`].
+async fn stays_unused(is_used: &AtomicBool) {
+    tokio::time::sleep(LAST_HEAD_TIMEOUT).await;
+    if is_used.load(Ordering::Relaxed) {
+        std::future::pending().await
     }
 }
 
@@ -186,14 +204,15 @@ async fn refuse_plain(mut stream: TcpStream) -> io::Result<()> {
 /// Accepts until the server shuts down, then waits for the connections.
 pub(super) async fn accept_tcp(listener: TcpListener, connections: Connections<impl HttpService>) {
     let mut tasks = JoinSet::new();
-    while let Some(stream) = next(&connections, &mut tasks, || listener.accept()).await {
+    while let Some((stream, remote)) = next(&connections, &mut tasks, || listener.accept()).await {
         let stream: TcpStream = stream;
         let Some(place) = connections.admission.admit() else { continue };
         // Disable Nagle's algorithm, because each response is a single write. Also set a TCP timeout, so that the slot
         // of a dead client is freed.
         let _ = stream.set_nodelay(true);
         let _ = socket2::SockRef::from(&stream).set_tcp_user_timeout(Some(DEAD_PEER));
-        tasks.spawn(Repoll::new(connections.clone().serve_tcp(stream, place)));
+        let peer = Peer::of_tcp(&stream, remote);
+        tasks.spawn(Repoll::new(connections.clone().serve_tcp(stream, peer, place)));
     }
     // Close the listener first, so that new clients are refused instead of waiting in the backlog.
     drop(listener);
@@ -203,22 +222,23 @@ pub(super) async fn accept_tcp(listener: TcpListener, connections: Connections<i
 /// Like [`accept_tcp`], for a Unix socket.
 pub(super) async fn accept_unix(listener: UnixListener, connections: Connections<impl HttpService>) {
     let mut tasks = JoinSet::new();
-    while let Some(stream) = next(&connections, &mut tasks, || listener.accept()).await {
+    while let Some((stream, _)) = next(&connections, &mut tasks, || listener.accept()).await {
         let stream: UnixStream = stream;
         let Some(place) = connections.admission.admit() else { continue };
-        tasks.spawn(connections.clone().serve_http1(EagerEof(stream), place));
+        let peer = Peer::of_unix(&stream);
+        tasks.spawn(connections.clone().serve_http1(EagerEof(stream), peer, place));
     }
     // Close the listener first, so that new clients are refused instead of waiting in the backlog.
     drop(listener);
     while tasks.join_next().await.is_some() {}
 }
 
-/// The next accepted stream; `None` once the server shuts down. Reaps finished connection tasks while it waits.
+/// The next accepted stream and its address; `None` once the server shuts down. Reaps finished connection tasks while it waits.
 async fn next<S, A, F>(
     connections: &Connections<impl HttpService>,
     tasks: &mut JoinSet<()>,
     mut accept: impl FnMut() -> F,
-) -> Option<S>
+) -> Option<(S, A)>
 where
     F: Future<Output = io::Result<(S, A)>>,
 {
@@ -227,7 +247,7 @@ where
             () = connections.server.closing.cancelled() => return None,
             Some(_) = tasks.join_next() => {}
             accepted = accept() => match accepted {
-                Ok((stream, _)) => return Some(stream),
+                Ok(accepted) => return Some(accepted),
                 Err(error) => {
                     // Usually the process is out of file descriptors, so wait for some to close.
                     connections.server.metrics.dropped(connections.admission.queue);

@@ -26,10 +26,14 @@ impl ServerState {
         Arc::clone(&self.access.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Resolves when the server has shut down, and its requests have had their time to end.
+    /// Resolves when the server has shut down, and its requests have had their time to end. Never resolves if that
+    /// time has no limit.
     pub(super) async fn drained(&self) {
         self.closing.cancelled().await;
-        tokio::time::sleep(self.limits.grace).await;
+        match self.limits.grace {
+            Some(grace) => tokio::time::sleep(grace).await,
+            None => std::future::pending().await,
+        }
     }
 
     pub(super) fn set_access(&self, access: Access) {

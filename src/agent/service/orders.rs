@@ -132,7 +132,7 @@ impl ServiceInner {
         match &self.order_sync.file {
             Some(file) => {
                 let error = file.save(&self.parts.console.orders).await.err()?;
-                Some(format!("{node} failed to store this order in node.data_dir: {error}"))
+                Some(format!("{node} failed to store this order; set node.data_dir to a writable directory: {error}"))
             }
             None if !order.action.is_end() && self.cores.hosts(|_| true).is_empty() => {
                 Some(format!("a restart of {node} ends this order; set node.data_dir to keep orders"))

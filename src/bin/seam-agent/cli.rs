@@ -52,8 +52,8 @@ struct Cli {
     /// The gateway's port; 0 picks a free one [default: 7985].
     #[arg(long, overrides_with = "port")]
     port: Option<u16>,
-    /// Let any client of the gateway add and remove engines (POST and DELETE /workers). An added engine sees other
-    /// clients' prompts.
+    /// Let any client of the gateway list, add and remove engines (/workers). An added engine sees other clients'
+    /// prompts.
     #[arg(long)]
     allow_worker_changes: bool,
     /// Record every routing choice in this directory, for `seamctl replay`. It holds no prompt text and no key.
@@ -172,12 +172,12 @@ impl Cli {
             source.add_engine(&engine.url, engine.role, None, engine.bootstrap_port);
         }
         self.mesh.apply(matches, &mut source).map_err(usage_error)?;
-        if let Some(key) = self.router.engine_key().map_err(usage_error)? {
-            source.set_engine_key(key);
-        }
+        let key = self.router.api_key.as_deref().unwrap_or_default();
+        source.read_engine_key(key).map_err(|problem| usage_error(format!("--api-key: {problem}")))?;
         let mut settings = self.router.settings(self.host);
         if !self.mesh.is_agent() {
             settings.extend(self.router.wait_setting());
+            settings.extend(self.router.drain_setting());
             settings.extend(self.router.ranks_setting());
         }
         settings.extend(self.discovery.settings().map_err(usage_error)?);

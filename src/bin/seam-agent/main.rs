@@ -98,10 +98,9 @@ fn run(config: AgentConfig, banner: &Banner) -> anyhow::Result<()> {
             () = feed_watchdog(&agent, &manager) => {}
             () = log::count_lost(agent.metrics()) => {}
         }
-        tracing::info!("shutting down; send a second signal to exit immediately");
-        manager.stopping(unstable::shutdown_timeout(&agent));
+        tracing::info!("shutting down once accepted requests have finished; send a second signal to exit immediately");
         tokio::select! {
-            () = agent.shutdown() => Ok(()),
+            () = shut_down(agent, &manager) => Ok(()),
             () = stop.requested() => Err(anyhow::anyhow!("graceful shutdown failed: interrupted by a second signal")),
         }
     });
@@ -109,6 +108,18 @@ fn run(config: AgentConfig, banner: &Banner) -> anyhow::Result<()> {
     // file system.
     runtime.shutdown_timeout(std::time::Duration::from_secs(5));
     result
+}
+
+/// Shuts the agent down. systemd's timeout is extended only while the gateway finishes its requests, so that systemd
+/// still kills the process if a later step hangs.
+async fn shut_down(mut agent: Agent, manager: &ServiceManager) {
+    manager.stopping();
+    tokio::select! {
+        biased;
+        () = unstable::stop_gateway(&mut agent) => {}
+        () = manager.keep_extending_timeout() => {}
+    }
+    agent.shutdown().await;
 }
 
 /// Builds the tokio runtime. Unless `TOKIO_WORKER_THREADS` is set, it has one worker fewer than there are CPUs, which

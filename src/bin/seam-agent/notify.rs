@@ -11,6 +11,10 @@ use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 
+/// The time for the steps of a shutdown that follow the gateway's last request.
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+const EXTENSION_INTERVAL: Duration = Duration::from_secs(1);
+
 /// A handle to this process's service manager. Without one, every method is a no-op.
 #[derive(Clone)]
 pub(crate) struct ServiceManager {
@@ -39,10 +43,17 @@ impl ServiceManager {
         self.notify(&format!("RELOADING=1\nMONOTONIC_USEC={now_us}"));
     }
 
-    /// Reports that shutdown has begun and may take up to `timeout`, regardless of the unit's `TimeoutStopSec`.
-    pub(crate) fn stopping(&self, timeout: Duration) {
-        // The timeout is extended only once, so that systemd still kills a shutdown that hangs.
-        self.notify(&format!("STOPPING=1\nEXTEND_TIMEOUT_USEC={}", timeout.as_micros()));
+    /// Reports that shutdown has begun, and may take [`STOP_TIMEOUT`] regardless of the unit's `TimeoutStopSec`.
+    pub(crate) fn stopping(&self) {
+        self.notify(&format!("STOPPING=1\nEXTEND_TIMEOUT_USEC={}", STOP_TIMEOUT.as_micros()));
+    }
+
+    /// Keeps the end of the shutdown's timeout [`STOP_TIMEOUT`] ahead. Never returns.
+    pub(crate) async fn keep_extending_timeout(&self) {
+        loop {
+            tokio::time::sleep(EXTENSION_INTERVAL).await;
+            self.notify(&format!("EXTEND_TIMEOUT_USEC={}", STOP_TIMEOUT.as_micros()));
+        }
     }
 
     /// Sends a watchdog keep-alive.

@@ -163,7 +163,7 @@ pub(crate) struct Queue {
     pub(crate) shares: Shares,
     /// The time of the router's last input.
     pub(crate) now: Mono,
-    /// The gateway is stopping, so a request that cannot start is rejected.
+    /// The gateway is stopping, so requests wait for capacity, but not for a cache or for engines that are down.
     pub(crate) is_closed: bool,
     /// The number of waits since startup, by reason.
     pub(super) waits: BTreeMap<WaitReason, u64>,

@@ -220,7 +220,7 @@ pub enum Input {
     /// Sets the limit on requests. While the router has more than this, each new request causes the least urgent
     /// waiting request to be shed.
     RequestLimit(usize),
-    /// The gateway has stopped listening, so the requests that it holds get an answer now.
+    /// The gateway has stopped listening, so the requests that it holds start as soon as there is capacity.
     Stop,
 }
 

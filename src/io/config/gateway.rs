@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::address::bind;
 use super::discovery::DiscoveryConfig;
-use super::units::{Size, Span, duration};
+use super::units::{Size, Span, duration, read_optional_duration, write_optional_duration};
 use super::{ApiTls, EngineUrl};
 use crate::base::model::WorkloadName;
 use crate::cores::routing::{CheckMode, HedgeMode, Policy, QueueMode, ResumeMode, Rules, TestMode, Weights};
@@ -38,9 +38,10 @@ pub struct GatewayConfig {
     /// The time at shutdown during which new requests are still served while `/health` returns 503.
     #[serde(with = "duration")]
     pub notice: Duration,
-    /// How long responses in flight may take to finish at shutdown, once `notice` has passed.
-    #[serde(with = "duration")]
-    pub drain: Duration,
+    /// How long accepted requests may take to finish at shutdown, once `notice` has passed. `None` means no limit.
+    #[serde(serialize_with = "write_optional_duration", deserialize_with = "read_optional_duration")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub drain: Option<Duration>,
     /// An OTLP/HTTP collector that receives a span for each request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub otlp: Option<EngineUrl>,
@@ -67,7 +68,7 @@ impl Default for GatewayConfig {
             otlp: None,
             wait: Duration::from_millis(Rules::default().wait_ms),
             notice: Duration::from_secs(5),
-            drain: Duration::from_secs(20),
+            drain: None,
         }
     }
 }
@@ -89,7 +90,7 @@ pub(crate) struct GatewayOptions {
     pub(crate) hold_tool_calls: bool,
     pub(super) output_check: Option<CheckMode>,
     pub(super) queue: Option<QueueMode>,
-    /// Whether `POST` and `DELETE /workers` work without the API's token.
+    /// Whether every client may list, add and remove engines, without the API's token.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) allow_worker_changes: bool,
     /// Models that are treated as known even while no engine lists them.
@@ -154,7 +155,7 @@ impl GatewayOptions {
         seconds_or(self.connect_timeout, 2)
     }
 
-    /// The timeout for reading a client's request body.
+    /// How long a client may pause while it sends a request body.
     pub(crate) fn read_timeout(&self) -> Duration {
         seconds_or(self.read_timeout, 60)
     }

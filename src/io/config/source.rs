@@ -17,13 +17,13 @@ use crate::io::net::{DEFAULT_MESH_PORT, Secrets};
 pub(crate) use defaults::Fallbacks;
 
 const COMMAND_LINE: &str = "command line";
-pub(crate) const OPEN_GATEWAY: &str = "clients need no key: the gateway sends --api-key to the engines for anyone who \
-    can reach it; use --set gateway.token_file=FILE to require keys";
+/// The environment variable that stands for `--api-key`. Unlike a command line, other users cannot read it.
+const API_KEY_VARIABLE: &str = "SEAM_API_KEY";
 
 /// A file, and the flags that override it.
 #[derive(Clone, Debug, Default)]
 pub struct ConfigSource {
-    /// The configuration file. Without one, the agent needs no certificate and writes nothing.
+    /// The configuration file. Without one, the agent needs no certificate and no data directory.
     pub file: Option<PathBuf>,
     /// The gateway's IP address.
     pub host: Option<IpAddr>,
@@ -41,6 +41,8 @@ pub struct ConfigSource {
     /// The engines' API key. It is kept out of `settings`, so that it is never printed or recorded with the
     /// configuration.
     engine_key: Option<Secret>,
+    /// Seam's directory for the user's state. Only [`read_env`](Self::read_env) sets it.
+    pub(super) state_dir: Option<PathBuf>,
     /// Dotted keys with their values, in order.
     settings: Vec<(String, Value)>,
 }
@@ -75,23 +77,50 @@ impl ConfigSource {
         self.address = Some(address);
     }
 
-    /// Sets the API key of the listed and discovered engines that have no `token_file`.
+    /// Sets the API key of the listed and discovered engines that have no `token_file`. Clients must send this key
+    /// too, unless `gateway.token_file` gives them keys of their own.
     pub fn set_engine_key(&mut self, key: Secret) {
         self.engine_key = Some(key);
+    }
+
+    /// Like [`set_engine_key`](Self::set_engine_key), for a user's text. An empty one, as from an unset variable, sets
+    /// no key.
+    ///
+    /// # Errors
+    /// The text is not one key. The message does not quote it.
+    pub fn read_engine_key(&mut self, text: &str) -> Result<(), String> {
+        let key = text.trim();
+        if !key.bytes().all(|byte| byte.is_ascii_graphic()) {
+            return Err(format!(
+                "found {} bytes, allowed one key of printable ASCII characters without spaces",
+                key.len()
+            ));
+        }
+        if !key.is_empty() {
+            self.set_engine_key(Secret(key.to_owned()));
+        }
+        Ok(())
     }
 
     pub(crate) fn engine_key(&self) -> Option<&Secret> {
         self.engine_key.as_ref()
     }
 
-    /// Takes the cluster secret from `SEAM_SECRET`, unless that is unset or empty.
+    /// Takes the cluster secret from `SEAM_SECRET`, and the API key from `SEAM_API_KEY` unless one is set. An empty
+    /// variable counts as unset. Also locates the user's state directory.
     ///
     /// # Errors
-    /// The variable does not hold a valid secret.
+    /// A variable does not hold a valid secret or key.
     pub fn read_env(&mut self) -> Result<(), ConfigError> {
         let text = std::env::var_os(SECRET_VARIABLE).filter(|text| !text.is_empty());
         let secrets = text.map(|text| text.to_string_lossy().parse::<Secrets>()).transpose();
         self.env_secrets = secrets.map_err(|error| ConfigError::single(SECRET_VARIABLE, "", error.to_string()))?;
+        if self.engine_key.is_none() {
+            let key = std::env::var_os(API_KEY_VARIABLE).unwrap_or_default();
+            self.read_engine_key(&key.to_string_lossy())
+                .map_err(|detail| ConfigError::single(API_KEY_VARIABLE, "", detail))?;
+        }
+        self.state_dir = super::state_dir::from_env();
         Ok(())
     }
 
@@ -122,9 +151,6 @@ impl ConfigSource {
     pub fn load(&self) -> Result<AgentConfig, ConfigError> {
         let mut config = self.merge()?;
         config.engines.iter_mut().for_each(|entry| entry.key.clone_from(&self.engine_key));
-        if self.engine_key.is_some() && config.gateway.as_ref().is_some_and(|gateway| gateway.token_file.is_none()) {
-            config.warnings.push(OPEN_GATEWAY.to_owned());
-        }
         Ok(config)
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// For `#[serde(with = "…")]` on a [`Duration`].
 pub(crate) mod duration {
@@ -35,6 +35,19 @@ pub(crate) mod duration {
             super::parse_duration(text).map_err(E::custom)
         }
     }
+}
+
+/// For `#[serde(serialize_with = "…")]` on an optional [`Duration`].
+pub(super) fn write_optional_duration<S: Serializer>(
+    value: &Option<Duration>,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    value.map(Span).serialize(serializer)
+}
+
+/// For `#[serde(default, deserialize_with = "…")]` on an optional [`Duration`].
+pub(super) fn read_optional_duration<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Duration>, D::Error> {
+    duration::deserialize(deserializer).map(Some)
 }
 
 /// For `#[serde(with = "…")]` on a number of bytes, which may also be written as a plain integer.

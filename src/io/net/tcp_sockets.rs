@@ -9,7 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use super::netlink::{self, attribute, bytes, next_message};
 use crate::cores::kv_network::tcp::{Connection, Counts};
 
-const SOCK_DIAG_BY_FAMILY: u16 = 20;
+pub(super) const SOCK_DIAG_BY_FAMILY: u16 = 20;
 const INET_DIAG_INFO: u16 = 2;
 const TCP_ESTABLISHED: u32 = 1;
 /// The sizes of `inet_diag_req_v2` and `inet_diag_msg`.

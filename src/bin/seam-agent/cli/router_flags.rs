@@ -6,14 +6,14 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args};
-use seam::unstable::engines::{Connector, Secret};
+use seam::unstable::engines::Connector;
 
 use super::parse_host;
 use super::router_table::{Action, Arity, TOPICS};
 
 /// The default metrics port of both routers.
 const PROMETHEUS_PORT: u16 = 29_000;
-/// The upper limit of `gateway.wait`, in seconds.
+/// The upper limit of `gateway.wait` and `gateway.drain`, in seconds.
 const MAX_WAIT_SECS: f64 = 86_400.0;
 /// The values of `gateway.policy`.
 const OWN_POLICIES: [&str; 3] = ["seam", "round_robin", "random"];
@@ -67,9 +67,11 @@ pub(super) struct RouterFlags {
     ca_cert_paths: Vec<String>,
     #[arg(long, hide = true, allow_negative_numbers = true, overrides_with = "queue_timeout_secs")]
     queue_timeout_secs: Option<String>,
+    #[arg(long, hide = true, overrides_with = "shutdown_grace_period_secs")]
+    shutdown_grace_period_secs: Option<u64>,
     // No `value_parser`, because clap's errors quote the value.
     #[arg(long, hide = true, allow_hyphen_values = true, overrides_with = "api_key")]
-    api_key: Option<String>,
+    pub(super) api_key: Option<String>,
 }
 
 impl RouterFlags {
@@ -124,15 +126,9 @@ impl RouterFlags {
         Some(format!("ignoring --queue-timeout-secs: found {found}, allowed more than 0; gateway.wait limits the wait"))
     }
 
-    /// The key of `--api-key`. An empty one, as from an unset variable, means none.
-    pub(super) fn engine_key(&self) -> Result<Option<Secret>, String> {
-        match self.api_key.as_deref().map(str::trim).filter(|key| !key.is_empty()) {
-            Some(key) if !key.bytes().all(|byte| byte.is_ascii_graphic()) => Err(format!(
-                "--api-key: found {} bytes, allowed one key of printable ASCII characters without spaces",
-                key.len()
-            )),
-            key => Ok(key.map(|key| Secret(key.to_owned()))),
-        }
+    /// Translates `--shutdown-grace-period-secs` into a `gateway.drain` setting, which is capped like the wait.
+    pub(super) fn drain_setting(&self) -> Option<String> {
+        Some(format!("gateway.drain={}s", self.shutdown_grace_period_secs?.min(MAX_WAIT_SECS as u64)))
     }
 
     /// Returns one warning that names every given policy that Seam replaces with its own.

@@ -211,10 +211,6 @@ pub(super) const TOPICS: &[Topic] = &[
         flags: &[("max-payload-size", One), ("max-buffered-request-bytes", One)],
         action: ignore("the limit on request bodies is gateway.max_body (default 32MiB)"),
     },
-    Topic {
-        flags: &[("shutdown-grace-period-secs", One)],
-        action: ignore("at shutdown, Seam gives requests in flight the time in gateway.drain (default 20s)"),
-    },
     Topic { flags: &[("request-id-headers", List)], action: ignore("Seam reads and returns the header x-request-id") },
     Topic {
         flags: &[

@@ -234,10 +234,10 @@ fn all_unsupported_flags_are_reported_at_once_without_their_values() {
 }
 
 #[test]
-fn the_api_key_is_never_shown_and_warns_unless_clients_need_keys() {
+fn the_api_key_is_never_shown() {
     for key in ["--api-key=hunter2", "--api_key hunter2", "--api-key --hunter2"] {
         let config = launch(&format!("--worker-urls a:1 {key}")).source.load().unwrap();
-        assert!(config.warnings[0].starts_with("clients need no key"), "{:?}", config.warnings);
+        assert!(config.warnings.is_empty(), "{:?}", config.warnings);
         assert!(!format!("{config:?}{}", config.to_toml()).contains("hunter2"));
     }
     for flags in ["--api-key hunter2 --set gateway.token_file=/keys", "--api-key="] {
@@ -254,6 +254,21 @@ fn any_queue_timeout_starts_and_a_positive_one_sets_the_wait() {
     }
     for flag in ["--queue-timeout-secs 0", "--queue-timeout-secs -1", "--request-timeout-secs 1"] {
         assert_eq!((wait(flag), launch(&format!("--port 1 {flag}")).warnings.len()), (wait(""), 1), "{flag}");
+    }
+}
+
+#[test]
+fn a_stop_has_a_time_limit_only_if_one_is_set() {
+    for (flags, seconds) in [
+        ("", None),
+        ("--shutdown-grace-period-secs 180", Some(180)),
+        ("--shutdown-grace-period-secs 0", Some(0)),
+        ("--shutdown-grace-period-secs 18446744073709551615", Some(86_400)),
+        ("--set gateway.drain=5m --shutdown-grace-period-secs 180", Some(300)),
+    ] {
+        let launch = launch(&format!("--port 1 {flags}"));
+        let drain = launch.source.load().unwrap().gateway.as_ref().unwrap().drain;
+        assert_eq!((drain.map(|limit| limit.as_secs()), launch.warnings.len()), (seconds, 0), "{flags}");
     }
 }
 

@@ -15,7 +15,6 @@ use clap::builder::ArgPredicate;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command};
 use seam::config::{EngineUrl, parse_duration};
-use seam::unstable::engines::Secret;
 use seam::unstable::examine::{Examination, UNKNOWN_TOKEN_BYTES, examine};
 use seam::unstable::routing::EngineRole;
 use seam::unstable::{AgentConfig, ConfigSource};
@@ -134,12 +133,8 @@ impl Fleet {
         }
         let mut source = ConfigSource::default();
         listed.engines.iter().for_each(|it| source.add_engine(&it.url, it.role, None, it.bootstrap_port));
-        if let Some(key) = self.api_key.as_deref().map(str::trim).filter(|key| !key.is_empty()) {
-            if !key.bytes().all(|byte| byte.is_ascii_graphic()) {
-                return Err(format!("--api-key: found {} bytes, allowed printable ASCII without spaces", key.len()));
-            }
-            source.set_engine_key(Secret(key.to_owned()));
-        }
+        let key = self.api_key.as_deref().unwrap_or_default();
+        source.read_engine_key(key).map_err(|problem| format!("--api-key: {problem}"))?;
         settings.push(format!("engine.kv_bytes_per_token={UNKNOWN_TOKEN_BYTES}"));
         settings.extend(self.kv_connector.iter().map(|connector| format!("engine.connector={connector}")));
         for setting in settings.iter().chain(&self.set).map(String::as_str).chain(["gateway.output_check=observe"]) {

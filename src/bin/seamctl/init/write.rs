@@ -178,7 +178,9 @@ fn next(
         } else {
             format!(" --agent http://{}", config.api.bind)
         };
-        steps.push(format!("seamctl status --all{agent}"));
+        // The service runs as the user seam, and its API serves only that user and root.
+        let sudo = if is_system_wide(&setup.dir) && !is_in_pod() { "sudo " } else { "" };
+        steps.push(format!("{sudo}seamctl status --all{agent}"));
     }
     format!("Next:\n  {}\n", steps.join("\n  "))
 }

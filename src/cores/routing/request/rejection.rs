@@ -36,7 +36,7 @@ pub enum RejectReason {
     WaitTimeout,
     /// Too many requests are waiting.
     QueueFull,
-    /// The request would have to wait in a gateway that is stopping.
+    /// The request would have had to wait in a stopping gateway. Only routing logs up to release 0.8 contain this.
     Stopping,
     /// The request's deadline has passed.
     Deadline,

@@ -67,13 +67,15 @@ fn a_full_queue_leaves_a_class_its_reserve() {
 }
 
 #[test]
-fn a_gateway_that_stops_answers_all_that_it_holds() {
+fn a_gateway_that_stops_keeps_its_queue() {
     let mut gateway = full(worker(), Rules::default());
     let waiting = [(); 3].map(|()| gateway.begin(&short(), "wait"));
     gateway.send(Input::Stop);
-    assert_eq!(gateway.hand_off(), waiting);
-    assert_eq!(waiting.map(|request| describe(gateway.step(request))), ["503 draining"; 3]);
+    assert_eq!(waiting.map(|request| describe(gateway.step(request))), ["wait"; 3]);
     assert_eq!(gateway.fleet().waits(WaitReason::Capacity), 3);
+    gateway.end(0);
+    assert_eq!(gateway.hand_off(), [waiting[0]]);
+    assert_eq!(describe(gateway.step(waiting[0])), "aggregated w0");
 }
 
 #[test]

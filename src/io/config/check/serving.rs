@@ -64,7 +64,7 @@ pub(super) fn gateway(checks: &mut Checks, config: &Config, has_tenant_header: b
     checks.between("gateway.local_below_tokens", gateway.local_below_tokens, 0, 1_000_000_000);
     checks.duration_between("gateway.wait", gateway.wait, Duration::ZERO, 24 * HOUR);
     checks.duration_between("gateway.notice", gateway.notice, Duration::ZERO, HOUR);
-    checks.duration_between("gateway.drain", gateway.drain, Duration::ZERO, HOUR);
+    checks.duration_between("gateway.drain", gateway.drain.unwrap_or_default(), Duration::ZERO, 24 * HOUR);
 }
 
 fn classes(checks: &mut Checks, gateway: &GatewayConfig, classes: &[Workload], has_tenant_header: bool) {

@@ -19,7 +19,7 @@ const MAX_SESSIONS: i64 = 64;
 /// The fallbacks that an agent without a file uses for keys that are not set.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Fallbacks {
-    /// The agent stores nothing on disk.
+    /// The agent has no data directory. A gateway then stores only its orders, in the user's state directory.
     pub(crate) no_data_dir: bool,
     /// The agent's CA exists only in its memory, so no other agent can join its mesh.
     pub(crate) private_ca: bool,

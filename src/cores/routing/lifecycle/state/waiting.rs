@@ -20,7 +20,6 @@ use crate::cores::routing::request::RejectReason;
 use crate::base::core::Mono;
 
 pub(crate) const QUEUE_FULL: &str = "all engines are at capacity and the queue is full; retry later, or add engines";
-const STOPPING: &str = "this gateway is stopping, and no engine had capacity for the request; send it to another one";
 
 impl RequestState {
     /// Decides whether the request must wait, given the best endpoint for its first leg. Returns `Err` with the reason
@@ -207,9 +206,6 @@ impl RequestState {
     }
 
     fn enqueue(&mut self, fleet: &mut Dispatcher<'_>, next: NextAttempt, reason: WaitReason) -> Step {
-        if fleet.queue.is_closed && !self.history.is_continuation() {
-            return self.reject(RejectReason::Stopping, STOPPING.to_owned());
-        }
         let wake_at = if self.deferral == Deferral::Waiting { self.next_look(fleet.now) } else { Mono(u64::MAX) };
         let step = self.wait_within_limits(fleet.now, next, wake_at);
         if !matches!(step, Step::Wait(_)) {
