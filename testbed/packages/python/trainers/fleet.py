@@ -19,10 +19,15 @@ ANY_API_PORT = "--set=api.bind=127.0.0.1:0"
 ABORTED = {"text": "so far", "meta_info": {"finish_reason": {"type": "abort"}}}
 
 
-def send(url: str, method: str, path: str, body: object = None) -> HTTPConnection:
+def send(
+    url: str, method: str, path: str, body: object = None, key: str = ""
+) -> HTTPConnection:
     connection = HTTPConnection(url.removeprefix("http://"), timeout=PATIENCE_S)
     data = None if body is None else json.dumps(body)
-    connection.request(method, path, data, {"content-type": "application/json"})
+    headers = {"content-type": "application/json"}
+    if key:
+        headers["authorization"] = f"Bearer {key}"
+    connection.request(method, path, data, headers)
     return connection
 
 

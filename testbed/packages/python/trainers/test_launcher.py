@@ -5,12 +5,13 @@ import dataclasses
 import subprocess
 import sys
 import unittest
+from contextlib import closing
 from importlib import import_module
 
 import seam_orchestrator as seam
 from agents import wait_until
-from fleet import health, launched
-from seam_orchestrator.launch_router._command import flags_of
+from fleet import health, launched, send
+from seam_orchestrator.launch_router._command import command, flags_of
 
 SGLANG = import_module("sglang_router.router_args").RouterArgs
 VLLM = import_module("vllm_router.router_args").RouterArgs
@@ -67,6 +68,25 @@ class Launcher(unittest.TestCase):
             seam.launch_router(argparse.Namespace())
         with self.assertRaisesRegex(seam.Error, "status 2"):
             seam.launch_router(SGLANG(jwt_issuer="issuer"), "--check")
+
+    def test_the_api_key_stays_off_the_command_line(self) -> None:
+        for flags in (
+            [*flags_of(SGLANG(api_key="sesame"))],
+            [*flags_of(VLLM(api_key="sesame"))],
+            ["--api-key=old", "--api_key", "sesame", "--check"],
+        ):
+            arguments, environment = command(*flags)
+            self.assertNotIn("sesame", " ".join(arguments))
+            self.assertEqual(environment["SEAM_API_KEY"], "sesame")
+        for flags in (["--api-key"], ["--api-key", "one", "two"]):
+            self.assertRaisesRegex(seam.Error, "allowed one key", command, *flags)
+
+    def test_the_api_key_guards_the_workers(self) -> None:
+        with launched(SGLANG(api_key="sesame")) as (url, _):
+            worker = {"url": f"{url}/missing"}
+            for key, expected in (("", 401), ("wrong", 401), ("sesame", 202)):
+                with closing(send(url, "POST", "/workers", worker, key)) as sent:
+                    self.assertEqual(sent.getresponse().status, expected)
 
     def test_a_killed_launcher_leaves_no_gateway(self) -> None:
         with launched(VLLM()) as (url, process):

@@ -23,8 +23,10 @@ def launch_router(args: object, *flags: str) -> None:
 
     Raises `Error` if the gateway fails. It prints the cause to standard error.
     """
+    arguments, environment = command(*flags_of(args), *flags)
     gateway = subprocess.Popen(
-        command(*flags_of(args), *flags),
+        arguments,
+        env=environment,
         # Ctrl-C must reach the gateway only once, since a second signal ends its drain.
         start_new_session=True,
         preexec_fn=_die_with_parent(),  # noqa: PLW1509 (it takes no lock)

@@ -7,7 +7,7 @@ from .._errors import Error
 from ._command import command
 
 try:
-    arguments = command(*sys.argv[1:])
-    os.execv(arguments[0], arguments)
+    arguments, environment = command(*sys.argv[1:])
+    os.execve(arguments[0], arguments, environment)
 except (Error, OSError) as error:
     sys.exit(f"seam_orchestrator.launch_router: {error}")

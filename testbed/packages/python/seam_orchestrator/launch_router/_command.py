@@ -1,8 +1,9 @@
 """Builds the command line of `seam-agent`, which alone decides what each flag means."""
 
 import dataclasses
+import os
 import shutil
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from importlib import metadata
 from typing import Any
@@ -10,7 +11,8 @@ from typing import Any
 from .._errors import Error
 
 _SETTINGS = (
-    # A trainer starts the router first, and then registers its engines.
+    # A trainer starts the router first, and then registers its engines. With an
+    # `api_key`, it must send that key, like every other client.
     "gateway.allow_worker_changes=true",
     "gateway.healthy_when_empty=true",
     # It aborts on the engines, and expects every rollout back as it was then.
@@ -37,10 +39,31 @@ _FLAGS = {
 _STORAGE_PREFIXES = ("oracle_", "postgres_", "redis_")
 
 
-def command(*flags: str) -> list[str]:
-    """The whole command line. `flags` come last, so that they override the rest."""
+def command(*flags: str) -> tuple[list[str], dict[str, str]]:
+    """The command line and its environment. `flags` override the launcher's settings."""
     settings = [f"--set={setting}" for setting in _SETTINGS]
-    return [_program(), "--port=30000", *settings, *flags]
+    others, key = _take_api_key(flags)
+    # Every user of the host can read a command line, but not an environment.
+    environment = dict(os.environ) | ({"SEAM_API_KEY": key} if key else {})
+    return [_program(), "--port=30000", *settings, *others], environment
+
+
+def _take_api_key(flags: Sequence[str]) -> tuple[list[str], str | None]:
+    """The flags without `--api-key`, and that flag's last value."""
+    others, key = [], None
+    rest = list(flags)
+    while rest:
+        flag = rest.pop(0)
+        name, has_value, value = flag.partition("=")
+        if name not in ("--api-key", "--api_key"):
+            others.append(flag)
+            continue
+        values = [value] if has_value else rest[:1]
+        rest = rest if has_value else rest[1:]
+        if not values or rest and not rest[0].startswith("-"):
+            raise Error("--api-key: found no value or several, allowed one key")
+        key = values[0]
+    return others, key
 
 
 def flags_of(args: object) -> Iterator[str]:
