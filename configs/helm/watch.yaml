@@ -11,7 +11,6 @@ gateway:
 # The gateway may hold the engines' key, so no other pod may send it requests. Prometheus is expected in the namespace
 # `monitoring`; networkPolicy.monitoring changes that.
 networkPolicy:
-  enabled: true
   clients:
     - podSelector:
         matchLabels: {app.kubernetes.io/name: seam}

@@ -20,6 +20,7 @@ spec:
       serviceAccountName: seam
       enableServiceLinks: false
       # At SIGTERM it takes requests for gateway.notice, until the service sends none, and gives answers gateway.drain.
+      # Keep their sum below this period, so that the gateway still leaves its mesh before it is killed.
       terminationGracePeriodSeconds: 300
       securityContext:
         runAsNonRoot: true

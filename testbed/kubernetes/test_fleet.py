@@ -61,9 +61,9 @@ class FleetTest(ClusterTest):
         pods = {pod.name for pod in self.fleet.pods()}
         for gateway in self.fleet.pods(GATEWAYS):
 
-            def agrees(name: str = gateway.name, ip: str = gateway.ip) -> bool:
+            def agrees(name: str = gateway.name) -> bool:
                 members = {one["node"]: one["state"] for one in self.fleet.seamctl(name, "members")}
-                workers = get_json(ip, "/workers")["workers"]
+                workers = self.fleet.seamctl(name, "engines")
                 engines = sum("gateway" not in pod for pod in pods)
                 if members != dict.fromkeys(pods, "alive") or len(workers) != engines:
                     raise CommandError(f"{name} has {members} and {workers}, but the pods are {pods}")
@@ -118,7 +118,7 @@ class FleetTest(ClusterTest):
         wait_for("the outsider to name the cause", lambda: "wrong secret" in outside.kubectl("logs", "outsider"))
         self.assertEqual([one["node"] for one in outside.seamctl("outsider", "members")], ["outsider"])
         self.assertEqual(get_json(outsider.ip, "/v1/models")["data"], [])
-        self.assertEqual(get_json(outsider.ip, "/workers")["workers"], [])
+        self.assertEqual(outside.seamctl("outsider", "engines"), [])
         for gateway in self.fleet.pods(GATEWAYS):
             self.assertNotIn("outsider", [one["node"] for one in self.fleet.seamctl(gateway.name, "members")])
         self.note("an agent with the dropped secret learned nothing")

@@ -94,6 +94,16 @@ class ChartTest(ClusterTest):
         objects = dry_run(options.helm("template", "other", CHART, settings))
         self.assertEqual(objects["Role/options-other-seam-gateway"]["metadata"]["namespace"], "default")
 
+    def test_by_default_only_prometheus_reads_metrics_and_a_stop_ends_in_time(self) -> None:
+        objects = dry_run(self.namespace("defaults").helm("template", "seam", CHART, "--set=discovery.selector=app=a"))
+        rules = objects["NetworkPolicy/seam-gateway"]["spec"]["ingress"]
+        (metrics,) = [rule for rule in rules if any(port["port"] == 7986 for port in rule["ports"])]
+        monitoring = {"matchLabels": {"kubernetes.io/metadata.name": "monitoring"}}
+        self.assertEqual(metrics["from"], [{"namespaceSelector": monitoring}])
+        pod = objects["Deployment/seam-gateway"]["spec"]["template"]["spec"]
+        notice, drain = re.findall(r"gateway\.(?:notice|drain)=(\d+)s", " ".join(pod["containers"][0]["args"]))
+        self.assertLess(int(notice) + int(drain), pod["terminationGracePeriodSeconds"])
+
     def test_bad_values_are_named(self) -> None:
         for settings, message in {
             "gateway.replicas=1": "no engines: set discovery.selector",

@@ -33,7 +33,8 @@ discovery:
 gateway:
   # null leaves the number to an autoscaler of yours.
   replicas: 2
-  # At SIGTERM a gateway accepts requests for noticeSeconds more, then gives responses drainSeconds to finish.
+  # At SIGTERM a gateway accepts requests for noticeSeconds more, then gives them drainSeconds to finish. The pod's
+  # grace period is 30 s longer than both together.
   noticeSeconds: 10
   drainSeconds: 260
   # Any configuration key, by section, such as {gateway: {wait: 30s}, decode: {max_sessions: 256}}.
@@ -157,9 +158,11 @@ dashboard:
   enabled: false
   labels: {grafana_dashboard: "1"}
 
-# Restricts ingress to this chart's pods.
+# Restricts ingress to this chart's pods. The metrics name each client and count its tokens, so they are not for
+# every pod to read.
 networkPolicy:
-  enabled: false
+  # Policies add up. If a policy of yours restricts the gateways' clients, repeat those under `clients`.
+  enabled: true
   # Who may send requests, as NetworkPolicy peers. Empty means anyone.
   clients: []
   # Who may read metrics.

@@ -75,6 +75,7 @@ spec:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - {name: TOKIO_WORKER_THREADS, value: "{{ int $gateway.threads }}"}
+            - {name: XDG_STATE_HOME, value: /var/lib/seam-state}
             {{- with $gateway.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
           ports:
             - {name: http, containerPort: 7985}
@@ -96,6 +97,7 @@ spec:
             readOnlyRootFilesystem: true
           volumeMounts:
             - {name: mesh, mountPath: /etc/seam/mesh, readOnly: true}
+            - {name: seam-state, mountPath: /var/lib/seam-state}
             {{- if $gateway.tls.secretName }}
             - {name: tls, mountPath: /etc/seam/tls, readOnly: true}
             {{- end }}
@@ -108,6 +110,10 @@ spec:
             {{- with $gateway.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
       volumes:
         {{- include "seam.meshVolume" . | nindent 8 }}
+        # Keeps drains and other orders while the container restarts. In memory, so that it does not keep a cluster
+        # autoscaler from removing the node.
+        - name: seam-state
+          emptyDir: {medium: Memory, sizeLimit: 16Mi}
         {{- with $gateway.tls.secretName }}
         - name: tls
           secret: {secretName: {{ quote . }}, defaultMode: 0440}
