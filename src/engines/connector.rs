@@ -14,7 +14,9 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-pub(crate) use protocol::{BootstrapServer, Calls, ConcurrentLegs, LegFields, Protocol, Rank, RankDirectory};
+pub(crate) use protocol::{
+    BootstrapServer, Calls, ConcurrentLegs, LegFields, Protocol, Rank, RankDirectory, SEND_QUEUES,
+};
 
 const PROTOCOLS: &[&Protocol] = &[&nixl::PROTOCOL, &mooncake::PROTOCOL, &shared_cache::PROTOCOL, &sglang::PROTOCOL];
 
@@ -91,6 +93,8 @@ pub(crate) fn is_reserved_field(name: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use serde_json::{Value, json};
 
     use super::*;
@@ -100,7 +104,7 @@ mod tests {
 
     fn legs(connector: Connector, pairing: &Pairing, rank: Option<Rank>, random: u64) -> Option<ConcurrentLegs> {
         let Calls::Concurrent(build) = connector.protocol().calls else { panic!("{connector:?} is sequential") };
-        build(pairing.bootstrap_server()?, rank, random)
+        build(pairing.bootstrap_server()?, rank, None, random)
     }
 
     fn object(fields: &LegFields) -> Value {
@@ -134,6 +138,38 @@ mod tests {
                 assert!(room > 0 && room % i64::from(count) == i64::from(index), "{fields}");
                 assert_eq!(fields["disagg_prefill_dp_rank"], index);
             }
+        }
+    }
+
+    #[test]
+    fn sglang_rooms_select_the_send_queue_and_the_prefill_rank() {
+        let Calls::Concurrent(build) = Connector::Sglang.protocol().calls else { panic!("SGLang is concurrent") };
+        let engine = prefill_engine();
+        let mut rooms = BTreeSet::new();
+        for (index, count) in [(0, 1), (1, 2), (3, 4), (5, 7)] {
+            for queue in 0..SEND_QUEUES {
+                for random in [100, 1 << 40, u64::MAX] {
+                    let rank = Some(Rank { index, id: index, count });
+                    let legs = build(engine.bootstrap_server().unwrap(), rank, Some(queue), random).unwrap();
+                    let room = object(&legs.prefill)["bootstrap_room"].as_i64().unwrap();
+                    assert!(room > 0 && room % i64::from(count) == i64::from(index), "{room}");
+                    assert_eq!(sglang::send_queue_of(room as u64), queue);
+                    rooms.insert((count, room));
+                }
+            }
+        }
+        assert_eq!(rooms.len(), 4 * 4 * 3, "each draw has its own room");
+    }
+
+    #[test]
+    fn only_sglang_with_mooncake_has_send_queues() {
+        for (connector, backend, expected) in [
+            (Connector::Sglang, "mooncake", true),
+            (Connector::Sglang, "nixl", false),
+            (Connector::Mooncake, "mooncake", false),
+        ] {
+            let facts = [("transfer_backend".to_owned(), backend.to_owned())].into();
+            assert_eq!(connector.protocol().has_send_queues(&facts), expected);
         }
     }
 

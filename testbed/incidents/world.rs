@@ -83,6 +83,8 @@ pub(crate) struct Call {
     pub(crate) fetch_began_at: Option<Time>,
     pub(crate) fetch_ended_at: Option<Time>,
     pub(crate) has_failed_fetch: bool,
+    /// The send queue that a prefill leg's bootstrap room selects, if the router has chosen one.
+    pub(crate) send_queue: Option<u8>,
     /// How long its KV cache has waited in a send queue behind a router's own transfers.
     pub(crate) wait_behind_tests: Time,
     pub(crate) first_token_at: Time,

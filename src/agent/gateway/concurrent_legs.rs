@@ -38,9 +38,9 @@ fn served<T>(outcome: Outcome<T>) -> Result<T, Stopped> {
 }
 
 /// Builds the connector's fields for both legs; `None` if the prefill engine has not reported its bootstrap address.
-pub(super) fn build_legs(prefill: &Target) -> Option<ConcurrentLegs> {
+pub(super) fn build_legs(prefill: &Target, send_queue: Option<u8>) -> Option<ConcurrentLegs> {
     let Calls::Concurrent(build) = prefill.engine.pairing.connector.protocol().calls else { return None };
-    build(prefill.engine.pairing.bootstrap_server()?, prefill.rank, getrandom::u64().ok()?)
+    build(prefill.engine.pairing.bootstrap_server()?, prefill.rank, send_queue, getrandom::u64().ok()?)
 }
 
 impl Arrival for Result<Started, Stopped> {

@@ -21,9 +21,10 @@ pub(super) const PROTOCOL: Protocol = Protocol {
     add_prompt_logprobs: None,
     counts_running_prefills: true,
     rank_directory: Some(RankDirectory { route: "/query", parse: parse_ranks }),
+    backend_with_send_queues: None,
 };
 
-fn legs(prefill: BootstrapServer<'_>, rank: Option<Rank>, random: u64) -> Option<ConcurrentLegs> {
+fn legs(prefill: BootstrapServer<'_>, rank: Option<Rank>, _: Option<u8>, random: u64) -> Option<ConcurrentLegs> {
     let BootstrapServer { host, port, .. } = prefill;
     let position = match rank {
         // Find the rank in the bootstrap server's list. If the list has only this node's ranks, use the rank's local

@@ -14,6 +14,7 @@ pub(super) const PROTOCOL: Protocol = Protocol {
     add_prompt_logprobs: None,
     counts_running_prefills: true,
     rank_directory: None,
+    backend_with_send_queues: None,
 };
 
 /// The protocol of NixlPushConnector. vLLM 0.32 matches the two legs by their request id. vLLM 0.36 matches them by a

@@ -3,6 +3,12 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::engines::Facts;
+
+/// The number of send queues among which the gateway chooses. This is SGLang's default. If an engine has a multiple of
+/// it, each of these queues stands for several of the engine's.
+pub(crate) const SEND_QUEUES: u8 = 4;
+
 /// The calling convention and the quirks of one connector.
 pub(crate) struct Protocol {
     pub(crate) calls: Calls,
@@ -29,6 +35,16 @@ pub(crate) struct Protocol {
     /// Set if the decode leg names the prefill rank by an id from the bootstrap server. A prompt can then be split only
     /// on routes where the gateway selects that rank.
     pub(crate) rank_directory: Option<RankDirectory>,
+    /// The transfer backend, if any, with which a prefill rank has blocking send queues that the legs can select.
+    pub(super) backend_with_send_queues: Option<&'static str>,
+}
+
+impl Protocol {
+    /// Whether the legs select one of the [`SEND_QUEUES`] of a prefill engine that has these properties.
+    pub(crate) fn has_send_queues(&self, facts: &Facts) -> bool {
+        let Some(backend) = self.backend_with_send_queues else { return false };
+        facts.get("transfer_backend").is_some_and(|found| found == backend)
+    }
 }
 
 /// The route of a bootstrap server that lists a prefill engine's ranks.
@@ -45,10 +61,10 @@ pub(crate) enum Calls {
     SequentialWithParameters,
     /// Prefill first. Decode finds the KV in a cache that both engines share.
     SequentialThroughCache,
-    /// Both legs are sent at once. The function builds the legs from three arguments: the prefill engine's bootstrap
-    /// server, the prefill rank if the router chose one, and a random number unique to the attempt. It returns `None`
-    /// if it needs a rank that the bootstrap server does not list.
-    Concurrent(fn(BootstrapServer<'_>, Option<Rank>, u64) -> Option<ConcurrentLegs>),
+    /// Both legs are sent at once. The function builds the legs from four arguments: the prefill engine's bootstrap
+    /// server, the prefill rank and its send queue if the router chose them, and a random number unique to the attempt.
+    /// It returns `None` if it needs a rank that the bootstrap server does not list.
+    Concurrent(fn(BootstrapServer<'_>, Option<Rank>, Option<u8>, u64) -> Option<ConcurrentLegs>),
 }
 
 /// The server at which decode engines reach a prefill engine.

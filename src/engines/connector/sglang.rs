@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::protocol::url_host;
-use super::{BootstrapServer, Calls, ConcurrentLegs, LegFields, Protocol, Rank};
+use super::{BootstrapServer, Calls, ConcurrentLegs, LegFields, Protocol, Rank, SEND_QUEUES};
 
 pub(super) const PROTOCOL: Protocol = Protocol {
     calls: Calls::Concurrent(legs),
@@ -25,26 +25,56 @@ pub(super) const PROTOCOL: Protocol = Protocol {
     add_prompt_logprobs: Some(add_prompt_logprobs),
     counts_running_prefills: false,
     rank_directory: None,
+    backend_with_send_queues: Some("mooncake"),
 };
 
-fn legs(prefill: BootstrapServer<'_>, rank: Option<Rank>, random: u64) -> Option<ConcurrentLegs> {
-    let BootstrapServer { host, port, .. } = prefill;
-    // A room is a signed 64-bit number, and 0 means none.
-    let fields = match rank.filter(|rank| rank.count > 1) {
-        None => bootstrap_fields(host, port, (random >> 1).max(1)),
-        // Make the room and `disagg_prefill_dp_rank` select the same prefill rank. By default, SGLang takes the room
-        // modulo the number of ranks as the prefill rank, and fails a request whose `disagg_prefill_dp_rank` differs.
-        // With other load balancing methods, it reads only `disagg_prefill_dp_rank`.
-        Some(Rank { index, count, .. }) => {
-            let room = ((random >> 2) / u64::from(count) + 1) * u64::from(count) + u64::from(index);
-            format!(r#"{},"disagg_prefill_dp_rank":{index}"#, bootstrap_fields(host, port, room))
-        }
-    };
+/// The increment of the generator SplitMix64. Adding it repeatedly visits every 64-bit number.
+const GOLDEN_GAMMA: u64 = 0x9E37_79B9_7F4A_7C15;
+
+fn legs(prefill: BootstrapServer<'_>, rank: Option<Rank>, queue: Option<u8>, random: u64) -> Option<ConcurrentLegs> {
+    let rank = rank.filter(|rank| rank.count > 1);
+    let mut fields = bootstrap_fields(prefill.host, prefill.port, draw_room(rank, queue, random));
+    // Make the room and `disagg_prefill_dp_rank` select the same prefill rank. By default, SGLang takes the room modulo
+    // the number of ranks as the prefill rank, and fails a request whose `disagg_prefill_dp_rank` differs. With other
+    // load balancing methods, it reads only `disagg_prefill_dp_rank`.
+    if let Some(Rank { index, .. }) = rank {
+        fields = format!(r#"{fields},"disagg_prefill_dp_rank":{index}"#);
+    }
     Some(ConcurrentLegs {
         prefill: LegFields::Unlimited(fields.clone()),
         decode: LegFields::Unlimited(fields),
         prefill_rank: None,
     })
+}
+
+/// Draws a room that selects this rank and this send queue. That takes four draws on average.
+fn draw_room(rank: Option<Rank>, queue: Option<u8>, mut random: u64) -> u64 {
+    loop {
+        // A room is a signed 64-bit number, and 0 means none.
+        let room = match rank {
+            None => (random >> 1).max(1),
+            Some(Rank { index, count, .. }) => {
+                ((random >> 2) / u64::from(count) + 1) * u64::from(count) + u64::from(index)
+            }
+        };
+        if queue.is_none_or(|queue| send_queue_of(room) == queue % SEND_QUEUES) {
+            return room;
+        }
+        random = random.wrapping_add(GOLDEN_GAMMA);
+    }
+}
+
+/// The send queue to which SGLang's Mooncake backend gives a room's KV cache (`disaggregation/mooncake/conn.py`).
+pub(super) fn send_queue_of(room: u64) -> u8 {
+    (split_mix(room) % u64::from(SEND_QUEUES)) as u8
+}
+
+/// The first output of the generator SplitMix64 for this seed.
+fn split_mix(seed: u64) -> u64 {
+    let mut mixed = seed.wrapping_add(GOLDEN_GAMMA);
+    mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
+    mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
+    mixed ^ (mixed >> 31)
 }
 
 /// The JSON members that give both engines the bootstrap address and room.
@@ -93,6 +123,11 @@ mod tests {
 
     fn completion(tokens: &Value, logprobs: &Value) -> Value {
         json!({"choices": [{"logprobs": {"tokens": tokens, "token_logprobs": logprobs, "top_logprobs": []}}]})
+    }
+
+    #[test]
+    fn rooms_have_the_send_queues_that_sglang_gives_them() {
+        assert_eq!([1, 2, 3, 4, 5, 6, 7, u64::MAX >> 1].map(send_queue_of), [1, 2, 1, 2, 2, 0, 3, 3]);
     }
 
     #[test]

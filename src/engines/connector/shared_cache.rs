@@ -14,4 +14,5 @@ pub(super) const PROTOCOL: Protocol = Protocol {
     add_prompt_logprobs: None,
     counts_running_prefills: true,
     rank_directory: None,
+    backend_with_send_queues: None,
 };

@@ -51,8 +51,10 @@ impl Seam {
 
     fn probe(&mut self, world: &mut World<'_>, id: usize, legs: CheckTarget<Target>) {
         let body = self.checks[&id].body;
-        let first = legs.prefill.as_ref().map_or(call_to(&legs.target, body), |it| call_to(it, body).for_prefill());
+        let mut first = legs.prefill.as_ref().map_or(call_to(&legs.target, body), |it| call_to(it, body).for_prefill());
         if legs.prefill.is_some() {
+            let fleet = self.gateways[self.checks[&id].gateway].router.fleet();
+            first.send_queue = fleet.send_queue_of_test(None, legs.ids());
             self.step(world.now, self.checks[&id].gateway, Input::Test(0, TestEvent::Untimed(legs.ids())));
         }
         let call = self.send(world, Owner::Check(id), first);

@@ -59,6 +59,9 @@ impl Watcher {
             status.preemption_threshold = Some(10);
         }
         status.pairing.connector = connector;
+        if world.incident.pools[engine.pool].send_queues.is_some() {
+            status.pairing.facts.insert("transfer_backend".to_owned(), "mooncake".to_owned());
+        }
         status.adapter_slots =
             (engine.server != Server::Plain).then(|| AdapterSlots { count: 1, ..AdapterSlots::default() });
         Self {

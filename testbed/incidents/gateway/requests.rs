@@ -200,8 +200,9 @@ impl Seam {
         prefill: Option<Target>,
         responder: Option<Target>,
     ) {
-        let Flow { request, body, .. } = *self.flow(id);
-        let call = |target: &Target| Call { request: Some(request), ..call_to(target, body) };
+        let Flow { gateway, request, body, .. } = *self.flow(id);
+        let send_queue = self.gateways[gateway].router.fleet().send_queue_of_request(id);
+        let call = |target: &Target| Call { request: Some(request), send_queue, ..call_to(target, body) };
         if let Some(target) = prefill {
             self.flow(id).prefill = Some((self.send_leg(world, id, &target, call(&target).for_prefill()), target));
         }

@@ -102,6 +102,9 @@ impl Seam {
         let call = self.send(world, Owner::Test(id), call);
         self.tests.get_mut(&id).unwrap().calls.push(call);
         self.begin_timing(world, id);
+        let test = &self.tests[&id];
+        let fleet = self.gateways[test.gateway].router.fleet();
+        world.calls[test.calls[0]].send_queue = fleet.send_queue_of_test(Some(id as u64), test.legs.ids());
     }
 
     fn begin_timing(&mut self, world: &World<'_>, id: usize) {

@@ -99,8 +99,7 @@ impl World<'_> {
         let receiver = &mut self.engines[to.0].ranks[to.1];
         receiver.record_fetch_start(tokens);
         receiver.record_reads(early_reads, read_bytes, left_us as Time / 2);
-        // SGLang derives the queue from the request's random bootstrap room.
-        let queue = send_queues.map(|count| Dice::new(sink as u64, self.incident.seed).index(count.get()));
+        let queue = send_queues.map(|count| self.hash_of_room(source) % count);
         self.fetches.push(Fetch {
             call: sink,
             from,
@@ -121,6 +120,13 @@ impl World<'_> {
         }
         self.calls[sink].fetch_began_at = Some(self.now);
         self.share_links();
+    }
+
+    /// The hash of a prefill leg's bootstrap room, from which SGLang derives the send queue. It is random, but a router
+    /// can choose its remainder modulo 4.
+    fn hash_of_room(&self, source: CallId) -> usize {
+        let random = Dice::new(source as u64, self.incident.seed).index(1 << 16);
+        self.calls[source].send_queue.map_or(random, |queue| 4 * random + usize::from(queue))
     }
 
     pub(super) fn cancel_fetch(&mut self, call: CallId) {

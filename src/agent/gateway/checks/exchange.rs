@@ -241,15 +241,18 @@ impl<'a> Exchange<'a> {
         mut timed: Option<Timed<'_>>,
         salt: Option<String>,
     ) -> Result<Started, NoOutput> {
-        let mut legs = build_legs(prefill).ok_or(NoOutput::Unserved)?;
-        if let (Some(salt), LegFields::Unlimited(fields) | LegFields::OneToken(fields)) = (salt, &mut legs.decode) {
-            fields.extend([r#","cache_salt":"#, &salt]);
-        }
-        let pair = Pair { prefill: self.owned_call(prefill).into(), decode: self.owned_call(decode).into(), legs };
         let prefill_awaits_transfer = prefill.engine.pairing.connector.protocol().prefill_awaits_transfer;
         if prefill_awaits_transfer && let Some(timed) = timed.as_mut() {
             timed.begin();
         }
+        let test = timed.as_ref().map(|timed| timed.id);
+        let ends = CheckTarget::split(prefill.endpoint, decode.endpoint);
+        let send_queue = self.gateway.cores.router.read(|fleet, _| fleet.send_queue_of_test(test, ends));
+        let mut legs = build_legs(prefill, send_queue).ok_or(NoOutput::Unserved)?;
+        if let (Some(salt), LegFields::Unlimited(fields) | LegFields::OneToken(fields)) = (salt, &mut legs.decode) {
+            fields.extend([r#","cache_salt":"#, &salt]);
+        }
+        let pair = Pair { prefill: self.owned_call(prefill).into(), decode: self.owned_call(decode).into(), legs };
         let on_prefilled = |response: &bytes::Bytes| match &mut timed {
             Some(timed) if prefill_awaits_transfer => {
                 if let Some(ms) = prefill_transfer_ms(response) {

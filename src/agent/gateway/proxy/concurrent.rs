@@ -17,7 +17,10 @@ impl Proxy {
         is_placed: bool,
     ) -> Next {
         self.set_phase(Some(Phase::Prefill));
-        let Some(legs) = build_legs(prefill) else { return Next::Report(StepResult::PrefillFailed(Failure::no_kv())) };
+        let send_queue = self.gateway.cores.router.read(|fleet, _| fleet.send_queue_of_request(self.id));
+        let Some(legs) = build_legs(prefill, send_queue) else {
+            return Next::Report(StepResult::PrefillFailed(Failure::no_kv()));
+        };
         self.activate_lease(is_placed);
         let pair = Pair { prefill: self.owned_call(attempt, prefill), decode: self.owned_call(attempt, decode), legs };
         let on_prefilled = |response: &Bytes| {

@@ -70,6 +70,23 @@ impl Fleet {
         self.planner(now).due_tests(running)
     }
 
+    /// The send queue that a request's handover must use; `None` if the gateway cannot choose it.
+    #[must_use]
+    pub fn send_queue_of_request(&self, request: u64) -> Option<u8> {
+        self.paths.transfers.in_flight(Owner::Request(request))?.send_queue()
+    }
+
+    /// The send queue that a transfer without a client must use. `test` is the transfer's number if it is timed.
+    #[must_use]
+    pub fn send_queue_of_test(&self, test: Option<u64>, legs: CheckTarget) -> Option<u8> {
+        let Paths { transfers, estimates, .. } = &self.paths;
+        if let Some(test) = test {
+            return transfers.in_flight(Owner::Test(test))?.send_queue();
+        }
+        let path = self.engines.path(legs.prefill?, legs.target)?;
+        Some(transfers.next_slot(&self.engines, estimates, path)?.queue)
+    }
+
     /// Whether some KV path is suspect, gray or under an inquiry.
     #[must_use]
     pub fn has_troubled_pairs(&self) -> bool {

@@ -51,7 +51,7 @@ impl Paths {
         demand: &RequestProfile,
         legs: (&Target, &Target),
     ) {
-        if let Some(transfer) = self.transfers.begin_handover(cx, request, demand, legs) {
+        if let Some(transfer) = self.transfers.begin_handover(cx, &self.estimates, request, demand, legs) {
             self.remedies.record_handover(cx.now, &self.estimates, transfer.path, legs.1.uncached_tokens);
             self.remedies.update_traffic(transfer.path, |it| it.tokens_in_flight += transfer.new_tokens);
         }
@@ -99,7 +99,8 @@ impl Paths {
                 }
             }
             TestEvent::Began(CheckTarget { prefill: Some(prefill), target }, tokens) => {
-                if let Some(transfer) = self.transfers.begin_test(cx, owner, (prefill, target), tokens) {
+                if let Some(transfer) = self.transfers.begin_test(cx, &self.estimates, owner, (prefill, target), tokens)
+                {
                     self.remedies.record_test_start(cx.now, transfer.path);
                     self.remedies.update_traffic(transfer.path, |it| it.tokens_in_flight += tokens);
                 }

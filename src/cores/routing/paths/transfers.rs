@@ -8,7 +8,7 @@
 //! ```
 //!
 //! A transfer's time limit is its usual time (`baseline.rs`) plus a margin for the delays that healthy transfers also
-//! have (`delays.rs`).
+//! have (`delays.rs`). `send_queues.rs` keeps slow transfers from holding up the others of their sender.
 
 mod baseline;
 mod delays;
@@ -21,6 +21,7 @@ mod pauses;
 mod polls;
 mod queues;
 mod records;
+mod send_queues;
 mod timing;
 mod transfer;
 mod usual;

@@ -46,7 +46,7 @@ impl Paths {
                 (Side::Decode, transfer.decode, transfer.decode_choice),
             ] {
                 let is_elsewhere = gray.is_some_and(|it| it.part.side() != Some(side));
-                if is_elsewhere || self.transfers.has_overtaken(rank, transfer) {
+                if is_elsewhere || transfer.is_blocked() || self.transfers.has_overtaken(rank, transfer) {
                     self.signs_of_life.push(SignOfLife::Waits(rank, choice));
                 }
             }

@@ -13,6 +13,7 @@ mod permits;
 mod probes;
 mod ranks;
 mod reports;
+mod send_queues;
 mod tests_of_pairs;
 
 use super::*;

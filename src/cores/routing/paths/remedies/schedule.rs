@@ -160,6 +160,7 @@ impl<'a> Planner<'a> {
                     reason == TestReason::Routine && self.paths.transfers.has_just_failed_test(path.to.endpoint());
                 self.tested_at(*path) <= Some(self.now)
                     && !would_hide_others
+                    && !self.paths.transfers.has_overdue_test(self.now, *path)
                     && self.paths.transfers.inquiries.other_turn(*path).is_none()
                     && !others().any(|other| is_in_the_way(aim, *other, *path))
             };

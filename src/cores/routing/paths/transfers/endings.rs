@@ -42,6 +42,7 @@ impl Transfers {
         let Some(mut transfer) = self.in_flight.remove(&owner) else { return };
         transfer.state = TransferState::Ended(cx.now, ending);
         self.outputs.push(TransferOutput::Ended { path: transfer.path, tokens: transfer.new_tokens });
+        self.release_blocked(cx.now, &transfer);
         if transfer.reported == Reported::Failed {
             return;
         }
@@ -153,13 +154,17 @@ impl Transfers {
 
     pub(super) fn report_late(&mut self, transfer: &mut Transfer, mut late: Late) {
         late.is_confirmed &= !self.is_starved() || late.is_lost();
+        self.check_for_blocker(transfer.since.plus(late.took), transfer);
         let outcome = match transfer.late() {
             None => Outcome::Late(late),
             Some(known) if known.kind() != late.kind() => Outcome::Revised(late),
             Some(_) => Outcome::Prolonged(late),
         };
         transfer.reported = Reported::Late(late);
-        self.outputs.push(TransferOutput::Observed(transfer.observation(outcome)));
+        // A blocked transfer still counts as late, so that its request can be retried, but it is no evidence.
+        if !transfer.is_blocked() {
+            self.outputs.push(TransferOutput::Observed(transfer.observation(outcome)));
+        }
     }
 
     pub(super) fn report_failure(&mut self, now: Mono, transfer: &mut Transfer) {

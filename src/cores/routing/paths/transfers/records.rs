@@ -84,6 +84,9 @@ pub(super) struct RankRecord {
     pub(super) has_sent_kv: bool,
     /// The end time and size of this prefill rank's last test. The rank has that test's prompt cached.
     pub(super) last_test: Option<(Mono, u64)>,
+    /// The send queue of this prefill rank's last transfer on a healthy path.
+    #[serde(default)]
+    pub(super) last_send_queue: u8,
     /// The start of its latest transfer that arrived in time.
     pub(super) timely_at: Mono,
 }

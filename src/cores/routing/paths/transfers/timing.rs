@@ -4,6 +4,7 @@ use super::baseline::{Limit, Size, WORK_FACTOR};
 use super::transfer::{EngineReport, Owner, Reported, Signal, Transfer, TransferState};
 use super::{Context, Transfers};
 use crate::cores::routing::engines::{Endpoint, EndpointId, Engines, Target};
+use crate::cores::routing::paths::estimates::Estimates;
 use crate::cores::routing::paths::observation::{Reference, TransferId};
 use crate::cores::routing::paths::part::Path;
 use crate::cores::routing::paths::scales::{MAX_BESIDE, RECENT_MS};
@@ -17,6 +18,7 @@ impl Transfers {
     pub(crate) fn begin_handover(
         &mut self,
         cx: Context<'_>,
+        estimates: &Estimates,
         request: u64,
         demand: &RequestProfile,
         (prefill, decode): (&Target, &Target),
@@ -49,12 +51,13 @@ impl Transfers {
         if demand.fetches_media || demand.adapter.is_some() && transfer.signal != Signal::PrefillEnd {
             transfer.signal = Signal::EngineTimes;
         }
-        self.start(cx, transfer)
+        self.start(cx, estimates, transfer)
     }
 
     pub(crate) fn begin_test(
         &mut self,
         cx: Context<'_>,
+        estimates: &Estimates,
         owner: Owner,
         ends: (EndpointId, EndpointId),
         tokens: u64,
@@ -64,7 +67,7 @@ impl Transfers {
         let last_test = self.ranks.get(&transfer.prefill).and_then(|rank| rank.last_test);
         transfer.is_prompt_cached =
             has_cache && last_test.is_some_and(|(at, size)| cx.now.ms_since(at) < RECENT_MS && size >= tokens * 2 / 3);
-        self.start(cx, transfer)
+        self.start(cx, estimates, transfer)
     }
 
     /// Records that a test's KV cache has arrived. Returns the test's path, or `None` if the test is not in flight.
@@ -114,6 +117,7 @@ impl Transfers {
             timely_ms: 0,
             moved_ms: None,
             handshake: None,
+            slot: None,
             paused_ms: 0,
             engine_ms: prompts_ms.saturating_add(steps_ms),
             steps_ms,
@@ -134,7 +138,7 @@ impl Transfers {
 
     /// Sets a transfer's limit and adds it to those in flight. It is assumed to share bandwidth with the transfers on
     /// either of its ranks that are still within their expected time.
-    fn start(&mut self, cx: Context<'_>, mut new: Transfer) -> Option<&Transfer> {
+    fn start(&mut self, cx: Context<'_>, estimates: &Estimates, mut new: Transfer) -> Option<&Transfer> {
         let newest = self.in_flight.values().rev().take(MAX_BESIDE);
         let mut sent = 0;
         let mut received = 0;
@@ -160,6 +164,7 @@ impl Transfers {
             new.moved_ms = Some(of_moved.usual_ms);
         }
         new.handshake = self.begin_handshake(cx.now, &new);
+        self.assign_slot(cx.engines, estimates, &mut new);
         let owner = new.owner;
         self.in_flight.insert(owner, new);
         self.in_flight.get(&owner)

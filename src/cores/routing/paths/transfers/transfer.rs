@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::baseline::{Limit, Size, WORK_FACTOR};
 use super::delays::SERVER_NOISE_MS;
+use super::send_queues::QueueSlot;
 use crate::cores::routing::engines::EndpointId;
 use crate::cores::routing::paths::observation::{Late, Observation, Outcome, Symptom, TransferId};
 use crate::cores::routing::paths::part::Path;
@@ -143,6 +144,9 @@ pub(crate) struct Transfer {
     /// The usual time for `new_tokens` alone, in milliseconds; `None` if the limit is not based on earlier transfers.
     pub(super) moved_ms: Option<u64>,
     pub(crate) handshake: Option<Handshake>,
+    /// `None` if the gateway cannot choose the sender's queue.
+    #[serde(default)]
+    pub(super) slot: Option<QueueSlot>,
     /// How long the gateway itself was paused during the transfer, in milliseconds.
     pub(super) paused_ms: u64,
     /// The time that the engine is expected to spend on its own steps and on other prompts, in milliseconds.
@@ -211,11 +215,12 @@ impl Transfer {
         self.signal == Signal::PrefillEnd && self.is_prompt_cached
     }
 
-    /// The longest delay that the engine's other work and the gateway's pauses can explain, in milliseconds.
+    /// The longest delay that the engine's other work, its send queue and the gateway's pauses can explain, in milliseconds.
     pub(super) fn allowance_ms(&self) -> u64 {
         let catching_up_ms = self.paused_ms.min(HANGS_AFTER_MS);
         let work_ms = self.prompts_ms().saturating_mul(WORK_FACTOR).saturating_add(self.steps_ms);
-        work_ms.saturating_add(self.paused_ms).saturating_add(catching_up_ms)
+        let queued_ms = self.slot.map_or(0, |slot| slot.waited_ms);
+        work_ms.saturating_add(queued_ms).saturating_add(self.paused_ms).saturating_add(catching_up_ms)
     }
 
     /// The duration after which the transfer is late, in milliseconds, without any allowance for a handshake.

@@ -43,6 +43,7 @@ fn transfer(signal: Signal, ending: Ending, took_ms: u64) -> Transfer {
         moved_ms: Some(USUAL_MS),
         steps_ms: 0,
         handshake: None,
+        slot: None,
         paused_ms: 0,
         engine_ms: 0,
         response_ms: None,
