@@ -2,12 +2,14 @@
 
 import argparse
 import json
+import os
 import signal
 import statistics
 import subprocess
 import sys
 import tempfile
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
@@ -41,6 +43,8 @@ class Phase:
     host: str = ""
     """The host whose link was throttled or repaired."""
     received_mb: dict[str, int] = field(default_factory=dict)
+    load_average: float = 0
+    """The machine's, over the last minute of the phase."""
 
 
 def parse() -> argparse.Namespace:
@@ -51,6 +55,7 @@ def parse() -> argparse.Namespace:
     names = "BEFORE", "DURING", "AFTER"
     add("--seconds", nargs=3, type=within(5, 600), default=[30, 40, 30], metavar=names, help="default: 30 40 30")
     add("--mbit", type=within(1, HEALTHY_MBIT), default=25, help=f"the throttled rate, of {HEALTHY_MBIT}; default: 25")
+    add("--clients", type=within(1, 16), default=1, help="the most requests in flight at a time; default: 1")
     add("--set", action="append", default=[], metavar="KEY=VALUE", help="a setting of the gateway")
     add("--agents", type=within(0, 16), metavar="PORTS", help="add agents, which see this many idle RDMA ports")
     add("--shared-memory", action="store_true", help="let NIXL use shared memory instead of TCP")
@@ -87,8 +92,19 @@ def received_mb(host: Host) -> float:
     return int(line.partition(":")[2].split()[0]) / 1e6
 
 
+def run_client(args: argparse.Namespace, number: int, phase: Phase, zero: float, seconds: int) -> list[Request]:
+    """The clients take turns, and each waits for its answer. A slow CPU thus builds no queue that would hide the link."""
+    requests: list[Request] = []
+    time.sleep(number * MIN_GAP_S)
+    while (at := time.monotonic() - zero) < phase.at + seconds:
+        requests.append(Request(f"{phase.name}-{number:02}-{len(requests):03}", phase.name, round(at, 1)))
+        send(URL, real_engines.MODELS[args.engine], PROMPT_TOKENS[args.engine], requests[-1])
+        next_at = min(at + args.clients * MIN_GAP_S, phase.at + seconds)
+        time.sleep(max(0, zero + next_at - time.monotonic()))
+    return requests
+
+
 def play(args: argparse.Namespace, zero: float, logs: Path) -> tuple[list[Request], list[Phase]]:
-    """One request is in flight at a time, so that a slow CPU builds no queue that would hide the link."""
     requests: list[Request] = []
     phases: list[Phase] = []
     for name, seconds in zip(PHASES, args.seconds):
@@ -97,10 +113,10 @@ def play(args: argparse.Namespace, zero: float, logs: Path) -> tuple[list[Reques
             phase.host = phases[-1].host or busier_decode_host(requests, logs)
             network.set_rate(network.HOSTS[phase.host], args.mbit if name == "throttled" else HEALTHY_MBIT)
         earlier = {host.name: received_mb(host) for host in (D0, D1)}
-        while (at := time.monotonic() - zero) < phase.at + seconds:
-            requests.append(Request(f"real-{len(requests):04}", name, round(at, 1)))
-            send(URL, real_engines.MODELS[args.engine], PROMPT_TOKENS[args.engine], requests[-1])
-            time.sleep(max(0, zero + at + MIN_GAP_S - time.monotonic()))
+        with ThreadPoolExecutor(args.clients) as pool:
+            clients = [pool.submit(run_client, args, number, phase, zero, seconds) for number in range(args.clients)]
+        requests += sorted((it for client in clients for it in client.result()), key=lambda it: it.at)
+        phase.load_average = round(os.getloadavg()[0], 1)
         phase.received_mb = {host.name: round(received_mb(host) - earlier[host.name]) for host in (D0, D1)}
         phases.append(phase)
     return requests, phases
@@ -137,6 +153,7 @@ def run(args: argparse.Namespace, logs: Path) -> dict[str, Any]:
     return {
         "engine": args.engine,
         "mbit": [HEALTHY_MBIT, args.mbit],
+        "clients": args.clients,
         "settings": args.set,
         "phases": [asdict(it) for it in phases],
         "findings": observer.findings(zero),
@@ -160,6 +177,7 @@ def show(result: dict[str, Any]) -> None:
     for it in result["phases"]:
         received = " and ".join(f"{host} received {mb} MB" for host, mb in it["received_mb"].items())
         print(f"From {it['at']} s, {it['host'] or 'each link'} was {it['name']}: {received}.")
+        print(f"  The load average was {it['load_average']}.")
     for host, line in result["kv_network"].items():
         print(f"{host}: {line}")
     print("\nFindings of seamctl status --all:")
