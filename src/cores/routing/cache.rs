@@ -8,6 +8,7 @@ mod misses;
 mod offload;
 pub(crate) mod prefix;
 mod protection;
+mod recomputation;
 mod reuse;
 mod young_tokens;
 

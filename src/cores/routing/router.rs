@@ -267,6 +267,11 @@ impl Router {
         &self.fleet
     }
 
+    #[cfg(test)]
+    pub(super) fn fleet_mut(&mut self) -> &mut Fleet {
+        &mut self.fleet
+    }
+
     pub(crate) fn rules(&self) -> &Rules {
         &self.rules
     }

@@ -3,6 +3,7 @@
 //! Engines evict the tokens that have been idle longest. If those tokens are about to be reused, each prompt evicts the
 //! prefix that the next prompt needs. This is thrashing (Denning, 1968). To prevent it, *cold* (mostly uncached)
 //! prompts wait until they would displace no *young* tokens, meaning tokens that are in use or were used recently.
+//! `recomputation.rs` limits that wait to what thrashing currently costs.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,6 +11,7 @@ use super::prefix::{Blocks, samples};
 use super::reuse::{LastUse, Protection};
 use crate::cores::routing::engines::{Endpoint, EndpointId, Engines};
 use crate::cores::routing::placement::{Choice, Pick, RecentPrompts};
+use crate::cores::routing::queue::Backlogs;
 use crate::cores::routing::request::{RequestProfile, hash_of};
 
 use crate::base::core::Mono;
@@ -40,8 +42,8 @@ impl Endpoint {
     }
 
     /// The time that the endpoint would need to prefill as many tokens as its cache holds.
-    fn fill_ms(&self) -> f64 {
-        self.cache_tokens() as f64 * self.pace.usual_us as f64 / 1e3
+    pub(super) fn fill_ms(&self) -> f64 {
+        self.prefill_ms(self.cache_tokens())
     }
 
     /// Whether a prompt fits without evicting young tokens of any class with at least this urgency. An idle endpoint
@@ -72,9 +74,11 @@ impl Protection {
     }
 
     pub(crate) fn refresh(&mut self, now: Mono, engines: &mut Engines, recent_prompts: &mut RecentPrompts) {
+        let elapsed_ms = now.since(std::mem::replace(&mut self.refreshed_at, now)).as_secs_f64() * 1e3;
         for engine in engines.iter_mut() {
             let reuse = self.models.entry(hash_of(engine.base_model())).or_default();
             for (rank, endpoint) in (0..).zip(&mut engine.endpoints) {
+                endpoint.fade_lost_time(elapsed_ms);
                 let capacity = endpoint.cache_tokens();
                 let age_ms = reuse.protected_age_ms(endpoint.fill_ms());
                 let usable = 1.0 - (reuse.prompt_tokens / capacity as f64).clamp(HEADROOM.0, HEADROOM.1);
@@ -122,6 +126,7 @@ impl Protection {
         demand: &RequestProfile,
         urgency: u8,
         choice: &Choice,
+        backlogs: &Backlogs,
     ) -> Option<PinnedPrompt> {
         let endpoint = choice.target.endpoint;
         let computed = choice.target.uncached_tokens;
@@ -138,6 +143,9 @@ impl Protection {
         let reuse = self.models.entry(model).or_default();
         reuse.computed += computed as f64;
         reuse.recomputed += computed.min(evicted) as f64;
+        if evicted > 0 {
+            engines.record_recomputation(endpoint, computed.min(evicted), backlogs);
+        }
         let young = &mut *engines.endpoint_mut(endpoint)?.young;
         for (block, span) in samples(&demand.blocks) {
             young.acquire(block, demand.tokens_of_span(span), urgency);

@@ -35,6 +35,8 @@ pub(crate) struct Protection {
     /// The number of spans (parts of prompts) that lost their protection because the gateway's table of young tokens
     /// was full.
     pub(crate) dropped: u64,
+    #[serde(default)]
+    pub(super) refreshed_at: Mono,
 }
 
 /// The cache reuse statistics of one model, as exponentially decaying token counts.

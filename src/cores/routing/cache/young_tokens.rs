@@ -29,6 +29,10 @@ pub(crate) struct YoungTokens {
     pub(crate) by_urgency: BTreeMap<u8, u64>,
     /// The prompts that are in use, in their order in the prefix index.
     pub(crate) running: VecDeque<Blocks>,
+    /// The time that requests on this endpoint have lost because it recomputed evicted tokens, in milliseconds. The sum
+    /// decays exponentially.
+    #[serde(default)]
+    pub(crate) lost_ms: f64,
     spans: HashMap<u64, Span, FixedState>,
     /// The time and the sampled block of each release, oldest first. Only the last release of a span counts.
     releases: VecDeque<(Mono, u64)>,

@@ -23,7 +23,7 @@ fn turn(letter: char, number: usize) -> RequestProfile {
 
 /// Serves six turns of each of the conversations `a` and `b`, with `pause_ms` between turns. Returns the last turn of
 /// each, which is still running.
-fn converse_with(
+fn serve_turns(
     gateway: &mut Gateway,
     pause_ms: u64,
     class: Class,
@@ -41,6 +41,35 @@ fn converse_with(
     }
     gateway.after(250);
     running.unwrap()
+}
+
+/// Makes the gateway believe that recomputation has cost so much time that any wait is justified.
+fn assume_thrashing(gateway: &mut Gateway) {
+    for endpoint in gateway.router.fleet_mut().engines.endpoints_mut() {
+        endpoint.young.lost_ms = 1e300;
+    }
+}
+
+/// Like `serve_turns`, on engines that thrash.
+fn converse_with(
+    gateway: &mut Gateway,
+    pause_ms: u64,
+    class: Class,
+    turn: fn(char, usize) -> RequestProfile,
+) -> [u64; 2] {
+    assume_thrashing(gateway);
+    serve_turns(gateway, pause_ms, class, turn)
+}
+
+/// How long a cold prompt of 1,000 tokens waits if nothing else happens, in milliseconds. Computing it takes 100 ms.
+fn wait_of_cold_prompt(mut gateway: Gateway) -> u64 {
+    let began = gateway.now;
+    let cold = gateway.begin(&long('z'), "wait");
+    while matches!(gateway.step(cold), Step::Wait(_)) {
+        gateway.after(50).next(cold, StepResult::Waited);
+    }
+    assert_eq!(describe(gateway.step(cold)), "aggregated w0");
+    gateway.now.ms_since(began)
 }
 
 /// Runs two conversations. Afterwards, tokens count as young for 500 ms after their use. A small cache can protect
@@ -71,6 +100,22 @@ fn a_cold_prompt_waits_until_what_it_evicts_is_old() {
     );
     gateway.end(b);
     assert_eq!((gateway.fleet().waits(WaitReason::Cache), gateway.fleet().is_idle()), (1, true));
+}
+
+#[test]
+fn a_cold_prompt_waits_only_as_long_as_recomputation_justifies() {
+    let mut gateway = one_engine();
+    let [_, b] = serve_turns(&mut gateway, 400, Class::FIRST, turn);
+    assert_eq!(wait_of_cold_prompt(gateway.clone()), 100, "nothing has been recomputed");
+
+    gateway.end(b);
+    gateway.after(500).serve(&runs(&[('c', 4_096)]), 0);
+    assert_eq!(gateway.after(1_000).stream(&turn('b', 6), 0).1, "aggregated w0");
+    let waited_ms = wait_of_cold_prompt(gateway.clone());
+    assert!((500..1_000).contains(&waited_ms), "two requests have lost 0.4 s each, but it waited {waited_ms} ms");
+
+    gateway.after(20_000);
+    assert_eq!(wait_of_cold_prompt(gateway), 100, "the recomputation is long past");
 }
 
 #[test]
@@ -241,6 +286,7 @@ fn a_cold_prompt_takes_a_dearer_engine_with_room_rather_than_wait() {
 #[test]
 fn a_cold_prompt_waits_for_room_on_a_prefill_engine() {
     let mut gateway = Gateway::direct([("p0", small_cache(prefill())), ("d0", unlimited(decode()))]);
+    assume_thrashing(&mut gateway);
     for (number, letter) in (0..6).flat_map(|number| [(number, 'a'), (number, 'b')]) {
         let (request, _) = gateway.after(200).begin_as(&turn(letter, number), Class::FIRST, None);
         gateway.next(request, prefilled());

@@ -1,7 +1,7 @@
 //! Defers a cold prompt for a bounded time while it would evict young tokens. `cache/protection.rs` defines and tracks
 //! both.
 
-use super::{NextAttempt, RequestState};
+use super::{Deferral, NextAttempt, RequestState};
 use crate::cores::routing::fleet::Fleet;
 use crate::cores::routing::placement::Pick;
 use crate::cores::routing::rules::Policy;
@@ -10,25 +10,27 @@ use crate::base::core::Mono;
 
 impl RequestState {
     /// The time until which the request may be deferred. Deferral uses at most half of the request's wait limit and
-    /// half of the time to its deadline, so that it does not cause a timeout.
-    pub(super) fn deferral_limit(&self) -> Mono {
+    /// half of the time to its deadline, so that it does not cause a timeout. Within those limits, it lasts only as long
+    /// as the recomputation of evicted prompts justifies.
+    pub(super) fn deferral_limit(&self, fleet: &Fleet) -> Mono {
         let until_deadline_ms = self.deadline.map_or(u64::MAX, |deadline| deadline.ms_since(self.arrived));
-        self.arrived.plus_ms(self.rules.new_conversation_wait_ms.min(self.wait_ms().min(until_deadline_ms) / 2))
+        let allowed_ms = self.rules.new_conversation_wait_ms.min(self.wait_ms().min(until_deadline_ms) / 2);
+        let justified_ms = fleet.engines.justified_wait_ms(&self.demand, 1 + fleet.other_gateways.len());
+        self.arrived.plus_ms(allowed_ms.min(justified_ms))
     }
 
     /// The time at which a deferred request checks again whether its prompt is still cold. The interval doubles each
     /// time.
-    pub(super) fn next_look(&self, now: Mono) -> Mono {
-        self.deferral_limit()
-            .min(self.arrived.plus_ms(1_000 * (now.ms_since(self.arrived) / 1_000 + 1).next_power_of_two()))
+    pub(super) fn next_look(&self, fleet: &Fleet) -> Mono {
+        let seconds = (fleet.now.ms_since(self.arrived) / 1_000 + 1).next_power_of_two();
+        self.deferral_limit(fleet).min(self.arrived.plus_ms(1_000 * seconds))
     }
 
     /// Applies cache protection to `best`, the request's cheapest endpoint. Returns `best`, another endpoint with
     /// enough cache space, or `None` if the request is deferred.
     pub(super) fn find_room<'a>(&self, fleet: &'a Fleet, best: Pick<'a>) -> Option<Pick<'a>> {
         let demand = &self.demand;
-        let left_ms = self.deferral_limit().ms_since(fleet.now);
-        let may_wait = (left_ms > 0 && !self.was_admitted && demand.previous_response.is_none())
+        let may_wait = (self.deferral != Deferral::Over && !self.was_admitted && demand.previous_response.is_none())
             && (best.policy == Policy::Seam && (self.is_pooled || best.is_prefill()))
             && !fleet.queue.is_closed;
         // Earlier cold prompts of about this size go first.
@@ -40,6 +42,10 @@ impl RequestState {
             || !must_queue && best.endpoint.has_room(demand, self.class.urgency)
             || !fleet.protection.is_cold(demand, &best)
         {
+            return Some(best);
+        }
+        let left_ms = self.deferral_limit(fleet).ms_since(fleet.now);
+        if left_ms == 0 {
             return Some(best);
         }
         let mut excluded = self.failed_decode.clone();

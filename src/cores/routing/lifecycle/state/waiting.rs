@@ -93,7 +93,7 @@ impl RequestState {
             self.stage = Stage::Waiting(next);
             return Step::Wait(self.deadline.into_iter().fold(self.not_before, Mono::min));
         }
-        if self.deferral == Deferral::Waiting && (self.was_admitted || fleet.now >= self.deferral_limit()) {
+        if self.deferral == Deferral::Waiting && (self.was_admitted || fleet.now >= self.deferral_limit(fleet)) {
             self.deferral = Deferral::Over;
         }
         let lane = (!fleet.queue.is_empty() && !self.history.is_optional).then(|| self.lane(fleet, next));
@@ -210,7 +210,7 @@ impl RequestState {
         if fleet.queue.is_closed && !self.history.is_continuation() {
             return self.reject(RejectReason::Stopping, STOPPING.to_owned());
         }
-        let wake_at = if self.deferral == Deferral::Waiting { self.next_look(fleet.now) } else { Mono(u64::MAX) };
+        let wake_at = if self.deferral == Deferral::Waiting { self.next_look(fleet) } else { Mono(u64::MAX) };
         let step = self.wait_within_limits(fleet.now, next, wake_at);
         if !matches!(step, Step::Wait(_)) {
             return step;
