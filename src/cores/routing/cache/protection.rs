@@ -11,7 +11,6 @@ use super::prefix::{Blocks, samples};
 use super::reuse::{LastUse, Protection};
 use crate::cores::routing::engines::{Endpoint, EndpointId, Engines};
 use crate::cores::routing::placement::{Choice, Pick, RecentPrompts};
-use crate::cores::routing::queue::Backlogs;
 use crate::cores::routing::request::{RequestProfile, hash_of};
 
 use crate::base::core::Mono;
@@ -126,7 +125,6 @@ impl Protection {
         demand: &RequestProfile,
         urgency: u8,
         choice: &Choice,
-        backlogs: &Backlogs,
     ) -> Option<PinnedPrompt> {
         let endpoint = choice.target.endpoint;
         let computed = choice.target.uncached_tokens;
@@ -143,10 +141,9 @@ impl Protection {
         let reuse = self.models.entry(model).or_default();
         reuse.computed += computed as f64;
         reuse.recomputed += computed.min(evicted) as f64;
-        if evicted > 0 {
-            engines.record_recomputation(endpoint, computed.min(evicted), backlogs);
-        }
-        let young = &mut *engines.endpoint_mut(endpoint)?.young;
+        let rank = engines.endpoint_mut(endpoint)?;
+        rank.record_prompt(computed.min(evicted));
+        let young = &mut *rank.young;
         for (block, span) in samples(&demand.blocks) {
             young.acquire(block, demand.tokens_of_span(span), urgency);
         }

@@ -1,14 +1,29 @@
 //! Measures the time that requests lose because evicted prompts are computed again. Making cold prompts wait can save
 //! only that time, so it also limits their wait.
 
-use crate::cores::routing::engines::{Endpoint, EndpointId, Engines};
-use crate::cores::routing::queue::Backlogs;
+use crate::cores::routing::engines::{Endpoint, Engines};
 use crate::cores::routing::request::RequestProfile;
+
+/// The number of later prompts that a recomputation is assumed to delay, for each prompt of the endpoint's current busy
+/// period. It is high because a saturated prefill engine that begins to thrash does not catch up again. With a weight of
+/// 3, the simulator's coding agents lose 6 % of their turns on such engines.
+const BUSY_WEIGHT: f64 = 8.0;
 
 impl Endpoint {
     /// The time that the endpoint needs to compute this many prompt tokens, in milliseconds.
     pub(super) fn prefill_ms(&self, tokens: u64) -> f64 {
         tokens as f64 * self.pace.usual_us as f64 / 1e3
+    }
+
+    /// Records a new prompt, which makes the endpoint compute this many evicted tokens again. That delays the request
+    /// itself, the others on the endpoint, and all prompts that arrive before the endpoint has caught up.
+    pub(super) fn record_prompt(&mut self, recomputed_tokens: u64) {
+        let busy_prompts = if self.queued_tokens() > 0 { self.young.busy_prompts.saturating_add(1) } else { 0 };
+        let work = self.work();
+        let delayed =
+            1.0 + f64::from(work.responses) + f64::from(work.prefills) + f64::from(busy_prompts) * BUSY_WEIGHT;
+        self.young.lost_ms += self.prefill_ms(recomputed_tokens) * delayed;
+        self.young.busy_prompts = busy_prompts;
     }
 
     /// Lets the lost time decay. Its half-life is the time in which thrashing would replace the whole cache.
@@ -21,20 +36,6 @@ impl Endpoint {
 }
 
 impl Engines {
-    /// Records that a new request makes an endpoint compute evicted tokens again. That delays the request itself, the
-    /// others on the endpoint, and the endpoint's share of those that wait in the gateway for capacity. Deferred prompts
-    /// do not count, because their wait must not justify itself.
-    pub(super) fn record_recomputation(&mut self, id: EndpointId, tokens: u64, backlogs: &Backlogs) {
-        let Some(engine) = self.by_id(id.engine) else { return };
-        let backlog = engine.base_model().and_then(|model| backlogs.get(model));
-        let queued = backlog.map_or(0, |it| it.requests.saturating_sub(it.deferred));
-        let endpoints: usize = self.iter().filter(|it| it.is_peer_of(engine)).map(|it| it.endpoints.len()).sum();
-        let Some(endpoint) = self.endpoint_mut(id) else { return };
-        let work = endpoint.work();
-        let others = f64::from(work.responses) + f64::from(work.prefills) + queued as f64 / endpoints.max(1) as f64;
-        endpoint.young.lost_ms += endpoint.prefill_ms(tokens) * (1.0 + others);
-    }
-
     /// The longest wait for cache space that is worth its cost, in milliseconds. It is the time to recompute what the
     /// prompt would evict, plus the time that the requests of an average endpoint have lately lost to recomputation.
     /// Each of the `gateways` measures only the recomputation of its own requests.

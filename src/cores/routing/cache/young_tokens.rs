@@ -33,6 +33,9 @@ pub(crate) struct YoungTokens {
     /// decays exponentially.
     #[serde(default)]
     pub(crate) lost_ms: f64,
+    /// The number of prompts in a row that have found the endpoint still computing others.
+    #[serde(default)]
+    pub(super) busy_prompts: u32,
     spans: HashMap<u64, Span, FixedState>,
     /// The time and the sampled block of each release, oldest first. Only the last release of a span counts.
     releases: VecDeque<(Mono, u64)>,

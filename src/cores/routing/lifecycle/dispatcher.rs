@@ -69,7 +69,7 @@ impl Dispatcher<'_> {
     }
 
     pub(crate) fn pin(&mut self, demand: &RequestProfile, urgency: u8, choice: &Choice) -> Option<PinnedPrompt> {
-        self.fleet.protection.pin(&mut self.fleet.engines, demand, urgency, choice, &self.fleet.demand.backlogs)
+        self.fleet.protection.pin(&mut self.fleet.engines, demand, urgency, choice)
     }
 
     pub(crate) fn unpin(&mut self, prompt: Option<PinnedPrompt>, is_computed: bool) {

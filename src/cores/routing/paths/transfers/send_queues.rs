@@ -5,34 +5,20 @@
 //! transfers to slow receivers get the first queues, and all others use the rest in turn. The gateways of a mesh share
 //! their evidence, so they reserve the same queues.
 //!
-//! A transfer can still end up behind a slow one that began before its path was suspected. That wait is not held against
-//! its own path.
+//! A transfer can still end up behind a slow one that began before its path was suspected. That wait is not held
+//! against its own path.
 
 use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
-
 use super::Transfers;
-use super::transfer::{Reported, Transfer};
+use super::transfer::{QueueSlot, Reported, Transfer};
 use crate::cores::routing::engines::{EndpointId, Engines};
 use crate::cores::routing::paths::estimates::{Estimates, PathCondition, Suspect};
 use crate::cores::routing::paths::part::{Part, Path, Side};
-use crate::cores::routing::paths::scales::MAX_BESIDE;
+use crate::cores::routing::paths::scales::{MAX_BESIDE, MIN_SAMPLES};
 
 use crate::base::core::Mono;
 use crate::engines::connector::SEND_QUEUES;
-
-/// A transfer's place in the send queues of its prefill rank.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct QueueSlot {
-    pub(crate) queue: u8,
-    /// The receiver was known to be slow when the transfer began.
-    is_isolated: bool,
-    /// The transfer became overdue behind a transfer to another receiver, so its delay says nothing about its path.
-    is_blocked: bool,
-    /// How long it has waited behind transfers that have since ended, in milliseconds.
-    pub(super) waited_ms: u64,
-}
 
 /// The receivers to which the transfers of one sender are likely to be slow.
 #[derive(Default)]
@@ -77,10 +63,12 @@ fn is_shared(part: Part) -> bool {
     part.is_fabric() || part.side() == Some(Side::Prefill)
 }
 
-/// Whether the late paths of a suspect should be confined to one queue each. A brief delay may be noise, and blocks
-/// nobody for long. Occasional stalls of a shared part would only delay more transfers if those had fewer queues.
+/// Whether the late paths of a suspect should be confined to one queue each. A delay that was brief, or that timely
+/// transfers have followed, may be noise. Occasional stalls of a shared part would only delay more transfers if those
+/// had fewer queues.
 fn needs_isolation(part: Part, suspect: &Suspect) -> bool {
-    let is_serious = suspect.condition == PathCondition::Gray || suspect.example.took >= suspect.example.limit;
+    let is_acute = suspect.example.took >= suspect.example.limit && suspect.timely_since < MIN_SAMPLES as u64;
+    let is_serious = suspect.condition == PathCondition::Gray || is_acute;
     is_serious && (suspect.is_steady() || !is_shared(part))
 }
 
@@ -145,8 +133,8 @@ impl Transfers {
         } else {
             let risky = self.risky_queues(path);
             let in_turn = (1..=SEND_QUEUES).map(|step| (last + step) % SEND_QUEUES);
-            let usable = in_turn.filter(|queue| *queue >= slow.reserved_queues() && !held.contains(queue));
-            slot.queue = usable.min_by_key(|queue| risky.contains(queue)).unwrap_or(SEND_QUEUES - 1);
+            let reserved = 0..slow.reserved_queues();
+            slot.queue = in_turn.min_by_key(|it| (held.contains(it), reserved.contains(it), risky.contains(it)))?;
         }
         Some(slot)
     }

@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 
 use super::baseline::{Limit, Size, WORK_FACTOR};
 use super::delays::SERVER_NOISE_MS;
-use super::send_queues::QueueSlot;
 use crate::cores::routing::engines::EndpointId;
 use crate::cores::routing::paths::observation::{Late, Observation, Outcome, Symptom, TransferId};
 use crate::cores::routing::paths::part::Path;
@@ -77,6 +76,18 @@ pub(crate) struct Handshake {
     /// Whether this transfer started the handshake. Only such a transfer is used to measure the handshake's duration,
     /// because later transfers join a handshake that is already in flight.
     pub(super) is_initiator: bool,
+}
+
+/// A transfer's place in the send queues of its prefill rank.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct QueueSlot {
+    pub(crate) queue: u8,
+    /// The receiver was known to be slow when the transfer began.
+    pub(super) is_isolated: bool,
+    /// The transfer became overdue behind a transfer to another receiver, so its delay says nothing about its path.
+    pub(super) is_blocked: bool,
+    /// How long it has waited behind transfers that have since ended, in milliseconds.
+    pub(super) waited_ms: u64,
 }
 
 /// What the engines have said about a transfer.

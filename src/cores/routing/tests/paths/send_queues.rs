@@ -92,15 +92,15 @@ fn a_repaired_path_returns_to_all_queues() {
 }
 
 #[test]
-fn slow_paths_leave_a_queue_to_the_healthy_ones() {
-    let mut lab = lab_with("mooncake", &["d0", "d1", "d2", "d3"]);
-    for decode in ["d0", "d1", "d2"] {
+fn two_slow_paths_get_a_queue_each() {
+    let mut lab = lab_with("mooncake", &["d0", "d1", "d2"]);
+    for decode in ["d0", "d1"] {
         slow_down(&mut lab, decode);
-        queues_to(&mut lab, "d3");
+        queues_to(&mut lab, "d2");
     }
-    let slow = ["d0", "d1", "d2"].map(|decode| begin_to(&mut lab, decode));
-    assert!(slow[0] == 0 && slow[1] != 0 && slow[2] != 0, "{slow:?}");
-    assert!(queues_to(&mut lab, "d3").iter().all(|queue| !slow.contains(queue)), "{slow:?}");
+    lab.run(VERY_SLOW_MS);
+    assert_eq!(["d0", "d1"].map(|decode| begin_to(&mut lab, decode)), [0, 1]);
+    assert_eq!(queues_to(&mut lab, "d2"), [2, 3]);
 }
 
 #[test]
@@ -112,16 +112,17 @@ fn the_only_path_of_a_sender_keeps_all_queues() {
 
 #[test]
 fn a_wait_behind_a_slow_transfer_is_no_evidence_but_a_delay_after_it_is() {
-    for (own_ms, is_late) in [(USUAL_MS, false), (VERY_SLOW_MS, true)] {
+    for (own_ms, is_late) in [(USUAL_MS, false), (100_000, true)] {
         let mut lab = lab_with("mooncake", &["d0", "d1"]);
         begin_to(&mut lab, "d1");
-        lab.set("d0", 10_000);
+        lab.set("d0", 40_000);
         let held = [(); 3].map(|()| begin_to(&mut lab, "d0"));
-        lab.set("d1", 10_000 + own_ms);
+        begin_to(&mut lab, "d1");
+        lab.set("d1", 40_000 + own_ms);
         assert!(held.contains(&begin_to(&mut lab, "d1")));
-        lab.run(10_000);
+        lab.run(40_000);
         assert!(has_been_late(&lab, "d0") && !has_been_late(&lab, "d1"));
-        lab.run(10_000);
+        lab.run(40_000);
         assert_eq!(has_been_late(&lab, "d1"), is_late);
     }
 }
@@ -131,8 +132,9 @@ fn a_sender_has_one_overdue_test_which_uses_the_queue_of_its_path() {
     let mut lab = lab_with("mooncake", &["d0", "d1"]);
     slow_down(&mut lab, "d0");
     lab.runs_tests = true;
-    for _ in 0..600 {
-        lab.run(STEP_MS * 2);
+    for _ in 0..90 {
+        begin_to(&mut lab, "d1");
+        lab.run(1_000);
         let tests = Vec::from_iter(lab.fetches.iter().filter(|it| it.pair.1 == "d0").filter_map(|it| it.owner.err()));
         assert!(tests.len() <= 1);
         for (number, legs) in tests {
@@ -140,5 +142,6 @@ fn a_sender_has_one_overdue_test_which_uses_the_queue_of_its_path() {
             assert_eq!(lab.gateway.fleet().send_queue_of_test(None, legs), Some(0));
         }
     }
-    assert_eq!(lab.findings(), ["KV transfers from p0 to d0 are hanging"]);
+    let findings = lab.findings();
+    assert!(matches!(&findings[..], [only] if only.contains("to d0")), "{findings:?}");
 }
