@@ -403,8 +403,8 @@ impl Agent {
         &self.service
     }
 
-    /// Stops the gateway, if there is one, and waits for every request that it has accepted. Only `gateway.drain`
-    /// limits the wait.
+    /// Stops the gateway, if there is one, and waits for every request that it has accepted. The wait ends early after
+    /// `gateway.drain`, or if the engines have stalled.
     async fn stop_gateway(&mut self) {
         let Some(server) = self.gateway.take() else { return };
         let Some(handle) = self.parts.gateway.get() else { return };
@@ -413,12 +413,19 @@ impl Agent {
         // Keep serving for the notice period, so that load balancers see the shutdown first.
         tokio::time::sleep(config.notice).await;
         self.parts.cores.router.step(routing::Input::Stop);
-        let began = Instant::now();
-        server.shutdown().await;
-        handle.mark_stopping();
-        match config.drain {
-            Some(limit) => _ = tokio::time::timeout_at(began + limit, handle.await_kv_legs()).await,
-            None => handle.await_kv_legs().await,
+        let finish = async {
+            let began = Instant::now();
+            server.shutdown().await;
+            handle.mark_stopping();
+            match config.drain {
+                Some(limit) => _ = tokio::time::timeout_at(began + limit, handle.await_kv_legs()).await,
+                None => handle.await_kv_legs().await,
+            }
+        };
+        let is_advancing = || self.parts.cores.router.read(|fleet, _| fleet.is_advancing());
+        tokio::select! {
+            () = finish => {}
+            () = gateway::await_stall(is_advancing), if config.drain.is_none() => handle.mark_stopping(),
         }
     }
 

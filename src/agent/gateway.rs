@@ -64,6 +64,7 @@ mod salts;
 mod shares;
 mod socket_frames;
 mod stall;
+mod stalled_stop;
 mod state;
 mod stream_start;
 mod token_counts;
@@ -104,6 +105,7 @@ pub(crate) use peers::stream_updates;
 use prober::Prober;
 pub(crate) use probes::{ProbeLog, Probes};
 use shares::Pool;
+pub(crate) use stalled_stop::await_stall;
 use state::Gateway;
 
 /// The memory limit for all request bodies together, in KiB: enough for ten thousand conversations of 400 KB.

@@ -183,7 +183,11 @@ impl Host {
     }
 
     pub(crate) async fn ask_with(&self, headers: &[(&'static str, &str)], body: &Value) -> Reply {
-        let mut request = json_request(route(body), body);
+        self.ask_route_with(route(body), headers, body).await
+    }
+
+    pub(crate) async fn ask_route_with(&self, route: &str, headers: &[(&'static str, &str)], body: &Value) -> Reply {
+        let mut request = json_request(route, body);
         for (name, value) in headers {
             request.headers_mut().insert(*name, value.parse().unwrap());
         }

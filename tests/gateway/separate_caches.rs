@@ -60,3 +60,16 @@ async fn only_a_generic_server_is_spared_a_salt_that_it_rejects() {
         gateway.ends().await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_tenant_is_refused_on_a_route_that_takes_no_salt() {
+    let script = |_, body: Value| ready(body.get("query").map(|_| scripted::json(200, &body)));
+    let engine = Scripted::start(aggregated(), script).await;
+    let body = json!({"query": "a"});
+    for (setting, status) in [(NO_CHECKS, 200), ("gateway.tenant_header=x-tenant", 403)] {
+        let gateway = Host::pool_with(&[&engine.url], &[setting]).await;
+        let reply = gateway.ask_route_with("/cohere/v2/chat", &[ONE, ("x-tenant", "a")], &body).await;
+        assert_eq!((reply.status, reply.json().get("cache_salt")), (status, None), "{}", reply.text());
+        gateway.ends().await;
+    }
+}

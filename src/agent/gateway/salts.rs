@@ -8,9 +8,8 @@ use axum::http::header::AUTHORIZATION;
 use axum::http::{HeaderMap, StatusCode};
 
 use super::error::GatewayError;
-use super::keys::{API_KEY, Owner};
+use super::keys::{Owner, sent_in};
 use super::state::Gateway;
-use crate::agent::server::bearer;
 use crate::cores::routing::{ClientSalt, RequestProfile};
 
 /// The salt of a request's client; `None` if clients share the cache, or if the gateway cannot tell them apart.
@@ -51,8 +50,5 @@ pub(super) fn check_route(gateway: &Gateway, demand: &RequestProfile) -> Result<
 
 /// The key that a client sends for the engines to check.
 fn forwarded_key(headers: &HeaderMap) -> Option<&[u8]> {
-    match bearer(headers) {
-        Some(key) => Some(key.as_bytes()),
-        None => Some(headers.get(AUTHORIZATION).or(headers.get(API_KEY))?.as_bytes()),
-    }
+    sent_in(headers).map(str::as_bytes).or_else(|| Some(headers.get(AUTHORIZATION)?.as_bytes()))
 }

@@ -178,6 +178,7 @@ impl Cli {
         if !self.mesh.is_agent() {
             settings.extend(self.router.wait_setting());
             settings.extend(self.router.drain_setting());
+            settings.extend(self.router.body_setting());
             settings.extend(self.router.ranks_setting());
         }
         settings.extend(self.discovery.settings().map_err(usage_error)?);

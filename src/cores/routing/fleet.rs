@@ -74,6 +74,13 @@ impl Fleet {
         self.queue.is_empty() && self.move_budget.is_empty() && self.engines.iter().all(Engine::is_idle)
     }
 
+    /// Whether an engine that has requests from this gateway makes progress.
+    pub(crate) fn is_advancing(&self) -> bool {
+        let mut busy =
+            self.engines.iter().filter(|engine| !engine.is_idle() && (engine.is_up() || engine.status.is_finishing));
+        busy.any(|engine| engine.endpoints.iter().any(|rank| rank.makes_progress()))
+    }
+
     /// Says what keeps engines from serving a request. The text is for its client, so it names no engine.
     pub(super) fn problems(&self, demand: &RequestProfile) -> String {
         let problem = |engine: &Engine| match engine.status.state {

@@ -15,6 +15,9 @@ use super::router_table::{Action, Arity, TOPICS};
 const PROMETHEUS_PORT: u16 = 29_000;
 /// The upper limit of `gateway.wait` and `gateway.drain`, in seconds.
 const MAX_WAIT_SECS: f64 = 86_400.0;
+/// The range of `gateway.max_body`, in bytes.
+const MIN_BODY_BYTES: u64 = 1 << 10;
+const MAX_BODY_BYTES: u64 = 1 << 30;
 /// The values of `gateway.policy`.
 const OWN_POLICIES: [&str; 3] = ["seam", "round_robin", "random"];
 /// The other routers' policies. They are accepted, and the policy `seam` is used instead.
@@ -69,6 +72,8 @@ pub(super) struct RouterFlags {
     queue_timeout_secs: Option<String>,
     #[arg(long, hide = true, overrides_with = "shutdown_grace_period_secs")]
     shutdown_grace_period_secs: Option<u64>,
+    #[arg(long, hide = true, overrides_with = "max_payload_size")]
+    max_payload_size: Option<u64>,
     // No `value_parser`, because clap's errors quote the value.
     #[arg(long, hide = true, allow_hyphen_values = true, overrides_with = "api_key")]
     pub(super) api_key: Option<String>,
@@ -129,6 +134,11 @@ impl RouterFlags {
     /// Translates `--shutdown-grace-period-secs` into a `gateway.drain` setting, which is capped like the wait.
     pub(super) fn drain_setting(&self) -> Option<String> {
         Some(format!("gateway.drain={}s", self.shutdown_grace_period_secs?.min(MAX_WAIT_SECS as u64)))
+    }
+
+    /// Translates `--max-payload-size` into a `gateway.max_body` setting.
+    pub(super) fn body_setting(&self) -> Option<String> {
+        Some(format!("gateway.max_body={}B", self.max_payload_size?.clamp(MIN_BODY_BYTES, MAX_BODY_BYTES)))
     }
 
     /// Returns one warning that names every given policy that Seam replaces with its own.

@@ -208,7 +208,7 @@ pub(super) const TOPICS: &[Topic] = &[
         ),
     },
     Topic {
-        flags: &[("max-payload-size", One), ("max-buffered-request-bytes", One)],
+        flags: &[("max-buffered-request-bytes", One)],
         action: ignore("the limit on request bodies is gateway.max_body (default 32MiB)"),
     },
     Topic { flags: &[("request-id-headers", List)], action: ignore("Seam reads and returns the header x-request-id") },

@@ -85,9 +85,10 @@ fn a_vllm_router_line_works() {
     let launch = launch(
         "--vllm-pd-disaggregation --policy round_robin --prefill http://p0:8000 --decode http://d0:8000 \
          --kv-connector mooncake --intra-node-data-parallel-size 8 --disable-retries --log-level WARNING \
-         --host localhost --port 30000 --prometheus-host ::1",
+         --host localhost --port 30000 --prometheus-host ::1 --max-payload-size 536870912",
     );
     let config = config(&launch);
+    assert_eq!(config["gateway"]["max_body"], "512MiB".into());
     assert_eq!(config["gateway"]["bind"], "127.0.0.1:30000".into());
     assert_eq!(config["gateway"]["policy"], "round_robin".into());
     assert_eq!(config["gateway"]["retries"], 0.into());
