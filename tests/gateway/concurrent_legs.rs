@@ -69,6 +69,7 @@ async fn both_sglang_legs_get_the_client_body_and_a_gateway_chosen_room() {
         if stream {
             // The gateway needs the token ids in order to resume the stream.
             more["return_token_ids"] = true.into();
+            more["stream_options"] = json!({"include_usage": true});
         }
         assert_eq!((&first, &second), (&with(body, &more), &first));
         let list = json!({"prompt": ["a", "b", "c"], "n": 2, "stream": stream});

@@ -110,7 +110,7 @@ async fn failed_requests_are_a_finding_on_every_member_and_client_errors_are_not
 async fn a_stream_that_breaks_after_status_200_is_a_failure() {
     let engines = Engines::default();
     let engine = engines.start(Options { token_time: Duration::from_millis(50), ..aggregated() });
-    let gateway = Host::direct(&[(&engine, Both)], &[]).await;
+    let gateway = Host::direct(&[(&engine, Both)], &["gateway.wait=0s"]).await;
     let body = with(plain(1), &json!({"stream": true, "max_tokens": 10_000}));
     let mut stream = open(&gateway.url(), json_request(PLAIN, &body)).await.unwrap();
     stream.part().await.unwrap();

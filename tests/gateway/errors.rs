@@ -61,12 +61,12 @@ async fn attempts_depend_on_the_cause_of_an_error_and_no_engine_is_ejected() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_request_that_crashes_engines_reaches_two_however_often_it_is_sent() {
+async fn a_request_that_crashes_engines_reaches_three_however_often_it_is_sent() {
     let (engines, gateway) = failing_pool().await;
     let crash = json!({"status": 500, "body": {"error": {"message": "EngineCore encountered an issue."}}});
     let poison = with(plain(0), &json!({"fail": crash}));
     for status in [500, 422, 422] {
-        assert_eq!((gateway.ask(PLAIN, &poison).await.status, calls(&engines)), (status, 2));
+        assert_eq!((gateway.ask(PLAIN, &poison).await.status, calls(&engines)), (status, 3));
     }
     serves(&gateway, &plain(0)).await;
     gateway.ends().await;

@@ -395,14 +395,28 @@ async fn a_stream_that_may_not_be_resumed_ends_with_an_error_that_says_why() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_that_has_seen_two_engines_die_is_not_sent_to_a_third() {
+async fn a_stream_outlives_two_engines_that_die_in_a_row() {
     let (fleet, body) = (Fleet::pool(3, Kind::Vllm, &[]).await, streamed(plain(0)));
-    let (stream, first, _) = fleet.begin(&body).await;
+    let (mut stream, first, _) = fleet.begin(&body).await;
     first.kill().await;
     until("the stream has moved", async || moves(&fleet.gateway, RESUMED).await == 1).await;
     fleet.engines().find(|engine| engine.is_alive() && engine.in_flight() > 0).unwrap().kill().await;
-    fleet.assert_not_resumed(stream, &body, "two engines have failed while they served it").await;
-    assert_eq!(fleet.engines().find(|engine| engine.is_alive()).unwrap().legs(Leg::Aggregated), 0);
+    stream.read_rest().await.unwrap();
+    assert_eq!(stream.text(), expected_text(&body));
+    assert_eq!(fleet.engines().find(|engine| engine.is_alive()).unwrap().legs(Leg::Aggregated), 1);
+    fleet.ends().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stream_outlives_the_restart_of_its_only_engine() {
+    let (fleet, body) = (Fleet::pool(1, Kind::Vllm, &[]).await, streamed(plain(0)));
+    let mut stream = Stream::begin(&fleet.gateway, &body).await;
+    let engine = &fleet.generators[0];
+    engine.kill().await;
+    fleet.gateway.await_up(0).await;
+    engine.restart().await.unwrap();
+    stream.read_rest().await.unwrap();
+    assert_eq!(stream.text(), expected_text(&body));
     fleet.ends().await;
 }
 

@@ -54,7 +54,7 @@ async fn a_stream_has_the_engines_cached_tokens_and_an_estimate_has_its_own_name
         // The gateway does not notice this, and expects a cache hit.
         assert_eq!(post(&engine.url(), "/reset_prefix_cache", &json!({})).await.unwrap().status, 200);
         gateway.ask(PLAIN, &stream).await;
-        gateway.shows(r#"seam_gateway_model_requests_total{model="tiny",status="200"} 2"#).await;
+        gateway.shows(r#"seam_gateway_model_requests_total{model="tiny",code="200"} 2"#).await;
         gateway.await_idle().await;
         gateway.shows(&format!(r#"seam_gateway_client_tokens_total{{client="",model="tiny",kind="{kind}"}}"#)).await;
         gateway.shows(r#"seam_gateway_client_tokens_total{client="",model="tiny",kind="cached"} 0"#).await;

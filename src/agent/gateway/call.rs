@@ -328,7 +328,7 @@ impl<'a> Call<'a> {
         let epoch = if engine.kind == Some(EngineKind::FALLBACK) { 0 } else { engine.cache_epoch };
         let resalted = self.request.in_cache_epoch(epoch);
         let mut request = request
-            .body(Full::new(resalted.as_ref().unwrap_or(&self.request).body(leg, additions)))
+            .body(Full::new(resalted.as_ref().unwrap_or(self.request).body(leg, additions)))
             .map_err(|error| CallError::in_gateway(route, error))?;
         *request.headers_mut() = headers;
         if needs_new_connection {

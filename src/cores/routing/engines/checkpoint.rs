@@ -6,7 +6,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::engine::Engine;
 use crate::cores::routing::request::{RequestProfile, key_of};
 use crate::engines::{EngineStatus, Model, REVISION};
 
@@ -35,6 +34,16 @@ impl Checkpoint {
         }
     }
 
+    /// The checkpoint with the request's adapter, as an engine with these models has it.
+    #[inline]
+    pub(super) fn with_adapter(self, demand: &RequestProfile, models: &[Model]) -> Self {
+        if demand.adapter.is_none() {
+            return self;
+        }
+        let adapter = models.iter().find(|model| Some(model.id.as_str()) == demand.model.as_deref());
+        Self { adapter_path: adapter.and_then(adapter_path), ..self }
+    }
+
     /// Whether both may be the same weights. An equal configured revision says so even if the paths differ.
     #[inline]
     pub(crate) fn matches(self, other: Self) -> bool {
@@ -52,33 +61,19 @@ impl Checkpoint {
     }
 }
 
-impl Engine {
-    /// The checkpoint with which the engine would serve this request.
-    #[inline]
-    pub(crate) fn checkpoint_for(&self, demand: &RequestProfile) -> Checkpoint {
-        if demand.adapter.is_none() {
-            return self.base_checkpoint;
-        }
-        let adapter = self.status.models.iter().find(|model| Some(model.id.as_str()) == demand.model.as_deref());
-        Checkpoint { adapter_path: adapter.and_then(adapter_path), ..self.base_checkpoint }
+/// Describes the difference that keeps two engines from being a pair.
+pub(super) fn difference(ours: &EngineStatus, theirs: &EngineStatus) -> String {
+    if !ours.pairing.is_compatible(&theirs.pairing) {
+        return ours.pairing.difference(&theirs.pairing);
     }
-
-    /// Describes the difference that keeps two engines from being a pair.
-    pub(super) fn difference(&self, other: &Self) -> String {
-        if !self.status.pairing.is_compatible(&other.status.pairing) {
-            return self.status.pairing.difference(&other.status.pairing);
-        }
-        if let (Some(ours), Some(theirs)) = (&self.status.weight_version, &other.status.weight_version)
-            && ours != theirs
-        {
-            return format!("the weight versions {ours:?} and {theirs:?}");
-        }
-        let ours = self.status.weights_path().unwrap_or_default();
-        let theirs = other.status.weights_path().unwrap_or_default();
-        format!(
-            "the weights {ours:?} and {theirs:?}; if those are the same, give both engines the same fact `revision`"
-        )
+    if let (Some(ours), Some(theirs)) = (&ours.weight_version, &theirs.weight_version)
+        && ours != theirs
+    {
+        return format!("the weight versions {ours:?} and {theirs:?}");
     }
+    let ours = ours.weights_path().unwrap_or_default();
+    let theirs = theirs.weights_path().unwrap_or_default();
+    format!("the weights {ours:?} and {theirs:?}; if those are the same, give both engines the same fact `revision`")
 }
 
 fn adapter_path(adapter: &Model) -> Option<u64> {

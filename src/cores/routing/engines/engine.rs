@@ -218,6 +218,12 @@ impl Engine {
         !route.is_native() || self.contact.kind.is_some_and(|kind| kind.adapter().native_routes.contains(&route.path()))
     }
 
+    /// The checkpoint with which the engine would serve this request.
+    #[inline]
+    pub(crate) fn checkpoint_for(&self, demand: &RequestProfile) -> Checkpoint {
+        self.base_checkpoint.with_adapter(demand, &self.status.models)
+    }
+
     /// Whether the engine has the request's model and route.
     pub(crate) fn serves(&self, demand: &RequestProfile) -> bool {
         (self.has_model(demand.model.as_deref()) || self.may_load(demand)) && self.has_route(demand.route)

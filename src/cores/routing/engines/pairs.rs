@@ -246,7 +246,7 @@ impl Engines {
             let mut others = engines().filter(|other| other.has_role(role) && other.has_model(Some(model))).peekable();
             let first = *others.peek()?;
             others.all(|other| !engine.is_compatible(other)).then(|| {
-                let difference = engine.difference(first);
+                let difference = super::checkpoint::difference(&engine.status, &first.status);
                 let name = &engine.contact.name;
                 let other = &first.contact.name;
                 format!(

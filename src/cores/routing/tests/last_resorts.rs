@@ -98,7 +98,9 @@ fn an_error_response_is_held_briefly_for_a_sleeping_engine_and_not_for_a_spare()
     assert_eq!(recent.next(request, server_error(0)), "wait");
     assert_eq!(recent.at(29_000).hand_off(), NOBODY);
     assert_eq!(recent.at(30_000).hand_off(), [request]);
-    assert_eq!([(); 2].map(|()| recent.next(request, server_error(0))), ["aggregated w0", "502 engines_failed"]);
+    assert_eq!(recent.next(request, server_error(0)), "wait");
+    assert_eq!(recent.after(750).next(request, StepResult::Waited), "aggregated w0");
+    assert_eq!(recent.next(request, server_error(0)), "502 engines_failed");
 
     let request = gateway.at(300_000).begin(&short(), "aggregated w0");
     assert_eq!(gateway.clone().next(request, failed(Cause::Unsupported)), "503 no_engine");

@@ -34,7 +34,9 @@ fn a_model_is_not_unknown_while_engines_may_still_report() {
     let other = RequestProfile { model: Some("x".into()), ..short() };
     gateway.poll("loading", EngineStatus::default());
     assert_eq!(gateway.at(9_999).route(&other), "503 no_engine");
-    assert_eq!(gateway.at(10_000).route(&other), "404 model_not_found");
+    assert_eq!(gateway.at(10_000).route(&other), "503 model_unavailable");
+    gateway.poll("loading", worker());
+    assert_eq!(gateway.route(&other), "404 model_not_found");
 }
 
 #[test]

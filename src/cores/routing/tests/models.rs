@@ -88,7 +88,7 @@ fn an_engine_that_is_loading_takes_nothing_from_an_alias_that_was_served() {
     assert_eq!(gateway.serve(&named(&gateway, "alias"), 10), "aggregated w0");
     gateway.after(20_000).poll("w1", EngineStatus { state: State::Dead, ..EngineStatus::default() });
     assert_eq!(gateway.route(&named(&gateway, "alias")), "aggregated w0");
-    assert_eq!(gateway.route(&named(&gateway, "other")), "404 model_not_found", "the new engine may have it");
+    assert_eq!(gateway.route(&named(&gateway, "other")), "503 model_unavailable", "the new engine may have it");
 }
 
 #[test]

@@ -100,7 +100,7 @@ fn suspects_wait_for_each_other_for_at_most_fifteen_seconds() {
         gateway.after(60_000).poll(next, status.clone());
         crash(&mut gateway, &requests);
     }
-    assert_eq!([750, 14_999, 1].map(|ms| wake(&mut gateway, ms, &requests).len()), [1, 0, 2]);
+    assert_eq!([750, 14_249, 751].map(|ms| wake(&mut gateway, ms, &requests).len()), [1, 0, 2]);
 }
 
 #[test]

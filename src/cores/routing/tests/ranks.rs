@@ -146,7 +146,8 @@ fn a_rank_unaware_route_avoids_engines_with_a_down_rank_and_retries_elsewhere() 
     gateway.change("w0", |status| status.ranks[1].state = State::Stuck);
     let request = gateway.begin(&responses(), "aggregated w1");
     assert_eq!(gateway.next(request, failed(Cause::ServerError)), "aggregated w0");
-    assert_eq!(gateway.next(request, failed(Cause::ServerError)), "aggregated w1");
+    assert_eq!(gateway.next(request, failed(Cause::ServerError)), "wait");
+    assert_eq!(gateway.after(750).next(request, StepResult::Waited), "aggregated w1");
 }
 
 #[test]

@@ -84,10 +84,10 @@ fn caches_that_a_wrong_transfer_may_have_filled_are_abandoned_until_the_engine_r
     lab.spoil(|it| it == "p0>d0").run(45_000);
     assert_eq!(epochs(&mut lab), only(&["d0"]));
     lab.spoil(|it| it.starts_with("p0>")).run(45_000);
-    assert_eq!(epochs(&mut lab), only(&["p0", "d0", "d1"]));
+    assert_eq!(epochs(&mut lab), only(&["d0", "d1"]));
     lab.gateway().change("d1", |status| status.state = State::Dead);
     lab.gateway().change("d1", |status| status.state = State::Up);
-    assert_eq!(epochs(&mut lab), only(&["p0", "d0"]));
+    assert_eq!(epochs(&mut lab), only(&["d0"]));
 }
 
 #[test]
