@@ -4,7 +4,8 @@ use serde_json::json;
 
 use crate::direct::aggregated;
 use crate::engines::{Engines, Kind, Options};
-use crate::mesh::{Host, PLAIN, chat, plain, with};
+use crate::mesh::{Host, chat, plain, with};
+use crate::support::common::until;
 use crate::support::http::post;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -47,19 +48,23 @@ async fn events_with_many_tokens_are_counted_by_their_tokens() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_has_the_engines_cached_tokens_and_an_estimate_has_its_own_name() {
     let stream = with(plain(1), &json!({"stream": true}));
-    for (resume, kind) in [("all", "prompt"), ("off", "estimated_prompt")] {
+    for (resume, kind) in [("all", "cached"), ("off", "estimated_cached")] {
         let engine = Engines::default().start(Options { prefix_cache: true, ..aggregated() });
-        let gateway = Host::pool_with(&[&engine.url()], &[&format!("gateway.resume={resume}")]).await;
-        gateway.ask(PLAIN, &stream).await;
+        let settings = [&format!("gateway.resume={resume}"), "gateway.tenant_header=x-tenant"];
+        let gateway = Host::pool_with(&[&engine.url()], &settings).await;
+        gateway.ask_with(&[("x-tenant", "a")], &stream).await;
         // The gateway does not notice this, and expects a cache hit.
         assert_eq!(post(&engine.url(), "/reset_prefix_cache", &json!({})).await.unwrap().status, 200);
-        gateway.ask(PLAIN, &stream).await;
-        gateway.shows(r#"seam_gateway_model_requests_total{model="tiny",code="200"} 2"#).await;
+        gateway.ask_with(&[("x-tenant", "a")], &stream).await;
         gateway.await_idle().await;
-        gateway.shows(&format!(r#"seam_gateway_client_tokens_total{{client="",model="tiny",kind="{kind}"}}"#)).await;
-        gateway.shows(r#"seam_gateway_client_tokens_total{client="",model="tiny",kind="cached"} 0"#).await;
-        let has_estimate = gateway.client.text("/metrics").await.unwrap().contains(r#"kind="estimated_cached""#);
-        assert_eq!(has_estimate, resume == "off");
+        let cached = async |kind: &str| {
+            let series = format!(r#"seam_gateway_client_tokens_total{{client="a",model="tiny",kind="{kind}"}} "#);
+            let metrics = gateway.client.text("/metrics").await.unwrap();
+            metrics.lines().find_map(|line| line.strip_prefix(&series)?.parse::<u64>().ok())
+        };
+        until("the tokens are counted", async || cached(kind).await.is_some_and(|it| resume == "all" || it > 0)).await;
+        assert_eq!(cached("cached").await.unwrap_or(0), 0);
+        assert_eq!(cached("estimated_cached").await.unwrap_or(0) > 0, resume == "off");
         gateway.ends().await;
     }
 }
