@@ -348,7 +348,8 @@ impl Front for Seam {
     }
 
     fn leave(&mut self, world: &mut World<'_>, request: usize) {
-        let flow = self.flow_of.remove(&request).unwrap();
+        // The request may have just ended, because another client has left at the same time.
+        let Some(flow) = self.flow_of.remove(&request) else { return };
         self.release(world, flow, Input::Cancel(flow));
         self.perform_steps(world);
     }

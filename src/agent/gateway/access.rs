@@ -49,7 +49,7 @@ pub(super) fn authorize_listing(gateway: &Gateway, is_operator: bool, request: &
         return Ok(());
     }
     // A proxy on this host may run as root. A request with a client's key or a proxy's header is therefore a client's,
-    // whoever owns its socket.
+    // even if it comes from a trusted user.
     let is_client = gateway.handle.access().keys.is_some() || headers::is_proxied(request.headers());
     if !is_client && is_from_own_user(request) {
         return Ok(());

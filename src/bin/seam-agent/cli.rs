@@ -173,6 +173,11 @@ impl Cli {
         }
         self.mesh.apply(matches, &mut source).map_err(usage_error)?;
         let key = self.router.api_key.as_deref().unwrap_or_default();
+        if self.router.api_key.is_some() && key.trim().is_empty() {
+            return Err(usage_error(
+                "--api-key: found an empty key; leave the flag out to admit every client".to_owned(),
+            ));
+        }
         source.read_engine_key(key).map_err(|problem| usage_error(format!("--api-key: {problem}")))?;
         let mut settings = self.router.settings(self.host);
         if !self.mesh.is_agent() {

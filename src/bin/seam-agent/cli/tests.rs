@@ -241,9 +241,10 @@ fn the_api_key_is_never_shown() {
         assert!(config.warnings.is_empty(), "{:?}", config.warnings);
         assert!(!format!("{config:?}{}", config.to_toml()).contains("hunter2"));
     }
-    for flags in ["--api-key hunter2 --set gateway.token_file=/keys", "--api-key="] {
+    for flags in ["--api-key hunter2 --set gateway.token_file=/keys", "--api-key=hunter2"] {
         assert!(launch(&format!("--worker-urls a:1 {flags}")).source.load().unwrap().warnings.is_empty(), "{flags}");
     }
+    assert!(error("--port 1 --api-key=").contains("found an empty key"));
     assert!(!error("--port 1 --api-key hunter2ä").contains("hunter2"));
 }
 

@@ -41,7 +41,6 @@ pub(crate) struct Run {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Suspicion {
     pub(super) fingerprint: u64,
-    pub(super) crashes: usize,
     /// The range of its run times before the crashes, in milliseconds. It is small for a request that causes crashes,
     /// because such a request does so at about the same point each time.
     pub(super) spread_ms: u64,
@@ -92,8 +91,7 @@ impl Poison {
     #[inline]
     pub(crate) fn suspicion(&self, fingerprint: u64) -> Option<Suspicion> {
         let crashes = self.by_fingerprint.get(&fingerprint)?.iter().filter(|failure| failure.is_crash);
-        let count = crashes.clone().count();
-        if count < MAX_CRASHES {
+        if crashes.clone().count() < MAX_CRASHES {
             return None;
         }
         // A run time includes any wait in the engine, so the shortest one is nearest to the point of the crash.
@@ -101,11 +99,22 @@ impl Poison {
         let shortest_ms = quickest.run_time_ms();
         Some(Suspicion {
             fingerprint,
-            crashes: count,
             spread_ms: crashes.map(Failure::run_time_ms).max()? - shortest_ms,
             turn_ms: shortest_ms + shortest_ms / 2 + NEXT_POLL_MS,
             outlived_after_ms: quickest.outlived_after_ms(0),
         })
+    }
+
+    /// Whether some request was in several crashes, one of them on this engine.
+    pub(crate) fn has_suspect_of(&self, engine: EngineId) -> bool {
+        self.by_fingerprint.values().any(|failures| {
+            let mut crashes = failures.iter().filter(|it| it.is_crash);
+            crashes.clone().count() >= MAX_CRASHES && crashes.any(|it| it.engine == engine)
+        })
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.by_fingerprint.is_empty()
     }
 
     pub(crate) fn has_crashed_another(&self, fingerprint: u64, engine: EngineId) -> bool {

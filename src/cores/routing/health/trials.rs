@@ -2,18 +2,17 @@
 //!
 //! The likeliest suspect of a model goes first. The next one starts when the last has finished, or has passed the point
 //! at which its engines crashed before. Usually all suspects are harmless, so their wait has a limit, and then they
-//! start together. A crash proves nothing while another suspect is on the same engine. Those suspects go on trial
-//! again, with more patience.
+//! start together. A crash proves nothing while another suspect is on the same engine.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::poison::{MAX_CRASHES, NEXT_POLL_MS, Suspicion};
+use super::poison::{NEXT_POLL_MS, Suspicion};
 use crate::base::core::Mono;
 use crate::cores::routing::engines::EngineId;
 
-/// How long a suspect waits behind others, in milliseconds. Each further crash makes it four times as long.
+/// How long a suspect waits behind others, in milliseconds.
 const PATIENCE_MS: u64 = 15_000;
 
 /// The engines of an attempt's prefill leg and of its response.
@@ -58,10 +57,6 @@ impl Suspect {
     fn may_crash(&self, now: Mono) -> bool {
         self.is_younger_than(now, self.suspicion.outlived_after_ms)
     }
-
-    fn patience_ms(&self) -> u64 {
-        PATIENCE_MS << (2 * (self.suspicion.crashes - MAX_CRASHES))
-    }
 }
 
 /// The suspects by request. The limit on requests bounds their number.
@@ -73,11 +68,11 @@ impl Trials {
     pub(crate) fn may_start(&mut self, now: Mono, request: u64, pool: Option<u64>, suspicion: Suspicion) -> bool {
         let stage = Stage::Waiting { ready_at: now.plus_ms(NEXT_POLL_MS), passed_at: None };
         let is_busy = self.of_pool(pool).any(|(_, other)| other.is_younger_than(now, other.suspicion.turn_ms));
-        self.0.entry(request).or_insert(Suspect { pool, suspicion, stage }).pool = pool;
+        let stage = self.0.get(&request).map_or(stage, |known| known.stage);
+        self.0.insert(request, Suspect { pool, suspicion, stage });
         // The likeliest suspect may be unable to start, so the time behind it counts too.
         let is_turn = !is_busy && self.likeliest(pool) == Some(request);
         let Some(own) = self.0.get_mut(&request) else { return true };
-        let patience_ms = own.patience_ms();
         let Stage::Waiting { ready_at, passed_at } = &mut own.stage else { return true };
         if !is_turn {
             passed_at.get_or_insert(now);
@@ -85,7 +80,7 @@ impl Trials {
         if now < *ready_at {
             return false;
         }
-        let has_waited_enough = passed_at.is_some_and(|at| now.ms_since(at) >= patience_ms);
+        let has_waited_enough = passed_at.is_some_and(|at| now.ms_since(at) >= PATIENCE_MS);
         // Identical requests never run together, because each of them could crash another engine.
         if self.of_pool(pool).any(|(_, it)| it.suspicion.fingerprint == suspicion.fingerprint && it.may_crash(now)) {
             return false;
@@ -120,6 +115,18 @@ impl Trials {
             }
         }
         is_alone
+    }
+
+    /// Whether a suspect's trial has passed the point of its earlier crashes, while another suspect on its engines has
+    /// not, or has just failed. The other is then the likelier cause of a crash.
+    pub(crate) fn has_likelier_company(&self, now: Mono, request: u64) -> bool {
+        let Some(own) = self.0.get(&request) else { return false };
+        let Stage::Running { legs, has_company, .. } = own.stage else { return false };
+        let is_likelier = |other: &Suspect| {
+            other.is_younger_than(now, other.suspicion.turn_ms)
+                && matches!(other.stage, Stage::Running { legs: theirs, .. } if share_an_engine(legs, theirs))
+        };
+        !is_likelier(own) && (has_company || self.of_pool(own.pool).any(|(_, other)| is_likelier(other)))
     }
 
     pub(crate) fn remove(&mut self, request: u64) {

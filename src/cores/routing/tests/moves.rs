@@ -157,7 +157,7 @@ fn a_stream_continues_only_on_the_same_kind_of_engine_with_the_same_model() {
     let other_model = EngineStatus { models: vec![model("other"), model("m")], ..worker() };
     for unlike in [sglang(worker()), other_model] {
         let (mut gateway, [request]) = broken_streams([100], unlike);
-        assert_eq!(gateway.review(request, PROGRESS), NO_ENGINE);
+        assert_eq!(gateway.after(5_000).review(request, PROGRESS), NO_ENGINE);
         gateway.poll("w2", with_running(3, worker()));
         gateway.move_stream(request, "w2");
         gateway.assert_idle_after_all_end();
@@ -555,6 +555,21 @@ fn a_stream_moves_only_to_the_checkpoint_that_began_it() {
     assert_eq!(step, "aggregated w2");
     gateway.poll("w4", with_weights("/v2"));
     assert_eq!(gateway.next(continuation, failed(Cause::Connect)), "503 no_engine");
+}
+
+#[test]
+fn a_broken_stream_waits_if_the_engines_with_other_weights_restart_too() {
+    let mut gateway = Gateway::direct([("w0", with_weights("/v1"))]);
+    let request = gateway.open_stream(70);
+    gateway.poll("w1", with_weights("/v2"));
+    assert_eq!(gateway.break_stream(request, Cause::Disconnected).review(request, PROGRESS), Verdict::Wait);
+    for engine in ["w0", "w1"] {
+        gateway.change(engine, |status| status.state = State::Dead);
+    }
+    gateway.after(60_000).poll("w1", with_weights("/v2"));
+    assert_eq!(gateway.review(request, PROGRESS), Verdict::Wait);
+    gateway.poll("w0", with_weights("/v1"));
+    gateway.move_stream(request, "w0");
 }
 
 #[test]

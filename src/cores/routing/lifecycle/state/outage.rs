@@ -1,7 +1,8 @@
 //! Keeps accepted work waiting while all engines of its model restart, or while they change their weights.
 //!
 //! A request is *accepted* once it has waited for capacity, or has been on an engine that went away. A request that
-//! arrives during an outage is refused at once instead, so that its client or a load balancer can try elsewhere.
+//! arrives during an outage is refused at once instead, so that its client or a load balancer can try elsewhere. It
+//! waits too if the outage may be the gateway's own doing, because it has sent a suspect to the engine again.
 
 use super::RequestState;
 use crate::base::core::Mono;
@@ -17,7 +18,12 @@ impl RequestState {
     /// Whether no engine or pair can serve the request now, but one is expected back. `failed` holds the exclusions of
     /// both legs. A gateway that is stopping does not wait, because its engines may be stopping with it.
     pub(super) fn awaits_restart(&self, fleet: &Fleet, failed: [&Exclusions; 2]) -> bool {
-        if !self.is_accepted || fleet.queue.is_closed || self.has_live_route(fleet, failed) {
+        let poison = &fleet.health.poison;
+        if !self.is_accepted && poison.is_empty() || fleet.queue.is_closed || self.has_live_route(fleet, failed) {
+            return false;
+        }
+        if !self.is_accepted && !fleet.engines.iter().any(|it| it.serves(&self.demand) && poison.has_suspect_of(it.id))
+        {
             return false;
         }
         let departed_at = self.demand.model.as_deref().and_then(|model| fleet.engines.catalog.departed_at(model));
@@ -35,7 +41,10 @@ impl RequestState {
     fn has_live_route(&self, fleet: &Fleet, failed: [&Exclusions; 2]) -> bool {
         let demand = &self.demand;
         let live = fleet.engines.iter().filter(|engine| {
-            engine.serves(demand) && !self.is_gone(fleet, failed, engine) && !gives_wrong_output(fleet, engine)
+            engine.serves(demand)
+                && !self.is_gone(fleet, failed, engine)
+                && !self.shares_outage(fleet, engine)
+                && !gives_wrong_output(fleet, engine)
         });
         let may_aggregate = self.rules.allows_aggregated(fleet, demand);
         for engine in live.clone() {
@@ -50,6 +59,15 @@ impl RequestState {
             }
         }
         false
+    }
+
+    /// Whether an engine that cannot continue this broken stream may have failed together with the stream's own. One that
+    /// has stayed up ends the stream's wait, because it can serve the client's retry.
+    fn shares_outage(&self, fleet: &Fleet, engine: &Engine) -> bool {
+        let Some((author, lost_at)) = self.history.author.zip(self.connection_lost_at) else { return false };
+        self.history.broken_by.is_some()
+            && !author.is_like(engine, &self.demand)
+            && (fleet.now.ms_since(lost_at) < NOTICED_WITHIN_MS || engine.up_since > lost_at)
     }
 
     /// Whether an engine is down, drained or still loading. An engine that the request has just lost counts as down

@@ -47,8 +47,7 @@ impl RequestState {
         }
     }
 
-    /// Whether the request is a suspect whose next attempt is a trial. That attempt needs no retry, because the trial
-    /// itself limits the harm that the request can do.
+    /// Whether the request is a suspect whose next attempt is a trial.
     pub(super) fn has_trial_ahead(&self, fleet: &Fleet) -> bool {
         self.rules.retries > 0
             && (self.attempt_count as usize) < MAX_ATTEMPTS

@@ -92,6 +92,8 @@ impl RequestState {
         };
 
         let is_only_engine = fleet.engines.peer_count(target) == 0;
+        let was_trial = fleet.health.trials.is_running(self.number);
+        let is_excused = fleet.health.trials.has_likelier_company(fleet.now, self.number);
         // Decide whether the failure uses up a retry, and whether it concerns only one rank. Many causes concern the
         // whole engine, because its ranks share one server, with the same routes and connector.
         let (is_retry, is_rank_fault) = match failure.cause {
@@ -179,7 +181,7 @@ impl RequestState {
                 split &=
                     !(self.suspects.iter().any(is_same_source) && self.rules.allows_aggregated(fleet, &self.demand));
                 self.suspect(fleet, leg, failure);
-                (!self.has_trial_ahead(fleet), failure.cause != Cause::Disconnected)
+                (!is_excused, failure.cause != Cause::Disconnected)
             }
         };
         match failure.cause {
@@ -209,7 +211,12 @@ impl RequestState {
                 && !self.awaits_restart(fleet, [&self.failed_prefill, &self.failed_decode])
                 && !fleet.engines.has_decode(&self.demand, &self.failed_decode)
         };
-        if self.failures > self.rules.retries || source.is_some() && is_retry && is_last_decode() {
+        // A suspect gets its trial even if it has no retry left.
+        let is_owed_trial = (!was_trial || is_excused) && self.has_trial_ahead(fleet);
+        if self.failures > self.rules.retries && !is_owed_trial || source.is_some() && is_retry && is_last_decode() {
+            if let Some(rejection) = self.reject_if_poison(fleet) {
+                return rejection;
+            }
             let message = match self.failures {
                 1 => format!("the request failed on {target}: {failure}"),
                 failures => format!("the request failed {failures} times, last on {target}: {failure}"),

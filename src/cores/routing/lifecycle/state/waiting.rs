@@ -82,7 +82,12 @@ impl RequestState {
             None => return self.pause(fleet, next, fleet.now.plus_ms(BACKOFF_MS)),
         }
         self.await_late_poll(fleet);
-        if !self.may_run_as_suspect(fleet) {
+        // A suspect's wait for its turn begins only once an engine is back.
+        let awaits_restart =
+            self.wait_ms() > 0 && self.awaits_restart(fleet, [&self.failed_prefill, &self.failed_decode]);
+        if awaits_restart {
+            fleet.trials_mut().remove(self.number);
+        } else if !self.may_run_as_suspect(fleet) {
             return self.pause(fleet, next, fleet.now.plus_ms(BACKOFF_MS));
         }
         if fleet.now < self.not_before {
@@ -100,7 +105,7 @@ impl RequestState {
         if lane.is_some_and(|lane| fleet.queue.is_behind(lane, self.ticket, claim)) {
             return self.enqueue(fleet, next, self.waited_for.unwrap_or(WaitReason::Capacity));
         }
-        if self.wait_ms() > 0 && self.awaits_restart(fleet, [&self.failed_prefill, &self.failed_decode]) {
+        if awaits_restart {
             return self.wait(fleet, next, WaitReason::Engine);
         }
         self.claim_share(fleet, lane, claim);
