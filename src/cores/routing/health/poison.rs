@@ -44,6 +44,7 @@ pub(crate) struct Suspicion {
     /// The range of its run times before the crashes, in milliseconds. It is small for a request that causes crashes,
     /// because such a request does so at about the same point each time.
     pub(super) spread_ms: u64,
+    pub(super) longest_ms: u64,
     /// A trial that has lasted this many milliseconds has probably passed that point.
     pub(super) turn_ms: u64,
     /// A trial that has lasted this many milliseconds has certainly passed it.
@@ -97,9 +98,11 @@ impl Poison {
         // A run time includes any wait in the engine, so the shortest one is nearest to the point of the crash.
         let quickest = crashes.clone().min_by_key(|crash| crash.run_time_ms())?;
         let shortest_ms = quickest.run_time_ms();
+        let longest_ms = crashes.map(Failure::run_time_ms).max()?;
         Some(Suspicion {
             fingerprint,
-            spread_ms: crashes.map(Failure::run_time_ms).max()? - shortest_ms,
+            spread_ms: longest_ms - shortest_ms,
+            longest_ms,
             turn_ms: shortest_ms + shortest_ms / 2 + NEXT_POLL_MS,
             outlived_after_ms: quickest.outlived_after_ms(0),
         })

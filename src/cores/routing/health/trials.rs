@@ -117,16 +117,19 @@ impl Trials {
         is_alone
     }
 
-    /// Whether a suspect's trial has passed the point of its earlier crashes, while another suspect on its engines has
-    /// not, or has just failed. The other is then the likelier cause of a crash.
+    /// Whether a suspect's trial has lasted longer than its earlier attempts, while another suspect on its engines has
+    /// only just started or failed. The other is then the likelier cause of a crash.
     pub(crate) fn has_likelier_company(&self, now: Mono, request: u64) -> bool {
         let Some(own) = self.0.get(&request) else { return false };
         let Stage::Running { legs, has_company, .. } = own.stage else { return false };
-        let is_likelier = |other: &Suspect| {
-            other.is_younger_than(now, other.suspicion.turn_ms)
-                && matches!(other.stage, Stage::Running { legs: theirs, .. } if share_an_engine(legs, theirs))
-        };
-        !is_likelier(own) && (has_company || self.of_pool(own.pool).any(|(_, other)| is_likelier(other)))
+        if own.is_younger_than(now, own.suspicion.turn_ms.max(own.suspicion.longest_ms)) {
+            return false;
+        }
+        has_company
+            || self.of_pool(own.pool).any(|(_, other)| {
+                other.is_younger_than(now, other.suspicion.turn_ms)
+                    && matches!(other.stage, Stage::Running { legs: theirs, .. } if share_an_engine(legs, theirs))
+            })
     }
 
     pub(crate) fn remove(&mut self, request: u64) {

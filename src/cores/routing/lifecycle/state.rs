@@ -138,6 +138,8 @@ pub(crate) struct RequestState {
     sent_at: Mono,
     /// The request waits for engines that restart. See `outage.rs`.
     is_accepted: bool,
+    /// The last crash came during the request's trial, but another suspect was its likelier cause.
+    is_excused: bool,
     /// The time of the last failure, if that was a broken or refused connection.
     connection_lost_at: Option<Mono>,
     /// The legs of the current attempt stay open, although the request no longer waits for them.
@@ -275,6 +277,7 @@ impl RequestState {
             was_admitted: false,
             sent_at: Mono(0),
             is_accepted: false,
+            is_excused: false,
             connection_lost_at: None,
             has_abandoned_legs: false,
             copy_of: None,

@@ -105,8 +105,11 @@ fn an_error_response_is_held_briefly_for_a_sleeping_engine_and_not_for_a_spare()
     let request = gateway.at(300_000).begin(&short(), "aggregated w0");
     assert_eq!(gateway.clone().next(request, failed(Cause::Unsupported)), "503 no_engine");
     let mut failing = gateway.clone();
-    let steps = [(); 3].map(|()| failing.next(request, server_error(0)));
-    assert_eq!(steps, ["aggregated w0", "aggregated w0", "502 engines_failed"]);
+    for _ in 0..2 {
+        assert_eq!(failing.next(request, server_error(0)), "wait");
+        assert_eq!(failing.after(750).next(request, StepResult::Waited), "aggregated w0");
+    }
+    assert_eq!(failing.next(request, server_error(0)), "502 engines_failed");
 
     gateway.change("w0", |status| status.state = State::Asleep);
     assert_eq!(gateway.next(request, server_error(0)), "wait", "going to sleep may have caused the error");

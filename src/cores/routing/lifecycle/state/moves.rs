@@ -204,8 +204,8 @@ impl RequestState {
         Verdict::Move(granted)
     }
 
-    /// Whether a stream whose engine has failed must not get another. A suspect that had company on its engine may go
-    /// on, because its next attempt runs alone and settles the question.
+    /// Whether a stream whose engine has failed must not get another. If the stream is on trial and has only stalled,
+    /// this also records the crash.
     fn may_crash_engines(&mut self, fleet: &mut Dispatcher<'_>) -> bool {
         if self.outcome != Outcome::Broken
             && fleet.health.trials.is_running(self.number)
@@ -216,8 +216,7 @@ impl RequestState {
         let poison = &fleet.health.poison;
         let (failures, suspected) = self.engine_failures(fleet, MoveCause::Failure);
         let has_many_failures = usize::from(failures) + suspected.len() > MAX_CRASHES;
-        poison.refused_until(self.demand.fingerprint).is_some()
-            || has_many_failures && poison.suspicion(self.demand.fingerprint).is_none()
+        poison.refused_until(self.demand.fingerprint).is_some() || has_many_failures && !self.is_excused
     }
 
     /// The stream's failure history, assuming that it now leaves its engine for `cause`. Returns the number of engines

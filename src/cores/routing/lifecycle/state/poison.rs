@@ -23,6 +23,7 @@ impl RequestState {
             _ => matches!(cause, Cause::Disconnected | Cause::StaleConnection),
         };
         fleet.forget_outlived_crashes(&self.demand, leg.target(), self.sent_at);
+        self.is_excused = fleet.health.trials.has_likelier_company(fleet.now, self.number);
         // A failure on an engine that was already failing proves nothing.
         let was_alone = fleet.end_trial(self.number)
             && !leg.target().is_failing

@@ -93,7 +93,6 @@ impl RequestState {
 
         let is_only_engine = fleet.engines.peer_count(target) == 0;
         let was_trial = fleet.health.trials.is_running(self.number);
-        let is_excused = fleet.health.trials.has_likelier_company(fleet.now, self.number);
         // Decide whether the failure uses up a retry, and whether it concerns only one rank. Many causes concern the
         // whole engine, because its ranks share one server, with the same routes and connector.
         let (is_retry, is_rank_fault) = match failure.cause {
@@ -181,7 +180,7 @@ impl RequestState {
                 split &=
                     !(self.suspects.iter().any(is_same_source) && self.rules.allows_aggregated(fleet, &self.demand));
                 self.suspect(fleet, leg, failure);
-                (!is_excused, failure.cause != Cause::Disconnected)
+                (!self.is_excused, failure.cause != Cause::Disconnected)
             }
         };
         match failure.cause {
@@ -212,7 +211,7 @@ impl RequestState {
                 && !fleet.engines.has_decode(&self.demand, &self.failed_decode)
         };
         // A suspect gets its trial even if it has no retry left.
-        let is_owed_trial = (!was_trial || is_excused) && self.has_trial_ahead(fleet);
+        let is_owed_trial = (!was_trial || self.is_excused) && self.has_trial_ahead(fleet);
         if self.failures > self.rules.retries && !is_owed_trial || source.is_some() && is_retry && is_last_decode() {
             if let Some(rejection) = self.reject_if_poison(fleet) {
                 return rejection;
