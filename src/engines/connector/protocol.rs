@@ -1,9 +1,9 @@
 //! The [`Protocol`] that each connector defines, and the inputs and outputs of its functions.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-
-use crate::engines::Facts;
 
 /// The number of send queues among which the gateway chooses. This is SGLang's default. If an engine has a multiple of
 /// it, each of these queues stands for several of the engine's.
@@ -41,7 +41,7 @@ pub(crate) struct Protocol {
 
 impl Protocol {
     /// Whether the legs select one of the [`SEND_QUEUES`] of a prefill engine that has these properties.
-    pub(crate) fn has_send_queues(&self, facts: &Facts) -> bool {
+    pub(crate) fn has_send_queues(&self, facts: &BTreeMap<String, String>) -> bool {
         let Some(backend) = self.backend_with_send_queues else { return false };
         facts.get("transfer_backend").is_some_and(|found| found == backend)
     }
