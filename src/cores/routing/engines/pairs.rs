@@ -242,8 +242,10 @@ impl Engines {
         let engines = || self.iter().filter(|engine| engine.is_serving() && !engine.status.aggregated_only);
         let mismatch = |engine: &Engine| {
             let role = if engine.has_role(Role::Prefill) { Role::Decode } else { Role::Prefill };
-            let model = &engine.status.models.first()?.id;
-            let mut others = engines().filter(|other| other.has_role(role) && other.has_model(Some(model))).peekable();
+            let names = engine.status.models.iter().filter(|model| model.parent.is_none());
+            let mut others = engines()
+                .filter(|other| other.has_role(role) && names.clone().any(|model| other.has_model(Some(&model.id))))
+                .peekable();
             let first = *others.peek()?;
             others.all(|other| !engine.is_compatible(other)).then(|| {
                 let difference = super::checkpoint::difference(&engine.status, &first.status);

@@ -39,6 +39,14 @@ fn an_engine_without_a_partner_is_reported_with_both_paths() {
 }
 
 #[test]
+fn an_engine_without_a_partner_is_reported_if_only_a_second_name_is_shared() {
+    let named =
+        |path: &str, status| with_weights(path, EngineStatus { models: vec![model(path), model("m")], ..status });
+    let gateway = Gateway::direct([("p0", named("/v1", prefill())), ("d0", named("/v2", decode()))]);
+    assert_eq!(gateway.fleet().engines.mismatches().len(), 2);
+}
+
+#[test]
 fn an_adapter_pairs_only_with_the_same_adapter() {
     let with_adapter = |path: &str, mut status: EngineStatus| {
         status.models.push(Model { root: Some(path.to_owned()), parent: Some("m".to_owned()), ..model("lora") });
