@@ -182,15 +182,11 @@ mod tests {
     }
 
     #[test]
-    fn transfers_wait_behind_tests_only_in_send_queues() {
-        let mut without = with_send_queues();
-        without.pools[0].send_queues = None;
-        let has_waits = [with_send_queues(), without].map(|incident| {
-            let requests = crate::traffic::requests(&incident);
-            let (play, _) = play_seam(&incident, &requests, None, false);
-            play.world.calls.iter().any(|call| call.wait_behind_tests > 0)
-        });
-        assert_eq!(has_waits, [true, false]);
+    fn no_transfer_waits_behind_a_test_in_a_send_queue() {
+        let incident = with_send_queues();
+        let requests = crate::traffic::requests(&incident);
+        let (play, _) = play_seam(&incident, &requests, None, false);
+        assert!(play.world.calls.iter().all(|call| call.wait_behind_tests == 0));
     }
 
     #[test]

@@ -138,7 +138,8 @@ pub(crate) struct RequestState {
     sent_at: Mono,
     /// The request waits for engines that restart. See `outage.rs`.
     is_accepted: bool,
-    /// The last crash came during the request's trial, but another suspect was its likelier cause.
+    /// The last crash came during the request's trial, but another suspect was its likelier cause. Only a stream is
+    /// spared for that reason, because the run time of another request includes its wait in the engine.
     is_excused: bool,
     /// The time of the last failure, if that was a broken or refused connection.
     connection_lost_at: Option<Mono>,

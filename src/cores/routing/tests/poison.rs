@@ -87,8 +87,7 @@ fn a_suspect_starts_when_the_last_has_passed_its_point_and_a_crash_in_company_pr
     assert_eq!(wake(&mut gateway, 2_250, &requests), [a]);
     gateway.poll("w3", EngineStatus { is_pooled: true, ..unlimited(worker()) });
     crash(&mut gateway, &requests);
-    assert_eq!(requests.map(|request| describe(gateway.step(request))), ["502 engines_failed", "wait", "wait"]);
-    assert_eq!(wake(&mut gateway, 750, &[b, c]).len(), 1);
+    assert_eq!(requests.map(|request| describe(gateway.step(request))), ["502 engines_failed"; 3]);
     gateway.end(a);
     assert_eq!(gateway.start(&long('a')), "wait", "it goes on trial again, and is not refused");
 }

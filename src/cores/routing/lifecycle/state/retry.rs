@@ -180,7 +180,7 @@ impl RequestState {
                 split &=
                     !(self.suspects.iter().any(is_same_source) && self.rules.allows_aggregated(fleet, &self.demand));
                 self.suspect(fleet, leg, failure);
-                (!self.is_excused, failure.cause != Cause::Disconnected)
+                (true, failure.cause != Cause::Disconnected)
             }
         };
         match failure.cause {
@@ -211,7 +211,7 @@ impl RequestState {
                 && !fleet.engines.has_decode(&self.demand, &self.failed_decode)
         };
         // A suspect gets its trial even if it has no retry left.
-        let is_owed_trial = (!was_trial || self.is_excused) && self.has_trial_ahead(fleet);
+        let is_owed_trial = !was_trial && self.has_trial_ahead(fleet);
         if self.failures > self.rules.retries && !is_owed_trial || source.is_some() && is_retry && is_last_decode() {
             if let Some(rejection) = self.reject_if_poison(fleet) {
                 return rejection;
