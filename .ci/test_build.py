@@ -1,4 +1,4 @@
-"""Tests of src/build.rs, as the build script of a scratch package whose program prints the build's name."""
+"""Tests of src/journal/build.rs, as the build script of a scratch package whose program prints the build's name."""
 
 import os
 import shutil
@@ -12,8 +12,8 @@ class BuildScriptTest(unittest.TestCase):
     def setUp(self) -> None:
         self.root = Path(self.enterContext(tempfile.TemporaryDirectory()))
         (self.root / "src").mkdir()
-        shutil.copy(Path(__file__).resolve().parents[1] / "src/build.rs", self.root / "src")
-        (self.root / "Cargo.toml").write_text('[package]\nname = "scratch"\nedition = "2024"\nbuild = "src/build.rs"\n')
+        shutil.copy(Path(__file__).resolve().parents[1] / "src/journal/build.rs", self.root / "src")
+        (self.root / "Cargo.toml").write_text('[package]\nname = "scratch"\nedition = "2024"\nbuild = "src/journal/build.rs"\n')
         (self.root / "src/main.rs").write_text('fn main() { print!(env!("SEAM_COMMIT")) }')
         self.output("cargo generate-lockfile --offline")
         self.output("git init")

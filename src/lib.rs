@@ -2,140 +2,129 @@
 //! gray failures and explains every choice. With an agent on each host it also measures the network, and decides
 //! whether *this path* should carry *this class of request* right now.
 //!
-//! # Layers
+//! This library is the part of Seam that other programs may use: it starts an agent, reads and replays journals, and
+//! makes decisions offline. The code is in the crates below `src/`, which `docs/design/architecture.md` describes. They
+//! may change in any commit.
 //!
-//! | folder | public modules | job |
-//! | --- | --- | --- |
-//! | `tools` | `client`, `setup`, `doctor`, `demo` | the library behind `seamctl` |
-//! | `lab` | `sim`, `compare`, `rivals`, `replay`, `eval`, `timeline`, `whatif` | offline analysis |
-//! | `agent` | `agent` | the daemon, with the gateway's data plane |
-//! | `io` | `config`, `net`, `transport`, `arena`, `journal`, `metrics`, `trace` | sockets, memory and files |
-//! | `cores` | `health`, `policy`, `ledger`, `mesh`, `host`, `console` | every decision, the gateway's included |
-//! | `engines` | | adapters for engine kinds and KV connectors |
-//! | `base` | `model`, `api`, `codec`, `core`, `fault`, `causes` | shared types, and the `Core` trait |
-//!
-//! Imports point downward only, and `lab` does not import `agent`. A core is a deterministic state machine. It reads no
-//! clock, draws no random number, opens no socket and iterates no hash map: every input arrives through
-//! [`core::Core::step`], so replaying recorded inputs gives the same outputs. Without the default feature `agent`, the
-//! crate has only the cores and the simulator, and does not depend on tokio.
+//! A core is a deterministic state machine. It reads no clock, draws no random number, opens no socket and iterates no
+//! hash map: every input arrives through [`core::Core::step`], so replaying recorded inputs gives the same outputs.
+//! Without the default feature `agent`, the library has only [`core`], [`model`], [`policy`] and [`whatif`], and does not
+//! depend on tokio.
 //!
 //! # Stability
 //!
-//! The names that the manual uses are stable. Other items, and the fields and variants of types, may change in any
-//! release. The hidden module `unstable` is for Seam's own two programs, and may change in any commit.
-//!
-//! # Deliberately absent
-//!
-//! No central server, no consensus, no batching and no eviction of KV blocks: Seam chooses endpoints and paths,
-//! and leaves the rest to the engine.
+//! The names that the manual and the examples here use are stable. Other items, and the fields and variants of types,
+//! may change in any release.
 
+pub use seam_cores::policy;
 #[cfg(feature = "agent")]
-pub mod agent;
-mod base;
-mod compat;
-mod cores;
-mod engines;
+pub use seam_journal as journal;
+pub use seam_types::{core, model};
+
+/// Runs an agent or a gateway in this process.
 #[cfg(feature = "agent")]
-mod io;
-mod lab;
+pub mod agent {
+    pub use seam_daemon::{Agent, StartError};
+}
+
+/// The configuration with which an agent is started.
 #[cfg(feature = "agent")]
-mod tools;
+pub mod config {
+    pub use seam_config::{Config, ConfigError, Problem};
+}
 
-pub use compat::paths::*;
-
-/// Internal items that Seam's own programs, tests and benchmarks need. Not part of the public API.
-#[doc(hidden)]
-pub mod unstable {
-    #[cfg(feature = "agent")]
-    pub use crate::agent::launch::{first_statuses, reload, start, stop_gateway};
-    #[cfg(feature = "agent")]
-    pub use crate::agent::reload::files::FileWatcher;
-    #[cfg(feature = "agent")]
-    pub use crate::agent::service::checks::CheckOrder;
-    #[cfg(feature = "agent")]
-    pub use crate::agent::service::engines::NewEngine;
-    #[cfg(feature = "agent")]
-    pub use crate::agent::service::evacuation::Evacuation;
-    #[cfg(feature = "agent")]
-    pub use crate::agent::service::orders::OrderOutcome;
-    pub use crate::base::sse;
-    pub use crate::base::stats::quantile;
-    #[cfg(feature = "agent")]
-    pub use crate::compat::log_filter::with_moved_modules;
-    pub use crate::cores::console::engines::gateway_overview;
-    pub use crate::cores::console::found::TimedFound;
-    pub use crate::cores::console::unknown::{AssumedGbps, known_kv_bytes};
-    pub use crate::cores::console::why::Explanation;
-    #[cfg(feature = "agent")]
-    pub use crate::engines::mock;
-    #[cfg(feature = "agent")]
-    pub use crate::io::config::agent::AgentConfig;
-    #[cfg(feature = "agent")]
-    pub use crate::io::config::source::ConfigSource;
-    #[cfg(feature = "agent")]
-    pub use crate::io::net::secret::{InvalidSecret, Secrets};
-    #[cfg(feature = "agent")]
-    pub use crate::io::secret_files::{read_secret_file, redacted_path};
-    #[cfg(feature = "agent")]
-    pub use crate::lab::replay::costs::{feed_retrial, gateway_costs};
-    #[cfg(feature = "agent")]
-    pub use crate::tools::doctor::configured::{examine_gateway_tls, examine_secret};
-    #[cfg(feature = "agent")]
-    pub use crate::tools::doctor::engine::examine_all as examine_engines;
-
-    #[cfg(feature = "agent")]
-    pub mod demo {
-        pub use crate::tools::demo::noise::Noise;
-        pub use crate::tools::demo::run::{Audience, start, summary};
+/// The experiments of the published prototype, and their charts.
+#[cfg(feature = "agent")]
+pub mod eval {
+    /// Draws bar charts as SVG.
+    ///
+    /// ```
+    /// use seam::eval::chart::{Axis, BarChart, BarSeries};
+    ///
+    /// let chart = BarChart::new("Right choices", Axis::new("requests (%)").range(0.0, 100.0))
+    ///     .groups(["gray failure", "flapping"])
+    ///     .series(BarSeries::new("Seam", 0, [Some(95.5), Some(82.6)]))
+    ///     .series(BarSeries::new("round robin", 1, [Some(50.0), None]))
+    ///     .footnote("n = 67 and 23");
+    /// assert!(chart.to_svg()?.starts_with("<svg"));
+    /// # Ok::<(), seam::eval::chart::ChartError>(())
+    /// ```
+    pub mod chart {
+        pub use seam_lab::eval::chart::{Axis, BarChart, BarSeries, ChartError};
     }
 
-    #[cfg(feature = "agent")]
-    pub mod dynamo {
-        pub use crate::io::trace::dynamo::{DynamoTrace, WorkerNames};
-        pub use crate::lab::replay::dynamo::*;
-        pub use crate::lab::timeline::gather::dynamo::feed_timeline;
-    }
-
-    pub mod engines {
-        pub use crate::engines::*;
-    }
-
-    #[cfg(feature = "agent")]
-    pub mod routing_log {
-        pub use crate::lab::replay::routing::*;
-        pub use crate::lab::timeline::gather::gateway::feed_timeline;
-    }
-
-    #[cfg(feature = "agent")]
-    pub mod examine {
-        pub use crate::tools::examine::*;
-    }
-
-    pub mod nics {
-        pub use crate::cores::nics::*;
-    }
-
-    pub mod policy {
-        pub use crate::cores::policy::costs::step_with_forecast;
-        pub use crate::cores::policy::forecast::{Forecast, PathEstimate, Unavailable};
-        pub use crate::cores::policy::limits::Limits;
-        pub use crate::cores::policy::objections::{Objection, blamed_senders, has_objections, objections};
-    }
-
-    pub mod pairs {
-        pub use crate::cores::console::pairs::{EnginePair, PairFault, Pairs, TransferTimes};
-        pub use crate::cores::routing::Resolution;
-    }
-
-    pub mod traffic {
-        pub use crate::cores::console::traffic::*;
-    }
-
-    pub mod routing {
-        pub use crate::cores::routing::*;
+    /// Plays the prototype's scenarios.
+    ///
+    /// ```
+    /// use seam::eval::scenario::{DEFAULT_SEED, ScenarioName, named, run};
+    /// use seam::model::Profile;
+    ///
+    /// let gray = named(ScenarioName::E).unwrap();
+    /// let result = run(&gray, Profile::Mesh, DEFAULT_SEED);
+    /// let release = result.summary.routes.last().unwrap();
+    /// assert_eq!(release.chosen.as_ref().unwrap().as_str(), "clean");
+    /// ```
+    pub mod scenario {
+        pub use seam_lab::eval::scenario::{DEFAULT_SEED, Scenario, ScenarioName, ScenarioResult, named, run};
     }
 }
 
-/// This build's version and commit, such as `0.2.0+57d8bda01234`. Two builds with one name make the same decisions.
-/// Development builds and uncommitted sources are named by a hash of the sources, as in `0.2.0+src57d8bda01`.
-pub const BUILD: &str = concat!(env!("CARGO_PKG_VERSION"), "+", env!("SEAM_COMMIT"));
+/// Decides recorded requests again, with Seam's rules and with baseline policies.
+///
+/// ```
+/// use seam::model::Profile;
+/// use seam::replay::{Settings, replay};
+///
+/// let trace = "\
+/// timestamp,request_id,workload_type,pool_id,latency_ms,jitter_ms,drop_rate,occupancy,max_capacity,\
+/// soft_capacity_fraction,criticality,sla_ms,jitter_tolerance,is_release_path,is_prefill_decode_strict,alternate_count
+/// 2026-05-02T09:00:00Z,r1,interactive,a,2.8,3.3,0.0,1,8,0.75,0.8,30,0.25,false,true,1
+/// 2026-05-02T09:00:00Z,r1,interactive,b,4.7,0.2,0.0,6,8,0.75,0.8,30,0.25,false,true,1
+/// ";
+/// let summary = replay("trace.csv", trace.as_bytes(), Settings::of(Profile::Reference), &mut ())?;
+/// assert_eq!(summary.strict_workloads_protected_by_seam, 1);
+/// # Ok::<(), seam::replay::ReplayError>(())
+/// ```
+#[cfg(feature = "agent")]
+pub mod replay {
+    pub use seam_lab::replay::{Placed, ReplayError, Settings, Sink, Summary, journal, replay};
+}
+
+/// Draws an incident from journals as one picture.
+///
+/// ```
+/// use seam::timeline::{Options, Timeline, TimelineError};
+///
+/// let timeline = Timeline::new(Options::default())?;
+/// assert!(matches!(timeline.draw(), Err(TimelineError::Nothing { .. })));
+/// # Ok::<(), TimelineError>(())
+/// ```
+#[cfg(feature = "agent")]
+pub mod timeline {
+    pub use seam_lab::timeline::{Options, Picture, Timeline, TimelineError};
+}
+
+/// Makes one decision from a line of JSON that describes pools and their samples.
+///
+/// ```
+/// use seam::model::Profile;
+/// use seam::whatif::decide_line;
+///
+/// let line = r#"{"workload": "interactive", "pools": [
+///     {"pool_id": "a", "samples": [[2.1, 0.0], [2.0, 0.0]]},
+///     {"pool_id": "b", "samples": [[90.0, 0.0], [2.0, 0.0]], "active_sessions": 3}
+/// ]}"#;
+/// let record = decide_line(line, Profile::Reference, 1)?;
+/// assert_eq!(record.chosen.unwrap().pool.as_str(), "a");
+/// # Ok::<(), seam::whatif::WhatIfError>(())
+/// ```
+pub mod whatif {
+    pub use seam_sim::whatif::{WhatIfError, decide_line};
+}
+
+/// Items that may change in any commit.
+#[cfg(feature = "agent")]
+#[doc(hidden)]
+pub mod unstable {
+    pub use seam_lab::replay::costs::gateway_costs;
+}

@@ -14,9 +14,10 @@ mod support {
 
 use std::path::{Path, PathBuf};
 
+use seam_types::api::{PathLine, TransferResult};
+use seam_types::model::Extent;
+
 use rustix::process::Signal;
-use seam::api::{PathLine, TransferResult};
-use seam::model::Extent;
 use support::fabric::{Library, ONE_AT_A_TIME, first_error, send_blocks};
 use support::process::{Pace, Setup, Site, request, until};
 
@@ -36,7 +37,7 @@ const NIXL: Mover = Mover {
     backend: "nixl",
     variable: "SEAM_NIXL_LIBRARY",
     file: "libnixl_capi.so",
-    find: |named| seam::transport::nixl::find(named).map(|found| found.path).map_err(|error| error.to_string()),
+    find: |named| seam_io::transport::nixl::find(named).map(|found| found.path).map_err(|error| error.to_string()),
 };
 
 #[cfg(feature = "ucx")]
@@ -44,7 +45,7 @@ const UCX: Mover = Mover {
     backend: "ucx",
     variable: "SEAM_UCX_LIBRARY",
     file: "libucp.so.0",
-    find: |named| seam::transport::ucx::find(named).map(|found| found.path).map_err(|error| error.to_string()),
+    find: |named| seam_io::transport::ucx::find(named).map(|found| found.path).map_err(|error| error.to_string()),
 };
 
 impl Mover {

@@ -12,8 +12,9 @@ mod support {
 
 use std::process::Command;
 
-use seam::api::{PathLine, TransferReport, TransferResult};
-use seam::model::{Extent, PathState};
+use seam_types::api::{PathLine, TransferReport, TransferResult};
+use seam_types::model::{Extent, PathState};
+
 use support::fabric::{Library, ONE_AT_A_TIME, send_blocks};
 use support::process::{Pace, Process, Setup, Site, request, until};
 
@@ -101,7 +102,7 @@ async fn served(p0: &Process, workload: &str, requests: usize) -> Vec<String> {
             panic!("{report:?}\ndecision records: {}", decided(p0, &report).await);
         }
         rails.push(report.attempts.last().unwrap().path.rail.as_str().to_owned());
-        p0.client.delete::<seam::api::Done>(&format!("/v1/leases/{lease}")).await.unwrap();
+        p0.client.delete::<seam_types::api::Done>(&format!("/v1/leases/{lease}")).await.unwrap();
     }
     rails
 }

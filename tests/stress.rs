@@ -17,9 +17,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use seam_daemon::service::ServiceError;
+use seam_tools::client::Client;
+
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
-use seam::agent::service::ServiceError;
-use seam::client::Client;
 use support::in_process::{HostOptions, World};
 use support::process::{Process, Setup, Site, request, until};
 use tokio::io::AsyncReadExt as _;
@@ -49,7 +50,7 @@ async fn ten_thousand_requests_that_nobody_releases_are_bounded_and_end_by_thems
     let caller = async || {
         let client = Client::new(&format!("http://{}", p0.api), None).unwrap();
         while started.fetch_add(1, Ordering::Relaxed) < REQUESTS {
-            let record: seam::policy::record::DecisionRecord =
+            let record: seam_cores::policy::record::DecisionRecord =
                 client.post("/v1/route", &request("batch", 1)).await.unwrap();
             leased.fetch_add(usize::from(record.lease.is_some()), Ordering::Relaxed);
         }

@@ -27,13 +27,12 @@ pub use self::core::{CANARY_SLACK, HealthCore, MIN_CANARY_DEADLINE_MS, PathSnaps
 pub use history::{SAMPLES_APART_MS, health_of};
 /// The name of [`live`] in earlier releases.
 #[doc(hidden)]
-pub use live as mesh;
 pub use live::{MeshTrack, bandwidth_state};
 pub use messages::{Canary, Input, Output, PathReport};
 pub use profile::ProfileTrack;
 pub use sample::{Discard, Handover, Sample, SampleKind, SampleOutcome};
 pub use score::Thresholds;
 pub use settings::{InvalidSettings, MAX_PATHS, Settings};
-pub(crate) use state::gfs_of_state;
+pub use state::gfs_of_state;
 pub use track::Track;
 pub use validation::{MAX_ELAPSED_MS, MIN_WIRE_MS, RAIL_QUEUE_BYTES};

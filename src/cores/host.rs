@@ -8,7 +8,7 @@
 //! ```
 //!
 //! Each wiring rule is defined here once, and used both by an agent's actors and by the hosts of a simulated mesh
-//! ([`sim`](crate::lab::sim)). Those callers own the cores, read the clock, and perform each [`Step`]. Nothing here
+//! ([`sim`](seam_sim)). Those callers own the cores, read the clock, and perform each [`Step`]. Nothing here
 //! does I/O, starts a task or reads a clock; all randomness is seeded.
 
 pub mod directory;
@@ -20,11 +20,11 @@ pub mod reports;
 pub mod stalls;
 pub mod transfers;
 
+use seam_types::model::{Generation, LeaseCall, LeaseCallReply, LeaseId, NodeName, PathId};
 use serde::{Deserialize, Serialize};
 
-use crate::base::model::{Generation, LeaseCall, LeaseCallReply, LeaseId, NodeName, PathId};
-use crate::cores::health::Canary;
-use crate::cores::{health, ledger, mesh, policy};
+use crate::health::Canary;
+use crate::{health, ledger, mesh, policy};
 
 /// An input for one of a host's cores.
 #[derive(Clone, Debug, PartialEq)]

@@ -11,17 +11,16 @@
 //!
 //! A *link* joins a port of a prefill host to a port of a decode host. No field of a request picks a port, so links are
 //! not alternatives: one fault counts against every rank that uses its port.
-#![cfg_attr(not(feature = "agent"), allow(dead_code, reason = "only an agent drives this module"))]
 
-pub(crate) mod carrier;
-pub(crate) mod fault;
-pub(crate) mod links;
+pub mod carrier;
+pub mod fault;
+pub mod links;
 mod loss;
-pub(crate) mod ports;
-pub(crate) mod report;
-pub(crate) mod restarts;
-pub(crate) mod tcp;
-pub(crate) mod train;
+pub mod ports;
+pub mod report;
+pub mod restarts;
+pub mod tcp;
+pub mod train;
 
 #[cfg(test)]
 mod tests;

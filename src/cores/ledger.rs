@@ -32,12 +32,11 @@ mod terms;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::{Deserialize, Serialize};
-
-use crate::base::core::{Core, Mono, Now};
-use crate::base::model::{
+use seam_types::core::{Core, Mono, Now};
+use seam_types::model::{
     Generation, Lease, LeaseAsk, LeaseCall, LeaseCallReply, LeaseId, LeaseRefusal, LeaseReply, LoadRecord, NodeName,
 };
+use serde::{Deserialize, Serialize};
 
 pub use delivery::Landed;
 pub use messages::{Arrived, Input, LongestLease, OpenRefusal, Output, Stage};

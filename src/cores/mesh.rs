@@ -33,11 +33,11 @@ mod wire;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use seam_types::codec::Blob;
+use seam_types::model::{Generation, HostRecord, LoadRecord, NodeName, NodeRecord, PathsRecord};
 use serde::{Deserialize, Serialize};
 
 pub use self::core::{MeshCore, RecordView, Snapshot};
-use crate::base::codec::Blob;
-use crate::base::model::{Generation, HostRecord, LoadRecord, NodeName, NodeRecord, PathsRecord};
 pub use identity::{NotEd25519, RecordSigner, node_uri};
 pub use member::{Member, MemberState};
 pub use records::chunk_paths;

@@ -7,10 +7,9 @@ pub mod ranks;
 
 use std::collections::BTreeMap;
 
+use seam_types::core::{Mono, Now};
+use seam_types::model::NodeName;
 use serde::{Deserialize, Serialize};
-
-use crate::base::core::{Mono, Now};
-use crate::base::model::NodeName;
 
 const READINGS_TO_REPORT: u32 = 2;
 const READINGS_TO_CLEAR: u32 = 10;
@@ -178,13 +177,13 @@ pub struct Nic {
     pub gpus: Vec<u16>,
     /// The numbers that CUDA or HIP gives to those GPUs. Empty if they are not known.
     #[serde(skip)]
-    pub(crate) gpu_ordinals: Vec<u16>,
+    pub gpu_ordinals: Vec<u16>,
 }
 
 impl Nic {
     /// Whether engines are likely to send KV caches over this port. On a host with RDMA ports, engines are assumed to
     /// use only those.
-    pub(crate) fn may_carry_kv(&self, all: &[Self]) -> bool {
+    pub fn may_carry_kv(&self, all: &[Self]) -> bool {
         self.carries_kv.unwrap_or_else(|| self.rdma_layer.is_some() || all.iter().all(|nic| nic.rdma_layer.is_none()))
     }
 }

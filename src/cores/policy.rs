@@ -16,22 +16,21 @@ mod assessment;
 mod blame;
 mod candidate;
 mod core;
-#[cfg(feature = "agent")]
 mod costed;
-pub(crate) mod costs;
+pub mod costs;
 pub mod decide;
 mod demand;
-pub(crate) mod engine_transfer;
+pub mod engine_transfer;
 mod exclude;
 pub mod explain;
-pub(crate) mod forecast;
+pub mod forecast;
 pub mod full;
 pub mod late;
 mod lease_requests;
-pub(crate) mod limits;
+pub mod limits;
 mod messages;
 mod narrow;
-pub(crate) mod objections;
+pub mod objections;
 pub mod overrides;
 pub mod record;
 mod requests;
@@ -46,10 +45,9 @@ mod transfers;
 pub mod view;
 
 pub use self::core::{Policy, Settings};
-#[cfg(feature = "agent")]
-pub(crate) use costed::{CostedInput, CostedPolicy};
-pub(crate) use costs::Costs;
-pub(crate) use exclude::is_health_refusal;
+pub use costed::{CostedInput, CostedPolicy};
+pub use costs::Costs;
+pub use exclude::is_health_refusal;
 pub use messages::{Input, Output, Plan, RouteProblem, TransferProblem};
 pub use round::round4;
 

@@ -14,22 +14,22 @@ use serde_json::value::RawValue;
 use super::signals::Scanner;
 
 /// The error text for an aborted request.
-pub(crate) const ABORTED: &str = "the engine aborted the request";
+pub const ABORTED: &str = "the engine aborted the request";
 /// How many characters at the end of a response's raw text are kept, for comparison with the text of its last token.
 const MAX_TOKEN_CHARS: usize = 256;
 
 /// How to recognize an aborted response from one kind of engine.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct AbortSigns {
-    pub(crate) message: MessageSign,
+pub struct AbortSigns {
+    pub message: MessageSign,
     /// The request field that makes `/v1/responses` return the raw tokens too. It is set for engines whose aborts can
     /// be detected only from those tokens.
-    pub(crate) raw_output_field: Option<&'static str>,
+    pub raw_output_field: Option<&'static str>,
 }
 
 /// How an abort appears in a response from `/v1/messages`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum MessageSign {
+pub enum MessageSign {
     /// The message has no stop reason.
     NoStopReason,
     /// An aborted message has the stop reason `end_turn`. This reveals the abort only if a tool call has begun, because
@@ -39,7 +39,7 @@ pub(crate) enum MessageSign {
 
 /// What the end of a response says about an abort.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum End {
+pub enum End {
     Whole,
     Aborted,
     /// The result depends on the last token: the response was aborted if that token is ordinary text rather than a stop
@@ -49,8 +49,8 @@ pub(crate) enum End {
 
 /// The last token of a response that claims to be complete.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct LastToken {
-    pub(crate) id: u32,
+pub struct LastToken {
+    pub id: u32,
     /// The end of the response's raw text.
     tail: String,
 }
@@ -58,13 +58,13 @@ pub(crate) struct LastToken {
 impl LastToken {
     /// Whether this token, which decodes to `text`, is ordinary output rather than a stop token. The engine leaves a
     /// stop token's text out of the response.
-    pub(crate) fn is_ordinary(&self, text: &str) -> bool {
+    pub fn is_ordinary(&self, text: &str) -> bool {
         text.ends_with(char::REPLACEMENT_CHARACTER) || !text.is_empty() && self.tail.ends_with(text)
     }
 }
 
 /// Whether a chat or completion, or some of its events, has the finish reason of an abort.
-pub(crate) fn has_abort_reason(response: &[u8]) -> bool {
+pub fn has_abort_reason(response: &[u8]) -> bool {
     static FINDER: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new(r#""finish_reason":"abort""#));
     FINDER.find(response).is_some() && Scanner::default().read(response).is_aborted
 }
@@ -72,7 +72,7 @@ pub(crate) fn has_abort_reason(response: &[u8]) -> bool {
 impl MessageSign {
     /// Whether `json` shows this sign of an abort. `json` is either a whole message that was not streamed, or a
     /// stream's `message_delta` event. `has_call` says whether the stream has begun a tool call.
-    pub(crate) fn is_in(self, json: &[u8], has_call: bool) -> bool {
+    pub fn is_in(self, json: &[u8], has_call: bool) -> bool {
         #[derive(Deserialize)]
         struct Message {
             r#type: Option<String>,
@@ -106,7 +106,7 @@ struct Response<'a> {
 
 /// Checks a `/v1/responses` body, or the last event of its stream, for an abort. `has_raw_output` is set if the gateway
 /// requested the raw tokens. In that case, the function also returns the JSON with those tokens removed.
-pub(crate) fn read_response(json: &[u8], has_raw_output: bool) -> (End, Option<Vec<u8>>) {
+pub fn read_response(json: &[u8], has_raw_output: bool) -> (End, Option<Vec<u8>>) {
     let mut response: Response<'_> = serde_json::from_slice(json).unwrap_or_default();
     let Response { status, input_messages, output_messages, .. } = response.response.take().map_or(response, |it| *it);
     let end = match (status, output_messages) {

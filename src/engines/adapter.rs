@@ -11,11 +11,11 @@ pub(crate) mod vllm;
 use serde::{Deserialize, Serialize};
 
 use interface::TokenStreams;
-pub(crate) use interface::WantedFlag;
-pub(crate) use interface::{Adapter, Mode, PauseSignal, RankMetrics, RankSelector, Responses, Settings};
+pub use interface::WantedFlag;
+pub use interface::{Adapter, Mode, PauseSignal, RankMetrics, RankSelector, Responses, Settings};
 
 /// The route on which every kind lists its models, in OpenAI's form.
-pub(crate) const MODELS_ROUTE: &str = "/v1/models";
+pub const MODELS_ROUTE: &str = "/v1/models";
 
 /// An inference server that Seam can route to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,11 +33,11 @@ impl EngineKind {
     /// All kinds, in the order in which detection tries them. Detection stops at the first match, so vLLM never
     /// receives a request for SGLang's `/server_info`. In development mode, vLLM would run pip for each request to that
     /// route.
-    pub(crate) const ALL: &[Self] = &[Self::Vllm, Self::Sglang, Self::FALLBACK];
+    pub const ALL: &[Self] = &[Self::Vllm, Self::Sglang, Self::FALLBACK];
     /// The kind of a server that no other kind recognizes.
-    pub(crate) const FALLBACK: Self = Self::Openai;
+    pub const FALLBACK: Self = Self::Openai;
 
-    pub(crate) fn adapter(self) -> &'static Adapter {
+    pub fn adapter(self) -> &'static Adapter {
         match self {
             Self::Vllm => &vllm::ADAPTER,
             Self::Sglang => &sglang::ADAPTER,
@@ -46,11 +46,11 @@ impl EngineKind {
     }
 
     /// The name in configuration, metrics and on the wire.
-    pub(crate) fn as_str(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         self.adapter().name
     }
 
-    pub(crate) fn from_name(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|kind| kind.as_str() == name)
     }
 }
@@ -58,8 +58,8 @@ impl EngineKind {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::engines::connector::is_reserved_field;
-    use crate::engines::{Feature, Version};
+    use crate::connector::is_reserved_field;
+    use crate::{Feature, Version};
 
     #[test]
     fn every_kind_is_found_by_its_name_in_configuration() {

@@ -14,9 +14,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-pub(crate) use protocol::{
-    BootstrapServer, Calls, ConcurrentLegs, LegFields, Protocol, Rank, RankDirectory, SEND_QUEUES,
-};
+pub use protocol::{BootstrapServer, Calls, ConcurrentLegs, LegFields, Protocol, Rank, RankDirectory, SEND_QUEUES};
 
 const PROTOCOLS: &[&Protocol] = &[&nixl::PROTOCOL, &mooncake::PROTOCOL, &shared_cache::PROTOCOL, &sglang::PROTOCOL];
 
@@ -42,11 +40,11 @@ pub enum Connector {
 
 impl Connector {
     /// The name in configuration.
-    pub(crate) fn name(self) -> String {
+    pub fn name(self) -> String {
         serde_json::to_value(self).ok().and_then(|name| name.as_str().map(str::to_owned)).unwrap_or_default()
     }
 
-    pub(crate) fn protocol(self) -> &'static Protocol {
+    pub fn protocol(self) -> &'static Protocol {
         match self {
             Self::Nixl => &nixl::PROTOCOL,
             Self::NixlPush => &nixl::PUSH_PROTOCOL,
@@ -58,12 +56,12 @@ impl Connector {
     }
 
     /// Whether the prefill response has parameters for the decode leg.
-    pub(crate) fn returns_parameters(self) -> bool {
+    pub fn returns_parameters(self) -> bool {
         matches!(self.protocol().calls, Calls::SequentialWithParameters)
     }
 
     /// Whether both legs are sent at once.
-    pub(crate) fn is_concurrent(self) -> bool {
+    pub fn is_concurrent(self) -> bool {
         matches!(self.protocol().calls, Calls::Concurrent(_))
     }
 }
@@ -87,7 +85,7 @@ impl FromStr for Connector {
 /// Whether only the gateway may set this request field: a wrong value can crash an engine, or return another request's
 /// text. The fields of all connectors are reserved, because the engine is chosen later and may change on a retry.
 #[inline]
-pub(crate) fn is_reserved_field(name: &str) -> bool {
+pub fn is_reserved_field(name: &str) -> bool {
     PROTOCOLS.iter().any(|protocol| protocol.reserved_fields.contains(&name))
 }
 
@@ -98,7 +96,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::engines::Pairing;
+    use crate::Pairing;
 
     const SECOND_OF_TWO: Option<Rank> = Some(Rank { index: 1, id: 5, count: 2 });
 

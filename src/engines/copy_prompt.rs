@@ -17,18 +17,18 @@
 use std::hash::BuildHasher;
 
 use foldhash::quality::FixedState;
+use seam_types::model::coded;
+use seam_types::sse;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::EngineKind;
-use crate::base::model::coded;
-use crate::base::sse;
 
 /// The id prefix of every request that Seam generates itself.
-pub(crate) const REQUEST_ID_PREFIX: &str = "seam-trial-";
-pub(super) const LIST: &str = "List: ";
+pub const REQUEST_ID_PREFIX: &str = "seam-trial-";
+pub const LIST: &str = "List: ";
 
-pub(crate) const OUTPUT_TOKENS: usize = 8;
+pub const OUTPUT_TOKENS: usize = 8;
 const EXAMPLE_WORDS: usize = 6;
 const LIST_WORDS: usize = 16;
 /// The prompt ends with at least this many words from the start of the list. The actual number varies, so that the
@@ -92,7 +92,7 @@ impl PromptKind {
 
     /// How many extra tokens a prompt of this kind needs in order to fill a cache block, or to trigger sparse
     /// attention.
-    pub(crate) fn padding_tokens(self, block_tokens: u64, context_tokens: Option<u64>) -> u64 {
+    pub fn padding_tokens(self, block_tokens: u64, context_tokens: Option<u64>) -> u64 {
         match self {
             Self::Cached if (SMALL_BLOCK_TOKENS + 1..=MAX_BLOCK_TOKENS).contains(&block_tokens) => block_tokens * 5 / 4,
             Self::Long if context_tokens >= Some(LONG_CONTEXT_TOKENS) => DENSE_TOKENS * 5 / 4 - self.max_tokens(),
@@ -121,7 +121,7 @@ impl CopyPrompt {
 
     /// Like [`new`](Self::new), but with extra filler. The filler goes after the list in a cached prompt, and before
     /// the list in a long prompt.
-    pub(crate) fn padded(kind: PromptKind, seed: u64, context_tokens: u64, padding_tokens: u64) -> Self {
+    pub fn padded(kind: PromptKind, seed: u64, context_tokens: u64, padding_tokens: u64) -> Self {
         let draw = |what: usize, below: usize| (FixedState::with_seed(seed).hash_one(what) % below as u64) as usize;
         let mut words: Vec<&'static str> = WORDS.split_whitespace().collect();
         words.sort_by_cached_key(|word| FixedState::with_seed(seed).hash_one(word));
@@ -151,7 +151,7 @@ impl CopyPrompt {
     }
 
     /// The same prompt, as a chat if `is_chat`.
-    pub(crate) fn in_form(self, is_chat: bool) -> Self {
+    pub fn in_form(self, is_chat: bool) -> Self {
         Self { is_chat, ..self }
     }
 
@@ -162,7 +162,7 @@ impl CopyPrompt {
     }
 
     /// A request that leaves the list in the engine's prefix cache.
-    pub(crate) fn warm_up_body(&self, model: &str, engine: Option<EngineKind>) -> Value {
+    pub fn warm_up_body(&self, model: &str, engine: Option<EngineKind>) -> Value {
         self.request(model, engine, if self.is_chat { LIST.trim_end() } else { "" }, 1)
     }
 
@@ -208,7 +208,7 @@ impl CopyPrompt {
 }
 
 /// The text of a completion, or of a streamed chat; `None` unless the response is complete.
-pub(crate) fn output_text(response: &[u8], is_chat: bool) -> Option<String> {
+pub fn output_text(response: &[u8], is_chat: bool) -> Option<String> {
     let response = String::from_utf8_lossy(response);
     let events: Vec<Value> = match serde_json::from_str(&response) {
         Ok(whole) => vec![whole],

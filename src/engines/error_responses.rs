@@ -1,17 +1,17 @@
 //! Classifies the error bodies of vLLM and SGLang, so that the gateway can attribute a failure whose HTTP status is
-//! missing or wrong. `agent/gateway/call.rs` combines the result with the status.
+//! missing or wrong. `daemon/gateway/call.rs` combines the result with the status.
 
 use serde_json::Value;
 
 const MAX_SUMMARY_CHARS: usize = 160;
 
 /// The error object of an error body, an error event or a failed response, in any of the APIs' forms.
-pub(crate) fn error_object(body: &Value) -> &Value {
+pub fn error_object(body: &Value) -> &Value {
     ["/error", "/response/error"].into_iter().find_map(|at| body.pointer(at).filter(|it| !it.is_null())).unwrap_or(body)
 }
 
 /// The HTTP status that corresponds to an error which arrived after the engine had already sent status 200.
-pub(crate) fn status_of(body: &Value) -> u16 {
+pub fn status_of(body: &Value) -> u16 {
     let error = error_object(body);
     let text = |name| error.get(name).and_then(Value::as_str);
     let number = error.get("code").and_then(Value::as_u64).and_then(|code| u16::try_from(code).ok());
@@ -39,20 +39,20 @@ fn status_of_name(name: &str) -> Option<u16> {
 
 /// The real status of an error on `/v1/responses`, where an engine may report any failure as 400 and put the real
 /// status at the start of the message.
-pub(crate) fn wrapped_status(body: &Value) -> Option<u16> {
+pub fn wrapped_status(body: &Value) -> Option<u16> {
     let (status, _) = error_object(body).get("message")?.as_str()?.split_once(": ")?;
     status.parse().ok().filter(|status| (400..600).contains(status))
 }
 
 /// Whether an error says that the request is too long. Engines have no error code for this, so the text is matched.
-pub(crate) fn is_about_length(body: &[u8]) -> bool {
+pub fn is_about_length(body: &[u8]) -> bool {
     const PHRASES: [&str; 4] = ["context length", "model length", "max_model_len", "maximum allowed length"];
     // Exclude schema errors: they quote the request, which may contain one of the phrases.
     PHRASES.iter().any(|phrase| memchr::memmem::find(body, phrase.as_bytes()).is_some()) && !is_schema_error(body)
 }
 
 /// Whether an error's message begins with this text. Only the start is checked, because the rest may quote the request.
-pub(crate) fn begins_with(body: &[u8], text: &str) -> bool {
+pub fn begins_with(body: &[u8], text: &str) -> bool {
     let body: Value = serde_json::from_slice(body).unwrap_or_default();
     let error = error_object(&body);
     let message = error.get("message").or(error.get("detail")).unwrap_or(error);
@@ -62,7 +62,7 @@ pub(crate) fn begins_with(body: &[u8], text: &str) -> bool {
 /// Whether the engine rejected a request during schema validation, before it read the KV transfer parameters. The
 /// distinction matters because after any later rejection, the decode engine tells the prefill engine to free the KV
 /// cache, so a second fetch would never complete.
-pub(crate) fn is_schema_error(body: &[u8]) -> bool {
+pub fn is_schema_error(body: &[u8]) -> bool {
     let body: Value = serde_json::from_slice(body).unwrap_or_default();
     let message = error_object(&body).get("message").and_then(Value::as_str).unwrap_or_default();
     message
@@ -71,7 +71,7 @@ pub(crate) fn is_schema_error(body: &[u8]) -> bool {
 }
 
 /// Whether an error body contains the field's name as a whole word, ignoring case.
-pub(crate) fn names_field(body: &[u8], field: &str) -> bool {
+pub fn names_field(body: &[u8], field: &str) -> bool {
     let mut words = body.split(|byte| !byte.is_ascii_alphanumeric() && *byte != b'_');
     words.any(|word| word.eq_ignore_ascii_case(field.as_bytes()))
 }
@@ -79,7 +79,7 @@ pub(crate) fn names_field(body: &[u8], field: &str) -> bool {
 /// Summarizes an error for operators, as its status and the start of its message. The summary must not quote the
 /// request, and engines put such quotes after punctuation, so it stops before special characters or digits. The message
 /// of an authentication error is left out, because it may quote the API key.
-pub(crate) fn summary(status: u16, body: &[u8]) -> String {
+pub fn summary(status: u16, body: &[u8]) -> String {
     let body: Value = serde_json::from_slice(body).unwrap_or_default();
     let error = error_object(&body);
     let message = if matches!(status, 401 | 403) {

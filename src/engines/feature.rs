@@ -31,7 +31,7 @@ pub enum Feature {
 }
 
 /// The size of the buffer that carries the first token's logprobs from the prefill to the decode engine.
-pub(crate) const MAX_TRANSFERRED_LOGPROBS: usize = 128;
+pub const MAX_TRANSFERRED_LOGPROBS: usize = 128;
 
 impl Feature {
     const ALL: [Self; 11] = [
@@ -49,7 +49,7 @@ impl Feature {
     ];
 
     /// The reason why a request with this feature is not split.
-    pub(crate) fn as_str(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::PromptLogprobs => "it asks for the logprobs of its prompt",
             Self::PromptOutputs => "it asks for an output that only the prefill engine would have",
@@ -71,11 +71,11 @@ pub struct Features(u16);
 
 impl Features {
     /// The features that indicate which HTTP route a request uses, such as `/v1/messages`.
-    pub(crate) const ROUTES: Self = Self::of(&[Feature::MessagesRoute, Feature::ResponsesRoute, Feature::NativeRoute]);
+    pub const ROUTES: Self = Self::of(&[Feature::MessagesRoute, Feature::ResponsesRoute, Feature::NativeRoute]);
     /// The features that can make an engine reject an otherwise valid request once it is limited to one output token.
-    pub(crate) const NEED_OUTPUT: Self = Self::of(&[Feature::RequiredTool, Feature::ThinkingBudget]);
+    pub const NEED_OUTPUT: Self = Self::of(&[Feature::RequiredTool, Feature::ThinkingBudget]);
 
-    pub(crate) const fn of(mut features: &[Feature]) -> Self {
+    pub const fn of(mut features: &[Feature]) -> Self {
         let mut bits = 0;
         while let [first, rest @ ..] = features {
             bits |= 1 << *first as u16;
@@ -84,28 +84,28 @@ impl Features {
         Self(bits)
     }
 
-    pub(crate) fn add_if(&mut self, feature: Feature, is_present: bool) {
+    pub fn add_if(&mut self, feature: Feature, is_present: bool) {
         self.0 |= u16::from(is_present) << feature as u16;
     }
 
-    pub(crate) fn contains(self, feature: Feature) -> bool {
+    pub fn contains(self, feature: Feature) -> bool {
         self.intersects(Self::of(&[feature]))
     }
 
     #[inline]
-    pub(crate) fn intersects(self, other: Self) -> bool {
+    pub fn intersects(self, other: Self) -> bool {
         self.0 & other.0 != 0
     }
 
-    pub(crate) fn intersection(self, other: Self) -> Self {
+    pub fn intersection(self, other: Self) -> Self {
         Self(self.0 & other.0)
     }
 
-    pub(crate) fn union(self, other: Self) -> Self {
+    pub fn union(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }
 
-    pub(crate) fn first(self) -> Option<Feature> {
+    pub fn first(self) -> Option<Feature> {
         Feature::ALL.into_iter().find(|feature| self.contains(*feature))
     }
 }

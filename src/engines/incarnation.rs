@@ -19,7 +19,7 @@ pub struct Incarnation {
 }
 
 impl Incarnation {
-    pub(crate) fn read(kind: EngineKind, metrics: &str) -> Self {
+    pub fn read(kind: EngineKind, metrics: &str) -> Self {
         let adapter = kind.adapter();
         let start = series::values(metrics, adapter.start_metric).map(f64::to_bits).fold(0, u64::wrapping_add);
         let tokens = if start == 0 { series::values(metrics, adapter.token_counter).sum::<f64>() as u64 } else { 0 };
@@ -27,18 +27,18 @@ impl Incarnation {
     }
 
     /// Whether nothing distinguishes this process from another.
-    pub(crate) fn is_unknown(&self) -> bool {
+    pub fn is_unknown(&self) -> bool {
         *self == Self::default()
     }
 
     /// Whether `later` was read from the same process. Without `start`, this relies on the token counter, which must be
     /// read often enough that a successor cannot catch up in between.
-    pub(crate) fn is_continued_by(self, later: Self) -> bool {
+    pub fn is_continued_by(self, later: Self) -> bool {
         !self.is_unknown() && later.start == self.start && later.tokens >= self.tokens
     }
 
     /// Whether `later` was certainly read from another process.
-    pub(crate) fn is_replaced_by(self, later: Self) -> bool {
+    pub fn is_replaced_by(self, later: Self) -> bool {
         self.start != 0 && later.start != 0 && self.start != later.start
     }
 }

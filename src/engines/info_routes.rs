@@ -50,12 +50,12 @@ const PUBLIC_FIELDS: [&str; 38] = [
 ];
 
 /// All names of the route at `path`, newest first; `None` if it is not one of these routes.
-pub(crate) fn names(path: &str) -> Option<&'static [&'static str]> {
+pub fn names(path: &str) -> Option<&'static [&'static str]> {
     ROUTES.into_iter().find(|names| names.contains(&path))
 }
 
 /// Removes the field that shows how busy the engine is, at any depth.
-pub(crate) fn remove_load(value: &mut Value) {
+pub fn remove_load(value: &mut Value) {
     match value {
         Value::Object(fields) => {
             fields.remove("last_gen_throughput");
@@ -67,7 +67,7 @@ pub(crate) fn remove_load(value: &mut Value) {
 }
 
 /// Removes every field that is not on the allowlist, at any depth.
-pub(crate) fn retain_public_fields(value: &mut Value) {
+pub fn retain_public_fields(value: &mut Value) {
     match value {
         Value::Object(fields) => {
             fields.retain(|name, _| PUBLIC_FIELDS.contains(&name.as_str()));

@@ -47,11 +47,11 @@ impl Fetches {
     pub const SLOW_MS: [u64; 5] = [200, 300, 500, 1_000, 5_000];
 
     /// The increase since earlier totals. It is zero if the rank has restarted.
-    pub(crate) fn since(self, earlier: Self) -> Self {
+    pub fn since(self, earlier: Self) -> Self {
         self.combine(earlier, u64::saturating_sub)
     }
 
-    pub(crate) fn plus(self, other: Self) -> Self {
+    pub fn plus(self, other: Self) -> Self {
         self.combine(other, u64::saturating_add)
     }
 
@@ -141,7 +141,7 @@ impl EngineMetrics {
     }
 
     /// Combines the metrics of an engine's ranks into those of the whole engine.
-    pub(crate) fn sum<'a>(ranks: impl IntoIterator<Item = &'a Self>) -> Self {
+    pub fn sum<'a>(ranks: impl IntoIterator<Item = &'a Self>) -> Self {
         let mut total = Self::default();
         for rank in ranks {
             total.running = total.running.saturating_add(rank.running);

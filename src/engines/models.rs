@@ -30,7 +30,7 @@ pub struct Model {
 impl Model {
     /// Whether this is the adapter that a request selects with this `lora_path`. Engines that read the field list their
     /// adapters as `model:adapter`.
-    pub(crate) fn is_selected_by(&self, lora_path: &str) -> bool {
+    pub fn is_selected_by(&self, lora_path: &str) -> bool {
         let own = self.parent.as_deref().and_then(|parent| self.id.strip_prefix(parent)?.strip_prefix(':'));
         own == Some(lora_path)
     }
@@ -53,7 +53,7 @@ pub struct AdapterSlots {
 }
 
 /// Parses a response of `/v1/models`, received at `now_s` (seconds since the Unix epoch).
-pub(crate) fn parse_models(body: &[u8], now_s: u64) -> Result<Vec<Model>, String> {
+pub fn parse_models(body: &[u8], now_s: u64) -> Result<Vec<Model>, String> {
     #[derive(Deserialize)]
     struct List {
         /// Required, but Ollama sends null while it has no model.

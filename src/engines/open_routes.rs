@@ -19,7 +19,7 @@ const ADMINISTRATIVE_WORDS: &str = "\
 /// An entry of `gateway.forward`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged, deny_unknown_fields, expecting = "allowed a path, or { path = PATH, all_engines = true }")]
-pub(crate) enum ForwardEntry {
+pub enum ForwardEntry {
     Path(String),
     Table {
         path: String,
@@ -30,7 +30,7 @@ pub(crate) enum ForwardEntry {
 }
 
 impl ForwardEntry {
-    pub(crate) fn path(&self) -> &str {
+    pub fn path(&self) -> &str {
         let (Self::Path(path) | Self::Table { path, .. }) = self;
         path
     }
@@ -44,17 +44,17 @@ impl ForwardEntry {
 }
 
 /// Whether `entry` is a path, or a prefix followed by `/*`.
-pub(crate) fn is_valid_entry(entry: &str) -> bool {
+pub fn is_valid_entry(entry: &str) -> bool {
     entry == "/*" || is_plain(entry.strip_suffix("/*").unwrap_or(entry))
 }
 
 /// Whether one of these entries opens `path`.
-pub(crate) fn is_open(entries: &[ForwardEntry], path: &str) -> bool {
+pub fn is_open(entries: &[ForwardEntry], path: &str) -> bool {
     is_plain(path) && entries.iter().any(|entry| entry.opens(path))
 }
 
 /// Whether one of these entries sends an open `path` to all engines.
-pub(crate) fn goes_to_all(entries: &[ForwardEntry], path: &str) -> bool {
+pub fn goes_to_all(entries: &[ForwardEntry], path: &str) -> bool {
     entries.iter().filter(|entry| entry.opens(path)).any(|entry| match entry {
         ForwardEntry::Table { all_engines, .. } => *all_engines,
         // Send changes to text-to-speech voices to all engines, so that every engine has every voice. If only one
@@ -65,7 +65,7 @@ pub(crate) fn goes_to_all(entries: &[ForwardEntry], path: &str) -> bool {
 }
 
 /// Explains why `path` is closed although it is below one of these prefixes.
-pub(crate) fn why_closed(entries: &[ForwardEntry], path: &str) -> Option<String> {
+pub fn why_closed(entries: &[ForwardEntry], path: &str) -> Option<String> {
     let entry = entries
         .iter()
         .map(ForwardEntry::path)
@@ -88,7 +88,7 @@ fn is_plain(path: &str) -> bool {
 }
 
 /// The first word of `path` that marks it as administrative.
-pub(crate) fn administrative_word(path: &str) -> Option<&str> {
+pub fn administrative_word(path: &str) -> Option<&str> {
     let mut words = path.split(|letter: char| !letter.is_ascii_alphanumeric());
     words.find(|word| ADMINISTRATIVE_WORDS.split_whitespace().any(|known| known.eq_ignore_ascii_case(word)))
 }

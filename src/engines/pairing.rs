@@ -11,7 +11,7 @@ use super::connector::BootstrapServer;
 pub type Facts = BTreeMap<String, String>;
 
 /// The fact that names the version of a model's weights.
-pub(crate) const REVISION: &str = "revision";
+pub const REVISION: &str = "revision";
 
 /// The properties that the router needs to pair an engine with another.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,25 +31,25 @@ pub struct Pairing {
 
 impl Pairing {
     /// The server at which decode engines reach this engine; `None` if the engine has not reported it.
-    pub(crate) fn bootstrap_server(&self) -> Option<BootstrapServer<'_>> {
+    pub fn bootstrap_server(&self) -> Option<BootstrapServer<'_>> {
         let (host, port) = self.bootstrap.as_ref()?;
         Some(BootstrapServer { host, port: *port, ranks: &self.ranks })
     }
 
     /// The tokens in a block of the KV cache.
-    pub(crate) fn block_tokens(&self) -> Option<u64> {
+    pub fn block_tokens(&self) -> Option<u64> {
         self.facts.get("block_size")?.parse().ok()
     }
 
     /// Whether one engine can decode from the other's KV cache.
-    pub(crate) fn is_compatible(&self, other: &Self) -> bool {
+    pub fn is_compatible(&self, other: &Self) -> bool {
         self.connector == other.connector
             && self.connector != Connector::Unknown
             && self.conflicting_fact(other).is_none()
     }
 
     /// Describes the difference that makes two engines incompatible.
-    pub(crate) fn difference(&self, other: &Self) -> String {
+    pub fn difference(&self, other: &Self) -> String {
         if self.connector == other.connector
             && let Some((name, ours, theirs)) = self.conflicting_fact(other)
         {

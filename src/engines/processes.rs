@@ -1,7 +1,8 @@
 //! Detects that a URL is a load balancer, from the identities of the processes that respond there.
 
+use seam_types::core::Mono;
+
 use super::Incarnation;
-use crate::base::core::Mono;
 
 /// If the process changes twice within this many milliseconds, with no failed poll in between, the URL is a load
 /// balancer rather than a restarting engine. After the same time without a change, the URL counts as a single process
@@ -9,14 +10,14 @@ use crate::base::core::Mono;
 const WINDOW_MS: u64 = 60_000;
 
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Processes {
+pub struct Processes {
     last: Incarnation,
     changed_at: Option<Mono>,
     is_balancer: bool,
 }
 
 impl Processes {
-    pub(crate) fn observe(&mut self, now: Mono, found: Incarnation) {
+    pub fn observe(&mut self, now: Mono, found: Incarnation) {
         let last = std::mem::replace(&mut self.last, found);
         let is_recent = self.changed_at.is_some_and(|at| now.ms_since(at) < WINDOW_MS);
         let has_changed = !last.is_unknown() && !last.is_continued_by(found);
@@ -27,11 +28,11 @@ impl Processes {
     }
 
     /// Records a failed poll, after which another process is expected.
-    pub(crate) fn interrupt(&mut self) {
+    pub fn interrupt(&mut self) {
         self.last = Incarnation::default();
     }
 
-    pub(crate) fn is_balancer(&self) -> bool {
+    pub fn is_balancer(&self) -> bool {
         self.is_balancer
     }
 }

@@ -7,8 +7,9 @@
 
 use std::collections::VecDeque;
 
+use seam_types::core::Mono;
+
 use super::EngineMetrics;
-use crate::base::core::Mono;
 
 /// The number of samples kept: five seconds at the shortest poll interval.
 const MAX_SAMPLES: usize = 10;

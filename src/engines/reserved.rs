@@ -78,7 +78,7 @@ const CONTAINERS: [&str; 5] = ["vllm_xargs", "sampling_params", "extra_args", "e
 const MAX_DEPTH: u8 = 3;
 
 /// Whether clients may not set the header with this lowercase name.
-pub(crate) fn is_reserved_header(name: &str) -> bool {
+pub fn is_reserved_header(name: &str) -> bool {
     // Some servers do not distinguish `_` from `-`.
     if name.contains('_') {
         return is_reserved_header(&name.replace('_', "-"));
@@ -92,13 +92,13 @@ pub(crate) fn is_reserved_header(name: &str) -> bool {
 
 /// Whether clients may not set the body field with this name.
 #[inline]
-pub(crate) fn is_reserved_field(name: &str) -> bool {
+pub fn is_reserved_field(name: &str) -> bool {
     connector::is_reserved_field(name) || FIELDS.contains(&name)
 }
 
 /// Returns the JSON value of the field `name` with any nested reserved fields removed; `None` if there is nothing to
 /// remove.
-pub(crate) fn without_reserved_members(name: &str, value: &str) -> Option<String> {
+pub fn without_reserved_members(name: &str, value: &str) -> Option<String> {
     filter_members(name, value, MAX_DEPTH)
 }
 
@@ -126,7 +126,7 @@ fn filter_members(name: &str, value: &str, depth: u8) -> Option<String> {
 }
 
 /// Returns the first reserved field name that appears as a part of a multipart form.
-pub(crate) fn reserved_form_field(body: &[u8]) -> Option<&str> {
+pub fn reserved_form_field(body: &[u8]) -> Option<&str> {
     const NAME: &[u8] = b"name=";
     /// Longer than every reserved name.
     const MAX_NAME_BYTES: usize = 64;

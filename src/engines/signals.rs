@@ -11,11 +11,10 @@ use std::sync::LazyLock;
 
 use memchr::memmem::{self, Finder};
 use memchr::{memchr, memchr3};
+use seam_types::sse;
 
-use crate::base::sse;
-
-pub(crate) use cache_hits::CacheHitEditor;
-pub(crate) use transfer_time::prefill_transfer_ms;
+pub use cache_hits::CacheHitEditor;
+pub use transfer_time::prefill_transfer_ms;
 
 /// The depth of the deepest field that is read: `response.usage.input_tokens_details.cached_tokens`.
 const MAX_DEPTH: usize = 4;
@@ -72,32 +71,32 @@ impl Word {
 
 /// The prompt token counts in one `usage` object.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct PromptCounts {
-    pub(crate) tokens: u32,
+pub struct PromptCounts {
+    pub tokens: u32,
     /// OpenAI's count of cache hits, which are a part of `tokens`.
-    pub(crate) cached: Option<u32>,
+    pub cached: Option<u32>,
     /// Anthropic's counts of tokens read from and written to the cache. They are not included in `tokens`.
-    pub(crate) cache_read: Option<u32>,
-    pub(crate) cache_written: u32,
+    pub cache_read: Option<u32>,
+    pub cache_written: u32,
 }
 
 impl PromptCounts {
     /// The counts in a whole response, if it has any.
-    pub(crate) fn find(body: &[u8]) -> Option<Self> {
+    pub fn find(body: &[u8]) -> Option<Self> {
         Scanner::default().read_counts(body).prompt
     }
 }
 
 /// What the scanner has found in one frame.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Signals {
+pub struct Signals {
     /// The first usage that counts any prompt tokens.
-    pub(crate) prompt: Option<PromptCounts>,
+    pub prompt: Option<PromptCounts>,
     /// The last count of output tokens.
-    pub(crate) output_tokens: Option<u32>,
+    pub output_tokens: Option<u32>,
     /// How long the request has waited in vLLM, which for a decode leg includes its KV transfer. It comes with the last
     /// usage, if the engine runs with `--enable-per-request-metrics`.
-    pub(crate) queue_ms: Option<u32>,
+    pub queue_ms: Option<u32>,
     pub(super) is_aborted: bool,
 }
 
@@ -115,7 +114,7 @@ enum State {
 
 /// The position in a JSON body, or in a stream of JSON events. Arrays do not count as nesting.
 #[derive(Debug, Default)]
-pub(crate) struct Scanner {
+pub struct Scanner {
     state: State,
     depth: usize,
     /// The current key of each open object.
@@ -129,7 +128,7 @@ pub(crate) struct Scanner {
 impl Scanner {
     /// Reads the token counts in the next frame. As a fast path, a frame of whole events is skipped if one substring
     /// search finds no count in it.
-    pub(crate) fn read_counts(&mut self, frame: &[u8]) -> Signals {
+    pub fn read_counts(&mut self, frame: &[u8]) -> Signals {
         if self.has_no_counts(frame) { Signals::default() } else { self.read(frame) }
     }
 
@@ -259,7 +258,7 @@ impl Scanner {
 }
 
 /// The id at the start of a response, or of a stream whose first event contains the response.
-pub(crate) fn response_id(mut start: &[u8]) -> Option<&[u8]> {
+pub fn response_id(mut start: &[u8]) -> Option<&[u8]> {
     const NAME: &[u8] = b"\"id\":";
     let mut scanner = Scanner::default();
     while scanner.path() != [Word::Id] {

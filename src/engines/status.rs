@@ -5,14 +5,14 @@
 
 use std::fmt;
 
+use seam_types::api::EngineLine;
+use seam_types::model::{NodeName, Role};
 use serde::{Deserialize, Serialize};
 
 use super::{
     AdapterSlots, EngineKind, Features, Fetches, Incarnation, Model, Pairing, Prefills, Priority, TransferFailures,
     Version,
 };
-use crate::base::api::EngineLine;
-use crate::base::model::{NodeName, Role};
 
 /// The default of `engine.stuck_after`, for agents that do not report theirs. In milliseconds.
 const DEFAULT_STUCK_AFTER_MS: u64 = 30_000;
@@ -192,46 +192,46 @@ pub struct LinkFault {
 
 impl EngineStatus {
     /// The worst NIC fault of the rank at this position.
-    pub(crate) fn nic_fault(&self, rank: u16) -> Option<&NicFault> {
+    pub fn nic_fault(&self, rank: u16) -> Option<&NicFault> {
         self.nic_faults.iter().filter(|fault| fault.ranks.contains(&rank)).min_by_key(|fault| !fault.is_down)
     }
 
     /// The flag or frontend that the engine needs in order to accept token ids as a chat's prompt. `None` if this kind
     /// of engine has no such flag.
-    pub(crate) fn chat_ids_remedy(&self) -> Option<&'static str> {
+    pub fn chat_ids_remedy(&self) -> Option<&'static str> {
         let (_, flag) = EngineKind::from_name(&self.kind)?.adapter().token_streams.chat_ids_flag?;
         Some(if self.refuses_chat_ids_flag { "the default frontend" } else { flag })
     }
 
     /// The path or repository that the base model was loaded from, if the engine reports it.
-    pub(crate) fn weights_path(&self) -> Option<&str> {
+    pub fn weights_path(&self) -> Option<&str> {
         let base = self.models.iter().find(|model| model.parent.is_none());
         self.weights.as_deref().or(base.and_then(|model| model.root.as_deref()))
     }
 
     /// Whether the engine accepts aggregated requests.
-    pub(crate) fn serves_aggregated(&self) -> bool {
+    pub fn serves_aggregated(&self) -> bool {
         self.aggregated_only || self.pairing.connector.protocol().serves_aggregated
     }
 
     /// Whether the engine's health check has failed, as opposed to timing out.
-    pub(crate) fn is_crashed(&self) -> bool {
+    pub fn is_crashed(&self) -> bool {
         self.state == State::Dead && !self.is_late
     }
 
     /// The time for which the engine's requests may show no progress, in milliseconds.
-    pub(crate) fn patience_ms(&self) -> u64 {
+    pub fn patience_ms(&self) -> u64 {
         self.stuck_after_ms.unwrap_or(DEFAULT_STUCK_AFTER_MS)
     }
 
     /// Whether requests fail after `patience_ms` even if no other engine can take them over. This requires a timeout
     /// that the operator has set, and never applies while the engine reports that it is paused or asleep.
-    pub(crate) fn gives_up_requests(&self) -> bool {
+    pub fn gives_up_requests(&self) -> bool {
         !self.has_default_timeout && self.state != State::Asleep
     }
 
     /// Whether this engine tells the prefill engine to free the KV cache when it rejects a decode leg on this route.
-    pub(crate) fn frees_rejected_kv(&self, route: &str) -> bool {
+    pub fn frees_rejected_kv(&self, route: &str) -> bool {
         let Some((since, routes)) = EngineKind::from_name(&self.kind).and_then(|it| it.adapter().frees_rejected_kv)
         else {
             return false;
@@ -241,7 +241,7 @@ impl EngineStatus {
     }
 
     /// The request features that an engine of this kind and version does not support in a split request.
-    pub(crate) fn unsplittable(&self) -> Features {
+    pub fn unsplittable(&self) -> Features {
         // Agents of Seam 0.2 report the version only in `pairing.facts`.
         let version = Version::parse(&self.version).or_else(|| Version::parse(self.pairing.facts.get("version")?));
         EngineKind::from_name(&self.kind).map_or_else(Features::default, |kind| kind.adapter().unsplittable(version))
@@ -364,7 +364,7 @@ impl State {
     }
 
     /// Whether the engine or rank is known not to serve.
-    pub(crate) fn is_down(self) -> bool {
+    pub fn is_down(self) -> bool {
         !matches!(self, Self::Up | Self::Unknown)
     }
 }
@@ -395,12 +395,12 @@ pub struct Load {
 
 impl Load {
     /// Running and waiting requests.
-    pub(crate) fn requests(&self) -> u32 {
+    pub fn requests(&self) -> u32 {
         self.running.saturating_add(self.waiting)
     }
 
     /// The share of the KV cache that is in use; 0 if unknown.
-    pub(crate) fn kv_use(&self) -> f64 {
+    pub fn kv_use(&self) -> f64 {
         self.kv_tokens.saturating_sub(self.kv_tokens_free) as f64 / self.kv_tokens.max(1) as f64
     }
 }

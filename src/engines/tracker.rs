@@ -1,8 +1,9 @@
 //! Turns successive polls of an engine into its status, rank by rank.
 
+use seam_types::core::{Mono, Now};
+
 use super::rates::{self, RecentRates};
 use super::{EngineMetrics, EngineStatus, Health, Load, Model, RankStatus, State};
-use crate::base::core::{Mono, Now};
 
 const NO_METRICS: &str = "GET /metrics has no request counts: start the engine without --disable-log-stats, and make \
     sure that the URL names the engine itself, not a proxy";
@@ -93,7 +94,7 @@ impl StatusTracker {
         }
     }
 
-    pub(crate) fn status(&self) -> &EngineStatus {
+    pub fn status(&self) -> &EngineStatus {
         &self.status
     }
 
@@ -180,7 +181,7 @@ impl StatusTracker {
     }
 
     /// Forgets the load and its history.
-    pub(crate) fn reset(&mut self) {
+    pub fn reset(&mut self) {
         self.ranks.clear();
         self.status.steps_together = false;
         self.total_rates = RecentRates::default();

@@ -4,12 +4,12 @@ use std::fmt;
 
 /// Major, minor and patch number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Version(pub(crate) u32, pub(crate) u32, pub(crate) u32);
+pub struct Version(pub u32, pub u32, pub u32);
 
 impl Version {
     /// Parses the numbers at the start of a version such as `0.11.0rc2+cpu`. Returns `None` for `0.1.dev…` and `0.0.0`,
     /// which builds from untagged sources report.
-    pub(crate) fn parse(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         let text = text.trim().trim_start_matches('v');
         let numbers = text.split(|letter: char| !letter.is_ascii_digit() && letter != '.').next()?;
         let mut numbers = numbers.split('.').map_while(|number| number.parse().ok());

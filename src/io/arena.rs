@@ -11,11 +11,11 @@ use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-use memmap2::{MmapOptions, MmapRaw};
-use serde::{Deserialize, Serialize};
+use seam_types::model::Extent;
 
-use crate::base::model::Extent;
+use memmap2::{MmapOptions, MmapRaw};
 pub use run::{BadExtents, Run};
+use serde::{Deserialize, Serialize};
 
 /// Bytes copied at a time where a buffer is needed.
 const CHUNK: usize = 64 * 1024;
@@ -161,7 +161,7 @@ impl Arena {
     /// Returns the base address, for libraries that access the memory directly. Such a library may touch only extents
     /// that the ledger has opened for it, and only while this arena lives.
     #[cfg(any(feature = "nixl", feature = "ucx", feature = "verbs"))]
-    pub(crate) fn address(&self) -> usize {
+    pub fn address(&self) -> usize {
         self.map.as_ptr() as usize
     }
 
@@ -222,7 +222,7 @@ impl Arena {
     }
 
     /// Copies out up to `max_bytes` of the next bytes of `run`.
-    pub(crate) fn gather(&self, run: &mut Run, max_bytes: usize) -> Result<Vec<u8>, OutOfArena> {
+    pub fn gather(&self, run: &mut Run, max_bytes: usize) -> Result<Vec<u8>, OutOfArena> {
         let wanted = usize::try_from(run.left()).map_or(max_bytes, |left| left.min(max_bytes));
         let mut bytes = Vec::<u8>::with_capacity(wanted);
         while let Some(piece) = run.next((wanted - bytes.len()) as u64) {
@@ -269,7 +269,7 @@ impl Arena {
 
 /// Refuses a file that another user owns or can write, or whose symbolic link another user has made. Changing the mode
 /// would not help, because that user may already have the file open.
-pub(crate) fn check_private(path: &Path, file: &Metadata) -> Result<(), ArenaError> {
+pub fn check_private(path: &Path, file: &Metadata) -> Result<(), ArenaError> {
     let user = rustix::process::geteuid().as_raw();
     let link = path.symlink_metadata().ok().filter(Metadata::is_symlink);
     let found = match &link {

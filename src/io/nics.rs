@@ -5,7 +5,7 @@
 
 mod bond;
 mod counters;
-pub(crate) mod devices;
+pub mod devices;
 mod host;
 mod inventory;
 mod ordinals;
@@ -15,22 +15,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use crate::cores::nics::{PcieLink, Reading};
-use crate::io::transport::verbs::sysfs::{self, is_active, names, numbers, text};
+use seam_cores::nics::{PcieLink, Reading};
+
+use crate::transport::verbs::sysfs::{self, is_active, names, numbers, text};
 use bond::{Bond, is_up, network_gbps};
 use counters::{NET_COUNTERS, RDMA_COUNTERS, Source, add_counters};
-pub(crate) use host::HostNics;
+pub use host::HostNics;
 
 /// The maximum number of ports that are read.
 const MAX_PORTS: usize = 256;
 
 /// The ports that the operator has explicitly included or excluded.
 #[derive(Default)]
-pub(crate) struct Selection {
-    pub(crate) ignored: Vec<String>,
+pub struct Selection {
+    pub ignored: Vec<String>,
     /// The ports that the configuration names for engines and rails. They are read even if they would normally be
     /// skipped, as SR-IOV virtual functions are on a host.
-    pub(crate) listed: Vec<String>,
+    pub listed: Vec<String>,
 }
 
 impl Selection {
@@ -45,7 +46,7 @@ fn is_virtual_function(folder: &Path) -> bool {
 
 /// Returns a pod's RDMA devices if all of its NICs are virtual functions, and nothing otherwise. `sysfs` must be the
 /// pod's own sysfs, which lists the pod's network devices.
-pub(crate) fn own_functions(sysfs: &Path) -> Vec<String> {
+pub fn own_functions(sysfs: &Path) -> Vec<String> {
     let net = sysfs.join("class/net");
     let physical =
         Vec::from_iter(names(&net).iter().map(|name| net.join(name)).filter(|it| it.join("device").exists()));
@@ -183,13 +184,13 @@ fn limit_by_slots(ports: &mut [Found]) {
 }
 
 /// The name under which an RDMA port is reported: the device's name, plus `:port` for ports after the first.
-pub(crate) fn port_name(device: &str, port: u32) -> String {
+pub fn port_name(device: &str, port: u32) -> String {
     if port > 1 { format!("{device}:{port}") } else { device.to_owned() }
 }
 
 /// The name and rate of the physical or bonded port that has this address. Virtual devices are excluded, because the
 /// rate that they report is fictitious.
-pub(crate) fn port_of_address(sysfs: &Path, address: IpAddr) -> Option<(String, Option<f64>)> {
+pub fn port_of_address(sysfs: &Path, address: IpAddr) -> Option<(String, Option<f64>)> {
     let interface = if_addrs::get_if_addrs().ok()?.into_iter().find(|interface| interface.ip() == address)?;
     let name = port_of_interface(sysfs, &interface.name)?;
     Some((name, network_gbps(&sysfs.join("class/net").join(&interface.name))))

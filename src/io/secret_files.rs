@@ -37,7 +37,7 @@ pub fn redacted_path(path: &Path) -> Cow<'_, str> {
 
 /// Whether a word looks generated: it has 16 hexadecimal digits in a row, not counting hyphens, or it often changes
 /// between letters and digits or from lower to upper case.
-pub(crate) fn looks_random(word: &str) -> bool {
+pub fn looks_random(word: &str) -> bool {
     let is_change = |(first, next): &(u8, u8)| {
         first.is_ascii_alphabetic() && next.is_ascii_digit()
             || first.is_ascii_digit() && next.is_ascii_alphabetic()
@@ -50,7 +50,7 @@ pub(crate) fn looks_random(word: &str) -> bool {
 
 /// Describes a PEM error. The parser's own message is not used because it quotes the BEGIN line, which is the whole
 /// private key if the file has lost its line breaks.
-pub(crate) fn pem_problem(error: &pem::Error) -> &'static str {
+pub fn pem_problem(error: &pem::Error) -> &'static str {
     match error {
         pem::Error::MissingSectionEnd { .. } => "a section has no END line; check the file's line breaks",
         pem::Error::IllegalSectionStart { .. } => "a BEGIN line does not end with five hyphens",
@@ -61,7 +61,7 @@ pub(crate) fn pem_problem(error: &pem::Error) -> &'static str {
 }
 
 /// Reads a PEM file without its byte order mark. The text between its sections may have any encoding.
-pub(crate) fn read_pem_file(path: &Path) -> io::Result<Vec<u8>> {
+pub fn read_pem_file(path: &Path) -> io::Result<Vec<u8>> {
     let bytes = std::fs::read(path)?;
     Ok(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).to_vec())
 }

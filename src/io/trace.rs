@@ -6,9 +6,9 @@
 //! turns that are not due yet.
 
 mod builtin;
-pub(crate) mod cell;
-pub(crate) mod dynamo;
-pub(crate) mod fields;
+pub mod cell;
+pub mod dynamo;
+pub mod fields;
 mod lines;
 mod mix;
 mod models;
@@ -20,7 +20,7 @@ mod turns;
 
 pub use builtin::Builtin;
 pub use lines::MAX_LINE_BYTES;
-pub(crate) use lines::{Lines, open_lines};
+pub use lines::{Lines, open_lines};
 pub use mix::{MAX_CLASSES, MAX_SHARE, Mix, MixError};
 pub use models::{KvModel, UnknownModel};
 pub use reader::TraceReader;

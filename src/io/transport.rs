@@ -29,8 +29,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::base::model::{Extent, LeaseId, NodeName};
-use crate::cores::host::transfers::Ended;
+use seam_cores::host::transfers::Ended;
+use seam_types::model::{Extent, LeaseId, NodeName};
+
 pub use blocks::{Blocks, Feed};
 
 /// The largest probe, in bytes.
@@ -98,7 +99,7 @@ pub enum PathError {
 }
 
 /// Maps the result of an operation on a path to its outcome code.
-pub(crate) fn ended<T>(result: &Result<T, PathError>) -> Ended {
+pub fn ended<T>(result: &Result<T, PathError>) -> Ended {
     match result {
         Ok(_) => Ended::Landed,
         Err(PathError::TimedOut { .. }) => Ended::TimedOut,

@@ -6,7 +6,7 @@
 //!      (the same for all)       └─ balancers, and the oracle ┘
 //! ```
 //!
-//! The hosts and rails are simulated by [`sim`](crate::lab::sim). A plan gives byte-identical results on any machine,
+//! The hosts and rails are simulated by [`sim`](seam_sim). A plan gives byte-identical results on any machine,
 //! with any number of threads.
 
 mod agents;
@@ -32,19 +32,19 @@ mod trace;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-pub use cells::Results;
-pub use error::CompareError;
-pub use measure::Measure;
-pub use trace::Trace;
+use seam_config::plan::{Contender, Plan};
+use seam_sim::World;
 
-use crate::io::config::plan::{Contender, Plan};
-use crate::lab::sim::World;
 use agents::Agents;
 use balancers::Balancers;
 use case::Case;
+pub use cells::Results;
 use detection::Detection;
+pub use error::CompareError;
+pub use measure::Measure;
 use run::Run;
 use script::Script;
+pub use trace::Trace;
 
 /// Runs a plan on `traces`, using every CPU. `progress` gets the number of finished jobs (one per case and seed) and
 /// the total.

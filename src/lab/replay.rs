@@ -4,27 +4,12 @@
 //! request. The trace is streamed one request at a time, and all other state is bounded. A candidate's state follows
 //! from its row alone ([`state_of`]), so the result depends only on the trace and the settings.
 //! `docs/reference/replay.md` describes the format and the metrics.
-//!
-//! ```
-//! use seam::model::Profile;
-//! use seam::replay::{Settings, replay};
-//!
-//! let trace = "\
-//! timestamp,request_id,workload_type,pool_id,latency_ms,jitter_ms,drop_rate,occupancy,max_capacity,\
-//! soft_capacity_fraction,criticality,sla_ms,jitter_tolerance,is_release_path,is_prefill_decode_strict,alternate_count
-//! 2026-05-02T09:00:00Z,r1,interactive,a,2.8,3.3,0.0,1,8,0.75,0.8,30,0.25,false,true,1
-//! 2026-05-02T09:00:00Z,r1,interactive,b,4.7,0.2,0.0,6,8,0.75,0.8,30,0.25,false,true,1
-//! ";
-//! let summary = replay("trace.csv", trace.as_bytes(), Settings::of(Profile::Reference), &mut ())?;
-//! assert_eq!(summary.strict_workloads_protected_by_seam, 1);
-//! # Ok::<(), seam::replay::ReplayError>(())
-//! ```
 
 mod choices;
 mod class_changes;
 mod columns;
-pub(crate) mod costs;
-pub(crate) mod dynamo;
+pub mod costs;
+pub mod dynamo;
 pub mod journal;
 mod judge;
 mod known;
@@ -32,28 +17,28 @@ mod outcomes;
 mod request_names;
 mod requests;
 pub mod retrial;
-pub(crate) mod routing;
+pub mod routing;
 mod summary;
 pub(crate) mod timestamp;
 
 use std::io::Read;
 
+use seam_cores::health::Thresholds;
+use seam_cores::health::score::ThresholdError;
+use seam_cores::policy::decide::{Candidate, Decision, MAX_EXCLUDED_FRACTION, Terms, decide};
+use seam_io::trace::TraceError;
+use seam_sim::baselines::{Ask, Choosable, Finished, Policy, Rival, Sight};
+use seam_types::model::{InvalidName, Outcome, Profile, WorkloadName};
+
 pub use choices::ChoicesCsv;
 pub use judge::state_of;
 pub use known::{MAX_POOLS, REMEMBERED_REQUESTS};
-pub use requests::MAX_CANDIDATES;
-pub use summary::{Metrics, STRICT_CLASSES, Summary, TOLERANT_CLASS, TOLERANT_UP_TO};
-
-use crate::base::model::{InvalidName, Outcome, Profile, WorkloadName};
-use crate::cores::health::Thresholds;
-use crate::cores::health::score::ThresholdError;
-use crate::cores::policy::decide::{Candidate, Decision, MAX_EXCLUDED_FRACTION, Terms, decide};
-use crate::io::trace::TraceError;
-use crate::lab::baselines::{Ask, Choosable, Finished, Policy, Rival, Sight};
 use known::{Pools, RequestIds};
 use outcomes::{InFlight, Losses, Ms, Outcomes};
+pub use requests::MAX_CANDIDATES;
 use requests::{Request, Requests};
 use summary::{Facts, Tally, Totals};
+pub use summary::{Metrics, STRICT_CLASSES, Summary, TOLERANT_CLASS, TOLERANT_UP_TO};
 
 /// Settings for replaying a CSV trace.
 #[derive(Clone, Debug, PartialEq)]

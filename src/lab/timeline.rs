@@ -9,20 +9,12 @@
 //! A [`Timeline`] is fed the journals of one or more nodes. Incarnations may be interleaved, but each one's entries
 //! must be in order. Each incarnation is anchored at the wall time when its first segment was opened, and then follows
 //! its own monotonic clock, so wall clock adjustments have no effect. The same input gives the same bytes.
-//!
-//! ```
-//! use seam::timeline::{Options, Timeline, TimelineError};
-//!
-//! let timeline = Timeline::new(Options::default())?;
-//! assert!(matches!(timeline.draw(), Err(TimelineError::Nothing { .. })));
-//! # Ok::<(), TimelineError>(())
-//! ```
 
 mod draw;
 mod error;
 mod facts;
 mod fold;
-pub(crate) mod gather;
+pub mod gather;
 mod lack;
 mod options;
 mod page;
@@ -31,17 +23,17 @@ mod scale;
 mod spans;
 mod time;
 
+use seam_journal::{Entry, Header};
+
+use crate::replay::journal::utc;
 pub use error::TimelineError;
+use facts::Facts;
 pub use facts::{MAX_CHANGES, MAX_EVENTS};
 pub use fold::MAX_LANES;
 pub use lack::Lack;
 pub use options::{Options, WIDTH, WIDTHS};
 pub use picture::{Example, Picture};
 pub use time::parse_time;
-
-use crate::io::journal::{Entry, Header};
-use crate::lab::replay::journal::utc;
-use facts::Facts;
 
 /// Collects the journals of an incident, and draws it.
 #[derive(Debug)]

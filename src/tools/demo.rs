@@ -18,11 +18,11 @@ mod gateway;
 mod host;
 mod input;
 mod machine;
-pub(crate) mod noise;
+pub mod noise;
 mod plan;
 mod progress;
 mod report;
-pub(crate) mod run;
+pub mod run;
 mod show;
 mod source;
 mod story;
@@ -33,8 +33,9 @@ use std::fmt::Display;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
-use crate::io::trace::{KvModel, TraceError};
-use crate::tools::client::ClientError;
+use seam_io::trace::{KvModel, TraceError};
+
+use crate::client::ClientError;
 
 pub use progress::Progress;
 pub use report::{
@@ -43,7 +44,7 @@ pub use report::{
 };
 pub use run::Run;
 
-pub use crate::io::trace::SPEEDUP;
+pub use seam_io::trace::SPEEDUP;
 
 /// The allowed number of prefill hosts.
 pub const PREFILL: RangeInclusive<usize> = 1..=8;

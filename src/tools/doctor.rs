@@ -1,16 +1,16 @@
 //! The preflight checks of `seamctl doctor`: whether this host and its engine can run a configuration. Each finding is
 //! one line, with a remedy for problems. The checks change no settings and leave nothing open.
 
-pub(crate) mod configured;
-pub(crate) mod engine;
+pub mod configured;
+pub mod engine;
 mod host;
 
 use std::path::{Path, PathBuf};
 
-use serde::Serialize;
+use seam_config::Config;
 
-use crate::io::config::Config;
 pub use engine::examine as examine_engine;
+use serde::Serialize;
 
 /// The result of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]

@@ -1,6 +1,6 @@
 //! Examines a fleet without a gateway: which engines are down, wrong, slow or set up unlike their peers.
 //!
-//! An engine's peers are those with the same model and role. `agent/survey.rs` measures, and this module judges.
+//! An engine's peers are those with the same model and role. `daemon/survey.rs` measures, and this module judges.
 
 mod advice;
 mod report;
@@ -10,18 +10,18 @@ mod speed;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures_util::future::LocalBoxFuture;
+use seam_config::AgentConfig;
+use seam_daemon::StartError;
+use seam_daemon::gateway::Probes;
+use seam_daemon::survey::{self, Survey};
+use seam_engines::copy_prompt::PromptKind;
+use seam_engines::{EngineStatus, State};
+use seam_router::{EngineView, Finding, Grade, Part};
+use seam_types::model::NodeName;
 
-use crate::agent::StartError;
-use crate::agent::gateway::Probes;
-pub use crate::agent::survey::UNKNOWN_TOKEN_BYTES;
-use crate::agent::survey::{self, Survey};
-use crate::base::model::NodeName;
-use crate::cores::routing::{EngineView, Finding, Grade, Part};
-use crate::engines::copy_prompt::PromptKind;
-use crate::engines::{EngineStatus, State};
-use crate::io::config::AgentConfig;
+use futures_util::future::LocalBoxFuture;
 pub use report::{Answers, EngineResult, Examination, Output, PairResult, Speed};
+pub use seam_daemon::survey::UNKNOWN_TOKEN_BYTES;
 
 /// An engine's wrong answers set it apart from its peers only if it gave at least this many wrong answers, and its
 /// peers gave at least this many right ones. A difference based on fewer answers may be chance.

@@ -9,13 +9,13 @@ mod unit;
 
 use std::path::PathBuf;
 
+use seam_config::{EngineUrl, LocalEngineKind};
+use seam_io::net::Advertised;
+use seam_types::model::{NodeName, Role};
+
 pub use bundle::Bundle;
 pub use setting::Setting;
 pub use unit::is_hidden;
-
-use crate::base::model::{NodeName, Role};
-use crate::io::config::{EngineUrl, LocalEngineKind};
-use crate::io::net::Advertised;
 
 /// The file name of the configuration.
 pub const CONFIG_FILE: &str = "agent.toml";

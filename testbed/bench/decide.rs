@@ -7,10 +7,10 @@ mod fabric;
 use std::hint::black_box;
 use std::time::Instant;
 
-use seam::health::Thresholds;
-use seam::model::Profile;
-use seam::policy::decide::{Terms, decide};
-use seam::policy::record::DecisionRecord;
+use seam_cores::health::Thresholds;
+use seam_cores::policy::decide::{Terms, decide};
+use seam_cores::policy::record::DecisionRecord;
+use seam_types::model::Profile;
 
 fn main() {
     let thresholds = Thresholds::default();

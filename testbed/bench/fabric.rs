@@ -4,11 +4,11 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use seam::health::window::Point;
-use seam::health::{Thresholds, Track};
-use seam::model::{Capacity, DecisionId, Mover, Profile, Workload, builtin_workloads};
-use seam::policy::decide::{Candidate, Target};
-use seam::policy::record::Context;
+use seam_cores::health::window::Point;
+use seam_cores::health::{Thresholds, Track};
+use seam_cores::policy::decide::{Candidate, Target};
+use seam_cores::policy::record::Context;
+use seam_types::model::{Capacity, DecisionId, Mover, Profile, Workload, builtin_workloads};
 
 /// `count` candidates, each on a different host.
 pub fn candidates(count: usize) -> Vec<Candidate> {
@@ -48,7 +48,7 @@ pub fn interactive() -> Arc<Workload> {
 
 /// The context that an agent adds to a decision record.
 pub fn context(workload: &Arc<Workload>) -> Context {
-    let node: seam::model::NodeName = "prefill-0".parse().unwrap();
+    let node: seam_types::model::NodeName = "prefill-0".parse().unwrap();
     Context {
         id: DecisionId { node: node.clone(), generation: 17, input: 42 },
         ts: Some(1_700_000_000_000),

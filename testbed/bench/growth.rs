@@ -11,9 +11,10 @@ mod client;
 use std::fs::File;
 use std::time::{Duration, Instant};
 
+use seam_types::stats::quantile;
+
 use agents::{Mesh, load, until};
 use client::Script;
-use seam::unstable::quantile;
 
 const CANDIDATES: usize = 8;
 const REQUEST: &str = r#"{"workload":"batch","kv_bytes":65536}"#;
@@ -55,7 +56,7 @@ fn segments() {
         let start = || mesh.agent("g0", "router", true, &more);
         drop(start());
         for number in 0..count {
-            let name = seam::journal::segment_name(&"g0".parse().unwrap(), 1, number);
+            let name = seam_journal::segment_name(&"g0".parse().unwrap(), 1, number);
             File::create(dir.path().join(name)).unwrap().set_len(SEGMENT_BYTES).unwrap();
         }
         let start_ms = median_ms(|| drop(start()));

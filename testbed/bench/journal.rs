@@ -12,15 +12,17 @@ mod each;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use seam::agent::journal::{Journal, Recorded, Settings, Turn, prepare};
-use seam::config::JournalConfig;
-use seam::core::{Core, Mono, Now};
-use seam::health::{self, HealthCore, Sample, SampleKind, SampleOutcome, Thresholds};
-use seam::metrics::Metrics;
-use seam::model::{BackendKind, LoadRecord, Mover, NodeRecord, PathSpec, Profile, RailRecord, Role, builtin_workloads};
-use seam::policy::view::Own;
-use seam::policy::{self, Policy};
-use seam::unstable::quantile;
+use seam_config::JournalConfig;
+use seam_cores::health::{self, HealthCore, Sample, SampleKind, SampleOutcome, Thresholds};
+use seam_cores::policy::view::Own;
+use seam_cores::policy::{self, Policy};
+use seam_daemon::journal::{Journal, Recorded, Settings, Turn, prepare};
+use seam_daemon::metrics::Metrics;
+use seam_types::core::{Core, Mono, Now};
+use seam_types::model::{
+    BackendKind, LoadRecord, Mover, NodeRecord, PathSpec, Profile, RailRecord, Role, builtin_workloads,
+};
+use seam_types::stats::quantile;
 use tempfile::TempDir;
 
 /// A number of steps that fits the queue with some margin.
@@ -103,7 +105,7 @@ fn routed() -> Taken<Policy> {
     let mut policy = Policy::new(1, own, settings());
     let mut out = Vec::new();
     for host in 0..HOSTS {
-        let node: seam::model::NodeName = format!("d{host}").parse().unwrap();
+        let node: seam_types::model::NodeName = format!("d{host}").parse().unwrap();
         let record = NodeRecord {
             node: node.clone(),
             roles: vec![Role::Decode],

@@ -13,8 +13,8 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
-use seam::model::Profile;
-use seam::replay::{ChoicesCsv, Settings, replay};
+use seam_lab::replay::{ChoicesCsv, Settings, replay};
+use seam_types::model::Profile;
 
 const POOLS: u64 = 64;
 /// Candidates per request.

@@ -14,12 +14,13 @@ use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use seam_types::stats::quantile;
+
 use agents::{Mesh, cpu_s, load, until};
 use axum::body::Bytes;
 use axum::http::header::CONTENT_TYPE;
 use axum::routing::post;
 use client::Script;
-use seam::unstable::quantile;
 
 /// The request body. It uses a tolerant class, because the benchmark's own load makes paths look gray.
 fn request_body(dry_run: bool) -> String {

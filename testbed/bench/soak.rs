@@ -25,12 +25,13 @@ mod support {
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
+use seam_cores::policy::record::DecisionRecord;
+use seam_tools::client::Client;
+use seam_types::api::{Done, TransferResult};
+use seam_types::model::LeaseId;
+use seam_types::stats::quantile;
+
 use rustix::process::Signal;
-use seam::api::{Done, TransferResult};
-use seam::client::Client;
-use seam::model::LeaseId;
-use seam::policy::record::DecisionRecord;
-use seam::unstable::quantile;
 use serde_json::{Value, json};
 use support::process::{Process, Setup, Site, request, until};
 use tokio::time::{Instant, interval, sleep};
@@ -159,7 +160,7 @@ async fn call(host: &Process, apis: &[(&str, String); 2], tally: &Tally, end: In
             }
             _ => {
                 let blocks = json!({"lease": lease.0, "blocks": [{"offset": 0, "bytes": kv_bytes}]});
-                match client.post::<seam::api::TransferReport>("/v1/transfers", &blocks).await {
+                match client.post::<seam_types::api::TransferReport>("/v1/transfers", &blocks).await {
                     Ok(report) if report.result == TransferResult::Delivered => {
                         count(&tally.delivered);
                         release(apis, report.lease.map_or(lease.0, |lease| lease.id)).await;

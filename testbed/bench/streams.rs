@@ -10,13 +10,14 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, UNIX_EPOCH};
 
+use seam_mock::{Engine, Options, Role};
+use seam_types::stats::quantile;
+
 use agents::{Agent, Mesh, load, until};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::Request;
 use hyper_util::rt::TokioIo;
-use seam::unstable::mock::{Engine, Options, Role};
-use seam::unstable::quantile;
 use tokio::net::TcpStream;
 use tokio::time::sleep;
 

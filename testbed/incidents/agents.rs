@@ -4,8 +4,8 @@
 mod recordings;
 mod rivals;
 
-use seam::unstable::quantile;
-use seam::unstable::routing::Rules;
+use seam_router::Rules;
+use seam_types::stats::quantile;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
@@ -185,7 +185,7 @@ mod tests {
 
     use super::recordings::{Recording, Turn};
     use super::*;
-    use crate::sweep::sweep;
+    use seam_types::sweep::sweep;
 
     /// Each conversation has about 100,000 tokens and rewrites its end in every tenth turn. Nine fit into a rank.
     #[test]

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use seam::console::{Level, Overview};
-use seam::unstable::routing::{CheckMode, Rules};
+use seam_findings::{Level, Overview};
+use seam_router::{CheckMode, Rules};
 
 use crate::dice::Dice;
 use crate::gateway::{Seam, rules};

@@ -1,6 +1,6 @@
 //! A modelled engine: its ranks, its present faults, and what its server answers.
 
-use seam::unstable::engines::{EngineMetrics, Health, Histogram};
+use seam_engines::{EngineMetrics, Health, Histogram};
 
 use crate::dice::Dice;
 use crate::incident::{Fault, FaultKind, Pool, Server};

@@ -1,5 +1,5 @@
-//! Seam's gateways in simulated time. Each has the real `Router`. The code here does what `src/agent/gateway` and
-//! `src/agent/engine` do around it, with the same intervals, and decides nothing.
+//! Seam's gateways in simulated time. Each has the real `Router`. The code here does what `src/daemon/gateway` and
+//! `src/daemon/engine` do around it, with the same intervals, and decides nothing.
 
 mod abandoned;
 mod checks;
@@ -13,13 +13,13 @@ mod transfers;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::Write as _;
 
-use seam::console::Overview;
-use seam::core::{Core as _, Mono, Now};
-use seam::model::NodeName;
-use seam::unstable::routing::{
+use seam_findings::Overview;
+use seam_router::{
     EngineId, Input, Output, PeerUpdate, Proof, QueueMode, ResumeMode, Router, Rules, StatusUpdate, Step, StepResult,
     Target, WaitReason,
 };
+use seam_types::core::{Core as _, Mono, Now};
+use seam_types::model::NodeName;
 
 use self::abandoned::AbandonedLeg;
 use self::checks::RunningCheck;
@@ -220,7 +220,7 @@ impl Seam {
         let is_down = |host: &usize| self.mesh.as_ref().is_some_and(|mesh| !mesh.is_member(*host));
         let down = Vec::from_iter((0..world.engines.len()).filter(is_down).map(engine_name));
         let Gateway { name, router, .. } = &self.gateways[0];
-        seam::unstable::gateway_overview(name, router.fleet(), clock(world.now), counts, &down)
+        seam_findings::engines::gateway_overview(name, router.fleet(), clock(world.now), counts, &down)
     }
 
     /// Whether all counts have returned to zero.

@@ -19,9 +19,6 @@ mod proxy;
 mod queue_observer;
 mod scheduler;
 mod shrink;
-#[cfg(test)]
-#[path = "../../src/base/sweep.rs"]
-mod sweep;
 mod traffic;
 mod tune;
 mod world;
@@ -151,7 +148,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::sweep::sweep;
+    use seam_types::sweep::sweep;
 
     #[test]
     fn seam_loses_none_of_the_first_seeds() {

@@ -7,19 +7,19 @@ mod members;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use seam::host::Told;
-use seam::host::lease_calls::Call;
-use seam::host::probes::Probe;
-use seam::host::transfers::{Ended, Measured};
-use seam::ledger::{self, LongestLease};
-use seam::mesh::MeshEvent;
-use seam::model::{
+use seam_cores::host::Told;
+use seam_cores::host::lease_calls::Call;
+use seam_cores::host::probes::Probe;
+use seam_cores::host::transfers::{Ended, Measured};
+use seam_cores::ledger::{self, LongestLease};
+use seam_cores::mesh::MeshEvent;
+use seam_cores::policy;
+use seam_cores::policy::objections::blamed_senders;
+use seam_engines::EngineStatus;
+use seam_router::PlacementQuery;
+use seam_types::model::{
     BackendKind, Generation, LeaseCall, LeaseCallReply, LeaseId, NodeName, NodeRecord, PathHealth, RailRecord, Role,
 };
-use seam::policy;
-use seam::unstable::engines::EngineStatus;
-use seam::unstable::policy::blamed_senders;
-use seam::unstable::routing::PlacementQuery;
 
 pub(crate) use self::agent::Decided;
 use self::agent::{Agent, Effect};

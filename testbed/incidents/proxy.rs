@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use seam::unstable::engines::Health;
+use seam_engines::Health;
 
 use crate::incident::{FaultKind, Setting};
 use crate::play::{Ending, Front, Response};

@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use seam::unstable::engines::{EngineMetrics, add_to_bucket, observe};
+use seam_engines::{EngineMetrics, add_to_bucket, observe};
 
 use crate::traffic::Request;
 use crate::world::{CallId, Time};

@@ -6,8 +6,8 @@
 
 use std::process::Command;
 
-use seam::unstable::quantile;
-use seam::unstable::routing::Rules;
+use seam_router::Rules;
+use seam_types::stats::quantile;
 use serde::Deserialize;
 
 use crate::gateway::Seam;

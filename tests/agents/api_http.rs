@@ -6,13 +6,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use seam::agent::api::{ApiServer, Limits, route_list, serve};
-use seam::agent::service::Service;
-use seam::api::Problem;
-use seam::client::{Client, ClientError};
-use seam::config::ApiConfig;
-use seam::metrics::Metrics;
-use seam::transport::mock::{FaultMode, Faults};
+use seam_config::ApiConfig;
+use seam_daemon::api::{ApiServer, Limits, route_list, serve};
+use seam_daemon::metrics::Metrics;
+use seam_daemon::service::Service;
+use seam_io::transport::mock::{FaultMode, Faults};
+use seam_tools::client::{Client, ClientError};
+use seam_types::api::Problem;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -334,7 +334,7 @@ async fn https_is_served_when_a_certificate_is_configured() {
     let (cert, key) = (folder.path().join("cert.pem"), folder.path().join("key.pem"));
     std::fs::write(&cert, made.cert.pem()).unwrap();
     std::fs::write(&key, made.signing_key.serialize_pem()).unwrap();
-    let tls = Some(seam::config::ApiTls { cert: cert.clone(), key });
+    let tls = Some(seam_config::ApiTls { cert: cert.clone(), key });
     let (server, _) = start(ApiConfig { tls, ..ApiConfig::default() }, Limits::default()).await;
 
     let url = format!("https://{}", server.address());
@@ -430,7 +430,7 @@ fn response_types_match_the_openapi_document() {
     fn round_trip<T: serde::de::DeserializeOwned + serde::Serialize>(value: Value) -> Value {
         serde_json::to_value(serde_json::from_value::<T>(value).unwrap()).unwrap()
     }
-    use seam::api;
+    use seam_types::api;
     let answers = [
         ("Done", round_trip::<api::Done>(json!({"changed": true, "detail": "x"}))),
         (

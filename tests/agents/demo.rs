@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use seam::client::Client;
+use seam_tools::client::Client;
 use serde_json::Value;
 
 fn demo(folder: &Path, arguments: &[&str]) -> Command {

@@ -1,8 +1,8 @@
 //! IPv4, IPv6 and dual-stack hosts, advertised at either address family.
 
-use seam::agent::Agent;
-use seam::client::Client;
-use seam::config::Config;
+use seam_config::Config;
+use seam_daemon::Agent;
+use seam_tools::client::Client;
 
 use crate::support::in_process::{Host, HostOptions, World, decode_section, request};
 

@@ -2,14 +2,15 @@
 
 use std::path::{Path, PathBuf};
 
+use seam_config::Config;
+use seam_daemon::Agent;
+use seam_journal::{Entry, Part, Said};
+use seam_types::api::TransferResult;
+
 use crate::support::in_process::{Host, HostOptions, World, decode_section, request, until};
 use crate::support::journals::{Start, read_segments, replay};
 use crate::support::process::{Setup, Site};
 use rustix::process::Signal;
-use seam::agent::Agent;
-use seam::api::TransferResult;
-use seam::config::Config;
-use seam::journal::{Entry, Part, Said};
 use serde_json::Value;
 
 const MIB: u64 = 1 << 20;
@@ -52,7 +53,7 @@ async fn both_ends_journals_replay_and_match_the_decision_records() {
     run_transfers(&p0, &d0).await;
     until("both write their second segment", async || {
         run_transfers(&p0, &d0).await;
-        let second = |name: &&str| seam::journal::list(&folder(&world, name, "journal")).unwrap().len() > 1;
+        let second = |name: &&str| seam_journal::list(&folder(&world, name, "journal")).unwrap().len() > 1;
         ["d0", "p0"].iter().all(second)
     })
     .await;
@@ -61,7 +62,7 @@ async fn both_ends_journals_replay_and_match_the_decision_records() {
     assert!(p0_decided.len() >= 20);
     let mut incarnations = Vec::new();
     for host in [&p0, &d0] {
-        let status: seam::api::Status = host.client.get("/v1/status").await.unwrap();
+        let status: seam_types::api::Status = host.client.get("/v1/status").await.unwrap();
         incarnations.push((host.agent.node().clone(), status.config_hash, status.generation));
     }
     for host in [p0, d0] {
@@ -74,7 +75,7 @@ async fn both_ends_journals_replay_and_match_the_decision_records() {
         let segments = read_segments(&folder(&world, name, "journal"));
         for (number, (header, _)) in segments.iter().enumerate() {
             assert_eq!((&header.node, header.generation, header.segment), (&node, generation, number as u64));
-            assert_eq!(header.build, seam::BUILD);
+            assert_eq!(header.build, seam_journal::BUILD);
             assert_eq!(header.config_hash, config_hash);
         }
         assert!(segments.len() > 1, "{name}: {} segments", segments.len());
@@ -124,7 +125,7 @@ async fn a_second_agent_on_one_directory_fails_to_start_and_names_the_owner() {
         let (text, _) = world.config(name, "decode", &decode_section(name, terms), terms);
         Agent::start(Config::from_toml(&text, name).unwrap()).await
     };
-    let refused = |result: Result<Agent, seam::agent::StartError>| result.map(drop).unwrap_err().to_string();
+    let refused = |result: Result<Agent, seam_daemon::StartError>| result.map(drop).unwrap_err().to_string();
     let own = std::process::id();
     let held = |key: &str, dir: &Path| {
         format!("{key}: {} is in use by d0, process {own}; allowed a directory that no other agent uses", dir.display())
@@ -142,9 +143,9 @@ async fn a_second_agent_on_one_directory_fails_to_start_and_names_the_owner() {
     let refused_arena = refused(Agent::start(Config::from_toml(&same, "d2").unwrap()).await);
     let found = format!("arena.path: {} is in use by d0, process {own}", d0.arena.display());
     assert!(refused_arena.starts_with(&found), "{refused_arena}");
-    let findings = seam::doctor::examine(Some(&Config::from_toml(&same, "d2").unwrap()));
+    let findings = seam_tools::doctor::examine(Some(&Config::from_toml(&same, "d2").unwrap()));
     let arena = findings.iter().find(|finding| finding.what == "arena").unwrap();
-    assert!(arena.verdict == seam::doctor::Verdict::Fail && arena.found.contains("in use by d0"), "{arena:?}");
+    assert!(arena.verdict == seam_tools::doctor::Verdict::Fail && arena.found.contains("in use by d0"), "{arena:?}");
     d0.agent.shutdown().await;
 
     // Both directories are free again, and the next incarnation writes beside the first.
@@ -169,7 +170,7 @@ async fn a_killed_agents_journal_replays_and_a_restart_adds_a_segment() {
     .await;
     d0.kill();
     // Truncate the last entry, as a power failure would.
-    let first = seam::journal::list(&dir).unwrap().remove(0).path;
+    let first = seam_journal::list(&dir).unwrap().remove(0).path;
     let length = first.metadata().unwrap().len();
     std::fs::File::options().write(true).open(&first).unwrap().set_len(length - 1).unwrap();
     d0.restart().await;

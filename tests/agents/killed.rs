@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use seam_cores::policy::record::DecisionRecord;
+use seam_io::arena::Arena;
+use seam_types::api::{Done, PathLine, RouteRequest, TransferResult};
+use seam_types::model::{Extent, Lease};
+
 use crate::support::process::{Process, Setup, Site, request, until};
 use rustix::process::Signal;
-use seam::api::{Done, PathLine, RouteRequest, TransferResult};
-use seam::arena::Arena;
-use seam::model::{Extent, Lease};
-use seam::policy::record::DecisionRecord;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};

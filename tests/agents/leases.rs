@@ -4,9 +4,9 @@ use std::io::Write;
 use std::net::TcpStream;
 
 use rustix::process::Signal;
-use seam::api::{Arrival, Done};
-use seam::model::LeaseId;
-use seam::policy::record::DecisionRecord;
+use seam_cores::policy::record::DecisionRecord;
+use seam_types::api::{Arrival, Done};
+use seam_types::model::LeaseId;
 use serde_json::json;
 
 use crate::support::in_process::{HostOptions, World, request, until};

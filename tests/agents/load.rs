@@ -2,9 +2,10 @@
 
 use std::process::{Child, Command, Stdio};
 
+use seam_types::api::Done;
+
 use crate::support::process::{Process, Setup, Site, until};
 use rustix::process::{Pid, Signal, kill_process};
-use seam::api::Done;
 use serde_json::{Value, json};
 
 fn load(agents: &[&Process], more: &[&str]) -> Child {

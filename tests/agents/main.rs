@@ -11,8 +11,6 @@ mod leases;
 mod load;
 mod mesh_live;
 mod operations;
-#[path = "../../src/base/sweep.rs"]
-mod sweep;
 mod wired;
 
 #[path = "../support"]
@@ -28,13 +26,14 @@ mod support {
 
 use std::collections::BTreeMap;
 
-use crate::sweep::sweep;
-use seam::api::{
+use seam_cores::policy::record::DecisionRecord;
+use seam_tools::client::ClientError;
+use seam_types::api::{
     Arrival, ChunkTaken, Done, OverrideLine, PathLine, RouteRequest, TransferAnswer, TransferReport, TransferResult,
 };
-use seam::client::ClientError;
-use seam::model::{LeaseId, Outcome, PathState, Reason};
-use seam::policy::record::DecisionRecord;
+use seam_types::model::{LeaseId, Outcome, PathState, Reason};
+use seam_types::sweep::sweep;
+
 use serde_json::{Value, json};
 use support::in_process::{Host, HostOptions, World, request, until};
 
@@ -161,7 +160,7 @@ async fn bytes_land_where_the_lease_says_and_a_lease_is_used_once_by_its_holder(
     assert_eq!(report.hash.as_deref(), Some(blake3::hash(&landed).to_hex().as_str()));
     assert_eq!(arrival.hash, report.hash.unwrap());
 
-    let status = |error: seam::client::ClientError| (error.status(), error.to_string());
+    let status = |error: seam_tools::client::ClientError| (error.status(), error.to_string());
     let (code, detail) = status(p0.transfer(&lease.id, &[(0, 10)]).await.unwrap_err());
     assert_eq!(code, Some(409), "{detail}");
     assert!(detail.contains("its bytes were delivered"), "{detail}");
@@ -496,7 +495,7 @@ async fn a_path_override_emits_an_event_and_applies_until_withdrawn() {
     let dry = || RouteRequest { dry_run: true, ..request("batch", 1000) };
     let code_of = |record: &DecisionRecord, host: &str| {
         let of_host = |c: &&_| -> bool {
-            let c: &seam::policy::record::CandidateRecord = c;
+            let c: &seam_cores::policy::record::CandidateRecord = c;
             c.target.node.as_ref().is_some_and(|node| node.as_str() == host)
         };
         record.candidates.iter().find(of_host).unwrap().code

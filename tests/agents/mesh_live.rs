@@ -6,13 +6,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use seam::agent::mesh::{LeaseServer, MeshHandle, MeshSettings, MeshStartError, TrafficKind};
-use seam::mesh::{MemberState, MeshEvent, MeshSize};
-use seam::model::{
+use seam_cores::mesh::{MemberState, MeshEvent, MeshSize};
+use seam_daemon::mesh::{LeaseServer, MeshHandle, MeshSettings, MeshStartError, TrafficKind};
+use seam_io::net::NodeIdentity;
+use seam_types::model::{
     LeaseAsk, LeaseCall, LeaseCallReply, LeaseRefusal, LeaseReply, LoadRecord, NodeName, NodeRecord, ObservedPath,
     PathHealth, PathsRecord, Role,
 };
-use seam::net::NodeIdentity;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -377,7 +377,7 @@ async fn a_node_that_changes_address_keeps_its_incarnation_and_is_found() {
     let d = start(dir.path(), "d", &[a.mesh.addr()]).await;
     for node in [&a, &b, &d] {
         let found = async {
-            let there = |members: Vec<seam::api::MemberLine>| {
+            let there = |members: Vec<seam_types::api::MemberLine>| {
                 members.iter().any(|member| member.node == name("c") && member.mesh_addr == moved.to_string())
             };
             while !there(node.mesh.members().await) {

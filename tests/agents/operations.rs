@@ -5,10 +5,11 @@ use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::sync::Arc;
 
+use seam_io::net::certs;
+use seam_tools::client::Client;
+
 use crate::support::process::{Process, Setup, Site, request, until};
 use rustix::process::Signal;
-use seam::client::Client;
-use seam::net::certs;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
@@ -162,7 +163,7 @@ async fn a_second_signal_does_not_wait_for_the_shutdown() {
     let mut p0 = site.start("p0", Setup { more: "[transfer]\nbudget = \"1h\"\n", ..Setup::PREFILL }).await;
     p0.settled(1).await;
     let lease = p0.leased(&request("batch", 1 << 20)).await;
-    let _: seam::api::Done = p0.client.put("/v1/faults", &json!({"rail": "r0", "mode": "stall"})).await.unwrap();
+    let _: seam_types::api::Done = p0.client.put("/v1/faults", &json!({"rail": "r0", "mode": "stall"})).await.unwrap();
     // A transfer that does not end keeps the shutdown waiting for 5 s.
     let (client, moving) = (Client::new(&format!("http://{}", p0.api), None).unwrap(), lease.clone());
     let blocks = json!({"lease": moving, "blocks": [{"offset": 0, "bytes": 1 << 20}]});
@@ -326,7 +327,7 @@ async fn a_renewed_node_certificate_is_loaded_on_sighup_without_dropping_peers()
         prefill.settled(1).await;
         let lease = prefill.leased(&request("batch", 100_000)).await;
         let report = prefill.transfer(&lease, 100_000).await.unwrap();
-        assert_eq!(report.result, seam::api::TransferResult::Delivered, "{report:?}");
+        assert_eq!(report.result, seam_types::api::TransferResult::Delivered, "{report:?}");
     }
     // Another node's certificate is refused.
     for (from, to) in [("p1.pem", "d0.pem"), ("p1-key.pem", "d0-key.pem")] {

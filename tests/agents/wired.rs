@@ -1,4 +1,4 @@
-//! Checks the journals of a live mesh against the wiring in `seam::host`.
+//! Checks the journals of a live mesh against the wiring in `seam_cores::host`.
 //!
 //! An agent that is short of CPU discards its own measurements, so nothing here waits for a path to be measured:
 //! requests take any path, and the one verdict on a path comes from a reported sample.
@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rustix::process::Signal;
-use seam::api::{Done, PathLine, RouteRequest, SampleVerdict, TransferResult};
-use seam::journal::Entry;
-use seam::model::{Extent, LeaseId, PathState};
+use seam_journal::Entry;
+use seam_types::api::{Done, PathLine, RouteRequest, SampleVerdict, TransferResult};
+use seam_types::model::{Extent, LeaseId, PathState};
 use serde_json::json;
 
 use crate::support::journals::{read_segments, read_segments_so_far};
@@ -179,8 +179,8 @@ async fn the_recorded_core_inputs_of_six_hosts_match_the_wiring() {
 }
 
 /// Merges the segments of each incarnation.
-fn by_incarnation(segments: Vec<(seam::journal::Header, Vec<Entry>)>) -> Vec<(seam::journal::Header, Vec<Entry>)> {
-    let mut merged: Vec<(seam::journal::Header, Vec<Entry>)> = Vec::new();
+fn by_incarnation(segments: Vec<(seam_journal::Header, Vec<Entry>)>) -> Vec<(seam_journal::Header, Vec<Entry>)> {
+    let mut merged: Vec<(seam_journal::Header, Vec<Entry>)> = Vec::new();
     for (header, entries) in segments {
         match merged.last_mut().filter(|(last, _)| last.generation == header.generation) {
             Some((_, all)) => all.extend(entries),

@@ -5,14 +5,14 @@ use std::io::{BufRead, BufReader};
 use std::sync::Arc;
 
 use flate2::read::GzDecoder;
-use seam::health::window::Point;
-use seam::health::{Thresholds, Track};
-use seam::model::Profile;
-use seam::model::{Capacity, PathState, PoolName, Workload};
-use seam::policy::decide::{Candidate, Decision, Target, Terms, decide};
-use seam::policy::record::CandidateRecord;
-use seam::policy::round4;
-use seam::whatif::decide_line;
+use seam_cores::health::window::Point;
+use seam_cores::health::{Thresholds, Track};
+use seam_cores::policy::decide::{Candidate, Decision, Target, Terms, decide};
+use seam_cores::policy::record::CandidateRecord;
+use seam_cores::policy::round4;
+use seam_sim::whatif::decide_line;
+use seam_types::model::Profile;
+use seam_types::model::{Capacity, PathState, PoolName, Workload};
 use serde_json::Value;
 
 fn lines(name: &str) -> Vec<Value> {

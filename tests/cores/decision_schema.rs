@@ -4,15 +4,15 @@ use std::io::{BufRead, BufReader};
 
 use flate2::read::GzDecoder;
 use jsonschema::Validator;
-use seam::model::Mover;
-use seam::model::Profile;
-use seam::model::{Blame, DecisionId, Extent, Lease, Outcome, PathState, Reason};
-use seam::policy::record::DecisionRecord;
-use seam::policy::select::{SelectionPolicy, Skipped};
-use seam::whatif::decide_line;
+use seam_cores::policy::record::DecisionRecord;
+use seam_cores::policy::select::{SelectionPolicy, Skipped};
+use seam_sim::whatif::decide_line;
+use seam_types::model::Mover;
+use seam_types::model::Profile;
+use seam_types::model::{Blame, DecisionId, Extent, Lease, Outcome, PathState, Reason};
 use serde_json::{Value, json};
 
-use crate::sweep::sweep;
+use seam_types::sweep::sweep;
 
 fn root(name: &str) -> String {
     format!("{}/{name}", env!("CARGO_MANIFEST_DIR"))

@@ -5,19 +5,19 @@ use std::sync::Arc;
 
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use seam::codec::Blob;
-use seam::core::{Core, Mono, Now};
-use seam::health::HealthCore;
-use seam::host::directory::Directory;
-use seam::host::{Step, Told};
-use seam::ledger::Ledger;
-use seam::mesh::{self, Input, MemberState, MeshCore, MeshEvent, MeshSize, Output, RecordSigner, Refusal};
-use seam::model::{BackendKind, NodeName, NodeRecord, RailRecord, Role};
-use seam::policy::Policy;
-use seam::sim::{START_MS, Settings, World};
+use seam_cores::health::HealthCore;
+use seam_cores::host::directory::Directory;
+use seam_cores::host::{Step, Told};
+use seam_cores::ledger::Ledger;
+use seam_cores::mesh::{self, Input, MemberState, MeshCore, MeshEvent, MeshSize, Output, RecordSigner, Refusal};
+use seam_cores::policy::Policy;
+use seam_sim::{START_MS, Settings, World};
+use seam_types::codec::Blob;
+use seam_types::core::{Core, Mono, Now};
+use seam_types::model::{BackendKind, NodeName, NodeRecord, RailRecord, Role};
+use seam_types::sweep::sweep;
 
 use crate::mesh_sim::net::{Authority, CLUSTER, SECOND, load};
-use crate::sweep::sweep;
 
 const MINUTE: u64 = 60 * SECOND;
 const TICK_MS: u64 = 250;
@@ -222,7 +222,7 @@ fn replacements_reach_no_limit_and_leave_nothing_in_any_core() {
     let (now, mut steps, mut paths) = (cluster.now(), Vec::new(), 0);
     cluster.events.into_iter().for_each(|event| directory.mesh_said(event, &mut steps));
     for step in steps {
-        paths += usize::from(matches!(step, Step::Tell(Told::Health(seam::health::Input::PathUp(_)))));
+        paths += usize::from(matches!(step, Step::Tell(Told::Health(seam_cores::health::Input::PathUp(_)))));
         match step {
             Step::Tell(Told::Health(input)) => health.step(now, input, &mut Vec::new()),
             Step::Tell(Told::Policy(input)) => policy.step(now, input, &mut Vec::new()),

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use seam::eval::artifacts;
-use seam::model::Profile;
-use seam::policy::record::DecisionRecord;
+use seam_cores::policy::record::DecisionRecord;
+use seam_lab::eval::artifacts;
+use seam_types::model::Profile;
 
 fn root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))

@@ -2,9 +2,9 @@
 
 use std::sync::LazyLock;
 
-use seam::eval::experiments::{self, Report};
-use seam::model::Profile;
-use seam::rivals::Policy;
+use seam_lab::eval::experiments::{self, Report};
+use seam_sim::baselines::Policy;
+use seam_types::model::Profile;
 use serde_json::Value;
 
 fn report(profile: Profile) -> &'static Report {

@@ -1,10 +1,10 @@
 //! The exact output of `explain`.
 
-use seam::model::Profile;
-use seam::model::{DecisionId, Lease, Outcome, Reason};
-use seam::policy::explain::{MAX_COLUMNS, explain};
-use seam::policy::record::DecisionRecord;
-use seam::whatif::decide_line;
+use seam_cores::policy::explain::{MAX_COLUMNS, explain};
+use seam_cores::policy::record::DecisionRecord;
+use seam_sim::whatif::decide_line;
+use seam_types::model::Profile;
+use seam_types::model::{DecisionId, Lease, Outcome, Reason};
 
 /// Thirty samples around `latency_ms`, every other one higher by `swing_ms`.
 fn samples(latency_ms: f64, swing_ms: f64, drop_rate: f64) -> String {

@@ -5,16 +5,16 @@ use std::sync::Arc;
 
 use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
-use seam::api::RouteRequest;
-use seam::core::{Core, Mono, Now};
-use seam::health::{self, HealthCore, Sample, SampleKind, SampleOutcome, Thresholds};
-use seam::model::Profile;
-use seam::model::{
+use seam_cores::health::{self, HealthCore, Sample, SampleKind, SampleOutcome, Thresholds};
+use seam_cores::policy::view::Own;
+use seam_cores::policy::{self, Policy};
+use seam_io::transport::mock::{Fault, FaultMode, Faults};
+use seam_types::api::RouteRequest;
+use seam_types::core::{Core, Mono, Now};
+use seam_types::model::Profile;
+use seam_types::model::{
     BackendKind, LoadRecord, Mover, NodeName, NodeRecord, PathId, PathState, RailRecord, Role, builtin_workloads,
 };
-use seam::policy::view::Own;
-use seam::policy::{self, Policy};
-use seam::transport::mock::{Fault, FaultMode, Faults};
 
 const SEEDS: u64 = 200;
 const HOSTS: [&str; 3] = ["d0", "d1", "d2"];

@@ -24,8 +24,6 @@ mod replay_journal;
 #[cfg(feature = "agent")]
 mod retrial;
 mod scoring_spec;
-#[path = "../../src/base/sweep.rs"]
-mod sweep;
 mod tape;
 #[cfg(feature = "agent")]
 mod trace;

@@ -10,11 +10,11 @@ mod silence;
 mod stall;
 mod transfers;
 
-use seam::core::{Core, Mono, Now};
-use seam::health::{
+use seam_cores::health::{
     Canary, Discard, HealthCore, Input, Output, PathReport, Sample, SampleKind, SampleOutcome, Settings,
 };
-use seam::model::{PathHealth, PathId, PathSpec, PathState, Profile};
+use seam_types::core::{Core, Mono, Now};
+use seam_types::model::{PathHealth, PathId, PathSpec, PathState, Profile};
 
 const MIB: u64 = 1 << 20;
 

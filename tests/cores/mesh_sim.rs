@@ -6,11 +6,11 @@ mod hostile;
 pub(crate) mod net;
 mod releases;
 
-use net::{Net, SECOND, WALL0, load, name, paths};
-use seam::mesh::{Input, RecordKind, Refusal};
-use seam::sim::Action;
+use seam_cores::mesh::{Input, RecordKind, Refusal};
+use seam_sim::Action;
+use seam_types::sweep::sweep;
 
-use crate::sweep::sweep;
+use net::{Net, SECOND, WALL0, load, name, paths};
 
 #[test]
 fn small_and_large_meshes_converge_within_seconds() {

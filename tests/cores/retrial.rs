@@ -3,17 +3,17 @@
 
 use std::sync::Arc;
 
-use seam::core::{Core, Now};
-use seam::health::{HealthCore, Thresholds};
-use seam::journal::{Entry, Gap, Part, Said, Taped, Turn};
-use seam::model::{Profile, RequestId, Workload, builtin_workloads};
-use seam::policy::Policy;
-use seam::policy::record::DecisionRecord;
-use seam::replay::retrial::{Chooser, ClassRow, Explained, Import, Report, Retrial, RetrialError, Rules, Settings};
-use seam::rivals::{Choosable, Policy as Rival};
-use seam::sim::{Action, Arrivals, Fault, World};
-use seam::trace::Traffic;
-use seam::unstable::routing_log::{ClassChanges, change_classes};
+use seam_cores::health::{HealthCore, Thresholds};
+use seam_cores::policy::Policy;
+use seam_cores::policy::record::DecisionRecord;
+use seam_io::trace::Traffic;
+use seam_journal::{Entry, Gap, Part, Said, Taped, Turn};
+use seam_lab::replay::retrial::{Chooser, ClassRow, Explained, Import, Report, Retrial, RetrialError, Rules, Settings};
+use seam_lab::replay::routing::{ClassChanges, change_classes};
+use seam_sim::baselines::{Choosable, Policy as Rival};
+use seam_sim::{Action, Arrivals, Fault, World};
+use seam_types::core::{Core, Now};
+use seam_types::model::{Profile, RequestId, Workload, builtin_workloads};
 
 const SECOND: u64 = 1_000;
 /// A seed with a clear result. The worst of a hundred interactive requests decides p99. With this seed none takes the
@@ -31,9 +31,8 @@ fn journal(seed: u64) -> Vec<Entry> {
         limits_bytes: (64 * 1024, 128 << 20),
         until_ms: 18 * SECOND,
     };
-    let base = seam::sim::Settings::new(seed, 1, 3);
-    let settings =
-        || seam::sim::Settings { arrivals: Some(arrivals.clone()), taped: Some("p0".into()), ..base.clone() };
+    let base = seam_sim::Settings::new(seed, 1, 3);
+    let settings = || seam_sim::Settings { arrivals: Some(arrivals.clone()), taped: Some("p0".into()), ..base.clone() };
     let fresh = World::new(settings()).unwrap();
     let mut world = World::new(settings()).unwrap();
     let gray = world.path(world.prefill(0), world.decode(0)).unwrap();
@@ -201,7 +200,7 @@ fn a_request_is_explained_as_it_was_and_as_it_would_be() {
 #[test]
 fn a_request_refused_under_changed_rules_reports_the_refusal_as_its_reason() {
     let entries = journal(2);
-    let classes = seam::model::builtin_workloads().into_iter().filter(|class| class.name.as_str() != "batch");
+    let classes = seam_types::model::builtin_workloads().into_iter().filter(|class| class.name.as_str() != "batch");
     let rules = Rules { workloads: Some(classes.map(Arc::new).collect()), ..Rules::default() };
     let (report, _) = tried(&entries, Settings { rules: rules.clone(), ..settings() });
     let changed = report.choosers.iter().find(|row| row.chooser == Chooser::Changed).unwrap();
@@ -256,7 +255,7 @@ fn invalid_settings_are_rejected_with_the_cause() {
 fn a_repeated_request_counts_once_and_the_first_change_is_the_earliest_overall() {
     let (mut later, entries) = (journal(2), journal(2));
     let is_route = |entry: &Entry| match entry {
-        Entry::Turn(turn) => matches!(turn.input, seam::journal::Input::Policy(seam::policy::Input::Route { .. })),
+        Entry::Turn(turn) => matches!(turn.input, seam_journal::Input::Policy(seam_cores::policy::Input::Route { .. })),
         _ => false,
     };
     let Some(Entry::Turn(first)) = entries.iter().find(|entry| is_route(entry)) else {

@@ -1,9 +1,9 @@
 //! Checks the tables in `docs/design/scoring-spec.md` against the code.
 
-use seam::health::Discard;
-use seam::health::score::{ThresholdField, Thresholds};
-use seam::model::{PathState, Profile, Reason, builtin_workloads};
-use seam::policy::select::{SelectionPolicy, Skipped};
+use seam_cores::health::Discard;
+use seam_cores::health::score::{ThresholdField, Thresholds};
+use seam_cores::policy::select::{SelectionPolicy, Skipped};
+use seam_types::model::{PathState, Profile, Reason, builtin_workloads};
 
 fn spec() -> String {
     std::fs::read_to_string(format!("{}/docs/design/scoring-spec.md", env!("CARGO_MANIFEST_DIR"))).unwrap()

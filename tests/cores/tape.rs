@@ -1,11 +1,11 @@
 //! A core restored from any snapshot gives the same outputs for the rest of its input log.
 
 use proptest::prelude::*;
-use seam::core::{Core, Mono, Now};
-use seam::health::{HealthCore, Input, Output, Sample, SampleKind, SampleOutcome, Settings, Thresholds};
-use seam::model::{PathId, PathSpec, Profile};
+use seam_cores::health::{HealthCore, Input, Output, Sample, SampleKind, SampleOutcome, Settings, Thresholds};
+use seam_types::core::{Core, Mono, Now};
+use seam_types::model::{PathId, PathSpec, Profile};
 
-use crate::sweep::sweep;
+use seam_types::sweep::sweep;
 
 /// Feeds `tape` to the core and returns each step's outputs.
 fn play<C: Core>(core: &mut C, tape: &[(Now, C::Input)]) -> Vec<Vec<C::Output>> {

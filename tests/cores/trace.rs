@@ -4,7 +4,7 @@ use std::io::{Cursor, Read, Write};
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use seam::trace::{MAX_LINE_BYTES, TraceError, TraceFormat, TraceReader, TraceRequest};
+use seam_io::trace::{MAX_LINE_BYTES, TraceError, TraceFormat, TraceReader, TraceRequest};
 
 const MOONCAKE: &str = r#"{"timestamp": 500, "input_length": 6758, "output_length": 500, "hash_ids": [0, 1]}
 {"timestamp": 3500, "input_length": 10, "output_length": 0, "hash_ids": []}

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use seam::unstable::routing::EngineRole::{Decode, Prefill};
+use seam_router::EngineRole::{Decode, Prefill};
 use serde_json::json;
 
 use crate::engines::{Engine, Engines, Kind, Leg, Options, Role, options};

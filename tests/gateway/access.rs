@@ -4,9 +4,9 @@ use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 
 use hyper::Method;
-use seam::unstable::ConfigSource;
-use seam::unstable::engines::Secret;
-use seam::unstable::routing::EngineRole;
+use seam_config::source::ConfigSource;
+use seam_engines::Secret;
+use seam_router::EngineRole;
 use serde_json::{Value, json};
 
 use crate::direct::aggregated;
@@ -60,7 +60,7 @@ async fn without_a_token_another_user_reads_only_the_status_and_metrics_that_nam
     until("the tenant's usage is counted", async || call(api, None, "GET /metrics", "").1.contains("acme")).await;
 
     let open = ["/", "/healthz", "/readyz", "/metrics", "/v1/status", "/v1/openapi.json"];
-    for (method, path) in seam::agent::api::route_list() {
+    for (method, path) in seam_daemon::api::route_list() {
         let line = format!("{} {}", method.to_uppercase(), path.replace(['{', '}'], ""));
         let (status, response) = call(api, Some(ANOTHER_USER), &line, "");
         assert_eq!(status, if open.contains(&path) { 200 } else { 403 }, "{line}");

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use axum::http::StatusCode;
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use seam::gateway::{Way, Why};
-use seam::unstable::routing::EngineRole::{Both, Decode, Prefill};
+use seam_router::EngineRole::{Both, Decode, Prefill};
+use seam_router::{NotSplit, ServingMode};
 use serde_json::{Value, json};
 
 use crate::direct::{aggregated, serves};
@@ -43,9 +43,9 @@ async fn each_kind_of_session_key_keeps_its_requests_on_one_engine() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_later_turn_needs_no_prefill_leg_unless_a_threshold_is_set_or_the_cache_is_off() {
     for (prefix_cache, settings, expected) in [
-        (true, &[][..], (Some(Way::Local), Some(Why::Short))),
-        (true, &["gateway.local_below_tokens=256"], (Some(Way::Split), None)),
-        (false, &[], (Some(Way::Split), None)),
+        (true, &[][..], (Some(ServingMode::Local), Some(NotSplit::Short))),
+        (true, &["gateway.local_below_tokens=256"], (Some(ServingMode::Split), None)),
+        (false, &[], (Some(ServingMode::Split), None)),
     ] {
         let engines = Engines::default();
         let [p0, d0] = [(); 2].map(|()| engines.start(Options { prefix_cache, ..options() }));

@@ -1,7 +1,7 @@
 //! Request classification, and the effect of the class when engines are at capacity.
 
-use seam::api::Status;
-use seam::unstable::routing::EngineRole::{Decode, Prefill};
+use seam_router::EngineRole::{Decode, Prefill};
+use seam_types::api::Status;
 use serde_json::json;
 
 use crate::direct::aggregated;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use seam::api::Status;
+use seam_types::api::Status;
 use serde_json::{Value, json};
 
 use crate::engines::{Connector, Engine, Kind, Leg, Options, Role, expected_text, expected_texts, options};

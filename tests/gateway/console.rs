@@ -1,9 +1,9 @@
 //! The mesh-wide view from any member, and operator orders.
 
-use seam::api::{OverrideLine, Status};
-use seam::console::{Decisions, Kind, Ordered, Overview, Paths, Why};
-use seam::model::{Mode, Reason};
-use seam::policy::record::DecisionRecord;
+use seam_cores::policy::record::DecisionRecord;
+use seam_findings::{Decisions, Kind, Ordered, Overview, Paths, Why};
+use seam_types::api::{OverrideLine, Status};
+use seam_types::model::{Mode, Reason};
 use serde_json::{Value, json};
 
 use crate::engines::Leg;
@@ -71,7 +71,7 @@ async fn any_member_reports_findings_changes_and_routing_explanations() {
     g0.knows(2).await;
     let id = "<b>a/b</b> & c";
     assert_eq!(g0.ask_with(&[("x-request-id", id)], &plain(1)).await.status, 200);
-    let why: Why = d1.documented(&format!("/v1/mesh/why?id={}", seam::client::segment(id)), "Why").await;
+    let why: Why = d1.documented(&format!("/v1/mesh/why?id={}", seam_tools::client::segment(id)), "Why").await;
     assert!(why.line.starts_with(&format!("Request {id} went to p0 and d0, and had")), "{}", why.line);
     assert!(why.text.contains("prefill on p0, decode on d0") && why.text.contains("2 candidates"), "{why:?}");
     assert_eq!(d1.client.get::<Why>("/v1/mesh/why?id=none").await.unwrap_err().status(), Some(404));

@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use axum::{Json, Router, routing};
-use seam::api::{MemberLine, Status};
-use seam::console::Overview;
-use seam::doctor::{Finding, Verdict};
-use seam::unstable::routing::EngineRole::{Both, Decode, Prefill};
-use seam::unstable::{AgentConfig, examine_engines};
+use seam_config::agent::AgentConfig;
+use seam_findings::Overview;
+use seam_router::EngineRole::{Both, Decode, Prefill};
+use seam_tools::doctor::engine::examine_all as examine_engines;
+use seam_tools::doctor::{Finding, Verdict};
+use seam_types::api::{MemberLine, Status};
 use serde_json::{Value, json};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -309,7 +310,7 @@ async fn a_gateway_that_cannot_connect_to_a_reported_engine_says_so_and_is_not_r
     let expected = format!("g0 cannot connect to the engine d0 ({}: ", closed.url());
     d0.sees("the cause is the headline", |mesh| mesh.headline.starts_with(&expected)).await;
     assert!(seamctl(&gateway, &["status"]).await.starts_with("Not serving. 1 engine: 1 unreachable."));
-    let readiness = seam::client::Client::new(&gateway.url(), None).unwrap().text("/readiness").await;
+    let readiness = seam_tools::client::Client::new(&gateway.url(), None).unwrap().text("/readiness").await;
     assert!(readiness.is_err(), "{readiness:?}");
     end([gateway, d0]).await;
 }

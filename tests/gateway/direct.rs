@@ -7,10 +7,10 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::Body;
 use futures_util::{StreamExt as _, stream};
-use seam::api::Status;
-use seam::console::{Ordered, Overview};
-use seam::unstable::engines::State;
-use seam::unstable::routing::EngineRole::{Both, Decode, Prefill};
+use seam_engines::State;
+use seam_findings::{Ordered, Overview};
+use seam_router::EngineRole::{Both, Decode, Prefill};
+use seam_types::api::Status;
 use serde_json::{Value, json};
 
 use crate::engines::{Engines, Kind, Leg, Options, Role, expected_text, options};

@@ -6,9 +6,10 @@ mod watch;
 
 use std::net::SocketAddr;
 
-use seam::api::Status;
-use seam::unstable::engines::State;
-use seam::unstable::{AgentConfig, reload, start};
+use seam_config::agent::AgentConfig;
+use seam_daemon::launch::{reload, start};
+use seam_engines::State;
+use seam_types::api::Status;
 use serde_json::{Value, json};
 
 use crate::direct::{aggregated, serves};
@@ -226,7 +227,7 @@ async fn a_reload_turns_discovery_on_changes_it_and_turns_it_off() {
     );
     std::fs::write(&file, &base).unwrap();
     let agent = start(AgentConfig::load(&file).unwrap()).await.unwrap();
-    let client = seam::client::Client::new(&format!("http://{}", agent.api_addr()), None).unwrap();
+    let client = seam_tools::client::Client::new(&format!("http://{}", agent.api_addr()), None).unwrap();
     let gateway = Host { agent, engine: None, client };
     let steps: [(String, &[&str]); 3] =
         [(api.section("role=blue"), &["a"]), (api.section("role=green"), &["b"]), (String::new(), &[])];

@@ -6,6 +6,8 @@ mod table;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use seam_router::EngineRole;
+
 use crate::engines::{Connector, Engine, Engines, Kind, Leg, Options, Role, options};
 use crate::mesh::{Host, Mesh, end};
 use crate::support::common::until;
@@ -14,7 +16,6 @@ use futures_util::{StreamExt, stream};
 use http_body_util::Full;
 use hyper::Request;
 use hyper::header::CONTENT_TYPE;
-use seam::unstable::routing::EngineRole;
 use serde_json::{Map, Value, json};
 use table::{Case, Sameness, cases};
 use tokio::time::timeout;

@@ -1,10 +1,10 @@
 //! Engines that need a key: from clients, or from `--api-key`.
 
 use hyper::Method;
-use seam::api::Status;
-use seam::unstable::ConfigSource;
-use seam::unstable::engines::Secret;
-use seam::unstable::routing::EngineRole;
+use seam_config::source::ConfigSource;
+use seam_engines::Secret;
+use seam_router::EngineRole;
+use seam_types::api::Status;
 use serde_json::{Value, json};
 
 use crate::direct::aggregated;

@@ -3,9 +3,7 @@
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-pub(crate) use seam::unstable::mock::{
-    Connector, Engine, Kind, KvCounters, Leg, Options, Role, expected_text, expected_texts,
-};
+pub(crate) use seam_mock::{Connector, Engine, Kind, KvCounters, Leg, Options, Role, expected_text, expected_texts};
 
 use crate::support::common::until;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::response::IntoResponse as _;
 use futures_util::{StreamExt as _, stream};
-use seam::unstable::routing::EngineRole::{Decode, Prefill};
+use seam_router::EngineRole::{Decode, Prefill};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 

@@ -3,7 +3,7 @@
 use std::process::Command;
 use std::sync::Arc;
 
-use seam::net::certs;
+use seam_io::net::certs;
 use serde_json::{Value, json};
 
 use crate::direct::aggregated;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
+use seam_types::sweep::sweep;
 use serde_json::{Value, json};
 
 use crate::engines::{Engine, Leg, Options, expected_text, options};
@@ -12,7 +13,6 @@ use crate::mesh::{Host, Mesh, chat, end, plain, route, with};
 use crate::streams::{Stream, moves};
 use crate::support::common::until;
 use crate::support::http::{Reply, json_request, open, post};
-use crate::sweep::sweep;
 
 /// Number of seeds. `SEAM_GATEWAY_RUNS` overrides it.
 const RUNS: u64 = 20;

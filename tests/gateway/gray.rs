@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use seam::policy::record::{CandidateRecord, DecisionRecord};
+use seam_cores::policy::record::{CandidateRecord, DecisionRecord};
 use serde_json::json;
 
 use crate::engines::{Options, options};

@@ -1,9 +1,9 @@
 //! Tests what a gateway without agents reports about the KV paths between its engines.
 
-use seam::api::{PathLine, Status};
-use seam::console::Paths;
-use seam::unstable::pairs::Pairs;
-use seam::unstable::routing::EngineRole::{Decode, Prefill};
+use seam_findings::Paths;
+use seam_findings::pairs::Pairs;
+use seam_router::EngineRole::{Decode, Prefill};
+use seam_types::api::{PathLine, Status};
 use serde_json::json;
 
 use crate::engines::{Engines, Leg, expected_text, options};

@@ -6,7 +6,7 @@ use std::future::ready;
 use axum::body::Body;
 use axum::response::IntoResponse;
 use futures_util::{StreamExt as _, stream};
-use seam::unstable::routing::EngineRole;
+use seam_router::EngineRole;
 use serde_json::{Value, json};
 
 use crate::direct::aggregated;

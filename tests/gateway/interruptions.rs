@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use axum::response::IntoResponse;
 use futures_util::future::join_all;
-use seam::unstable::engines::State;
-use seam::unstable::routing::EngineRole::Both;
+use seam_engines::State;
+use seam_router::EngineRole::Both;
 use serde_json::json;
 
 use crate::direct::{aggregated, serves};

@@ -1,6 +1,6 @@
 //! Agents and the network that carries the KV caches. `testbed/engines/fabric/probes` gives a real one its faults.
 
-use seam::api::PathLine;
+use seam_types::api::PathLine;
 use serde_json::{Value, json};
 
 use crate::engines::options;

@@ -11,7 +11,7 @@ use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
-use seam::net::certs;
+use seam_io::net::certs;
 use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -124,10 +124,10 @@ async fn tls_serves_both_protocols_and_reloads_a_renewed_certificate() {
 
     let first_key = std::fs::read(dir.join("tls.key")).unwrap();
     issue(dir, "second");
-    seam::unstable::reload(&gateway.agent).await.unwrap();
+    seam_daemon::launch::reload(&gateway.agent).await.unwrap();
     assert!(connect_tls(address, &dir.join("first"), "h2").await.is_err());
     std::fs::write(dir.join("tls.key"), first_key).unwrap();
-    let error = seam::unstable::reload(&gateway.agent).await.unwrap_err().to_string();
+    let error = seam_daemon::launch::reload(&gateway.agent).await.unwrap_err().to_string();
     assert!(error.contains("does not match gateway.tls.key"), "{error}");
     connect_tls(address, &dir.join("second"), "h2").await.unwrap();
     for mut connection in open {

@@ -61,8 +61,6 @@ mod slow_status;
 mod stopping;
 mod stored_responses;
 mod streams;
-#[path = "../../src/base/sweep.rs"]
-mod sweep;
 mod tls;
 mod traces;
 mod traffic;
@@ -83,11 +81,12 @@ mod support {
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use seam_cores::policy::record::DecisionRecord;
+use seam_router::{NotSplit, ServingMode};
+use seam_types::api::MemberLine;
+
 use engines::{Leg, Options, expected_text, expected_texts, options};
 use mesh::{CHAT, GATEWAY, Mesh, PLAIN, chat, end, long, plain, route, text};
-use seam::api::MemberLine;
-use seam::gateway::{Way, Why};
-use seam::policy::record::DecisionRecord;
 use serde_json::{Value, json};
 use support::common::until;
 use support::http::{get, json_request, open, post};
@@ -240,7 +239,7 @@ async fn any_agent_explains_a_request_by_its_client_request_id() {
     for host in [&gateway, &p0, &d0] {
         let found = host.found("order%2066%2F7").await;
         let [record] = &found.requests[..] else { panic!("{found:?}") };
-        assert_eq!((record.way, record.why, record.workload.as_str()), (Some(Way::Split), None, "batch"));
+        assert_eq!((record.way, record.why, record.workload.as_str()), (Some(ServingMode::Split), None, "batch"));
         let [attempt] = &record.tries[..] else { panic!("{record:?}") };
         assert_eq!(
             (attempt.prefill.as_ref().unwrap().as_str(), attempt.decode.as_ref().unwrap().as_str()),
@@ -365,7 +364,7 @@ async fn a_gateway_forwards_route_requests_and_a_polled_engine_needs_no_reports(
     assert!(error.status() == Some(409) && error.to_string().contains("[engine] is configured"), "{error}");
     let unsplit = gateway.ask(PLAIN, &json!({"model": "tiny", "prompt": "a"})).await;
     let id = unsplit.headers["x-request-id"].to_str().unwrap().to_owned();
-    assert_eq!(gateway.found(&id).await.requests[0].why, Some(Why::Short));
+    assert_eq!(gateway.found(&id).await.requests[0].why, Some(NotSplit::Short));
     end([gateway, p0, d0]).await;
 }
 

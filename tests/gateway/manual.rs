@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::process::Command;
 
-use seam::agent::Agent;
-use seam::config::Config;
+use seam_config::Config;
+use seam_daemon::Agent;
 
 use crate::engines::{Engines, expected_text, options};
 use crate::mesh::{PLAIN, plain};

@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use seam::api::PathLine;
-use seam::console::Paths;
-use seam::model::PathState;
+use seam_findings::Paths;
+use seam_types::api::PathLine;
+use seam_types::model::PathState;
 use serde_json::Value;
 use tempfile::TempDir;
 

@@ -3,8 +3,8 @@
 use std::process::Command;
 use std::time::Duration;
 
-use seam::unstable::routing::EngineRole::{self, Both, Decode, Prefill};
-use seam::unstable::routing::{CheckReport, Finding};
+use seam_router::EngineRole::{self, Both, Decode, Prefill};
+use seam_router::{CheckReport, Finding};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

@@ -1,7 +1,7 @@
 //! Engine pairing, and the KV transfer samples that engines report.
 
-use seam::api::{SampleVerdict, Status};
-use seam::policy::record::DecisionRecord;
+use seam_cores::policy::record::DecisionRecord;
+use seam_types::api::{SampleVerdict, Status};
 use serde_json::{Value, json};
 
 use crate::engines::{Leg, Options, Role, expected_text, options};

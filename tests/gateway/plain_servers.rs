@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use axum::response::IntoResponse as _;
-use seam::unstable::engines::State;
+use seam_engines::State;
 use serde_json::{Value, json};
 
 use crate::direct::{aggregated, serves};

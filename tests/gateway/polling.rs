@@ -2,7 +2,7 @@
 
 use axum::Router;
 use axum::http::{StatusCode, Uri};
-use seam::unstable::engines::State;
+use seam_engines::State;
 
 use crate::direct::{aggregated, serves};
 use crate::engines::Engines;

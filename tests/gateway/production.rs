@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use http_body_util::Full;
 use hyper::{Method, Request};
-use seam::api::{PathLine, Status};
-use seam::model::PathState;
+use seam_types::api::{PathLine, Status};
+use seam_types::model::PathState;
 use serde_json::{Value, json};
 
 use crate::engines::{Leg, Options, Role, expected_text, options};
@@ -174,7 +174,7 @@ async fn agents_restart_beside_running_engines_and_no_request_fails() {
         gateway.knows(4).await;
         let (agents, engines): (Vec<_>, Vec<_>) =
             hosts.drain(..).map(|host| (host.agent, host.engine.unwrap())).unzip();
-        futures_util::future::join_all(agents.into_iter().map(seam::agent::Agent::shutdown)).await;
+        futures_util::future::join_all(agents.into_iter().map(seam_daemon::Agent::shutdown)).await;
         for ((name, role), engine) in ROLES.iter().zip(engines) {
             hosts.push(mesh.beside(name, role, engine, "").await);
         }

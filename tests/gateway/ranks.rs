@@ -1,6 +1,6 @@
 //! Data-parallel ranks: each leg names one, and each has its own cache and health.
 
-use seam::unstable::routing::EngineRole::{Both, Decode, Prefill};
+use seam_router::EngineRole::{Both, Decode, Prefill};
 use serde_json::{Value, json};
 
 use crate::direct::{aggregated, serves};

@@ -9,10 +9,11 @@ use std::time::Duration;
 use rand::SeedableRng as _;
 use rand::seq::SliceRandom as _;
 use rand_chacha::ChaCha8Rng;
-use seam::client::Client;
-use seam::console::{Level, Overview};
-use seam::unstable::routing::EngineRole::{Decode, Prefill};
-use seam::unstable::{ConfigSource, reload, start};
+use seam_config::source::ConfigSource;
+use seam_daemon::launch::{reload, start};
+use seam_findings::{Level, Overview};
+use seam_router::EngineRole::{Decode, Prefill};
+use seam_tools::client::Client;
 use tempfile::TempDir;
 
 use crate::direct::aggregated;

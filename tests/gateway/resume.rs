@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use axum::{Json, Router};
 use futures_util::future::join_all;
-use seam::console::Ordered;
-use seam::gateway::{RequestRecord, explain};
-use seam::unstable::routing::EngineRole::{Both, Decode, Prefill};
-use seam::unstable::routing::EngineView;
+use seam_findings::Ordered;
+use seam_router::EngineRole::{Both, Decode, Prefill};
+use seam_router::EngineView;
+use seam_router::{RequestRecord, explain};
 use serde_json::{Value, json};
 
 use crate::direct::aggregated;

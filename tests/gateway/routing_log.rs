@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use seam::unstable::routing::EngineRole::{Both, Decode, Prefill};
+use seam_router::EngineRole::{Both, Decode, Prefill};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use axum::response::IntoResponse;
-use seam::unstable::engines::State;
+use seam_engines::State;
 use serde_json::json;
 
 use crate::direct::{aggregated, serves};

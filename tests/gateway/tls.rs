@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use seam::api::Status;
-use seam::net::certs;
-use seam::unstable::reload;
+use seam_daemon::launch::reload;
+use seam_io::net::certs;
+use seam_types::api::Status;
 use serde_json::json;
 
 use crate::direct::{aggregated, serves};

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use seam::unstable::routing::EngineRole::{Both, Decode, Prefill};
-use seam::unstable::routing::TimedRequest;
-use seam::unstable::traffic::MeshTraffic;
+use seam_findings::traffic::MeshTraffic;
+use seam_router::EngineRole::{Both, Decode, Prefill};
+use seam_router::TimedRequest;
 use serde_json::json;
 
 use crate::direct::aggregated;

@@ -2,7 +2,7 @@
 
 use http_body_util::Full;
 use hyper::Request;
-use seam::unstable::routing::EngineRole::Both;
+use seam_router::EngineRole::Both;
 use serde_json::{Value, json};
 
 use crate::direct::{aggregated, serves};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
-use seam::net::{Endpoint, NodeIdentity, Traffic, certs};
+use seam_io::net::{Endpoint, NodeIdentity, Traffic, certs};
 
 use super::*;
 

@@ -4,10 +4,11 @@ use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use seam::agent::Agent;
-use seam::client::Client;
-use seam::unstable::routing::EngineRole;
-use seam::unstable::{ConfigSource, first_statuses, mock, start};
+use seam_config::source::ConfigSource;
+use seam_daemon::Agent;
+use seam_daemon::launch::{first_statuses, start};
+use seam_router::EngineRole;
+use seam_tools::client::Client;
 use serde_json::{Value, json};
 
 fn seamctl(args: &[&str]) -> Command {
@@ -99,7 +100,7 @@ async fn the_demo_avoids_faults_and_keeps_serving_until_interrupted() {
     let origin = report["endpoints"]["base_url"].as_str().unwrap().strip_suffix("/v1").unwrap();
     let body = json!({"model": "tiny", "messages": [{"role": "user", "content": "Hello"}]});
     let response: Value = Client::new(origin, None).unwrap().post("/v1/chat/completions", &body).await.unwrap();
-    assert_eq!(response["choices"][0]["message"]["content"], mock::expected_text(&body));
+    assert_eq!(response["choices"][0]["message"]["content"], seam_mock::expected_text(&body));
 
     let pid = rustix::process::Pid::from_child(&demo.0);
     rustix::process::kill_process(pid, rustix::process::Signal::INT).unwrap();
@@ -112,7 +113,7 @@ async fn options_of_the_other_demo_are_refused() {
 }
 
 /// A gateway with one engine, named `first`, and the URL of its control API.
-async fn gateway(engine: &mock::Engine) -> (Agent, String) {
+async fn gateway(engine: &seam_mock::Engine) -> (Agent, String) {
     let mut source = ConfigSource::default();
     source.port = Some(0);
     source.set("api.bind=127.0.0.1:0").unwrap();
@@ -125,10 +126,13 @@ async fn gateway(engine: &mock::Engine) -> (Agent, String) {
 
 #[tokio::test]
 async fn engines_are_listed_added_and_removed() {
-    let first = mock::Engine::start(mock::Options { ranks: 2, ..mock::Options::default() }).unwrap();
-    let options =
-        mock::Options { role: mock::Role::Decode, api_key: Some("secret".into()), ..mock::Options::default() };
-    let second = mock::Engine::start(options).unwrap();
+    let first = seam_mock::Engine::start(seam_mock::Options { ranks: 2, ..seam_mock::Options::default() }).unwrap();
+    let options = seam_mock::Options {
+        role: seam_mock::Role::Decode,
+        api_key: Some("secret".into()),
+        ..seam_mock::Options::default()
+    };
+    let second = seam_mock::Engine::start(options).unwrap();
     let (agent, api) = gateway(&first).await;
     let engines = async |args: &[&str]| run(&[&["engines"], args, &["--agent", &api]].concat()).await;
 
@@ -159,7 +163,7 @@ async fn engines_are_listed_added_and_removed() {
 
 #[tokio::test]
 async fn bad_engine_changes_fail_and_change_nothing() {
-    let first = mock::Engine::start(mock::Options::default()).unwrap();
+    let first = seam_mock::Engine::start(seam_mock::Options::default()).unwrap();
     let (agent, api) = gateway(&first).await;
     let engines = async |args: &[&str]| run(&[&["engines"], args, &["--agent", &api]].concat()).await;
     let (url, empty) = (first.url(), tempfile::NamedTempFile::new().unwrap());
@@ -180,11 +184,11 @@ async fn an_agent_without_the_engines_route_still_has_a_status() {
     use axum::http::StatusCode;
     use axum::{Json, Router, routing::get};
 
-    let first = mock::Engine::start(mock::Options::default()).unwrap();
+    let first = seam_mock::Engine::start(seam_mock::Options::default()).unwrap();
     let (agent, api) = gateway(&first).await;
     let status: Value = Client::new(&api, None).unwrap().get("/v1/status").await.unwrap();
     let problem: Value = match Client::new(&api, None).unwrap().get::<Value>("/v1/no-such-route").await {
-        Err(seam::client::ClientError::Refused { problem, .. }) => serde_json::to_value(problem).unwrap(),
+        Err(seam_tools::client::ClientError::Refused { problem, .. }) => serde_json::to_value(problem).unwrap(),
         other => panic!("{other:?}"),
     };
     agent.shutdown().await;

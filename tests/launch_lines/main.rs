@@ -20,7 +20,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::{Child, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
-use seam::unstable::mock::{Engine, Faults, Kind, Leg, Options, Role, expected_text};
+use seam_mock::{Engine, Faults, Kind, Leg, Options, Role, expected_text};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

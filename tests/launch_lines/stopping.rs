@@ -3,7 +3,7 @@
 use std::os::unix::net::UnixDatagram;
 
 use rustix::process::Signal;
-use seam::unstable::mock::{Engine, Leg};
+use seam_mock::{Engine, Leg};
 use serde_json::json;
 use tempfile::TempDir;
 

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use seam::model::NodeName;
-use seam::net::{Endpoint, NetError, NodeIdentity, TlsError, Traffic, certs};
+use seam_io::net::{Endpoint, NetError, NodeIdentity, TlsError, Traffic, certs};
+use seam_types::model::NodeName;
 use tempfile::TempDir;
 
 fn name(text: &str) -> NodeName {

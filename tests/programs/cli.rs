@@ -4,8 +4,8 @@ use std::io::Write;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-use seam::config::Config;
-use seam::policy::record::DecisionRecord;
+use seam_config::Config;
+use seam_cores::policy::record::DecisionRecord;
 
 fn program(path: &str) -> Command {
     let mut command = Command::new(path);

@@ -9,12 +9,12 @@ use axum::http::StatusCode;
 use axum::response::sse::{Event, Sse};
 use axum::routing::{delete, get, post};
 use axum::{Json, Router};
-use seam::agent::api::{Limits, serve};
-use seam::agent::service::Service;
-use seam::config::ApiConfig;
-use seam::metrics::Metrics;
-use seam::model::Profile;
-use seam::whatif::decide_line;
+use seam_config::ApiConfig;
+use seam_daemon::api::{Limits, serve};
+use seam_daemon::metrics::Metrics;
+use seam_daemon::service::Service;
+use seam_sim::whatif::decide_line;
+use seam_types::model::Profile;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 

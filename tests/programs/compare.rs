@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::{Command, Output};
 
-use seam::config::plan::Plan;
+use seam_config::plan::Plan;
 use serde_json::Value;
 
 const SMALL: &str = "faults = ['none', 'stuck']\nloads = [70]\nseeds = 2\nfleet = {prefill = 2, decode = 3}\n\

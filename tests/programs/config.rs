@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use seam::config::{Config, Credentials};
-use seam::model::Mover;
-use seam::unstable::AgentConfig;
+use seam_config::agent::AgentConfig;
+use seam_config::{Config, Credentials};
+use seam_types::model::Mover;
 
 const MINIMAL: &str = r#"
 [node]
@@ -52,7 +52,7 @@ fn gateway_and_router_name_the_same_role() {
         let text = format!("[node]\nname = 'g'\nroles = ['{role}']\n[tls]\ndev = true\n");
         Config::from_toml(&text, "seam.toml").unwrap().node.roles
     };
-    assert_eq!(roles("gateway"), [seam::model::Role::Router]);
+    assert_eq!(roles("gateway"), [seam_types::model::Role::Router]);
     assert_eq!(roles("router"), roles("gateway"));
 }
 

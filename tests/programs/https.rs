@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use seam::net::certs::{self, CA_CERT};
+use seam_io::net::certs::{self, CA_CERT};
 
 use crate::cli_queries::agent;
 use crate::support::tls_proxy::start_tls_proxy;

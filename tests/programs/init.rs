@@ -6,8 +6,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use seam::config::{Config, Credentials};
-use seam::model::Role;
+use seam_config::{Config, Credentials};
+use seam_types::model::Role;
 use tempfile::TempDir;
 
 /// Runs `seamctl` and returns its exit status and combined output.

@@ -17,13 +17,13 @@ use std::process::{Command, Output, Stdio};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use proptest::prelude::*;
-use seam::model::{Outcome, Profile};
-use seam::replay::{
+use seam_io::trace::MAX_LINE_BYTES;
+use seam_lab::replay::{
     ChoicesCsv, MAX_CANDIDATES, MAX_POOLS, Placed, REMEMBERED_REQUESTS, Replay, ReplayError, Settings, Sink, Summary,
     replay,
 };
-use seam::rivals::{Choosable, Policy};
-use seam::trace::MAX_LINE_BYTES;
+use seam_sim::baselines::{Choosable, Policy};
+use seam_types::model::{Outcome, Profile};
 use serde_json::Value;
 
 const TRACE: &str = include_str!("../../src/lab/eval/data/replay_trace.csv");

@@ -2,8 +2,8 @@
 
 use std::process::{Command, Output, Stdio};
 
-use seam::eval::scenario::{DEFAULT_SEED, ScenarioName, decision_trace, named, scenarios_json};
-use seam::policy::record::DecisionRecord;
+use seam_cores::policy::record::DecisionRecord;
+use seam_lab::eval::scenario::{DEFAULT_SEED, ScenarioName, decision_trace, named, scenarios_json};
 use serde_json::Value;
 
 fn simulate(args: &[&str]) -> Output {

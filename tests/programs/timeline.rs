@@ -6,16 +6,17 @@ mod xml;
 use std::path::Path;
 use std::process::{Command, Output};
 
+use seam_cores::health;
+use seam_cores::mesh::{Member, MemberState};
+use seam_cores::policy;
+use seam_cores::policy::overrides::{Override, OverrideTarget};
+use seam_journal::{Entry, Gap, Header, Input, Part, Said, Turn};
+use seam_lab::timeline::{Lack, Options, Picture, Timeline, TimelineError, parse_time};
+use seam_sim::START_MS;
+use seam_types::core::{Mono, Now};
+use seam_types::model::PathState;
+
 use incident::{Incident, write};
-use seam::core::{Mono, Now};
-use seam::health;
-use seam::journal::{Entry, Gap, Header, Input, Part, Said, Turn};
-use seam::mesh::{Member, MemberState};
-use seam::model::PathState;
-use seam::policy;
-use seam::policy::overrides::{Override, OverrideTarget};
-use seam::sim::START_MS;
-use seam::timeline::{Lack, Options, Picture, Timeline, TimelineError, parse_time};
 use xml::Element;
 
 type Journal = (Header, Vec<Entry>);

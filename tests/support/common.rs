@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use seam::api::RouteRequest;
+use seam_types::api::RouteRequest;
 use tokio::time::{Instant, sleep};
 
 /// The timeout for `until`. Ample on any real machine; emulated ones raise it with `SEAM_TEST_PATIENCE_S`.

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use rustix::process::Signal;
-use seam::api::{TransferReport, TransferRequest, TransferResult};
-use seam::arena::Arena;
-use seam::model::{Extent, LeaseId};
+use seam_io::arena::Arena;
+use seam_types::api::{TransferReport, TransferRequest, TransferResult};
+use seam_types::model::{Extent, LeaseId};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
@@ -94,7 +94,7 @@ impl Library<'_> {
                 .collect();
             let hash = self.arena(&site, lease.id.node.as_str()).hash(&lease.extents, count * bytes).unwrap();
             assert_eq!(hash, *blake3::hash(&sent).as_bytes(), "{count} of {bytes}");
-            p0.client.delete::<seam::api::Done>(&format!("/v1/leases/{}", lease.id)).await.unwrap();
+            p0.client.delete::<seam_types::api::Done>(&format!("/v1/leases/{}", lease.id)).await.unwrap();
         }
     }
 

@@ -3,16 +3,16 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use seam::agent::Agent;
-use seam::api::{
+use seam_config::Config;
+use seam_cores::policy::record::DecisionRecord;
+use seam_daemon::Agent;
+use seam_io::arena::Arena;
+use seam_tools::client::{Client, ClientError};
+use seam_types::api::{
     Chunk, LeaseLine, MemberLine, PathLine, RouteRequest, SampleVerdict, TransferAnswer, TransferReport,
     TransferRequest,
 };
-use seam::arena::Arena;
-use seam::client::{Client, ClientError};
-use seam::config::Config;
-use seam::model::{Extent, LeaseId, PathState};
-use seam::policy::record::DecisionRecord;
+use seam_types::model::{Extent, LeaseId, PathState};
 use tempfile::TempDir;
 use tokio::sync::{Mutex, MutexGuard};
 
@@ -153,7 +153,7 @@ impl Host {
     }
 
     pub(crate) async fn release(&self, lease: &LeaseId) -> bool {
-        let done: seam::api::Done = self.client.delete(&format!("/v1/leases/{lease}")).await.unwrap();
+        let done: seam_types::api::Done = self.client.delete(&format!("/v1/leases/{lease}")).await.unwrap();
         done.changed
     }
 

@@ -5,12 +5,12 @@ use std::fs::File;
 use std::io::BufReader;
 use std::path::Path;
 
-use seam::core::Core;
-use seam::health::HealthCore;
-use seam::journal::{Entry, Header, Input, Part, Reader, Said, Snapshot, Taped, Turn, digest, list};
-use seam::ledger::Ledger;
-use seam::mesh::MeshCore;
-use seam::policy::Policy;
+use seam_cores::health::HealthCore;
+use seam_cores::ledger::Ledger;
+use seam_cores::mesh::MeshCore;
+use seam_cores::policy::Policy;
+use seam_journal::{Entry, Header, Input, Part, Reader, Said, Snapshot, Taped, Turn, digest, list};
+use seam_types::core::Core;
 
 /// Reads every segment in a directory, and panics on a damaged entry.
 pub(crate) fn read_segments(dir: &Path) -> Vec<(Header, Vec<Entry>)> {
@@ -22,7 +22,7 @@ pub(crate) fn read_segments_so_far(dir: &Path) -> Vec<(Header, Vec<Entry>)> {
     read(dir, Result::ok)
 }
 
-fn read(dir: &Path, keep: impl Fn(Result<Entry, seam::journal::Damage>) -> Option<Entry>) -> Vec<(Header, Vec<Entry>)> {
+fn read(dir: &Path, keep: impl Fn(Result<Entry, seam_journal::Damage>) -> Option<Entry>) -> Vec<(Header, Vec<Entry>)> {
     let mut segments = Vec::new();
     for segment in list(dir).unwrap_or_default() {
         let Ok(reader) = Reader::open(BufReader::new(File::open(segment.path).unwrap())) else { continue };

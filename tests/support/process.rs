@@ -7,10 +7,10 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
-use seam::api::{LeaseLine, MemberLine, PathLine, RouteRequest, Status, TransferReport, TransferRequest};
-use seam::client::{Client, ClientError};
-use seam::model::{Extent, Lease, LeaseId, PathState};
-use seam::policy::record::DecisionRecord;
+use seam_cores::policy::record::DecisionRecord;
+use seam_tools::client::{Client, ClientError};
+use seam_types::api::{LeaseLine, MemberLine, PathLine, RouteRequest, Status, TransferReport, TransferRequest};
+use seam_types::model::{Extent, Lease, LeaseId, PathState};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 

@@ -1,22 +1,22 @@
-//! Feeds `seam::host` the core outputs and external events in one incarnation's journal, and checks that the inputs it
+//! Feeds `seam_cores::host` the core outputs and external events in one incarnation's journal, and checks that the inputs it
 //! derives for the other cores match the recorded ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use seam::core::{Core, Mono, Now};
-use seam::health::{self, HealthCore, SampleKind};
-use seam::host::directory::Directory;
-use seam::host::errands::policy_said;
-use seam::host::headroom::Headroom;
-use seam::host::lease_calls::Call;
-use seam::host::reports::Reports;
-use seam::host::transfers::Next;
-use seam::host::{Heard, Step, Told};
-use seam::journal::{Entry, Input, Snapshot};
-use seam::ledger::{self, Ledger};
-use seam::mesh::{self, MeshCore, Output};
-use seam::model::{HostRecord, LeaseCall, NodeName, NodeRecord, Role};
-use seam::policy::{self, Policy};
+use seam_cores::health::{self, HealthCore, SampleKind};
+use seam_cores::host::directory::Directory;
+use seam_cores::host::errands::policy_said;
+use seam_cores::host::headroom::Headroom;
+use seam_cores::host::lease_calls::Call;
+use seam_cores::host::reports::Reports;
+use seam_cores::host::transfers::Next;
+use seam_cores::host::{Heard, Step, Told};
+use seam_cores::ledger::{self, Ledger};
+use seam_cores::mesh::{self, MeshCore, Output};
+use seam_cores::policy::{self, Policy};
+use seam_journal::{Entry, Input, Snapshot};
+use seam_types::core::{Core, Mono, Now};
+use seam_types::model::{HostRecord, LeaseCall, NodeName, NodeRecord, Role};
 
 /// A message that has not reached its core after this many milliseconds counts as lost.
 const LATE_MS: u64 = 5_000;

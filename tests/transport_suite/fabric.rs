@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use seam::transport::{PathError, Write};
+use seam_io::transport::{PathError, Write};
 
 use crate::memory::DOUBT;
 use crate::world::{AMPLE, Kind, Node, World, extent, lease, name};

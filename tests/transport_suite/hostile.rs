@@ -7,8 +7,8 @@ use rand::{Rng as _, RngExt as _, SeedableRng as _};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
 use rustls::{DigitallySignedStruct, SignatureScheme};
-use seam::net::NodeIdentity;
-use seam::transport::Backend as _;
+use seam_io::net::NodeIdentity;
+use seam_io::transport::Backend as _;
 
 use crate::world::{AMPLE, Kind, Node, World, extent, lease};
 

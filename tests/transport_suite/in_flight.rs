@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use seam::transport::{PathError, Write};
+use seam_io::transport::{PathError, Write};
 
 use crate::world::{Node, World, extent, lease, name};
 use crate::{AMPLE, MIB};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
-use seam::model::Extent;
+use seam_types::model::Extent;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 

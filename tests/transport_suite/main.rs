@@ -18,6 +18,11 @@ mod world;
 use std::sync::Arc;
 use std::time::Duration;
 
+use seam_io::arena::Arena;
+use seam_io::transport::quic::QuicRail;
+use seam_io::transport::{Backend as _, Blocks, Feed, PathError, Peer, Write, Written};
+use seam_types::model::Extent;
+
 #[cfg(any(feature = "nixl", feature = "ucx", feature = "verbs"))]
 use in_flight::{
     a_large_write_cancelled_in_flight_is_quiet_and_nothing_lands_later,
@@ -25,10 +30,6 @@ use in_flight::{
 };
 use proxy::Proxy;
 use rand::{RngExt as _, SeedableRng as _};
-use seam::arena::Arena;
-use seam::model::Extent;
-use seam::transport::quic::QuicRail;
-use seam::transport::{Backend as _, Blocks, Feed, PathError, Peer, Write, Written};
 use world::{AMPLE, Kind, Ledger, Node, World, extent, lease, name};
 
 const MIB: u64 = 1024 * 1024;

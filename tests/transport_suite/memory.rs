@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
 
-use seam::arena::Arena;
-use seam::model::NodeName;
-use seam::transport::BoxFuture;
-use seam::transport::fabric::{Entry, Fabric, FabricError, Greeting, Link, Opening, Piece, Put, Welcome};
+use seam_io::arena::Arena;
+use seam_io::transport::BoxFuture;
+use seam_io::transport::fabric::{Entry, Fabric, FabricError, Greeting, Link, Opening, Piece, Put, Welcome};
+use seam_types::model::NodeName;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use seam::transport::PathError;
+use seam_io::transport::PathError;
 
 use crate::world::{Kind, World, extent, lease};
 use crate::{BlockOnHere as _, MIB, kill};

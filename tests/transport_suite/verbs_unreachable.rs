@@ -4,10 +4,10 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
-use seam::arena::Arena;
-use seam::transport::BoxFuture;
-use seam::transport::fabric::{Fabric as _, FabricError, Link};
-use seam::transport::verbs::{Verbs, sysfs};
+use seam_io::arena::Arena;
+use seam_io::transport::BoxFuture;
+use seam_io::transport::fabric::{Fabric as _, FabricError, Link};
+use seam_io::transport::verbs::{Verbs, sysfs};
 
 use crate::MIB;
 use crate::world::{AMPLE, Kind, name, verbs};

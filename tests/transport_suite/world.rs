@@ -5,13 +5,13 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use seam::arena::Arena;
-use seam::model::{Extent, LeaseId, NodeName};
-use seam::net::{EndpointOptions, NodeIdentity, ResetSecret};
-use seam::transport::fabric::{Fabric, FabricRail};
-use seam::transport::mock::{FaultSwitch, Faulty};
-use seam::transport::quic::QuicRail;
-use seam::transport::{Backend, BoxFuture, Landing, PathError, Peer, Write, Written};
+use seam_io::arena::Arena;
+use seam_io::net::{EndpointOptions, NodeIdentity, ResetSecret};
+use seam_io::transport::fabric::{Fabric, FabricRail};
+use seam_io::transport::mock::{FaultSwitch, Faulty};
+use seam_io::transport::quic::QuicRail;
+use seam_io::transport::{Backend, BoxFuture, Landing, PathError, Peer, Write, Written};
+use seam_types::model::{Extent, LeaseId, NodeName};
 use tempfile::TempDir;
 use tokio::sync::watch;
 
@@ -51,13 +51,13 @@ impl Kind {
         match self {
             #[cfg(feature = "nixl")]
             Self::Nixl => {
-                let (library, found) = (nixl().library, seam::transport::nixl::find(nixl().library.as_deref()));
+                let (library, found) = (nixl().library, seam_io::transport::nixl::find(nixl().library.as_deref()));
                 assert!(library.is_none() || found.is_ok(), "SEAM_NIXL_LIBRARY: {found:?}");
                 found.inspect_err(|error| println!("skipped: {error}")).is_ok()
             }
             #[cfg(feature = "verbs")]
             Self::Verbs => {
-                let chosen = seam::transport::verbs::sysfs::choose("/".as_ref(), &verbs("p"));
+                let chosen = seam_io::transport::verbs::sysfs::choose("/".as_ref(), &verbs("p"));
                 assert!(std::env::var_os(DEVICES).is_none() || chosen.is_ok(), "{DEVICES}: {chosen:?}");
                 chosen.inspect_err(|error| println!("skipped: {error}")).is_ok()
             }
@@ -71,7 +71,7 @@ impl Kind {
             }
             #[cfg(feature = "ucx")]
             Self::Ucx => {
-                let found = seam::transport::ucx::find(None);
+                let found = seam_io::transport::ucx::find(None);
                 let named = std::env::var_os("SEAM_UCX_LIBRARY");
                 assert!(named.is_none() || found.is_ok(), "SEAM_UCX_LIBRARY: {found:?}");
                 found.inspect_err(|error| println!("skipped: {error}")).is_ok()
@@ -83,9 +83,9 @@ impl Kind {
 
 /// The NIXL configuration, with the library that the environment names.
 #[cfg(feature = "nixl")]
-fn nixl() -> seam::transport::nixl::NixlConfig {
+fn nixl() -> seam_io::transport::nixl::NixlConfig {
     let library = std::env::var_os("SEAM_NIXL_LIBRARY").map(Into::into);
-    seam::transport::nixl::NixlConfig { library, ..Default::default() }
+    seam_io::transport::nixl::NixlConfig { library, ..Default::default() }
 }
 
 /// The variable with the senders' and the receivers' device, comma-separated. Other tests use further entries.
@@ -93,12 +93,12 @@ fn nixl() -> seam::transport::nixl::NixlConfig {
 const DEVICES: &str = "SEAM_VERBS_DEVICES";
 
 #[cfg(feature = "verbs")]
-pub(crate) fn verbs(node: &str) -> seam::transport::verbs::VerbsConfig {
+pub(crate) fn verbs(node: &str) -> seam_io::transport::verbs::VerbsConfig {
     let devices = std::env::var(DEVICES).ok();
     let mut devices = devices.iter().flat_map(|devices| devices.split(',')).map(str::to_owned);
     let (first, second) = (devices.next(), devices.next());
     let device = if node.starts_with('d') { second.or(first) } else { first };
-    seam::transport::verbs::VerbsConfig { device, ..Default::default() }
+    seam_io::transport::verbs::VerbsConfig { device, ..Default::default() }
 }
 
 pub(crate) fn name(text: &str) -> NodeName {
@@ -169,20 +169,20 @@ impl World {
             }
             #[cfg(feature = "nixl")]
             Kind::Nixl => {
-                let started = seam::transport::nixl::Nixl::start(&name(node), &nixl(), true, Arc::clone(&arena));
+                let started = seam_io::transport::nixl::Nixl::start(&name(node), &nixl(), true, Arc::clone(&arena));
                 fabric_rail(bind, &identity, Arc::new(started.unwrap()), &arena, landing)
             }
             #[cfg(feature = "verbs")]
             Kind::Verbs => {
-                let started = seam::transport::verbs::Verbs::start(&verbs(node), true, Arc::clone(&arena));
+                let started = seam_io::transport::verbs::Verbs::start(&verbs(node), true, Arc::clone(&arena));
                 fabric_rail(bind, &identity, Arc::new(started.unwrap()), &arena, landing)
             }
             #[cfg(feature = "ucx")]
             Kind::Ucx | Kind::OldUcx => {
                 let old = std::env::var_os("SEAM_UCX_OLD_LIBRARY").filter(|_| self.kind == Kind::OldUcx);
-                let config = seam::transport::ucx::UcxConfig { library: old.map(Into::into), ..Default::default() };
-                let expected = seam::transport::ucx::Expected { rail: "r0".to_owned(), bandwidth_gbps: 1.0 };
-                let started = seam::transport::ucx::Ucx::start(&config, true, expected, Arc::clone(&arena));
+                let config = seam_io::transport::ucx::UcxConfig { library: old.map(Into::into), ..Default::default() };
+                let expected = seam_io::transport::ucx::Expected { rail: "r0".to_owned(), bandwidth_gbps: 1.0 };
+                let started = seam_io::transport::ucx::Ucx::start(&config, true, expected, Arc::clone(&arena));
                 fabric_rail(bind, &identity, Arc::new(started.unwrap()), &arena, landing)
             }
         };

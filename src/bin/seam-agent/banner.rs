@@ -4,12 +4,13 @@ use std::io::Write;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use seam::agent::Agent;
-use seam::api::Status;
-use seam::config::ApiConfig;
-use seam::unstable::engines::State;
-use seam::unstable::routing::EngineView;
-use seam::unstable::{self, AgentConfig, ConfigSource};
+use seam_config::ApiConfig;
+use seam_config::agent::AgentConfig;
+use seam_config::source::ConfigSource;
+use seam_daemon::Agent;
+use seam_engines::State;
+use seam_router::EngineView;
+use seam_types::api::Status;
 
 /// How long the banner waits for the engines' first polls. It outlasts a poll in which every request times out.
 const FIRST_POLL_TIMEOUT: Duration = Duration::from_secs(6);
@@ -47,7 +48,7 @@ impl Banner {
     /// Waits for each engine's first poll, then prints the banner. Prints nothing if the configuration comes from a
     /// file and every engine is watched by an agent.
     pub(crate) async fn print(&self, agent: &Agent) {
-        let engines = unstable::first_statuses(agent, FIRST_POLL_TIMEOUT).await;
+        let engines = seam_daemon::launch::first_statuses(agent, FIRST_POLL_TIMEOUT).await;
         if !self.is_from_flags && engines.iter().all(|engine| engine.agent.is_some()) {
             return;
         }

@@ -13,8 +13,8 @@ use std::path::PathBuf;
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser};
-use seam::unstable::ConfigSource;
-use seam::unstable::routing::EngineRole;
+use seam_config::source::ConfigSource;
+use seam_router::EngineRole;
 
 use crate::log;
 use discovery::DiscoveryFlags;
@@ -34,7 +34,7 @@ const GATEWAY_FLAGS: [&str; 8] =
     ["worker_urls", "prefill", "decode", "host", "port", "allow_worker_changes", "service_discovery", "tls_cert_path"];
 
 #[derive(Parser)]
-#[command(name = "seam-agent", version = seam::BUILD, max_term_width = 100)]
+#[command(name = "seam-agent", version = seam_journal::BUILD, max_term_width = 100)]
 #[command(about = about(), after_help = ROUTER_POINTER)]
 struct Cli {
     /// Aggregated engines, which run both prefill and decode.

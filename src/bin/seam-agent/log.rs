@@ -9,8 +9,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::ValueEnum;
-use seam::metrics::Metrics;
-use seam::unstable::with_moved_modules;
+use seam_daemon::metrics::Metrics;
 use tracing_subscriber::EnvFilter;
 
 use lines::Lines;
@@ -52,9 +51,7 @@ impl Level {
 /// Starts logging at `level`, or else as `RUST_LOG` says.
 pub(crate) fn start(format: Format, level: Option<Level>) -> anyhow::Result<()> {
     let filter = match (level, std::env::var("RUST_LOG")) {
-        (None, Ok(text)) => {
-            EnvFilter::try_new(with_moved_modules(&text)).with_context(|| format!("RUST_LOG: found {text:?}"))?
-        }
+        (None, Ok(text)) => EnvFilter::try_new(&text).with_context(|| format!("RUST_LOG: found {text:?}"))?,
         (level, _) => EnvFilter::new(level.unwrap_or(Level::Info).filter()),
     };
     let logs = tracing_subscriber::fmt().with_env_filter(filter).with_writer(&*LINES);

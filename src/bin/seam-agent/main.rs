@@ -16,11 +16,12 @@ use std::thread::available_parallelism;
 
 use anyhow::Context;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use seam::agent::mesh::MeshStartError;
-use seam::agent::{Agent, StartError};
-use seam::causes::with_causes;
-use seam::net::NetError;
-use seam::unstable::{self, AgentConfig, FileWatcher};
+use seam_config::agent::AgentConfig;
+use seam_daemon::mesh::MeshStartError;
+use seam_daemon::reload::files::FileWatcher;
+use seam_daemon::{Agent, StartError};
+use seam_io::net::NetError;
+use seam_types::causes::with_causes;
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -72,7 +73,7 @@ fn main() -> ExitCode {
         }
     };
     log::flush();
-    seam::agent::exit(status)
+    seam_daemon::exit(status)
 }
 
 fn run(config: AgentConfig, banner: &Banner) -> anyhow::Result<()> {
@@ -85,7 +86,7 @@ fn run(config: AgentConfig, banner: &Banner) -> anyhow::Result<()> {
         let name = config.node.name.clone();
         let files = FileWatcher::new(&config);
         let agent = tokio::select! {
-            agent = unstable::start(config) => agent.map_err(with_advice).context("the agent failed to start")?,
+            agent = seam_daemon::launch::start(config) => agent.map_err(with_advice).context("the agent failed to start")?,
             () = stop.requested() => return Ok(()),
         };
         tracing::info!(node = %name, api = %agent.api_addr(), "the agent runs");
@@ -116,7 +117,7 @@ async fn shut_down(mut agent: Agent, manager: &ServiceManager) {
     manager.stopping();
     tokio::select! {
         biased;
-        () = unstable::stop_gateway(&mut agent) => {}
+        () = seam_daemon::launch::stop_gateway(&mut agent) => {}
         () = manager.keep_extending_timeout() => {}
     }
     agent.shutdown().await;

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use clap::Subcommand;
-use seam::model::{InvalidName, NodeName};
-use seam::net::certs::{CertsError, init_ca, issue};
-use seam::unstable::Secrets;
+use seam_io::net::certs::{CertsError, init_ca, issue};
+use seam_io::net::secret::Secrets;
+use seam_types::model::{InvalidName, NodeName};
 
 use crate::exit::{Failure, print};
 

@@ -8,10 +8,10 @@ use std::time::{Duration, UNIX_EPOCH};
 use anyhow::anyhow;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgMatches, Args};
-use seam::api::Done;
-use seam::client::{Client, ClientError, segment};
-use seam::unstable::CheckOrder;
-use seam::unstable::routing::{CheckMode, CheckReport, Finding, Grade, LastResult, Part};
+use seam_daemon::service::checks::CheckOrder;
+use seam_router::{CheckMode, CheckReport, Finding, Grade, LastResult, Part};
+use seam_tools::client::{Client, ClientError, segment};
+use seam_types::api::Done;
 use tokio::time::{Instant, sleep};
 
 use crate::exit::{Failure, print, print_json};

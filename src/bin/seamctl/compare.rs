@@ -4,8 +4,8 @@ use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use seam::compare::{Trace, compare, mesh};
-use seam::config::plan::{BUILTIN, Contender, FaultName, MAX_SEEDS, Plan};
+use seam_config::plan::{BUILTIN, Contender, FaultName, MAX_SEEDS, Plan};
+use seam_lab::compare::{Trace, compare, mesh};
 use serde::de::{DeserializeOwned, IntoDeserializer, value};
 use serde_json::{Value, json};
 

@@ -5,8 +5,8 @@ use std::io::{BufRead, BufReader, Read};
 use std::path::PathBuf;
 
 use clap::Args;
-use seam::model::Profile;
-use seam::whatif::{MAX_LINE_BYTES, decide_line};
+use seam_sim::whatif::{MAX_LINE_BYTES, decide_line};
+use seam_types::model::Profile;
 
 use crate::exit::{Failure, print_json};
 

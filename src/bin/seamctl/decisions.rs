@@ -1,13 +1,14 @@
 //! `seamctl decisions`, `why`, `explain` and `route`: list, explain and request routing decisions.
 
 use clap::Args;
-use seam::api::{RouteRequest, Status};
-use seam::client::{Client, segment};
-use seam::config::parse_size;
-use seam::model::{DecisionId, ModelName, NodeName, Outcome, RequestId, Role, WorkloadName};
-use seam::policy::explain::explain;
-use seam::policy::record::DecisionRecord;
-use seam::unstable::{Explanation, TimedFound};
+use seam_config::parse_size;
+use seam_cores::policy::explain::explain;
+use seam_cores::policy::record::DecisionRecord;
+use seam_findings::found::TimedFound;
+use seam_findings::why::Explanation;
+use seam_tools::client::{Client, segment};
+use seam_types::api::{RouteRequest, Status};
+use seam_types::model::{DecisionId, ModelName, NodeName, Outcome, RequestId, Role, WorkloadName};
 use serde_json::Value;
 
 use crate::exit::{Failure, print, print_json};
@@ -278,7 +279,7 @@ impl Route {
 }
 
 /// Formats the chosen host and pool.
-fn target(chosen: &seam::policy::record::Chosen) -> String {
+fn target(chosen: &seam_cores::policy::record::Chosen) -> String {
     match &chosen.node {
         Some(node) => format!("{node} ({})", chosen.pool),
         None => chosen.pool.to_string(),

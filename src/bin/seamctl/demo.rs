@@ -7,9 +7,10 @@ use std::io::Write;
 use std::path::PathBuf;
 
 use clap::Args;
-use seam::demo::{DECODE, DemoError, Options, PREFILL, Progress, REQUESTS, SPEEDUP};
-use seam::trace::KvModel;
-use seam::unstable::demo::{Audience, Noise, start, summary};
+use seam_io::trace::KvModel;
+use seam_tools::demo::noise::Noise;
+use seam_tools::demo::run::{Audience, start, summary};
+use seam_tools::demo::{DECODE, DemoError, Options, PREFILL, Progress, REQUESTS, SPEEDUP};
 
 use crate::exit::{Failure, print};
 use crate::number::{integer, number};
@@ -84,7 +85,7 @@ pub(crate) struct Demo {
 impl Demo {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         if let Ok(filter) = std::env::var("RUST_LOG") {
-            let filter = tracing_subscriber::EnvFilter::new(seam::unstable::with_moved_modules(&filter));
+            let filter = tracing_subscriber::EnvFilter::new(filter);
             tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).init();
         }
         let stop = stop_on_signals()?;

@@ -3,8 +3,10 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use seam::doctor::{Finding, Verdict, examine};
-use seam::unstable::{AgentConfig, examine_engines, examine_gateway_tls, examine_secret};
+use seam_config::agent::AgentConfig;
+use seam_tools::doctor::configured::{examine_gateway_tls, examine_secret};
+use seam_tools::doctor::engine::examine_all as examine_engines;
+use seam_tools::doctor::{Finding, Verdict, examine};
 
 use crate::exit::{Failure, print, print_json};
 use crate::paint;

@@ -9,11 +9,12 @@ use std::time::Duration;
 use anyhow::anyhow;
 use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
-use seam::api::{Done, Status};
-use seam::client::{Client, ClientError, segment};
-use seam::unstable::engines::State;
-use seam::unstable::routing::{EngineRole, EngineView};
-use seam::unstable::{NewEngine, read_secret_file, redacted_path};
+use seam_daemon::service::engines::NewEngine;
+use seam_engines::State;
+use seam_io::secret_files::{read_secret_file, redacted_path};
+use seam_router::{EngineRole, EngineView};
+use seam_tools::client::{Client, ClientError, segment};
+use seam_types::api::{Done, Status};
 use serde_json::Value;
 
 use crate::exit::{Failure, print, print_json};

@@ -3,8 +3,8 @@
 use std::io::{ErrorKind, Write};
 use std::process::ExitCode;
 
-use seam::causes::with_causes;
-use seam::client::ClientError;
+use seam_tools::client::ClientError;
+use seam_types::causes::with_causes;
 
 /// The explanation of exit statuses at the end of `--help`.
 pub(crate) const STATUSES: &str = "Exit status: 0 on success; 1 if the operation or a check \

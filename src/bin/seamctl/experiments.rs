@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use seam::eval::artifacts::{self, Artifact, EvalError, PROFILES, Written};
-use seam::eval::experiments::sheets;
-use seam::model::Profile;
+use seam_lab::eval::artifacts::{self, Artifact, EvalError, PROFILES, Written};
+use seam_lab::eval::experiments::sheets;
+use seam_types::model::Profile;
 use serde_json::json;
 
 use crate::exit::{Failure, print, print_json};

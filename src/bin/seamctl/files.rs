@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use clap::builder::PossibleValue;
 use clap::{Args, ValueEnum};
-use seam::setup::Bundle;
+use seam_tools::setup::Bundle;
 
 use crate::exit::{Failure, print};
 use crate::output::{self, Output};

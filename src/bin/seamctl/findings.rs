@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use seam::console::{Finding, Level, Overview};
-use seam::model::NodeName;
-use seam::unstable::routing::Diagnosis;
+use seam_findings::{Finding, Level, Overview};
+use seam_types::diagnosis::Diagnosis;
+use seam_types::model::NodeName;
 use serde::Deserialize;
 
 use crate::paint::one_line;

@@ -9,10 +9,10 @@ use std::io::IsTerminal;
 use std::path::PathBuf;
 
 use clap::Args;
-use seam::config::EngineUrl;
-use seam::model::{NodeName, Role};
-use seam::net::{Advertised, DEFAULT_MESH_PORT};
-use seam::setup::{CONFIG_FILE, Setting};
+use seam_config::EngineUrl;
+use seam_io::net::{Advertised, DEFAULT_MESH_PORT};
+use seam_tools::setup::{CONFIG_FILE, Setting};
+use seam_types::model::{NodeName, Role};
 
 use crate::exit::{Failure, print};
 use crate::number::integer;

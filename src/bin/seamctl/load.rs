@@ -8,8 +8,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use seam::config::parse_duration;
-use seam::trace::{KV_SCALE, KvModel, Mix, SPEEDUP, Traffic};
+use seam_config::parse_duration;
+use seam_io::trace::{KV_SCALE, KvModel, Mix, SPEEDUP, Traffic};
 
 use crate::exit::{Failure, print, print_json};
 use crate::number::{integer, number};

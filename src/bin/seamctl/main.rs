@@ -43,7 +43,7 @@ use exit::Failure;
 /// Try it without a GPU: seamctl demo --gateway
 #[derive(Parser)]
 #[command(verbatim_doc_comment)]
-#[command(name = "seamctl", version = seam::BUILD, max_term_width = 100, arg_required_else_help = true, after_help = exit::STATUSES)]
+#[command(name = "seamctl", version = seam_journal::BUILD, max_term_width = 100, arg_required_else_help = true, after_help = exit::STATUSES)]
 struct Cli {
     #[command(subcommand)]
     command: Command,

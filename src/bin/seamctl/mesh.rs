@@ -7,11 +7,12 @@ use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use clap::Args;
-use seam::api::Status;
-use seam::client::{Client, ClientError, segment};
-use seam::console::{Condition, Decisions, Host, Paths, Why, clock, names};
-use seam::model::{Blame, NodeName, Role};
-use seam::unstable::AssumedGbps;
+use seam_findings::unknown::AssumedGbps;
+use seam_findings::{Condition, Decisions, Host, Paths, Why, clock};
+use seam_tools::client::{Client, ClientError, segment};
+use seam_types::api::Status;
+use seam_types::diagnosis::names;
+use seam_types::model::{Blame, NodeName, Role};
 use serde_json::Value;
 
 use crate::exit::{Failure, print, print_json};

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use seam::unstable::mock::{Connector, Engine, Faults, Kind, Options, Role, StartError};
+use seam_mock::{Connector, Engine, Faults, Kind, Options, Role, StartError};
 
 use crate::exit::{Failure, print};
 use crate::number::number;

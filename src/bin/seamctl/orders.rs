@@ -4,13 +4,15 @@
 use std::time::{Duration, Instant};
 
 use clap::{ArgGroup, Args, ValueEnum};
-use seam::api::{Done, Status};
-use seam::client::{Client, ClientError};
-use seam::config::parse_duration;
-use seam::console::{Condition, OrderRequest, Ordered, Overview, names};
-use seam::model::{Action, NodeName, WorkloadName};
-use seam::policy::overrides::MAX_OVERRIDE_TTL_MS;
-use seam::unstable::{Evacuation, OrderOutcome};
+use seam_config::parse_duration;
+use seam_cores::policy::overrides::MAX_OVERRIDE_TTL_MS;
+use seam_daemon::service::evacuation::Evacuation;
+use seam_daemon::service::orders::OrderOutcome;
+use seam_findings::{Condition, OrderRequest, Ordered, Overview};
+use seam_tools::client::{Client, ClientError};
+use seam_types::api::{Done, Status};
+use seam_types::diagnosis::names;
+use seam_types::model::{Action, NodeName, WorkloadName};
 use serde::Serialize;
 use serde_json::json;
 

@@ -4,7 +4,7 @@
 use std::ffi::OsStr;
 use std::io::IsTerminal as _;
 
-use seam::model::PathState;
+use seam_types::model::PathState;
 
 /// Whether to use colour: standard output is a capable terminal, and `NO_COLOR` is empty or unset.
 pub(crate) fn colour() -> bool {

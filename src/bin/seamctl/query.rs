@@ -5,11 +5,12 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use seam::api::{Done, LeaseLine, MemberLine, PathLine};
-use seam::client::{Client, segment};
-use seam::console::{Condition, Host, Overview};
-use seam::model::LeaseId;
-use seam::unstable::{known_kv_bytes, read_secret_file, redacted_path};
+use seam_findings::unknown::known_kv_bytes;
+use seam_findings::{Condition, Host, Overview};
+use seam_io::secret_files::{read_secret_file, redacted_path};
+use seam_tools::client::{Client, segment};
+use seam_types::api::{Done, LeaseLine, MemberLine, PathLine};
+use seam_types::model::LeaseId;
 use serde_json::Value;
 
 use crate::exit::{Failure, print, print_json};

@@ -17,11 +17,11 @@ use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
-use seam::model::Profile;
-use seam::replay::{Placed, ReplayError, Settings, Sink, Summary};
-use seam::rivals::{Choosable, Policy};
-use seam::unstable::dynamo::DynamoTrace;
-use seam::unstable::routing_log::ClassChanges;
+use seam_io::trace::dynamo::DynamoTrace;
+use seam_lab::replay::routing::ClassChanges;
+use seam_lab::replay::{Placed, ReplayError, Settings, Sink, Summary};
+use seam_sim::baselines::{Choosable, Policy};
+use seam_types::model::Profile;
 
 use crate::exit::{Failure, print, print_json};
 use crate::number::integer;
@@ -197,7 +197,7 @@ impl Replay {
     }
 
     fn replay(&self, settings: Settings, watch: &mut Watch) -> Result<Summary, Failure> {
-        let mut replay = seam::replay::Replay::new(settings).map_err(failure)?;
+        let mut replay = seam_lab::replay::Replay::new(settings).map_err(failure)?;
         for path in &self.files {
             let (name, input): (String, Box<dyn Read + Send>) = if path.as_os_str() == "-" {
                 ("standard input".to_owned(), Box::new(std::io::stdin()))

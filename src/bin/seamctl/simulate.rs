@@ -4,11 +4,11 @@ use std::fmt::Write as _;
 use std::str::FromStr;
 
 use clap::Args;
-use seam::eval::scenario::{
+use seam_cores::policy::select::Skipped;
+use seam_lab::eval::scenario::{
     Binding, CandidateSummary, DEFAULT_SEED, RouteSummary, ScenarioName, ScenarioResult, Summary, published, run,
 };
-use seam::model::{Outcome, Profile};
-use seam::policy::select::Skipped;
+use seam_types::model::{Outcome, Profile};
 
 use crate::exit::{Failure, print, print_json};
 use crate::number::integer;

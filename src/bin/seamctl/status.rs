@@ -2,13 +2,13 @@
 
 use anyhow::anyhow;
 use clap::Args;
-use seam::api::Status;
-use seam::client::Client;
-use seam::console::{Condition, Level};
-use seam::model::Role;
-use seam::unstable::engines::State;
-use seam::unstable::routing::{CheckReport, EngineView, Finding, NotExcluded};
-use seam::unstable::traffic::MeshTraffic;
+use seam_engines::State;
+use seam_findings::traffic::MeshTraffic;
+use seam_findings::{Condition, Level};
+use seam_router::{CheckReport, EngineView, Finding, NotExcluded};
+use seam_tools::client::Client;
+use seam_types::api::Status;
+use seam_types::model::Role;
 use serde_json::Value;
 
 use crate::engines;

@@ -1,8 +1,8 @@
 //! Text tables and formatting helpers. Output is normally at most 100 columns wide.
 
 use comfy_table::{CellAlignment, ColumnConstraint, ContentArrangement, Table, Width, presets};
-use seam::model::{Outcome, PathState, Reason, Role};
-use seam::policy::select::Skipped;
+use seam_cores::policy::select::Skipped;
+use seam_types::model::{Outcome, PathState, Reason, Role};
 
 /// Maximum table width, in characters.
 const WIDTH: u16 = 100;

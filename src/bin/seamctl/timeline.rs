@@ -6,10 +6,11 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use seam::replay::journal::utc;
-use seam::timeline::{Example, Options, Picture, WIDTH, WIDTHS, parse_time};
-use seam::unstable::dynamo::{self, DynamoTrace};
-use seam::unstable::routing_log::{feed_timeline, recorded_id, request_time};
+use seam_io::trace::dynamo::DynamoTrace;
+use seam_lab::replay::journal::utc;
+use seam_lab::replay::routing::{recorded_id, request_time};
+use seam_lab::timeline::gather::gateway::feed_timeline;
+use seam_lab::timeline::{Example, Options, Picture, WIDTH, WIDTHS, parse_time};
 
 use crate::exit::{Failure, print};
 use crate::number::integer;
@@ -79,7 +80,7 @@ impl Timeline {
             options = around(at, options);
             example = Some(Example { request: id.to_string(), at: utc(at) });
         }
-        let mut timeline = seam::timeline::Timeline::new(options).map_err(Failure::usage)?;
+        let mut timeline = seam_lab::timeline::Timeline::new(options).map_err(Failure::usage)?;
         let segments = history.lives().iter().flat_map(|incarnation| &incarnation.segments);
         let inputs: Vec<PathBuf> =
             segments.map(|segment| segment.path.to_path_buf()).chain(logs.paths().cloned()).collect();
@@ -107,9 +108,10 @@ impl Timeline {
         {
             options = around(request.received_ms, options);
         }
-        let mut timeline = seam::timeline::Timeline::new(options).map_err(Failure::usage)?;
+        let mut timeline = seam_lab::timeline::Timeline::new(options).map_err(Failure::usage)?;
         let output = Output::file(&self.out, trace.files())?;
-        let report = dynamo::feed_timeline(&mut timeline, trace, &names).map_err(Failure::usage)?;
+        let report =
+            seam_lab::timeline::gather::dynamo::feed_timeline(&mut timeline, trace, &names).map_err(Failure::usage)?;
         let notes = replay::dynamo::notes(&report);
         if report.counts.handovers == 0 {
             eprint!("{notes}");

@@ -1,6 +1,6 @@
 //! The gateways' traffic as `seamctl top` shows it, with the console's figures and names.
 
-use seam::unstable::traffic::{Figures, MeshTraffic};
+use seam_findings::traffic::{Figures, MeshTraffic};
 
 use crate::table::{numbers, or_dash};
 

@@ -2,11 +2,12 @@
 //! canaries.
 
 mod peers;
-#[cfg(feature = "agent")]
 mod rails;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use seam_types::core::{Core, Mono, Now};
+use seam_types::model::{BackendKind, PathHealth, PathId, PathSpec, RailName};
 use serde::{Deserialize, Serialize};
 
 use super::live::{Proven, Reference};
@@ -15,8 +16,6 @@ use super::{
     Canary, Discard, Handover, Input, Output, PathReport, ProfileTrack, Sample, SampleKind, SampleOutcome, Settings,
     validation,
 };
-use crate::base::core::{Core, Mono, Now};
-use crate::base::model::{BackendKind, PathHealth, PathId, PathSpec, RailName};
 
 /// A canary's timeout, as a multiple of its usual time plus the path's latency. This is long enough for a path that is
 /// merely slow, but far shorter than the timeout of a transfer.
@@ -321,9 +320,10 @@ impl Core for HealthCore {
 
 #[cfg(test)]
 mod tests {
+    use seam_types::model::PathState;
+
     use super::*;
-    use crate::base::model::PathState;
-    use crate::cores::health::Thresholds;
+    use crate::health::Thresholds;
 
     fn spec(path: &str) -> PathSpec {
         PathSpec { id: path.parse().unwrap(), address: "127.0.0.1:1".into(), bandwidth_gbps: 10.0 }

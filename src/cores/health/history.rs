@@ -1,9 +1,10 @@
 //! Computes a path's health from a list of samples, without a core. Used by what-if queries and scenarios.
 
+use seam_types::core::Mono;
+use seam_types::model::{PathHealth, Profile};
+
 use super::window::Point;
 use super::{ProfileTrack, Settings, Thresholds};
-use crate::base::core::Mono;
-use crate::base::model::{PathHealth, Profile};
 
 /// The value that stands for the current time. It is large enough to date a sample a day earlier, and 100,000 more
 /// samples at one-second intervals before that.

@@ -33,14 +33,14 @@ mod window;
 
 use std::collections::VecDeque;
 
+use seam_types::core::Mono;
+use seam_types::model::{PathHealth, PathState};
 use serde::{Deserialize, Serialize};
 
 use super::score::gfs;
 use super::validation::ValidSample;
 use super::window::Point;
 use super::{Discard, Handover, Sample, SampleKind, SampleOutcome, Settings, Thresholds, gfs_of_state};
-use crate::base::core::Mono;
-use crate::base::model::{PathHealth, PathState};
 
 pub use bandwidth::{
     BANDWIDTH_HYSTERESIS, BULK_FRESH_MS, BULK_SAMPLES, BandwidthTrack, COLLAPSE_MS, LONG_WIRE_MS, MIN_BULK_SAMPLES,
@@ -49,7 +49,7 @@ pub use bandwidth::{
 use baseline::Baseline;
 pub use flaps::{Flaps, MAX_SLOWDOWN};
 pub use latency::LatencyTrack;
-pub(crate) use noise::Noise;
+pub use noise::Noise;
 pub(crate) use probe_speed::is_far_slower;
 pub use proven::{PROVEN_FOR_MS, Proven};
 pub(super) use reference::Reference;
@@ -286,7 +286,6 @@ impl MeshTrack {
     }
 
     /// The noise that this path shares with its peers, if that is more than a quiet network has.
-    #[cfg(feature = "agent")]
     pub(super) fn shared_noise(&self) -> Option<Noise> {
         self.shared_noise
     }

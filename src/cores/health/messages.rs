@@ -1,10 +1,10 @@
 //! The inputs and outputs of the health core. They are journaled, so their names and contents must stay stable.
 
+use seam_types::model::{PathHealth, PathId, PathSpec, PathState};
 use serde::{Deserialize, Serialize};
 
 use super::sample::{Discard, Handover, Sample};
 use super::settings::{InvalidSettings, Settings};
-use crate::base::model::{PathHealth, PathId, PathSpec, PathState};
 
 /// An input to the health core from its caller (the I/O shell).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -18,4 +18,4 @@ pub const MIN_SPACING_MS: u64 = 250;
 /// Maximum wire time of a bulk probe, in milliseconds: twice the minimum for a bandwidth sample.
 pub const BULK_WIRE_MS: f64 = 2.0 * MIN_BULK_WIRE_MS;
 /// The size of a probe that screens a path for a collapse, in bytes. It takes 20 ms at 100 Mb/s.
-pub(crate) const SCREENING_BYTES: u32 = 256 * 1024;
+pub const SCREENING_BYTES: u32 = 256 * 1024;

@@ -1,5 +1,7 @@
 //! The health core's differences between profiles: which samples count, and which track evaluates them.
 
+use seam_types::core::Mono;
+use seam_types::model::{PathHealth, PathState, Profile};
 use serde::{Deserialize, Serialize};
 
 use super::live::{Proven, Reference};
@@ -7,8 +9,6 @@ use super::state::StateTrack;
 use super::validation::{RAIL_QUEUE_BYTES, ValidSample};
 use super::window::Point;
 use super::{Discard, MeshTrack, Sample, SampleKind, SampleOutcome, Settings, Thresholds, Track};
-use crate::base::core::Mono;
-use crate::base::model::{PathHealth, PathState, Profile};
 
 impl Settings {
     /// Whether samples are discarded if taken during a stall of this host, or for an earlier incarnation of the peer.

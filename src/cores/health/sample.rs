@@ -1,9 +1,8 @@
 //! The measurements that the health core takes in, and the reasons for which it discards one.
 
+use seam_types::core::Mono;
+use seam_types::model::{PathId, coded};
 use serde::{Deserialize, Serialize};
-
-use crate::base::core::Mono;
-use crate::base::model::{PathId, coded};
 
 /// The source of a sample.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,7 +60,7 @@ impl Sample {
     }
 
     /// Returns the start time, given the core's time `now`.
-    pub(crate) fn began(&self, now: Mono) -> Mono {
+    pub fn began(&self, now: Mono) -> Mono {
         let elapsed_ns = if self.elapsed_ms >= 0.0 { self.elapsed_ms * 1e6 } else { 0.0 };
         // If the start would be before the clock's zero, use zero.
         Mono(self.taken.unwrap_or(now).0.saturating_sub(elapsed_ns as u64))
@@ -85,7 +84,7 @@ pub struct Handover {
 
 impl Handover {
     /// Whether the bounds of its duration are in order and plausible.
-    pub(crate) fn is_valid(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         (0.0..=self.most_ms).contains(&self.least_ms) && self.most_ms <= super::MAX_ELAPSED_MS
     }
 }

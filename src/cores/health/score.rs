@@ -1,9 +1,9 @@
 //! The Gray Failure Score (GFS) of a sample window, and the thresholds of the health and policy rules.
 
+use seam_types::model::Profile;
 use serde::{Deserialize, Serialize};
 
 use super::window::WindowStats;
-use crate::base::model::Profile;
 
 /// Weight of the extra GFS term for a path that is both slow and lossy.
 pub const LATENCY_DROP_INTERACTION: f64 = 0.15;
@@ -22,7 +22,7 @@ pub fn gfs(thresholds: &Thresholds, stats: &WindowStats) -> f64 {
 }
 
 /// The GFS of three signals, each in [0, 1].
-pub(crate) fn weigh_signals(thresholds: &Thresholds, latency: f64, jitter: f64, drop: f64) -> f64 {
+pub fn weigh_signals(thresholds: &Thresholds, latency: f64, jitter: f64, drop: f64) -> f64 {
     let weighted = thresholds.w_latency * latency + thresholds.w_jitter * jitter + thresholds.w_drop * drop;
     (weighted + LATENCY_DROP_INTERACTION * latency * drop).min(1.0)
 }

@@ -1,9 +1,9 @@
 //! The health core's settings and their validation.
 
+use seam_types::model::Profile;
 use serde::{Deserialize, Serialize};
 
 use super::score::{ThresholdError, Thresholds};
-use crate::base::model::Profile;
 
 /// The health core's part of the configuration.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -3,10 +3,10 @@
 
 use std::collections::VecDeque;
 
+use seam_types::core::Mono;
 use serde::{Deserialize, Serialize};
 
 use super::Sample;
-use crate::base::core::Mono;
 
 /// Maximum number of samples considered, over all paths.
 pub const STALL_SAMPLES: usize = 20;

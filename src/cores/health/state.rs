@@ -12,10 +12,10 @@
 //! windows persist. The reference profile never enters QUARANTINED, and treats a path in that state like
 //! QUARANTINE_CANDIDATE.
 
+use seam_types::model::PathState;
 use serde::{Deserialize, Serialize};
 
 use super::score::Thresholds;
-use crate::base::model::PathState;
 
 /// A window with a GFS above this is bad; at or below it, clean.
 pub const BAD_ABOVE: f64 = 0.18;
@@ -29,7 +29,7 @@ pub const RELEASE_BELOW: f64 = 0.15;
 
 /// The nominal GFS of a state that was caused by evidence other than latency and loss. It is the middle of the state's
 /// GFS band.
-pub(crate) fn gfs_of_state(state: PathState) -> f64 {
+pub fn gfs_of_state(state: PathState) -> f64 {
     match state {
         PathState::Healthy | PathState::Restored => 0.0,
         PathState::DegradedUsable => BAD_ABOVE.midpoint(RESTRICTED_ABOVE),

@@ -1,11 +1,11 @@
 //! Tracks one path's health under the reference profile: a sample window and a state machine.
 
+use seam_types::model::PathHealth;
 use serde::{Deserialize, Serialize};
 
 use super::score::{Thresholds, gfs};
 use super::state::StateTrack;
 use super::window::{Point, Window};
-use crate::base::model::PathHealth;
 
 /// The window and the state of one path, wherever its samples come from.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

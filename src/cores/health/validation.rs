@@ -81,9 +81,10 @@ pub(super) fn wire_ms(bytes: f64, bandwidth_gbps: f64) -> f64 {
 
 #[cfg(test)]
 mod tests {
+    use seam_types::model::Profile;
+
     use super::*;
-    use crate::base::model::Profile;
-    use crate::cores::health::SampleKind;
+    use crate::health::SampleKind;
 
     fn sample(elapsed_ms: f64, bytes: u64) -> Sample {
         Sample {

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use seam_types::model::{Generation, NodeName, NodeRecord, PathSpec, RailRecord, Role, paths_between};
+
 use super::{Step, Told};
-use crate::base::model::{Generation, NodeName, NodeRecord, PathSpec, RailRecord, Role, paths_between};
-use crate::cores::mesh::MeshEvent;
-use crate::cores::{health, ledger, policy};
+use crate::mesh::MeshEvent;
+use crate::{health, ledger, policy};
 
 /// The other nodes that are alive.
 #[derive(Clone, Debug)]
@@ -51,7 +52,7 @@ impl Directory {
     }
 
     /// Whether KV caches are on their way to a peer, according to its last gossiped load record.
-    pub(crate) fn is_receiving(&self, node: &NodeName) -> bool {
+    pub fn is_receiving(&self, node: &NodeName) -> bool {
         self.receiving.contains(node)
     }
 
@@ -138,8 +139,9 @@ fn path_gone(path: &PathSpec, out: &mut Vec<Step>) {
 
 #[cfg(test)]
 mod tests {
+    use seam_types::model::BackendKind;
+
     use super::*;
-    use crate::base::model::BackendKind;
 
     fn rail(address: &str) -> RailRecord {
         RailRecord {

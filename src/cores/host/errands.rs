@@ -1,10 +1,11 @@
 //! Turns the policy's outputs into steps: lease calls, stopping an attempt, and prioritising probes of a chosen path.
 
+use seam_types::model::LeaseCall;
+
 use super::Step;
 use super::lease_calls::Call;
-use crate::base::model::LeaseCall;
-use crate::cores::policy::record::DecisionRecord;
-use crate::cores::policy::{Input, Output};
+use crate::policy::record::DecisionRecord;
+use crate::policy::{Input, Output};
 
 /// Appends the steps for one policy output. A response to a call, such as [`Output::Answer`], adds no step: the caller
 /// sends it to whoever made that call.

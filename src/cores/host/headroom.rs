@@ -1,9 +1,10 @@
 //! Publishes a decode host's load and state, as its ledger reports them, to its own policy and to the mesh.
 
+use seam_types::model::{Generation, HostRecord, NodeName};
+
 use super::{Step, Told};
-use crate::base::model::{Generation, HostRecord, NodeName};
-use crate::cores::ledger::{Ledger, Output, Stage};
-use crate::cores::{mesh, policy};
+use crate::ledger::{Ledger, Output, Stage};
+use crate::{mesh, policy};
 
 /// The publisher of one incarnation's load and host records.
 #[derive(Clone, Debug)]

@@ -1,7 +1,8 @@
 //! Timeouts and retry rules for calls to other hosts' ledgers.
 
-use crate::base::model::{LeaseAsk, LeaseCall, LeaseCallReply, LeaseId, LeaseRefusal, LeaseReply, NodeName};
-use crate::cores::policy;
+use seam_types::model::{LeaseAsk, LeaseCall, LeaseCallReply, LeaseId, LeaseRefusal, LeaseReply, NodeName};
+
+use crate::policy;
 
 /// How long a lease request keeps waiting for a grant after the policy's own timeout, in milliseconds. A grant that
 /// arrives in this time is given up, so that it does not occupy a session for its whole TTL.

@@ -16,22 +16,22 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
+use seam_types::core::Mono;
+use seam_types::model::{PathId, PathSpec, RailName};
 use serde::{Deserialize, Serialize};
 
 use super::transfers::{Ended, Measured};
-use crate::base::core::Mono;
-use crate::base::model::{PathId, PathSpec, RailName};
-use crate::cores::health::pace::{
+use crate::health::pace::{
     BULK_WIRE_MS, DEADLINE_INTERVALS, JITTER, MAX_DEADLINE_MS, MIN_DEADLINE_MS, MIN_SPACING_MS, UNPROVEN_RATE,
 };
-use crate::cores::health::{Canary, Sample, SampleKind, SampleOutcome};
-use crate::cores::policy::tie;
+use crate::health::{Canary, Sample, SampleKind, SampleOutcome};
+use crate::policy::tie;
 use budget::Budget;
-pub(crate) use confirm::Interference;
+pub use confirm::Interference;
 use confirm::{BulkFilter, Expected, LatencyFilter, Limits, wire_ms};
 pub use hints::Hints;
 use screening::Screening;
-pub(crate) use verdict::Verdict;
+pub use verdict::Verdict;
 
 /// The share of the probe budget for the active set of paths. What this share and `EXPLORE_SHARE` leave over is for
 /// unproven paths and bulk probes.
@@ -83,7 +83,7 @@ pub struct Probe {
     /// Whether a small probe on this path has had a response before.
     pub warm: bool,
     /// The expected duration; `None` if the result counts without confirmation.
-    pub(crate) expected: Option<Expected>,
+    pub expected: Option<Expected>,
     /// The probe only [screens](screening) its path, and gives no sample.
     is_screening: bool,
     number: u64,

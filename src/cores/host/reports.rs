@@ -1,11 +1,12 @@
 //! Routes the health core's outputs: every path report goes to the policy, and unhealthy paths also go to the mesh.
 
+use seam_types::core::{Mono, Now};
+use seam_types::model::{ObservedPath, PathState};
+
 use super::{Step, Told};
-use crate::base::core::{Mono, Now};
-use crate::base::model::{ObservedPath, PathState};
-use crate::cores::health::{HealthCore, Output};
-use crate::cores::mesh::{self, chunk_paths};
-use crate::cores::policy;
+use crate::health::{HealthCore, Output};
+use crate::mesh::{self, chunk_paths};
+use crate::policy;
 
 /// Minimum interval between publications to the mesh, in milliseconds.
 const PUBLISH_INTERVAL_MS: u64 = 200;
@@ -59,10 +60,11 @@ impl Reports {
 
 #[cfg(test)]
 mod tests {
+    use seam_types::core::Mono;
+    use seam_types::model::{PathHealth, PathId};
+
     use super::*;
-    use crate::base::core::Mono;
-    use crate::base::model::{PathHealth, PathId};
-    use crate::cores::health::PathReport;
+    use crate::health::PathReport;
 
     #[test]
     fn publishing_is_rate_limited_except_when_the_last_path_goes() {

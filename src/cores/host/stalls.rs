@@ -3,8 +3,9 @@
 
 use std::collections::VecDeque;
 
-use crate::base::core::Mono;
-use crate::cores::health::stall::CATCH_UP_MS;
+use seam_types::core::Mono;
+
+use crate::health::stall::CATCH_UP_MS;
 
 /// Maximum stalls kept; the oldest are evicted.
 const MAX_STALLS: usize = 256;

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use seam_types::core::Mono;
+use seam_types::model::{LeaseId, PathId, PathSpec};
 use serde::{Deserialize, Serialize};
 
-use crate::base::core::Mono;
-use crate::base::model::{LeaseId, PathId, PathSpec};
-use crate::cores::health::{Sample, SampleKind, SampleOutcome};
-use crate::cores::policy::Input;
+use crate::health::{Sample, SampleKind, SampleOutcome};
+use crate::policy::Input;
 
 /// A transfer that timed out counts against its path only if the timeout was at least this many milliseconds plus twice
 /// the wire time. Even a healthy path could miss a shorter timeout.

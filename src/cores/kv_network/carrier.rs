@@ -6,8 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use seam_types::model::NodeName;
+
 use super::tcp::DECAY;
-use crate::base::model::NodeName;
 
 /// The minimum number of recent bytes that is needed for a verdict.
 const MIN_BYTES: f64 = 1_048_576.0;
@@ -28,26 +29,26 @@ const READINGS_TO_RESTORE: u32 = 3;
 /// The ports and interfaces that have carried the KV caches. If all fields are empty, the caches came over shared
 /// memory, NVLink or another route that the agent cannot observe.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Carrier {
-    pub(crate) rdma: Vec<String>,
+pub struct Carrier {
+    pub rdma: Vec<String>,
     /// The interfaces, each with the address that the connections use.
-    pub(crate) tcp: Vec<(String, IpAddr)>,
+    pub tcp: Vec<(String, IpAddr)>,
     /// The prefill hosts whose KV caches came over TCP.
-    pub(crate) tcp_peers: Vec<NodeName>,
+    pub tcp_peers: Vec<NodeName>,
     /// The interfaces by which each prefill host's KV caches last came.
-    pub(crate) routes: BTreeMap<NodeName, BTreeSet<String>>,
+    pub routes: BTreeMap<NodeName, BTreeSet<String>>,
 }
 
 /// An RDMA port or a TCP route over which bytes arrive.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Channel {
+pub enum Channel {
     Rdma(String),
     Tcp { interface: String, address: IpAddr, peer: NodeName },
 }
 
 impl Carrier {
     /// Whether a prefill host uses this interface. Also true if the host's route is not known yet.
-    pub(crate) fn serves(&self, peer: &NodeName, interface: &str) -> bool {
+    pub fn serves(&self, peer: &NodeName, interface: &str) -> bool {
         self.routes.get(peer).is_none_or(|used| used.contains(interface))
     }
 
@@ -98,18 +99,18 @@ impl Carrier {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Detector {
+pub struct Detector {
     fetched: f64,
     /// One entry for each channel that has lately carried bytes.
     received: Vec<(Channel, f64)>,
     /// The readings in a row that have contradicted the verdict.
     contradictions: u32,
     /// The host has RDMA ports whose bytes cannot be read.
-    pub(crate) lacks_rdma_counters: bool,
+    pub lacks_rdma_counters: bool,
     /// A link is faulty. Requests avoid it, so its lack of traffic does not mean that the engines have switched to
     /// another route.
-    pub(crate) has_faulty_link: bool,
-    pub(crate) verdict: Option<Carrier>,
+    pub has_faulty_link: bool,
+    pub verdict: Option<Carrier>,
     had_faulty_link: bool,
     /// An engine has restarted since the verdict was reached, so the next traffic replaces the whole verdict.
     is_outdated: bool,
@@ -123,14 +124,14 @@ pub(crate) struct Detector {
 
 impl Detector {
     /// Whether the KV caches arrive without crossing the network, as they do over NVLink.
-    pub(crate) fn bypasses_network(&self) -> bool {
+    pub fn bypasses_network(&self) -> bool {
         self.idle_readings >= READINGS_TO_CHANGE && self.verdict.as_ref().is_some_and(|it| it.kinds() == (true, true))
     }
 
     /// Records an engine restart, after which the engine may use other ports. If a link is faulty, the verdict on what
     /// carries the KV caches is suspended. If it stayed in force, requests would keep avoiding the link, and no
     /// transfer would reveal the new ports.
-    pub(crate) fn record_restart(&mut self) {
+    pub fn record_restart(&mut self) {
         self.forget_bytes();
         self.is_outdated = true;
         self.was_network_used = false;
@@ -144,7 +145,7 @@ impl Detector {
 
     /// Restores a suspended verdict if requests keep waiting and nothing arrives, because that shows that the restart
     /// did not fix the fault.
-    pub(crate) fn record_waiting(&mut self, is_waiting: bool) {
+    pub fn record_waiting(&mut self, is_waiting: bool) {
         let Some((_, readings)) = &mut self.suspended else { return };
         *readings = if is_waiting { *readings + 1 } else { 0 };
         if *readings >= READINGS_TO_RESTORE {
@@ -159,7 +160,7 @@ impl Detector {
 
     /// Updates the verdict with the bytes received since the last reading. `fetched` is the engines' own count, or
     /// `None` if they report none.
-    pub(crate) fn update(&mut self, fetched: Option<u64>, received: Vec<(Channel, u64)>) {
+    pub fn update(&mut self, fetched: Option<u64>, received: Vec<(Channel, u64)>) {
         if self.has_faulty_link && !self.had_faulty_link {
             self.forget_bytes();
         }

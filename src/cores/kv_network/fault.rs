@@ -2,15 +2,16 @@
 
 use std::fmt;
 
+use seam_types::model::{PathHealth, PathState};
+
 use super::train::FLOWS;
-use crate::base::model::{PathHealth, PathState};
-use crate::cores::health::gfs_of_state;
+use crate::health::gfs_of_state;
 
 /// At or above this share of lost packets, transfers hang or fail instead of slowing down.
 const SEVERE_LOSS: f64 = 0.2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Cause {
+pub enum Cause {
     /// Packets are lost at random.
     Loss,
     /// Only this many flows lose packets.
@@ -27,19 +28,19 @@ pub(crate) enum Cause {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct Fault {
-    pub(crate) cause: Cause,
+pub struct Fault {
+    pub cause: Cause,
     /// The share of a transfer's packets that would be lost.
-    pub(crate) loss: f64,
+    pub loss: f64,
 }
 
 impl Fault {
-    pub(crate) fn is_severe(&self) -> bool {
+    pub fn is_severe(&self) -> bool {
         self.loss >= SEVERE_LOSS
     }
 
     /// The best health that a path over the link can have.
-    pub(crate) fn health(&self) -> PathHealth {
+    pub fn health(&self) -> PathHealth {
         let state = if self.is_severe() { PathState::QuarantineCandidate } else { PathState::DegradedRestricted };
         PathHealth {
             state,
@@ -50,7 +51,7 @@ impl Fault {
         }
     }
 
-    pub(crate) fn advice(&self) -> &'static str {
+    pub fn advice(&self) -> &'static str {
         match self.cause {
             Cause::Loss => "check the cables, the transceivers and the switch ports' error counters",
             Cause::SomeFlows(_) => "check each member of the ECMP group or bond between them",

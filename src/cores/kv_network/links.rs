@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
+use seam_types::core::Mono;
+use seam_types::model::NodeName;
+
 use super::fault::{Cause, Fault};
 use super::loss::LossTrack;
 use super::ports::Port;
 use super::tcp::{Connection, Retransmissions};
 use super::train::{Ack, Train};
-use crate::base::core::Mono;
-use crate::base::model::NodeName;
 
 /// The maximum number of links. Any beyond it are not probed.
 const MAX_LINKS: usize = 8_192;
@@ -17,7 +18,7 @@ const MAX_LINKS: usize = 8_192;
 const MAX_GONE: usize = 256;
 /// The interval between two trains (bursts of UDP probes) on one link, in milliseconds. The real interval is longer if
 /// the host's limit on probes per second does not allow this rate on all links.
-pub(crate) const TRAIN_INTERVAL_MS: u64 = 250;
+pub const TRAIN_INTERVAL_MS: u64 = 250;
 /// The minimum interval between two RDMA writes that probe one link, in milliseconds.
 const WRITE_INTERVAL_MS: u64 = 500;
 /// RDMA writes are retried with exponential backoff on a link where none has ever succeeded. This is the longest
@@ -35,10 +36,10 @@ const WRITES_TO_FAIL: u32 = 3;
 const MAX_UNSENT_WRITES: u32 = 20;
 
 #[derive(Debug)]
-pub(crate) struct Link {
-    pub(crate) peer: NodeName,
-    pub(crate) own: Port,
-    pub(crate) theirs: Port,
+pub struct Link {
+    pub peer: NodeName,
+    pub own: Port,
+    pub theirs: Port,
     pub(super) trains: LossTrack,
     pub(super) writes: WriteTrack,
     pub(super) retransmissions: Retransmissions,
@@ -64,11 +65,11 @@ pub(super) struct WriteTrack {
 }
 
 impl Link {
-    pub(crate) fn key(&self) -> (&NodeName, &str, &str) {
+    pub fn key(&self) -> (&NodeName, &str, &str) {
         (&self.peer, &self.own.name, &self.theirs.name)
     }
 
-    pub(crate) fn fault(&self) -> Option<Fault> {
+    pub fn fault(&self) -> Option<Fault> {
         if self.trains.fault.is_none() && self.writes.shortest_us.is_some() && self.writes.is_failing {
             return Some(Fault { cause: Cause::Rdma { udp_passes: self.trains.is_measured() }, loss: 1.0 });
         }
@@ -76,15 +77,15 @@ impl Link {
     }
 
     /// The fault, unless the KV caches bypass the link.
-    pub(crate) fn kv_fault(&self) -> Option<Fault> {
+    pub fn kv_fault(&self) -> Option<Fault> {
         if self.theirs.is_bypassed { None } else { self.fault() }
     }
 
-    pub(crate) fn is_measured(&self) -> bool {
+    pub fn is_measured(&self) -> bool {
         self.trains.is_measured() || self.writes.shortest_us.is_some()
     }
 
-    pub(crate) fn base_round_trip_us(&self) -> Option<u32> {
+    pub fn base_round_trip_us(&self) -> Option<u32> {
         self.trains.base_round_trip_us().or(self.writes.shortest_us)
     }
 
@@ -132,7 +133,7 @@ impl Link {
 
 /// The result of an RDMA write.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Written {
+pub enum Written {
     Passed {
         us: u32,
     },
@@ -142,16 +143,16 @@ pub(crate) enum Written {
 }
 
 /// The probes of one link that are due.
-pub(crate) struct Turn {
-    pub(crate) link: u64,
-    pub(crate) train: Option<Train>,
+pub struct Turn {
+    pub link: u64,
+    pub train: Option<Train>,
     /// Send an RDMA write, and report it to [`Links::record_write`].
-    pub(crate) writes: bool,
+    pub writes: bool,
 }
 
 /// The narrowest set of transfers that a link's fault counts against.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Scope {
+pub enum Scope {
     /// The ranks that use this host's port.
     OwnRanks,
     /// The ranks that use the peer's port.
@@ -164,7 +165,7 @@ pub(crate) enum Scope {
 
 /// The links by their ids, which are never reused.
 #[derive(Debug, Default)]
-pub(crate) struct Links {
+pub struct Links {
     all: BTreeMap<u64, Link>,
     next_id: u64,
     /// The links that were faulty when they were removed, newest first. They are kept because a restart of the peer's
@@ -172,32 +173,26 @@ pub(crate) struct Links {
     gone: Vec<Link>,
     /// The drained hosts. Maintenance may explain their bad links, so those links are not evidence against this host's
     /// ports.
-    pub(crate) drained: BTreeSet<NodeName>,
+    pub drained: BTreeSet<NodeName>,
 }
 
 impl Links {
     /// A random `first_id` keeps outsiders from forging acknowledgements.
-    pub(crate) fn new(first_id: u64) -> Self {
+    pub fn new(first_id: u64) -> Self {
         Self { next_id: first_id / 2, ..Self::default() }
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Link> + Clone {
+    pub fn iter(&self) -> impl Iterator<Item = &Link> + Clone {
         self.all.values()
     }
 
-    pub(crate) fn get(&self, id: u64) -> Option<&Link> {
+    pub fn get(&self, id: u64) -> Option<&Link> {
         self.all.get(&id)
     }
 
     /// Replaces the links to a peer, based on its response to a request that was sent at `asked_at`. Returns the number
     /// of links that were left out because of the limit.
-    pub(crate) fn update_peer(
-        &mut self,
-        now: Mono,
-        asked_at: Mono,
-        peer: &NodeName,
-        mut pairs: Vec<(&Port, &Port)>,
-    ) -> usize {
+    pub fn update_peer(&mut self, now: Mono, asked_at: Mono, peer: &NodeName, mut pairs: Vec<(&Port, &Port)>) -> usize {
         self.retain(&mut |link| {
             if link.peer != *peer {
                 return true;
@@ -238,7 +233,7 @@ impl Links {
         pairs.len().saturating_sub(free)
     }
 
-    pub(crate) fn retain_peers(&mut self, keep: &dyn Fn(&NodeName) -> bool) {
+    pub fn retain_peers(&mut self, keep: &dyn Fn(&NodeName) -> bool) {
         self.retain(&mut |link| keep(&link.peer));
     }
 
@@ -253,19 +248,19 @@ impl Links {
 
     /// Lost packets normally count only after the peer has confirmed that it did not drop them itself. This waives that
     /// confirmation for the trains sent up to `until`, on the links that `is_meant` selects.
-    pub(crate) fn confirm(&mut self, now: Mono, until: Mono, is_meant: &dyn Fn(&Link) -> bool) {
+    pub fn confirm(&mut self, now: Mono, until: Mono, is_meant: &dyn Fn(&Link) -> bool) {
         self.all.values_mut().filter(|link| is_meant(link)).for_each(|link| link.trains.confirm(now, until));
     }
 
     /// The time between two turns, in milliseconds. In each turn, one link is probed. Spreading the turns evenly keeps
     /// one train from queueing behind another.
-    pub(crate) fn turn_interval_ms(&self, budget_per_s: u32) -> u64 {
+    pub fn turn_interval_ms(&self, budget_per_s: u32) -> u64 {
         TRAIN_INTERVAL_MS.div_ceil(self.all.len().max(1) as u64).max(1_000_u64.div_ceil(budget_per_s.max(1).into()))
     }
 
     /// Starts the next turn. Of the links that are due, it probes the one whose waiting time, multiplied by its weight,
     /// is the greatest.
-    pub(crate) fn next_turn(&mut self, now: Mono) -> Option<Turn> {
+    pub fn next_turn(&mut self, now: Mono) -> Option<Turn> {
         // Allow 10 % of slack, so that timer jitter does not make a link miss its turn.
         let due = self.all.iter().filter(|(_, link)| now.ms_since(link.probed_at) >= TRAIN_INTERVAL_MS * 9 / 10);
         let (&id, link) = due.max_by_key(|(_, link)| now.ms_since(link.probed_at) * link.weight())?;
@@ -299,19 +294,19 @@ impl Links {
         waiting.all(|it| it.began_at >= link.writes.began_at && now.ms_since(it.began_at) >= backoff_ms)
     }
 
-    pub(crate) fn record_sent(&mut self, now: Mono, train: &Train) {
+    pub fn record_sent(&mut self, now: Mono, train: &Train) {
         if let Some(link) = self.all.get_mut(&train.link) {
             link.trains.record_sent(now, train.number);
         }
     }
 
-    pub(crate) fn record_ack(&mut self, ack: &Ack) {
+    pub fn record_ack(&mut self, ack: &Ack) {
         if let Some(link) = self.all.get_mut(&ack.link) {
             link.trains.record_ack(ack);
         }
     }
 
-    pub(crate) fn record_write(&mut self, link: u64, written: Written) {
+    pub fn record_write(&mut self, link: u64, written: Written) {
         let Some(Link { writes, .. }) = self.all.get_mut(&link) else { return };
         writes.is_in_flight = false;
         writes.unsent = if matches!(written, Written::NotSent) { writes.unsent.saturating_add(1) } else { 0 };
@@ -341,7 +336,7 @@ impl Links {
     }
 
     /// Records what this host's TCP connections have sent since their last reading.
-    pub(crate) fn record_connections(&mut self, connections: &[Connection]) {
+    pub fn record_connections(&mut self, connections: &[Connection]) {
         for link in self.all.values_mut().filter(|link| !link.theirs.is_rdma) {
             if link.fault().is_some() {
                 // Reset the retransmissions, because the fault explains them and they must not be reported after it has
@@ -355,18 +350,18 @@ impl Links {
     }
 
     /// Drops the unanswered trains of a port whose sockets are about to close.
-    pub(crate) fn excuse_port(&mut self, port: &str) {
+    pub fn excuse_port(&mut self, port: &str) {
         self.all.values_mut().filter(|link| link.own.name == port).for_each(|link| link.trains.excuse());
     }
 
     /// Whether all links of a port are free of loss, so that the port can switch to probing other flows.
-    pub(crate) fn is_lossless(&self, port: &str) -> bool {
+    pub fn is_lossless(&self, port: &str) -> bool {
         self.iter().all(|link| link.own.name != port || link.weight() == 1 && !link.trains.has_open_gaps())
     }
 
     /// Judges the trains that have ended. Returns the peers whose confirmation is needed before further trains can be
     /// judged.
-    pub(crate) fn settle(&mut self, now: Mono) -> Vec<NodeName> {
+    pub fn settle(&mut self, now: Mono) -> Vec<NodeName> {
         for link in self.all.values_mut() {
             link.trains.settle(now, link.frame_bytes());
         }
@@ -374,7 +369,7 @@ impl Links {
     }
 
     /// What a bad link counts against.
-    pub(crate) fn scope(&self, link: &Link, is_bad: &dyn Fn(&Link) -> bool) -> Scope {
+    pub fn scope(&self, link: &Link, is_bad: &dyn Fn(&Link) -> bool) -> Scope {
         let is_drained = self.drained.contains(&link.peer);
         let from_port = self.evidence_about(&link.own.name, is_bad);
         if are_mostly_bad(&mut self.iter().filter(|other| other.peer == link.peer), is_bad) {
@@ -391,7 +386,7 @@ impl Links {
     }
 
     /// This host's ports from which most links are bad.
-    pub(crate) fn faulty_ports(&self, is_bad: &dyn Fn(&Link) -> bool) -> Vec<&str> {
+    pub fn faulty_ports(&self, is_bad: &dyn Fn(&Link) -> bool) -> Vec<&str> {
         let mut ports = Vec::from_iter(self.iter().filter(|link| is_bad(link)).map(|link| link.own.name.as_str()));
         ports.sort_unstable();
         ports.dedup();

@@ -10,9 +10,10 @@
 
 use std::collections::VecDeque;
 
+use seam_types::core::Mono;
+
 use super::fault::{Cause, Fault};
 use super::train::{Ack, FLOWS, PACKETS, large_packets};
-use crate::base::core::Mono;
 
 /// A train with missing acknowledgements is judged no earlier than this many milliseconds after it was sent. In
 /// addition, a quarter of this time must have passed since the peer confirmed that it had read all packets.

@@ -5,20 +5,20 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
 use super::carrier::Carrier;
-use crate::cores::nics::Nic;
+use crate::nics::Nic;
 
 /// The most ports of one host that are probed.
-pub(crate) const MAX_PORTS: usize = 64;
+pub const MAX_PORTS: usize = 64;
 
 /// An address, and the length of its network's prefix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Subnet {
-    pub(crate) address: IpAddr,
-    pub(crate) prefix: u8,
+pub struct Subnet {
+    pub address: IpAddr,
+    pub prefix: u8,
 }
 
 impl Subnet {
-    pub(crate) fn contains(self, other: IpAddr) -> bool {
+    pub fn contains(self, other: IpAddr) -> bool {
         self.difference(other).is_some_and(|bits| bits.leading_zeros() >= self.prefix.into())
     }
 
@@ -35,7 +35,7 @@ impl Subnet {
 
 /// Ranks this host's interfaces by how likely each is on the rail of a peer's port. The lowest is the likeliest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct RailDistance {
+pub struct RailDistance {
     is_in_other_subnet: bool,
     has_other_name: bool,
     /// The XOR of the two addresses, so that a smaller value means a more similar address. An interface on the same
@@ -46,7 +46,7 @@ pub(crate) struct RailDistance {
 
 impl RailDistance {
     /// `None` unless the port has an address of the interface's family.
-    pub(crate) fn between(interface: &str, subnet: Subnet, theirs: &Port) -> Option<Self> {
+    pub fn between(interface: &str, subnet: Subnet, theirs: &Port) -> Option<Self> {
         let address = theirs.address()?;
         Some(Self {
             is_in_other_subnet: !subnet.contains(address),
@@ -59,39 +59,39 @@ impl RailDistance {
 /// An RDMA port or a network interface, as its agent describes it to others. Later versions may add fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Port {
-    pub(crate) name: String,
-    pub(crate) is_rdma: bool,
-    pub(crate) subnet: Option<Subnet>,
+pub struct Port {
+    pub name: String,
+    pub is_rdma: bool,
+    pub subnet: Option<Subnet>,
     /// The size of a full IP packet of a KV transfer.
-    pub(crate) frame_bytes: u16,
+    pub frame_bytes: u16,
     /// The port can send and receive RDMA probes.
-    pub(crate) has_verbs: bool,
+    pub has_verbs: bool,
     /// Some ranks of the host's engines do not use this port.
-    pub(crate) spares_ranks: bool,
+    pub spares_ranks: bool,
     /// The host's KV caches arrive without crossing the network.
-    pub(crate) is_bypassed: bool,
-    pub(crate) listener: Option<Listener>,
+    pub is_bypassed: bool,
+    pub listener: Option<Listener>,
 }
 
 /// Where a port receives trains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Listener {
-    pub(crate) udp_port: u16,
-    pub(crate) token: u64,
+pub struct Listener {
+    pub udp_port: u16,
+    pub token: u64,
     /// The packets that the host itself has dropped.
-    pub(crate) overflows: u64,
+    pub overflows: u64,
 }
 
 impl Port {
-    pub(crate) fn address(&self) -> Option<IpAddr> {
+    pub fn address(&self) -> Option<IpAddr> {
         self.subnet.map(|subnet| subnet.address)
     }
 }
 
 /// How a host's ports were chosen, from the best evidence to the weakest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Basis {
+pub enum Basis {
     Configured,
     Observed,
     RdmaPorts,
@@ -103,25 +103,25 @@ pub(crate) enum Basis {
 
 /// What is known about a host's ports. The lists of strings hold device names.
 #[derive(Default)]
-pub(crate) struct Clues<'a> {
-    pub(crate) configured: &'a [String],
-    pub(crate) carrier: Option<&'a Carrier>,
-    pub(crate) nics: &'a [Nic],
+pub struct Clues<'a> {
+    pub configured: &'a [String],
+    pub carrier: Option<&'a Carrier>,
+    pub nics: &'a [Nic],
     /// The interfaces of the configured rails.
-    pub(crate) rails: &'a [String],
+    pub rails: &'a [String],
     /// All interfaces that have an address, without loopback.
-    pub(crate) interfaces: &'a [String],
+    pub interfaces: &'a [String],
 }
 
 /// Returns the RDMA ports that are meant to be up. If any ports are near the GPUs, only those are returned, because the
 /// others serve storage or management.
-pub(crate) fn rdma_ports(nics: &[Nic]) -> impl Iterator<Item = &Nic> {
+pub fn rdma_ports(nics: &[Nic]) -> impl Iterator<Item = &Nic> {
     let has_topology = nics.iter().any(|nic| !nic.gpus.is_empty());
     let in_use = nics.iter().filter(|nic| nic.rdma_layer.is_some() && (nic.is_up || nic.fault.is_some()));
     in_use.filter(move |nic| !has_topology || !nic.gpus.is_empty())
 }
 
-pub(crate) fn choose(clues: &Clues<'_>) -> (Basis, Vec<String>) {
+pub fn choose(clues: &Clues<'_>) -> (Basis, Vec<String>) {
     let observed = clues.carrier.map(|carrier| {
         let is_near = |nic: &&Nic| !nic.gpus.is_empty();
         let near = Vec::from_iter(rdma_ports(clues.nics).filter(is_near).map(|nic| nic.name.clone()));
@@ -143,7 +143,7 @@ pub(crate) fn choose(clues: &Clues<'_>) -> (Basis, Vec<String>) {
 
 /// Pairs each port of either host with a port of the other host. Two hosts with eight rails each thus get eight links,
 /// and not one for every combination of ports.
-pub(crate) fn pair<'a>(own: &[&'a Port], theirs: &[&'a Port]) -> Vec<(&'a Port, &'a Port)> {
+pub fn pair<'a>(own: &[&'a Port], theirs: &[&'a Port]) -> Vec<(&'a Port, &'a Port)> {
     let of_theirs = theirs.iter().enumerate().filter_map(|(at, port)| Some((partner(port, at, own)?, *port)));
     let mut pairs = Vec::from_iter(of_theirs);
     for (at, port) in own.iter().enumerate() {

@@ -2,35 +2,35 @@
 
 use std::collections::BTreeSet;
 
+use seam_types::diagnosis::{Diagnosis, Topic, names};
+use seam_types::model::NodeName;
+
 use super::carrier::Carrier;
 use super::links::{Link, Links};
 use super::ports::{Basis, rdma_ports};
-use crate::base::model::NodeName;
-use crate::cores::console::names;
-use crate::cores::nics::Nic;
-use crate::cores::routing::{Diagnosis, Topic};
+use crate::nics::Nic;
 
 /// The maximum number of link diagnoses for one host.
 const MAX_NAMED: usize = 16;
 
 /// What a host has found out about its own ports.
-pub(crate) struct HostView<'a> {
-    pub(crate) node: &'a NodeName,
-    pub(crate) basis: Basis,
-    pub(crate) ports: &'a [String],
-    pub(crate) carrier: Option<&'a Carrier>,
-    pub(crate) nics: &'a [Nic],
+pub struct HostView<'a> {
+    pub node: &'a NodeName,
+    pub basis: Basis,
+    pub ports: &'a [String],
+    pub carrier: Option<&'a Carrier>,
+    pub nics: &'a [Nic],
     /// Why the host's TCP connections cannot be read.
-    pub(crate) socket_error: Option<&'a str>,
+    pub socket_error: Option<&'a str>,
 }
 
-pub(crate) fn unmeasured(what: String) -> Diagnosis {
+pub fn unmeasured(what: String) -> Diagnosis {
     Diagnosis::new(Topic::Unmeasured, format!("not measured: {what}"))
 }
 
 impl HostView<'_> {
     /// What carries a decode host's KV caches, and which of its ports are probed.
-    pub(crate) fn summary(&self) -> String {
+    pub fn summary(&self) -> String {
         let why = match self.basis {
             Basis::Observed => return self.carrier_text(),
             Basis::Unknown => return format!("not measured; {}", self.carrier_text()),
@@ -60,7 +60,7 @@ impl HostView<'_> {
         }
     }
 
-    pub(crate) fn diagnosis(&self) -> Option<Diagnosis> {
+    pub fn diagnosis(&self) -> Option<Diagnosis> {
         let node = self.node;
         if self.basis == Basis::Unknown {
             let found = unmeasured(format!("the KV network of {node}")).with_evidence(self.carrier_text());
@@ -127,7 +127,7 @@ impl Link {
 
 impl Links {
     /// How a prefill host's links are probed.
-    pub(crate) fn summary(&self) -> String {
+    pub fn summary(&self) -> String {
         let measured = self.iter().filter(|link| link.is_measured());
         let ports = names(BTreeSet::from_iter(measured.clone().map(|link| &link.own.name)));
         if ports.is_empty() {
@@ -146,7 +146,7 @@ impl Links {
     }
 
     /// Diagnoses the faulty links of `node`, followed by the links that are not measured.
-    pub(crate) fn diagnoses(&self, node: &NodeName) -> Vec<Diagnosis> {
+    pub fn diagnoses(&self, node: &NodeName) -> Vec<Diagnosis> {
         let own_ports = self.faulty_ports(&|link| link.kv_fault().is_some());
         let mut all = Vec::<Diagnosis>::new();
         // Unused links come last, so that they do not push links in use out of the limited list.

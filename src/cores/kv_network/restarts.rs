@@ -1,11 +1,12 @@
 //! Notices the restarts of a host's engines. An engine picks its ports when it starts, so a restart is how an operator
 //! moves it to a spare NIC.
 
-use crate::cores::nics::Nic;
-use crate::engines::{EngineStatus, Incarnation, State};
+use seam_engines::{EngineStatus, Incarnation, State};
+
+use crate::nics::Nic;
 
 #[derive(Debug, Default)]
-pub(crate) struct Restarts(Vec<Process>);
+pub struct Restarts(Vec<Process>);
 
 #[derive(Debug, Default)]
 struct Process {
@@ -18,7 +19,7 @@ struct Process {
 
 impl Restarts {
     /// Returns whether any engine has come up with a new process. `engines` must be in the same order in every call.
-    pub(crate) fn update(&mut self, engines: &[&EngineStatus], nics: &[Nic]) -> bool {
+    pub fn update(&mut self, engines: &[&EngineStatus], nics: &[Nic]) -> bool {
         // A port has a spare if another port with the same link layer is up. A port that is near a GPU never has one,
         // because through any other port that GPU's transfers would cross the CPU's interconnect.
         let has_spare =
@@ -37,7 +38,7 @@ impl Restarts {
     }
 
     /// The ports that no engine uses, because they have been down ever since each engine restarted.
-    pub(crate) fn abandoned_ports(&self) -> Vec<String> {
+    pub fn abandoned_ports(&self) -> Vec<String> {
         let of_first = self.0.first().into_iter().flat_map(|process| &process.down_ports);
         of_first.filter(|port| self.0.iter().all(|process| process.down_ports.contains(port))).cloned().collect()
     }

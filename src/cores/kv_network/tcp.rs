@@ -16,26 +16,26 @@ const MIN_BAD_READINGS: u32 = 10;
 pub(super) const DECAY: f64 = 0.875;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Counts {
-    pub(crate) received_bytes: u64,
+pub struct Counts {
+    pub received_bytes: u64,
     /// The number of data segments sent, including retransmissions.
-    pub(crate) sent_segments: u64,
-    pub(crate) resent_segments: u64,
+    pub sent_segments: u64,
+    pub resent_segments: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Connection {
+pub struct Connection {
     /// The kernel's unique number of the socket.
-    pub(crate) cookie: u64,
-    pub(crate) local: SocketAddr,
-    pub(crate) remote: SocketAddr,
-    pub(crate) counts: Counts,
+    pub cookie: u64,
+    pub local: SocketAddr,
+    pub remote: SocketAddr,
+    pub counts: Counts,
 }
 
 impl Connection {
     /// Whether the connection could carry KV caches, which is assumed unless it uses the port of a known service.
     /// Checking that the socket belongs to an engine would be more precise, but needs privileges.
-    pub(crate) fn may_carry_kv(&self, http_ports: &[u16]) -> bool {
+    pub fn may_carry_kv(&self, http_ports: &[u16]) -> bool {
         let is_service = |port: u16| port < FIRST_USER_PORT || port == NFS_PORT || http_ports.contains(&port);
         !is_service(self.local.port()) && !is_service(self.remote.port())
     }
@@ -43,11 +43,11 @@ impl Connection {
 
 /// The counts of each socket at the last reading.
 #[derive(Default)]
-pub(crate) struct Meter(BTreeMap<u64, Counts>);
+pub struct Meter(BTreeMap<u64, Counts>);
 
 impl Meter {
     /// Replaces each connection's totals with their increase. A new connection keeps its totals.
-    pub(crate) fn subtract_previous(&mut self, connections: &mut [Connection]) {
+    pub fn subtract_previous(&mut self, connections: &mut [Connection]) {
         let previous = std::mem::take(&mut self.0);
         for Connection { cookie, counts, .. } in connections {
             self.0.insert(*cookie, *counts);

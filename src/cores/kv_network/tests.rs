@@ -6,14 +6,14 @@ use std::net::IpAddr;
 
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
+use seam_types::core::Mono;
+use seam_types::model::NodeName;
 
 use super::fault::Cause;
 use super::links::{Link, Links, Scope, Written};
 use super::ports::{Listener, Port, Subnet};
 use super::tcp::{Connection, Counts};
 use super::train::{Ack, FLOWS, PACKETS, TIMED_PACKETS, is_large};
-use crate::base::core::Mono;
-use crate::base::model::NodeName;
 
 const BUDGET_PER_S: u32 = 40;
 const IDLE_US: u32 = 20;

@@ -5,30 +5,30 @@ use std::net::SocketAddr;
 
 /// The number of flows, each with its own source port. If one of four ECMP members is bad, 16 flows hit it with a
 /// probability of 99 %.
-pub(crate) const FLOWS: u8 = 16;
+pub const FLOWS: u8 = 16;
 /// Packet N takes flow N modulo [`FLOWS`].
-pub(crate) const PACKETS: u8 = 2 * FLOWS;
+pub const PACKETS: u8 = 2 * FLOWS;
 /// Only the first packets are timed, because the later ones queue behind their own train.
-pub(crate) const TIMED_PACKETS: u8 = 4;
+pub const TIMED_PACKETS: u8 = 4;
 
 /// A train to send.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Train {
-    pub(crate) link: u64,
-    pub(crate) number: u32,
-    pub(crate) to: SocketAddr,
-    pub(crate) token: u64,
+pub struct Train {
+    pub link: u64,
+    pub number: u32,
+    pub to: SocketAddr,
+    pub token: u64,
     /// The size of its large IP packets.
-    pub(crate) frame_bytes: u16,
+    pub frame_bytes: u16,
 }
 
 /// The acknowledgement of one packet.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Ack {
-    pub(crate) link: u64,
-    pub(crate) train: u32,
-    pub(crate) packet: u8,
-    pub(crate) round_trip_us: Option<u32>,
+pub struct Ack {
+    pub link: u64,
+    pub train: u32,
+    pub packet: u8,
+    pub round_trip_us: Option<u32>,
 }
 
 /// Returns a bit mask of the large packets in train number `train`. Successive trains alternate between sending their
@@ -37,6 +37,6 @@ pub(super) fn large_packets(train: u32) -> u32 {
     0x5555_0000 << (train % 2)
 }
 
-pub(crate) fn is_large(train: u32, packet: u8) -> bool {
+pub fn is_large(train: u32, packet: u8) -> bool {
     large_packets(train) & 1 << packet != 0
 }

@@ -1,10 +1,10 @@
 //! The receiving side of a transfer: authorises writes into a lease, and records the delivery.
 
+use seam_types::core::Now;
+use seam_types::model::{Extent, LeaseId, NodeName};
 use serde::{Deserialize, Serialize};
 
 use super::{Arrived, Held, Ledger, OpenRefusal, Output, Stage};
-use crate::base::core::Now;
-use crate::base::model::{Extent, LeaseId, NodeName};
 
 /// The bytes delivered into a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]

@@ -1,8 +1,9 @@
 //! Ends leases: by release, by expiry, or because their holder is down.
 
+use seam_types::core::Now;
+use seam_types::model::{Generation, LeaseId, NodeName};
+
 use super::{Ledger, Output, Stage};
-use crate::base::core::Now;
-use crate::base::model::{Generation, LeaseId, NodeName};
 
 impl Ledger {
     /// Releases a lease for its holder or the engine. Returns true if anything changed.

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use seam_types::core::Now;
+use seam_types::model::LeaseId;
+
 use super::{EngineWord, Held, Ledger, Output, Stage};
-use crate::base::core::Now;
-use crate::base::model::LeaseId;
 
 /// Reports from the engine's previous incarnation are ignored until no report has been accepted for this many
 /// milliseconds. They are not ignored forever, because reordered reports can make the live incarnation look like the

@@ -1,8 +1,9 @@
 //! Computes the host's free capacity, for lease quotes and for the load record that is gossiped to the mesh.
 
+use seam_types::core::Now;
+use seam_types::model::{LoadRecord, Quote};
+
 use super::{Ledger, Output};
-use crate::base::core::Now;
-use crate::base::model::{LoadRecord, Quote};
 
 /// Sets how finely the published count of inbound bytes is rounded up: the error is less than 1 / `INBOUND_PARTS` of
 /// the count. Coarser rounding would distort the transfer times that peers predict from that count.

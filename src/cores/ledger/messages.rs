@@ -1,11 +1,11 @@
 //! The inputs, outputs and errors of the ledger core. They are journaled, so their names and contents must stay stable.
 
+use seam_types::model::{
+    Extent, Generation, LeaseCall, LeaseCallReply, LeaseId, LoadRecord, NodeName, RequestId, coded,
+};
 use serde::{Deserialize, Serialize};
 
 use super::{EngineWord, Settings};
-use crate::base::model::{
-    Extent, Generation, LeaseCall, LeaseCallReply, LeaseId, LoadRecord, NodeName, RequestId, coded,
-};
 
 /// An input from the core's caller (the I/O shell). `key` correlates a call with the output that answers it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

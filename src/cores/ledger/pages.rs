@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::model::{Extent, PAGE_BYTES};
+use seam_types::model::{Extent, PAGE_BYTES};
 
 /// Maximum number of extents per lease. Free space that is more fragmented counts as full.
 pub const MAX_EXTENTS: usize = 64;

@@ -5,11 +5,11 @@
 //! writes under the old leases may still arrive. Either way, the engine's report gives its sessions. A report that
 //! names an old lease means that the engine still uses arena pages whose location is lost, so it restarts the wait.
 
+use seam_types::core::{Mono, Now};
+use seam_types::model::LeaseId;
 use serde::{Deserialize, Serialize};
 
 use super::{EngineWord, Ledger, LongestLease, Output, Stage};
-use crate::base::core::{Mono, Now};
-use crate::base::model::LeaseId;
 
 /// Upper bound of any incarnation's fence time, in milliseconds.
 const MAX_FENCE_MS: u64 = 3_600_000;

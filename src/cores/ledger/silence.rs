@@ -4,10 +4,10 @@
 //! recognised by repeated reports or by a regular interval. A periodic engine's last report must expire, or a host
 //! whose engine died idle would look like the best one.
 
+use seam_types::core::{Mono, Now};
 use serde::{Deserialize, Serialize};
 
 use super::{EngineWord, Ledger};
-use crate::base::core::{Mono, Now};
 
 /// Number of consecutive identical reports that mark an engine as periodic. Fewer would not do: an engine that reports
 /// on change also repeats itself occasionally.

@@ -1,8 +1,7 @@
 //! The ledger's settings and the engine's status report.
 
+use seam_types::model::{LeaseId, ModelName};
 use serde::{Deserialize, Serialize};
-
-use crate::base::model::{LeaseId, ModelName};
 
 /// The ledger's part of the configuration.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

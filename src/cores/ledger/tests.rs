@@ -6,8 +6,9 @@ mod random;
 mod read;
 mod recovery;
 
+use seam_types::model::{Extent, PAGE_BYTES, RequestId};
+
 use super::*;
-use crate::base::model::{Extent, PAGE_BYTES, RequestId};
 
 fn name(text: &str) -> NodeName {
     NodeName::new(text).unwrap()

@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use pki_types::{CertificateDer, SignatureVerificationAlgorithm, UnixTime};
 use ring::signature::{ED25519, Ed25519KeyPair, UnparsedPublicKey};
+use seam_types::model::NodeName;
 use webpki::{EndEntityCert, KeyUsage, anchor_from_trusted_cert};
-
-use crate::base::model::NodeName;
 
 /// Returns the SPIFFE URI that a node's certificate must contain.
 #[must_use]

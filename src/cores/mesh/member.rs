@@ -2,9 +2,8 @@
 
 use std::net::SocketAddr;
 
+use seam_types::model::{Generation, NodeName};
 use serde::{Deserialize, Serialize};
-
-use crate::base::model::{Generation, NodeName};
 
 /// A node's identity in the mesh. A later identity replaces an earlier identity with the same name, so a restarted node
 /// rejoins at once.

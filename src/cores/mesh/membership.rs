@@ -6,13 +6,13 @@ use std::time::Duration;
 use foca::{Foca, Incarnation, Invalidates, Notification, OwnedNotification, Runtime, Timer};
 use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
+use seam_types::codec::{self, CodecError, PacketCodec};
+use seam_types::core::Mono;
+use seam_types::model::{Generation, NodeName};
 
 use super::Member;
 use super::size::{TOMBSTONE_MS, Timing};
 use super::wire::{Envelope, RecordKind};
-use crate::base::codec::{self, CodecError, PacketCodec};
-use crate::base::core::Mono;
-use crate::base::model::{Generation, NodeName};
 
 /// Maximum number of rumours queued for broadcast.
 const MAX_RUMOURS: usize = 2048;

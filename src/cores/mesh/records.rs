@@ -5,15 +5,15 @@ mod body;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-pub(crate) use body::Body;
-pub use body::chunk_paths;
+use seam_types::core::{Mono, Now};
+use seam_types::model::{Generation, NodeName, NodeRecord};
 
 use super::identity::{PublicKey, key_of};
 use super::summary::{BUCKETS, BucketSet, Entry, Summary};
 use super::wire::{Aged, Envelope, Form, MAX_RECORD, MAX_RUMOUR, MAX_SYNC, OriginDigest, RecordKind};
 use super::{MAX_CHUNKS, MAX_ORIGINS, Refusal};
-use crate::base::core::{Mono, Now};
-use crate::base::model::{Generation, NodeName, NodeRecord};
+pub(crate) use body::Body;
+pub use body::chunk_paths;
 
 /// Upper limit of a record's TTL, in milliseconds.
 const MAX_TTL_MS: u64 = 600_000;
@@ -379,5 +379,4 @@ fn within<'a>(now: Mono, held: impl Iterator<Item = &'a Held>, budget: usize) ->
 }
 
 #[cfg(test)]
-#[cfg(feature = "agent")]
 mod tests;

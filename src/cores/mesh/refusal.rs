@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-crate::base::model::coded!(
+seam_types::model::coded!(
     /// The reason that a packet, a record or a membership claim was rejected, leaving the state unchanged.
     Refusal {
         /// The message cannot be decoded, or has an impossible value.

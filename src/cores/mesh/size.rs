@@ -27,20 +27,20 @@ pub enum MeshSize {
 
 /// The protocol intervals for one size, in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct Timing {
+pub struct Timing {
     probe: u64,
     probe_rtt: u64,
     suspicion: u64,
     gossip: u64,
     announce_down: u64,
     /// The interval between anti-entropy exchanges.
-    pub(crate) sync: u64,
+    pub sync: u64,
     /// The time without a message from any peer after which this node considers itself isolated.
     pub(crate) isolated_after: u64,
 }
 
 impl MeshSize {
-    pub(crate) fn timing(self) -> Timing {
+    pub fn timing(self) -> Timing {
         match self {
             Self::Local => Timing {
                 probe: 200,
@@ -81,7 +81,7 @@ impl Timing {
     }
 
     /// Returns foca's configuration.
-    pub(crate) fn config(&self) -> Config {
+    pub fn config(&self) -> Config {
         let every =
             |ms, members| Some(PeriodicParams { frequency: Duration::from_millis(ms), num_members: count(members) });
         Config {

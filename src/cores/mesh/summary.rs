@@ -1,8 +1,9 @@
 //! A two-level hash summary of a set, which two members compare at the start of an exchange.
 
+use seam_types::model::{Generation, NodeName};
+
 use super::Member;
 use super::wire::RecordKind;
-use crate::base::model::{Generation, NodeName};
 
 /// Number of buckets; one bit each in a `u64`.
 pub(crate) const BUCKETS: usize = 64;

@@ -2,22 +2,21 @@
 //!
 //! The messages that 0.1 agents read are positional and frozen ([`first`]). Between newer agents, exchange messages
 //! have named fields ([`Form`]), and each agent publishes whatever 0.1 cannot read in its
-//! [`HostRecord`](crate::base::model::HostRecord). That record may gain fields; the record kinds and their signed bytes
+//! [`HostRecord`](seam_types::model::HostRecord). That record may gain fields; the record kinds and their signed bytes
 //! are frozen.
 
 pub mod first;
 
+use seam_types::codec::{self, Blob, CodecError, Wire};
+pub use seam_types::model::MAX_RECORD;
+use seam_types::model::{Generation, NodeName};
 use serde::{Deserialize, Serialize};
 
 use super::Member;
-use crate::base::codec::{self, Blob, CodecError, Wire};
-use crate::base::model::{Generation, NodeName};
 
 /// Maximum size of a rumour (a record piggybacked on a packet), in bytes. It fits a packet even with the longest
 /// header.
 pub const MAX_RUMOUR: usize = 800;
-/// Any record has at most this many bytes.
-pub const MAX_RECORD: usize = 16 * 1024;
 /// An exchange's message has at most this many bytes; what does not fit waits for the next one.
 pub const MAX_SYNC: usize = 1024 * 1024;
 

@@ -3,10 +3,11 @@
 //! These reports reach the source's policy core in the same way as measured reports, but have no samples. The policy
 //! uses the worse of the reported and the measured health.
 
+use seam_types::model::{NodeRecord, ObservedPath, PathHealth, PathSpec, PathState, RailName, Role, paths_between};
+
 use super::Nic;
-use crate::base::model::{NodeRecord, ObservedPath, PathHealth, PathSpec, PathState, RailName, Role, paths_between};
-use crate::cores::health::Thresholds;
-use crate::cores::health::live::bandwidth_state;
+use crate::health::Thresholds;
+use crate::health::live::bandwidth_state;
 
 /// The paths between `own` and its peers that cross one of the `faulty` rails of `own`.
 pub fn reports<'a>(

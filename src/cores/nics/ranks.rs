@@ -1,7 +1,8 @@
 //! Ties a host's faulty NICs to the ranks of its engines. Gateways get the result with each engine's status.
 
+use seam_engines::NicFault;
+
 use super::Nic;
-use crate::engines::NicFault;
 
 /// The maximum number of faults in one engine status.
 const MAX_FAULTS: usize = 32;

@@ -1,11 +1,12 @@
 //! Admission: decides whether a candidate may carry a class. The first rule that applies gives the verdict.
 
+use seam_types::model::{PathHealth, PathState, Reason};
+
 use super::candidate::{Candidate, Load, Verdict};
 use super::demand::Demand;
 pub use super::demand::{JITTER_JUDGED_BELOW, JITTER_SCALE_MS};
 use super::full::is_full_report_stale;
 use super::rules::Rules;
-use crate::base::model::{PathHealth, PathState, Reason};
 
 /// The highest effective criticality admitted on a DEGRADED_RESTRICTED path.
 pub const RESTRICTED_CRITICALITY: f64 = 0.50;

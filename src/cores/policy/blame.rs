@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::model::{Blame, NodeName};
+use seam_types::model::{Blame, NodeName};
 
 /// A host is blamed for a degraded path if its paths to or from more than this fraction of its other peers are degraded
 /// too. The fraction is written as (numerator, denominator).

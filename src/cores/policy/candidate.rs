@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
+use seam_types::model::{Blame, Capacity, Evidence, NodeName, PathHealth, PathId, PoolName, Reason, RiskGroup};
 use serde::{Deserialize, Serialize};
-
-use crate::base::model::{Blame, Capacity, Evidence, NodeName, PathHealth, PathId, PoolName, Reason, RiskGroup};
 
 /// The destination of a candidate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

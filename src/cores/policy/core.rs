@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use seam_types::core::{Core, Mono, Now};
+use seam_types::model::{Generation, Lease, Mover, PathId, Profile, RequestId, Workload};
 use serde::{Deserialize, Serialize};
 
 use super::Costs;
@@ -10,9 +12,7 @@ use super::overrides::{MAX_OVERRIDE_TTL_MS, Overrides};
 use super::routes::{RouteCall, Routes};
 use super::rules::Rules;
 use super::view::{Own, View};
-use crate::base::core::{Core, Mono, Now};
-use crate::base::model::{Generation, Lease, Mover, PathId, Profile, RequestId, Workload};
-use crate::cores::health::Thresholds;
+use crate::health::Thresholds;
 
 /// The policy's part of the configuration.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -99,7 +99,7 @@ impl Core for Policy {
 
 impl Policy {
     /// Processes one input. Only [`Input::Route`] and [`Input::Serve`] use `costs`.
-    pub(crate) fn step_with_costs(&mut self, now: Now, input: Input, costs: Costs, out: &mut Vec<Output>) {
+    pub fn step_with_costs(&mut self, now: Now, input: Input, costs: Costs, out: &mut Vec<Output>) {
         self.turn += 1;
         self.fire_deadlines(now, out);
         out.extend(self.overrides.expire(now.mono).into_iter().map(Output::OverrideEnded));
@@ -200,7 +200,7 @@ impl Policy {
 
     /// Returns the reason if a path is unproven or stale.
     #[must_use]
-    pub fn doubt(&self, path: &super::view::ViewedPath) -> Option<crate::base::model::Reason> {
+    pub fn doubt(&self, path: &super::view::ViewedPath) -> Option<seam_types::model::Reason> {
         let live = Rules::of(self.settings.profile, &self.settings.thresholds).live?;
         live.doubt(path.evidence, path.age_ms, path.health.sample_count).map(|verdict| verdict.code)
     }

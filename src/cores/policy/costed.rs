@@ -4,16 +4,16 @@
 use std::fmt;
 use std::ops::Deref;
 
+use seam_types::core::{Core, Mono, Now};
 use serde::{Deserialize, Serialize};
 
 use super::{Costs, Input, Output, Policy};
-use crate::base::core::{Core, Mono, Now};
 
 /// An input of the policy, with the gateway's costs if it is [`Input::Route`] or [`Input::Serve`].
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct CostedInput {
-    pub(crate) input: Input,
-    pub(crate) costs: Costs,
+pub struct CostedInput {
+    pub input: Input,
+    pub costs: Costs,
 }
 
 /// Prints the input first and the costs after it. A replay shows only the start of this text, which must therefore be
@@ -32,7 +32,7 @@ impl From<Input> for CostedInput {
 }
 
 /// A [`Policy`] that takes [`CostedInput`]. It has no state of its own.
-pub(crate) struct CostedPolicy(pub(crate) Policy);
+pub struct CostedPolicy(pub Policy);
 
 impl Deref for CostedPolicy {
     type Target = Policy;

@@ -5,6 +5,8 @@
 
 use std::sync::Arc;
 
+use seam_types::core::Now;
+use seam_types::model::{Mover, NodeName, PathId};
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::decide::{Candidate, Decision};
@@ -14,8 +16,6 @@ use super::rules::{GFS_BAND, LiveRules, banded};
 use super::select::{Rank, Skipped};
 use super::slow::is_slow;
 use super::{Input, Output, Policy};
-use crate::base::core::Now;
-use crate::base::model::{Mover, NodeName, PathId};
 
 /// Maximum number of hosts with a cost; the rest are dropped.
 const MAX_HOSTS: usize = 1_000;
@@ -23,12 +23,12 @@ const MAX_HOSTS: usize = 1_000;
 /// The cost of one request on each decode host, in milliseconds.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(from = "Vec<(NodeName, u32)>")]
-pub(crate) struct Costs {
+pub struct Costs {
     /// Sorted by host.
     hosts: Vec<(NodeName, u32)>,
     /// The forecast from which the costs were derived. Gateways send it since Seam 0.7. It is stored and sent
     /// separately from `hosts`, because earlier releases read only that list.
-    pub(crate) forecast: Option<Arc<Forecast>>,
+    pub forecast: Option<Arc<Forecast>>,
 }
 
 impl Serialize for Costs {
@@ -55,17 +55,16 @@ impl From<Vec<(NodeName, u32)>> for Costs {
 }
 
 impl Costs {
-    pub(crate) fn as_slice(&self) -> &[(NodeName, u32)] {
+    pub fn as_slice(&self) -> &[(NodeName, u32)] {
         &self.hosts
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.as_slice().is_empty()
     }
 
     /// The costs as they would be for another class.
-    #[cfg(feature = "agent")]
-    pub(crate) fn with_class(&self, workload: Arc<crate::base::model::Workload>, transfer_sla_ms: f64) -> Self {
+    pub fn with_class(&self, workload: Arc<seam_types::model::Workload>, transfer_sla_ms: f64) -> Self {
         match &self.forecast {
             Some(forecast) => Forecast { workload, transfer_sla_ms, hosts: forecast.hosts.clone() }.into(),
             None => self.clone(),

@@ -1,5 +1,7 @@
 //! One decision, as a pure function: scores, admits and ranks the candidates for a class, and chooses the best.
 
+use seam_types::model::{Outcome, Reason};
+
 use super::alternates::Availability;
 pub use super::assessment::Assessment;
 pub use super::candidate::{Candidate, Load, Target, Verdict};
@@ -9,7 +11,6 @@ use super::round::round4;
 use super::rules::{GFS_BAND, Rules, banded};
 use super::select::{Rank, SelectionPolicy, lexical};
 use super::{admit, exclude, late, score, slow};
-use crate::base::model::{Outcome, Reason};
 
 /// Default for the fraction of a pool that may be excluded.
 pub const MAX_EXCLUDED_FRACTION: f64 = 0.5;

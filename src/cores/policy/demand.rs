@@ -1,7 +1,8 @@
 //! The parameters of one decision, and the limits that its class imposes on a candidate.
 
-use crate::base::model::{Mode, OnNoAdmissible, Profile, Workload};
-use crate::cores::health::Thresholds;
+use seam_types::model::{Mode, OnNoAdmissible, Profile, Workload};
+
+use crate::health::Thresholds;
 
 /// Jitter limit of a class with zero tolerance in the reference profile, in milliseconds.
 pub const JITTER_SCALE_MS: f64 = 5.0;
@@ -81,8 +82,9 @@ pub(super) fn takes_least_bad(workload: &Workload) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use seam_types::model::builtin_workloads;
+
     use super::*;
-    use crate::base::model::builtin_workloads;
 
     #[test]
     fn the_limit_on_jitter_never_falls_with_the_tolerance_except_as_published() {

@@ -7,6 +7,8 @@
 
 use std::sync::Arc;
 
+use seam_types::model::{Capacity, DEFAULT_RAIL, Outcome, PathHealth, PathId, PathState, Profile, Reason, Workload};
+
 use super::alternates::{Alternates, Availability};
 use super::costs::Costs;
 use super::decide::{Assessment, Candidate, Choice, Decision, Load, Terms, Verdict};
@@ -17,7 +19,6 @@ use super::record::{CandidateRecord, Context, DecisionRecord, cost_text, reason_
 use super::rules::Rules;
 use super::select::{Rank, SelectionPolicy, Skipped};
 use super::{admit, score};
-use crate::base::model::{Capacity, DEFAULT_RAIL, Outcome, PathHealth, PathId, PathState, Profile, Reason, Workload};
 
 /// How one class regards a path: healthy, gray but within the class's limits, or gray and beyond them.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -28,7 +29,7 @@ enum Kind {
 }
 
 /// A candidate, the gateway's estimate of its transfers, and the verdict that follows from that estimate.
-pub(crate) struct Judged {
+pub struct Judged {
     candidate: Candidate,
     estimate: PathEstimate,
     assessment: Assessment,
@@ -42,7 +43,7 @@ pub(crate) struct Judged {
 }
 
 impl Judged {
-    pub(crate) fn new(
+    pub fn new(
         terms: &Terms<'_>,
         limits: Limits,
         mut candidate: Candidate,
@@ -88,7 +89,7 @@ impl Judged {
 
 /// Builds the record of a decision that a gateway made itself. If `has_chosen` is set, the first candidate is the
 /// chosen one.
-pub(crate) fn record_of_gateway(context: Context, limits: Limits, all: &[Judged], has_chosen: bool) -> DecisionRecord {
+pub fn record_of_gateway(context: Context, limits: Limits, all: &[Judged], has_chosen: bool) -> DecisionRecord {
     let (candidates, assessments): (Vec<_>, _) = all.iter().map(|it| (it.candidate.clone(), it.assessment)).unzip();
     let choice = Choice { outcome: Outcome::NoAdmissiblePool, chosen: has_chosen.then_some(0) };
     let mut record = DecisionRecord::new(context, &candidates, &Decision { choice, assessments });

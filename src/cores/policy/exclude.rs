@@ -6,12 +6,13 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
+use seam_types::model::{PoolName, Reason};
+
 use super::assessment::Assessment;
 use super::candidate::Candidate;
 use super::rules::{GFS_BAND, LiveRules, banded};
 use super::select::lexical;
 use super::tie;
-use crate::base::model::{PoolName, Reason};
 
 /// Returns the candidates to readmit, least bad first, so that at most `share` of each pool is excluded. However small
 /// `share` is, it allows one excluded candidate per pool.
@@ -48,7 +49,7 @@ pub(super) fn readmit_over_limit(share: f64, candidates: &[Candidate], assessmen
 }
 
 /// Whether `code` is a refusal because of the path's health.
-pub(crate) fn is_health_refusal(code: Reason) -> bool {
+pub fn is_health_refusal(code: Reason) -> bool {
     matches!(
         code,
         Reason::RejectedPoolState

@@ -3,13 +3,14 @@
 use std::cmp::Ordering;
 use std::fmt::Write as _;
 
+use seam_types::model::{Blame, ENGINE_RAIL, Mode, Mover, Outcome, PathId, PathState, Profile, Reason, Workload};
+use seam_types::page::Page;
+
 use super::record::{CandidateRecord, DecisionRecord, cost_text};
 use super::round::round4;
 use super::select::{SelectionPolicy, Skipped};
-use crate::base::model::{Blame, ENGINE_RAIL, Mode, Mover, Outcome, PathId, PathState, Profile, Reason, Workload};
 
-pub use crate::base::page::MAX_COLUMNS;
-use crate::base::page::Page;
+pub use seam_types::page::MAX_COLUMNS;
 
 /// Renders `record` as text, in lines at most [`MAX_COLUMNS`] wide.
 #[must_use]
@@ -59,7 +60,7 @@ pub fn explain_candidate(record: &DecisionRecord, path: &PathId) -> Option<Strin
     record.candidates.iter().find(on_path).map(|candidate| verdict(record, candidate))
 }
 
-pub(crate) fn headline(record: &DecisionRecord) -> String {
+pub fn headline(record: &DecisionRecord) -> String {
     let request = record.request_id.as_ref().map_or_else(String::new, |id| format!(", request {id}"));
     let node = record.node.as_ref().map_or_else(String::new, |node| format!(" by {node}"));
     let mode = match record.mode {
@@ -74,7 +75,7 @@ pub(crate) fn headline(record: &DecisionRecord) -> String {
 }
 
 /// Summarises the choice and its reason in one line.
-pub(crate) fn conclusion(record: &DecisionRecord) -> String {
+pub fn conclusion(record: &DecisionRecord) -> String {
     let Some(chosen) = record.candidates.iter().find(|candidate| candidate.chosen) else {
         return match record.candidates.len() {
             0 => "nothing was chosen: there were no candidates".to_owned(),
@@ -322,7 +323,7 @@ fn why_behind(skipped: Skipped, candidate: &CandidateRecord, best: Option<&Candi
 }
 
 /// Why a candidate is not admissible, with the numbers compared.
-pub(crate) fn refusal(record: &DecisionRecord, candidate: &CandidateRecord) -> String {
+pub fn refusal(record: &DecisionRecord, candidate: &CandidateRecord) -> String {
     let class = &record.workload.name;
     let (Some(observed), Some(limit)) = (candidate.observed, candidate.limit) else {
         return describe_reason(candidate.code).to_owned();
@@ -447,7 +448,7 @@ fn evidence(candidate: &CandidateRecord) -> String {
 
 /// Returns the shortest unambiguous name of the candidate: its host, plus rail and backend if the host has several
 /// paths, or its pool if there is no host.
-pub(crate) fn name(record: &DecisionRecord, candidate: &CandidateRecord) -> String {
+pub fn name(record: &DecisionRecord, candidate: &CandidateRecord) -> String {
     let target = &candidate.target;
     let Some(node) = &target.node else { return target.pool.to_string() };
     let several = record.candidates.iter().filter(|other| other.target.node.as_ref() == Some(node)).count() > 1;

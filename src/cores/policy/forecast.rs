@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use seam_types::model::{NodeName, PathHealth, Reason, Workload};
 use serde::{Deserialize, Serialize};
 
 use super::candidate::Verdict;
 use super::limits::Limits;
-use crate::base::model::{NodeName, PathHealth, Reason, Workload};
 
 /// Why a gateway cannot use a decode engine, whatever its path's health.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,11 +84,11 @@ pub struct PathEstimate {
 }
 
 impl PathEstimate {
-    pub(crate) fn gray(&self) -> Option<&PathHealth> {
+    pub fn gray(&self) -> Option<&PathHealth> {
         self.health.as_ref().filter(|health| health.state.is_degraded())
     }
 
-    pub(crate) fn cost(&self, is_admissible: bool) -> Option<u32> {
+    pub fn cost(&self, is_admissible: bool) -> Option<u32> {
         if self.unavailable.is_some() {
             return None;
         }
@@ -96,7 +96,7 @@ impl PathEstimate {
     }
 
     /// The cost for a class.
-    pub(crate) fn cost_for(&self, limits: &Limits, prs_limit: f64) -> Option<u32> {
+    pub fn cost_for(&self, limits: &Limits, prs_limit: f64) -> Option<u32> {
         let prs = self.risk.unwrap_or(0.0) * limits.criticality;
         self.cost(self.gray().is_none_or(|health| limits.verdict(health, prs, prs_limit).admits()))
     }
@@ -114,7 +114,7 @@ pub struct Forecast {
 }
 
 impl Forecast {
-    pub(crate) fn limits(&self) -> Limits {
+    pub fn limits(&self) -> Limits {
         Limits::of(&self.workload, self.transfer_sla_ms)
     }
 
@@ -131,8 +131,7 @@ impl Forecast {
         self.hosts.iter().filter_map(|(host, it)| Some((host.clone(), it.cost_for(&limits, 1.0)?))).collect()
     }
 
-    #[cfg(feature = "agent")]
-    pub(crate) fn is_valid(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         self.workload.validate().is_ok()
             && self.transfer_sla_ms > 0.0
             && self.hosts.is_sorted_by_key(|(host, _)| host)

@@ -3,10 +3,11 @@
 //! A full host gets no lease requests, so no quote corrects its report. If gossip is late or lost, every host that was
 //! once full would stay full, until nothing is served.
 
+use seam_types::model::{Profile, Reason};
+
 use super::candidate::Candidate;
 use super::decide::{Decision, Terms, decide_for_lease};
 use super::demand::takes_least_bad;
-use crate::base::model::{Profile, Reason};
 
 /// The age, in milliseconds, after which a host's report of being full is ignored as a last resort. This applies only
 /// if the request has found no host and its class accepts the least bad candidate. In effect, the value limits the rate

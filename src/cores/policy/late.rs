@@ -3,11 +3,12 @@
 //! Ranking goes by state, and tolerant classes prefer degraded paths. That suits jitter, which costs milliseconds. But
 //! a slow or congested link costs seconds, and occupies a session for that long.
 
+use seam_types::model::PathState;
+
 use super::assessment::Assessment;
 use super::candidate::Candidate;
 use super::rules::LiveRules;
 use super::slow::is_slow;
-use crate::base::model::PathState;
 
 /// A transfer is late if it takes this many milliseconds longer than on the fastest healthy candidate. A smaller
 /// difference is ignored, because such a backlog has drained by the time that gossip reports it.

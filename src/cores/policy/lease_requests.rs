@@ -10,15 +10,16 @@
 
 use std::sync::Arc;
 
+use seam_types::core::Now;
+use seam_types::model::{
+    Lease, LeaseAsk, LeaseRefusal, LeaseReply, Mode, Mover, NodeName, PathId, Profile, Quote, Reason, RequestId,
+};
+
 use super::decide::{Candidate, Decision, Verdict};
 use super::record::{DecisionRecord, cost_text};
 use super::requests::{Asking, Bar, Ended, Entry, Offer, PendingLeaseRequest, Stage, Waiter};
 use super::select::{Rank, Skipped};
 use super::{Output, Policy};
-use crate::base::core::Now;
-use crate::base::model::{
-    Lease, LeaseAsk, LeaseRefusal, LeaseReply, Mode, Mover, NodeName, PathId, Profile, Quote, Reason, RequestId,
-};
 
 /// How long to wait for a better offer from the second host after the first grant, in milliseconds.
 const SECOND_OFFER_MS: u64 = 20;

@@ -1,16 +1,16 @@
 //! A class's limits on an engine's KV transfers. Gateways and agents both judge a path with `Limits::verdict`.
 
+use seam_types::model::{PathHealth, PathState, Reason, STRICT_FROM, Workload, builtin_workloads};
 use serde::{Deserialize, Serialize};
 
 use super::admit::{Bounds, highest_criticality};
 use super::candidate::Verdict;
-use crate::base::model::{PathHealth, PathState, Reason, STRICT_FROM, Workload, builtin_workloads};
 
 /// The jitter limit of a class whose `jitter_tolerance` is 0.5, in milliseconds. The gray failure score (GFS) of
 /// transfers is scaled by the same value, so that a delay of this length counts as 0.5.
-pub(crate) const HALF_SCALE_MS: f64 = 500.0;
+pub const HALF_SCALE_MS: f64 = 500.0;
 /// The `transfer_sla` of the built-in class `batch`, in milliseconds.
-pub(crate) const BATCH_TRANSFER_SLA_MS: f64 = 5_000.0;
+pub const BATCH_TRANSFER_SLA_MS: f64 = 5_000.0;
 
 /// The limits that a class imposes on a KV path.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -30,8 +30,8 @@ impl Default for Limits {
 }
 
 impl Limits {
-    pub(crate) const TIGHTEST: Self = Self { criticality: 1.0, transfer_sla_ms: 0.0, jitter_tolerance: 0.0 };
-    pub(crate) const LOOSEST: Self = Self { criticality: 0.0, transfer_sla_ms: f64::MAX, jitter_tolerance: 1.0 };
+    pub const TIGHTEST: Self = Self { criticality: 1.0, transfer_sla_ms: 0.0, jitter_tolerance: 0.0 };
+    pub const LOOSEST: Self = Self { criticality: 0.0, transfer_sla_ms: f64::MAX, jitter_tolerance: 1.0 };
 
     /// The limits of a class with this `transfer_sla`.
     #[must_use]
@@ -63,14 +63,13 @@ impl Limits {
     }
 
     /// The `jitter_tolerance` that allows this jitter.
-    #[cfg(any(feature = "agent", test))]
-    pub(crate) fn tolerance_for(jitter_ms: f64) -> f64 {
+    pub fn tolerance_for(jitter_ms: f64) -> f64 {
         jitter_ms / (jitter_ms + HALF_SCALE_MS)
     }
 
     /// The shortest stall that can break one of the limits, in milliseconds. For the jitter limit, that is twice the
     /// limit: in the worst case, a stall hits every other transfer and causes a jitter of half its length.
-    pub(crate) fn least_harmful_stall_ms(&self) -> f64 {
+    pub fn least_harmful_stall_ms(&self) -> f64 {
         self.jitter_ms().map_or(self.transfer_sla_ms, |jitter_ms| self.transfer_sla_ms.min(2.0 * jitter_ms))
     }
 

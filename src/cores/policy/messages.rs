@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
+use seam_types::api::RouteRequest;
+use seam_types::model::{
+    DecisionId, Generation, HostRecord, Lease, LeaseAsk, LeaseId, LeaseReply, LoadRecord, NodeName, NodeRecord,
+    PathSpec, PathsRecord, RequestId,
+};
 use serde::{Deserialize, Serialize};
 
 use super::Settings;
 use super::overrides::{Override, OverrideTarget};
 use super::record::DecisionRecord;
-use crate::base::api::RouteRequest;
-use crate::base::model::{
-    DecisionId, Generation, HostRecord, Lease, LeaseAsk, LeaseId, LeaseReply, LoadRecord, NodeName, NodeRecord,
-    PathSpec, PathsRecord, RequestId,
-};
-use crate::cores::health::PathReport;
+use crate::health::PathReport;
 
 /// An input from the core's caller (the I/O shell). `key` correlates a call with the output that answers it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::model::{Blame, NodeName, PathHealth, PathId, RailName};
+use seam_types::model::{Blame, NodeName, PathHealth, PathId, RailName};
 
 /// A path is narrow below this share of its bandwidth.
 const NARROW_BELOW: f64 = 0.4;

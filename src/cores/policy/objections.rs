@@ -6,11 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use seam_types::model::{DEFAULT_RAIL, LeaseRefusal, NodeName, PathState, Profile, Reason};
 use serde::{Deserialize, Serialize};
 
 use super::Policy;
 use super::record::{CandidateRecord, DecisionRecord};
-use crate::base::model::{DEFAULT_RAIL, LeaseRefusal, NodeName, PathState, Profile, Reason};
 
 /// The reason that an agent did not choose a decode host, from the weakest to the strongest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -5,10 +5,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
+use seam_types::core::Mono;
+use seam_types::model::{InvalidName, NodeName, PathId, PathState};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-use crate::base::core::Mono;
-use crate::base::model::{InvalidName, NodeName, PathId, PathState};
 
 /// Maximum number of active overrides.
 pub const MAX_OVERRIDES: usize = 1_024;

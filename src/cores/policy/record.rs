@@ -11,14 +11,14 @@ mod written;
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use seam_types::model::{
+    Blame, DecisionId, Evidence, Lease, Mode, Mover, NodeName, Outcome, PathId, PathState, PoolName, Profile, Reason,
+    RequestId, RiskGroup, Workload,
+};
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::decide::{Assessment, Candidate, Decision, Load, Target};
 use super::select::{Rank, SelectionPolicy, SelectionVector, Skipped};
-use crate::base::model::{
-    Blame, DecisionId, Evidence, Lease, Mode, Mover, NodeName, Outcome, PathId, PathState, PoolName, Profile, Reason,
-    RequestId, RiskGroup, Workload,
-};
 use written::Written;
 
 /// The `detail` of a candidate whose engine has stopped reporting its load. The text is journaled.
@@ -185,7 +185,7 @@ pub struct CandidateRecord {
 impl CandidateRecord {
     /// Whether the candidate was refused because its path is on trial and already has a request, and not because its
     /// host is full.
-    pub(crate) fn is_on_trial(&self) -> bool {
+    pub fn is_on_trial(&self) -> bool {
         self.code == Reason::RejectedCapacity
             && (self.observed, self.limit) == (Some(1.0), Some(1.0))
             && self.capacity.max_capacity > 1
@@ -251,6 +251,11 @@ pub struct HealthRecord {
 }
 
 impl DecisionRecord {
+    /// Whether this decision was made for the named attempt.
+    pub fn is_for(&self, attempt: &str) -> bool {
+        self.request_id.as_ref().is_some_and(|id| id.as_str() == attempt)
+    }
+
     /// The record of `decision` on `candidates`, without a lease yet.
     #[must_use]
     pub fn new(context: Context, candidates: &[Candidate], decision: &Decision) -> Self {

@@ -4,15 +4,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use seam_types::api::RouteRequest;
+use seam_types::core::Mono;
+use seam_types::model::{DecisionId, Lease, LeaseId, LeaseRefusal, NodeName, PathId, PathSpec, RequestId, Workload};
 use serde::{Deserialize, Serialize};
 
 use super::costs::Costs;
 use super::decide::Verdict;
 use super::forecast::Forecast;
 use super::record::DecisionRecord;
-use crate::base::api::RouteRequest;
-use crate::base::core::Mono;
-use crate::base::model::{DecisionId, Lease, LeaseId, LeaseRefusal, NodeName, PathId, PathSpec, RequestId, Workload};
 
 /// Closed requests are evicted once the stored records have this many candidates in total: about 100 MB.
 const MAX_CANDIDATES: usize = 262_144;

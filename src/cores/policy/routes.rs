@@ -9,6 +9,13 @@
 
 use std::sync::Arc;
 
+use seam_types::api::RouteRequest;
+use seam_types::core::{Mono, Now};
+use seam_types::model::{
+    DecisionId, Generation, Lease, LeaseId, LeaseRefusal, LeaseReply, Mode, NodeName, OnNoAdmissible, PathId, Profile,
+    Reason, RequestId, Workload, builtin_workloads,
+};
+
 use super::costs::{self, Costs};
 use super::decide::{Candidate, Terms, Verdict, decide};
 use super::engine_transfer::EngineTransfer;
@@ -18,12 +25,6 @@ use super::requests::{Asking, Ended, Entry, Refusals, Requests, Stage, Waiter};
 use super::rules::Rules;
 use super::view::Demand;
 use super::{Output, Policy, RouteProblem, TransferProblem, full, lease_requests, tie};
-use crate::base::api::RouteRequest;
-use crate::base::core::{Mono, Now};
-use crate::base::model::{
-    DecisionId, Generation, Lease, LeaseId, LeaseRefusal, LeaseReply, Mode, NodeName, OnNoAdmissible, PathId, Profile,
-    Reason, RequestId, Workload, builtin_workloads,
-};
 
 /// The longest transfer budget that a request may ask for, in milliseconds.
 const MAX_BUDGET_MS: u64 = 3_600_000;

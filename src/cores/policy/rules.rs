@@ -1,10 +1,11 @@
 //! The decision rules that differ between profiles; each profile is one value of `Rules`. Differences in lease requests
 //! and transfer attempts are in `lease_requests`, `routes` and `transfers`.
 
+use seam_types::model::{Evidence, PathState, Profile, Reason};
+
 use super::candidate::{Candidate, Load, Verdict};
 use super::demand::Demand;
-use crate::base::model::{Evidence, PathState, Profile, Reason};
-use crate::cores::health::{Thresholds, bandwidth_state};
+use crate::health::{Thresholds, bandwidth_state};
 
 /// The reference profile refuses a candidate above this PRS.
 pub const PRS_LIMIT: f64 = 0.75;

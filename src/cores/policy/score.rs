@@ -4,7 +4,7 @@ use super::alternates::Alternates;
 use super::candidate::Load;
 use super::demand::Demand;
 use super::rules::Rules;
-use crate::cores::health::Thresholds;
+use crate::health::Thresholds;
 
 /// The dependence term of PRS for an idle candidate.
 pub const DEPENDENCE_FLOOR: f64 = 0.25;
@@ -71,10 +71,10 @@ pub(super) fn fae(
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use seam_types::model::{Capacity, Profile, Workload, builtin_workloads};
 
     use super::*;
-    use crate::base::model::{Capacity, Profile, Workload, builtin_workloads};
-    use crate::cores::policy::decide::Terms;
+    use crate::policy::decide::Terms;
 
     fn load(active_sessions: u32) -> Load {
         Load::of(&Capacity { active_sessions, max_capacity: 8, soft_fraction: 0.75 })

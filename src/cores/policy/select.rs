@@ -2,6 +2,7 @@
 
 use std::cmp::Ordering;
 
+use seam_types::model::{PathState, Profile, coded};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -11,7 +12,6 @@ use super::late::Late;
 use super::round::round4;
 use super::rules::{GFS_BAND, HEADROOM_FIRST_UP_TO, Rules, UTILIZATION_BAND, banded};
 use super::tie;
-use crate::base::model::{PathState, Profile, coded};
 
 /// The factor (2^32) that packs two values into the tie-break key. The key is the backend's position in the rail's
 /// configuration times this factor, plus a 32-bit hash.

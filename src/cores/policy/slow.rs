@@ -2,11 +2,12 @@
 //!
 //! Jitter costs a request milliseconds, once. An engine at half speed costs it seconds over all its tokens.
 
+use seam_types::model::Reason;
+
 use super::assessment::Assessment;
 use super::candidate::Candidate;
 use super::exclude::least_bad;
 use super::rules::LiveRules;
-use crate::base::model::Reason;
 
 /// Whether the candidate's time per token is well above its pool's median.
 pub(super) fn is_slow(live: &LiveRules<'_>, candidate: &Candidate) -> bool {

@@ -13,20 +13,21 @@ mod transfers;
 
 use std::sync::Arc;
 
+use seam_types::api::RouteRequest;
+use seam_types::codec::{append_named, decode_named};
+use seam_types::core::{Core, Mono, Now};
+use seam_types::model::{
+    BackendKind, Extent, HostRecord, Lease, LeaseAsk, LeaseId, LeaseRefusal, LeaseReply, LoadRecord, Mover, NodeName,
+    NodeRecord, Outcome, PathHealth, PathId, PathState, Profile, Quote, RailRecord, Reason, RequestId, Role,
+    builtin_workloads,
+};
+
 use super::decide::Target;
 use super::record::{CandidateRecord, DecisionRecord};
 use super::select::Skipped;
 use super::view::Own;
 use super::*;
-use crate::base::api::RouteRequest;
-use crate::base::codec::{append_named, decode_named};
-use crate::base::core::{Core, Mono, Now};
-use crate::base::model::{
-    BackendKind, Extent, HostRecord, Lease, LeaseAsk, LeaseId, LeaseRefusal, LeaseReply, LoadRecord, Mover, NodeName,
-    NodeRecord, Outcome, PathHealth, PathId, PathState, Profile, Quote, RailRecord, Reason, RequestId, Role,
-    builtin_workloads,
-};
-use crate::cores::health::{PathReport, Thresholds};
+use crate::health::{PathReport, Thresholds};
 
 fn name(text: &str) -> NodeName {
     NodeName::new(text).unwrap()

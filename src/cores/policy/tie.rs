@@ -2,8 +2,9 @@
 //! the names, then the SplitMix64 finalizer. It must never change, because a replay has to break ties as the recorded
 //! run did.
 
+use seam_types::model::{NodeName, PathId, RequestId};
+
 use super::candidate::Target;
-use crate::base::model::{NodeName, PathId, RequestId};
 
 const FNV_OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
 const FNV_PRIME: u64 = 0x0000_0100_0000_01b3;

@@ -3,11 +3,12 @@
 
 use std::sync::Arc;
 
+use seam_types::core::Now;
+use seam_types::model::{Lease, LeaseId, Mover, PathId, PathSpec, Profile, RequestId};
+
 use super::Policy;
 use super::messages::{Output, Plan, TransferProblem};
 use super::requests::{Bar, Ended, Entry, Stage, Waiter};
-use crate::base::core::Now;
-use crate::base::model::{Lease, LeaseId, Mover, PathId, PathSpec, Profile, RequestId};
 
 /// A transfer is abandoned if it has reported no result this many milliseconds after its budget ran out.
 const REPORT_GRACE_MS: u64 = 5_000;

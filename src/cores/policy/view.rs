@@ -13,20 +13,19 @@ mod peer;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use seam_types::core::{Mono, Now};
+use seam_types::model::{
+    Blame, Evidence, Generation, HostRecord, LoadRecord, ModelName, Mover, NodeName, NodeRecord, ObservedPath,
+    PathHealth, PathId, PathSpec, PathState, PathsRecord, PoolName, Quote, RailRecord, Role, paths_between,
+};
 use serde::{Deserialize, Serialize};
 
 use super::blame::DegradedPairs;
 use super::decide::Target;
 use super::narrow::{Narrow, is_narrow};
-use crate::base::core::{Mono, Now};
-use crate::base::model::{
-    Blame, Evidence, Generation, HostRecord, LoadRecord, ModelName, Mover, NodeName, NodeRecord, ObservedPath,
-    PathHealth, PathId, PathSpec, PathState, PathsRecord, PoolName, Quote, RailRecord, Role, paths_between,
-};
-use crate::cores::health::PathReport;
+use crate::health::PathReport;
 use blame_cache::BlameCache;
-#[cfg(feature = "agent")]
-pub(crate) use limits::{BLAME_CHUNKS, OTHER_RAILS_CHUNK};
+pub use limits::{BLAME_CHUNKS, OTHER_RAILS_CHUNK};
 use limits::{Limits, measured};
 pub(super) use peer::Demand;
 use peer::{Load, Peer};
@@ -361,7 +360,7 @@ impl View {
     }
 
     /// As [`observers_of`](Self::observers_of), for the senders that `counts` accepts.
-    pub(crate) fn scores_from(&self, node: &NodeName, counts: impl Fn(&NodeName) -> bool) -> Vec<f64> {
+    pub fn scores_from(&self, node: &NodeName, counts: impl Fn(&NodeName) -> bool) -> Vec<f64> {
         let summarize = |observer: &NodeName| {
             let chunks = self.observed.range((observer.clone(), 0)..=(observer.clone(), u16::MAX));
             let reports = chunks.flat_map(|(_, paths)| paths);

@@ -3,15 +3,13 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
+use seam_types::model::Role;
 
-use crate::base::model::Role;
-use crate::engines::aborts::AbortSigns;
-use crate::engines::{
-    AdapterSlots, Connector, EngineMetrics, Facts, Feature, Features, Health, Model, Priority, Version,
-};
+use crate::aborts::AbortSigns;
+use crate::{AdapterSlots, Connector, EngineMetrics, Facts, Feature, Features, Health, Model, Priority, Version};
 
 /// Advice to change an engine's flags. The variant says under which condition the advice is given.
-pub(crate) enum WantedFlag {
+pub enum WantedFlag {
     /// The engine reports no load.
     ForLoad(&'static str),
     /// The advice is given if the engine has generated tokens, but reports no time per token.
@@ -23,77 +21,77 @@ pub(crate) enum WantedFlag {
 }
 
 /// The routes, parsers and limits of one kind of engine.
-pub(crate) struct Adapter {
+pub struct Adapter {
     pub(super) name: &'static str,
     /// The oldest supported version. Older ones are served as far as possible, with a warning.
-    pub(crate) oldest_version: Version,
+    pub oldest_version: Version,
     /// The features that are served wrongly, or not at all, when a request is split. Each comes with the engine version
     /// that fixed the problem, if there is one.
     pub(super) split_limits: &'static [(Feature, Option<Version>)],
     /// Whether a request for the named model may be sent to an engine that lists only the given other models. This is
     /// safe if the engine will either load the model or respond with 404, and never substitute a different model.
-    pub(crate) may_have_model: fn(&str, &[Model]) -> bool,
+    pub may_have_model: fn(&str, &[Model]) -> bool,
     /// The message of the error that all requests get when the engine has crashed, if there is one.
-    pub(crate) crash_message: Option<&'static str>,
+    pub crash_message: Option<&'static str>,
     /// Set if a decode engine that rejects a request is known to tell the prefill engine to free the request's KV
     /// cache. Holds the oldest version that does so, and the routes on which it does so.
-    pub(crate) frees_rejected_kv: Option<(Version, &'static [&'static str])>,
+    pub frees_rejected_kv: Option<(Version, &'static [&'static str])>,
     /// The header with a request's priority, for routes whose bodies have no such field.
-    pub(crate) priority_header: Option<&'static str>,
+    pub priority_header: Option<&'static str>,
     /// The body field from which the engine takes the request id for its logs, and the routes that support the field.
     /// `None` if the engine reads the `x-request-id` header.
-    pub(crate) request_id_field: Option<(&'static str, &'static [&'static str])>,
+    pub request_id_field: Option<(&'static str, &'static [&'static str])>,
     /// Recommended changes to the engine's flags, which help the gateway.
-    pub(crate) wanted_flags: &'static [WantedFlag],
+    pub wanted_flags: &'static [WantedFlag],
     /// Whether requests may have `ignore_eos`, which is not part of OpenAI's API.
     pub(crate) takes_ignore_eos: bool,
     /// Whether a chat may have `continue_final_message`, which is not part of OpenAI's API.
-    pub(crate) continues_chats: bool,
+    pub continues_chats: bool,
     /// The connector, if this kind of engine supports only one. Engines with a fixed connector also report their own
     /// priority order.
-    pub(crate) fixed_connector: Option<Connector>,
+    pub fixed_connector: Option<Connector>,
     /// The engine-specific generation routes that the gateway forwards.
-    pub(crate) native_routes: &'static [&'static str],
+    pub native_routes: &'static [&'static str],
     /// The routes that generate text, but on which the engine ignores or rejects a cache salt.
-    pub(crate) unsalted_routes: &'static [&'static str],
+    pub unsalted_routes: &'static [&'static str],
     /// The route that empties the prefix cache.
-    pub(crate) flush_route: &'static str,
-    pub(crate) token_streams: TokenStreams,
+    pub flush_route: &'static str,
+    pub token_streams: TokenStreams,
     /// How to recognize an aborted response. `None` if Seam does not know this kind's responses well enough to edit
     /// them.
-    pub(crate) abort_signs: Option<AbortSigns>,
-    pub(crate) rank_selector: RankSelector,
+    pub abort_signs: Option<AbortSigns>,
+    pub rank_selector: RankSelector,
     /// The routes on which the engine obeys `rank_selector`.
     pub(crate) rank_aware_routes: &'static [&'static str],
     /// Further routes on which the engine obeys [`RankSelector::HEADER`], each with the oldest version known to support
     /// it.
     pub(crate) rank_header_routes: &'static [(&'static str, Version)],
     /// The routes that `detect` reads.
-    pub(crate) detect_routes: &'static [&'static str],
+    pub detect_routes: &'static [&'static str],
     /// Returns the server's disaggregation mode, or `None` if the server is not of this kind.
-    pub(crate) detect: fn(&Responses) -> Option<Mode>,
+    pub detect: fn(&Responses) -> Option<Mode>,
     /// The route of the health check. If an old version lacks it or a proxy hides it, the model list is used instead.
-    pub(crate) health_route: &'static str,
-    pub(crate) pause_signal: Option<PauseSignal>,
+    pub health_route: &'static str,
+    pub pause_signal: Option<PauseSignal>,
     /// The routes that every poll fetches beside the model list: `health_route`, and those that `read_load` reads.
-    pub(crate) load_routes: &'static [&'static str],
+    pub load_routes: &'static [&'static str],
     /// Returns the metrics of each rank, ordered by global rank. The list is empty if they could not be read.
-    pub(crate) read_load: fn(&Responses, &mut Settings) -> RankMetrics,
+    pub read_load: fn(&Responses, &mut Settings) -> RankMetrics,
     /// A metric whose values are fixed when the process starts, and differ between starts.
     pub(crate) start_metric: &'static str,
     /// The counter of prompt tokens, used instead where `start_metric` is missing.
     pub(crate) token_counter: &'static str,
     /// The routes that `read_settings` reads. Their responses change only when the engine restarts.
-    pub(crate) settings_routes: &'static [&'static str],
-    pub(crate) read_settings: fn(&Responses, &mut Settings) -> Result<(), Health>,
+    pub settings_routes: &'static [&'static str],
+    pub read_settings: fn(&Responses, &mut Settings) -> Result<(), Health>,
     /// Changes an entry of `/v1/models` to the name that requests have to use.
-    pub(crate) normalize_model: fn(&mut Model),
+    pub normalize_model: fn(&mut Model),
 }
 
 impl Adapter {
     /// The request features that this version does not support in a split request. An unknown version counts as the
     /// newest.
-    pub(crate) fn unsplittable(&self, version: Option<Version>) -> Features {
+    pub fn unsplittable(&self, version: Option<Version>) -> Features {
         let mut features = Features::default();
         for (feature, fixed_in) in self.split_limits {
             features.add_if(*feature, fixed_in.is_none_or(|fixed| version.is_some_and(|version| version < fixed)));
@@ -103,49 +101,49 @@ impl Adapter {
 }
 
 /// The abilities of a kind of engine that matter when a stream is continued on another engine.
-pub(crate) struct TokenStreams {
+pub struct TokenStreams {
     /// The routes that accept token ids as a prompt, and that stream token ids if the request sets `return_token_ids`.
-    pub(crate) routes: &'static [&'static str],
+    pub routes: &'static [&'static str],
     /// Set if chat streams carry no token ids, but can be resumed from their text. Holds the usual opening and closing
     /// tags around reasoning.
-    pub(crate) continues_text: Option<[&'static str; 2]>,
+    pub continues_text: Option<[&'static str; 2]>,
     /// The engine flag that may be required before a chat accepts token ids as its prompt, with the first version that
     /// requires it.
-    pub(crate) chat_ids_flag: Option<(Version, &'static str)>,
+    pub chat_ids_flag: Option<(Version, &'static str)>,
     /// Whether the streamed text always lags behind the tokens by the length of the longest stop string, minus one
     /// character.
-    pub(crate) lags_by_stop_length: bool,
+    pub lags_by_stop_length: bool,
     /// Whether the engine may stream the first part of a token's text when the token ends in an incomplete character.
-    pub(crate) releases_partial_tokens: bool,
+    pub releases_partial_tokens: bool,
     /// Whether `repetition_penalty` counts the tokens of the prompt like those of the output.
-    pub(crate) penalizes_prompt_tokens: bool,
+    pub penalizes_prompt_tokens: bool,
 }
 
 /// How a kind of engine shows that an operator has paused it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum PauseSignal {
+pub enum PauseSignal {
     /// This route, which not every engine has, returns `{"is_paused": true}`.
     Route(&'static str),
     /// A pause makes the health check fail, while the load can still be read. A graceful stop looks the same.
     FailedHealthCheck,
 }
 
-pub(crate) type RankMetrics = Vec<(u32, EngineMetrics)>;
+pub type RankMetrics = Vec<(u32, EngineMetrics)>;
 
 /// The header or body field by which a request selects a data-parallel rank.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RankSelector {
+pub enum RankSelector {
     Header(&'static str),
     BodyField(&'static str),
 }
 
 impl RankSelector {
-    pub(crate) const HEADER: Self = Self::Header("x-data-parallel-rank");
+    pub const HEADER: Self = Self::Header("x-data-parallel-rank");
 }
 
 impl Adapter {
     /// How a request on this route selects a rank of an engine with these facts; `None` if it cannot.
-    pub(crate) fn rank_selector_on(&self, route: &str, facts: &Facts) -> Option<RankSelector> {
+    pub fn rank_selector_on(&self, route: &str, facts: &Facts) -> Option<RankSelector> {
         if self.rank_aware_routes.contains(&route) {
             return Some(self.rank_selector);
         }
@@ -156,7 +154,7 @@ impl Adapter {
 
 /// The disaggregation mode that an engine was started in.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Mode {
+pub enum Mode {
     /// The engine does not report a mode.
     #[default]
     Unreported,
@@ -166,7 +164,7 @@ pub(crate) enum Mode {
 
 impl Mode {
     /// The only leg that the engine serves, if it serves only one.
-    pub(crate) fn role(self) -> Option<Role> {
+    pub fn role(self) -> Option<Role> {
         match self {
             Self::Only(role) => Some(role),
             Self::Unreported | Self::Aggregated => None,
@@ -176,37 +174,37 @@ impl Mode {
 
 /// An engine's startup settings, as far as it reports them. Kept between polls.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Settings {
-    pub(crate) facts: Facts,
-    pub(crate) mode: Mode,
-    pub(crate) priority: Option<Priority>,
-    /// See [`EngineStatus::preemption_threshold`](crate::engines::EngineStatus::preemption_threshold).
-    pub(crate) preemption_threshold: Option<u8>,
-    pub(crate) bootstrap_port: Option<u16>,
-    pub(crate) max_prompt_tokens: Option<u64>,
-    pub(crate) lacks_prefix_cache: bool,
-    pub(crate) streams_usage: bool,
+pub struct Settings {
+    pub facts: Facts,
+    pub mode: Mode,
+    pub priority: Option<Priority>,
+    /// See [`EngineStatus::preemption_threshold`](crate::EngineStatus::preemption_threshold).
+    pub preemption_threshold: Option<u8>,
+    pub bootstrap_port: Option<u16>,
+    pub max_prompt_tokens: Option<u64>,
+    pub lacks_prefix_cache: bool,
+    pub streams_usage: bool,
     /// The path of the weights with which the engine was started.
-    pub(crate) weights: Option<String>,
+    pub weights: Option<String>,
     /// The path of the weights that the engine has now, if it can load others while it runs.
-    pub(crate) current_weights: Option<String>,
-    /// See [`EngineStatus::weight_version`](crate::engines::EngineStatus::weight_version).
-    pub(crate) weight_version: Option<String>,
-    pub(crate) adapter_slots: Option<AdapterSlots>,
-    /// See [`EngineStatus::takes_global_ranks`](crate::engines::EngineStatus::takes_global_ranks).
-    pub(crate) takes_global_ranks: bool,
+    pub current_weights: Option<String>,
+    /// See [`EngineStatus::weight_version`](crate::EngineStatus::weight_version).
+    pub weight_version: Option<String>,
+    pub adapter_slots: Option<AdapterSlots>,
+    /// See [`EngineStatus::takes_global_ranks`](crate::EngineStatus::takes_global_ranks).
+    pub takes_global_ranks: bool,
     /// The engine says that its ranks take each step together.
-    pub(crate) steps_together: bool,
+    pub steps_together: bool,
     /// The server would fail to start if it were given [`TokenStreams::chat_ids_flag`].
-    pub(crate) refuses_chat_ids_flag: bool,
+    pub refuses_chat_ids_flag: bool,
     /// The limit on concurrent requests over all ranks.
-    pub(crate) max_sessions: Option<u32>,
+    pub max_sessions: Option<u32>,
     /// How many requests a decode rank accepts beyond its batch size, while their prompts are being computed.
     pub(crate) extra_sessions_per_rank: u32,
 }
 
 impl Settings {
-    pub(crate) fn version(&self) -> Option<Version> {
+    pub fn version(&self) -> Option<Version> {
         Version::parse(self.facts.get("version")?)
     }
 }
@@ -214,13 +212,13 @@ impl Settings {
 /// The responses from an adapter's routes. Each route has either its body or, if the request failed, the health that
 /// the failure implies.
 #[derive(Default)]
-pub(crate) struct Responses {
-    pub(crate) base_url: String,
-    pub(crate) by_route: Vec<(&'static str, Result<Bytes, Health>)>,
+pub struct Responses {
+    pub base_url: String,
+    pub by_route: Vec<(&'static str, Result<Bytes, Health>)>,
 }
 
 impl Responses {
-    pub(crate) fn body(&self, route: &str) -> Result<&[u8], Health> {
+    pub fn body(&self, route: &str) -> Result<&[u8], Health> {
         match self.by_route.iter().find(|(fetched, _)| *fetched == route) {
             Some((_, response)) => response.as_deref().map_err(Health::clone),
             None => Err(self.invalid(route, "the adapter does not list this route")),
@@ -228,7 +226,7 @@ impl Responses {
     }
 
     /// The body as text; empty if the request failed.
-    pub(crate) fn text(&self, route: &str) -> Cow<'_, str> {
+    pub fn text(&self, route: &str) -> Cow<'_, str> {
         let body = self.body(route).unwrap_or_default();
         // The strict check is several times faster than the lossy conversion.
         std::str::from_utf8(body).map_or_else(|_| String::from_utf8_lossy(body), Cow::Borrowed)

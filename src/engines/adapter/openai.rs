@@ -5,7 +5,7 @@
 //! adds no fields to them.
 
 use super::{Adapter, MODELS_ROUTE, Mode, RankSelector, TokenStreams, vllm};
-use crate::engines::{Model, Version, parse_models};
+use crate::{Model, Version, parse_models};
 
 pub(super) const ADAPTER: Adapter = Adapter {
     name: "openai",

@@ -1,15 +1,13 @@
 //! The SGLang adapter: reads `/ready`, `/v1/loads`, `/metrics`, `/model_info` and `/server_info`.
 //! Its error responses are read in `engines/error_responses.rs`.
 
+use seam_types::model::Role;
 use serde::Deserialize;
 use serde_json::Value;
 
 use super::{Adapter, Mode, PauseSignal, RankMetrics, RankSelector, Responses, Settings, TokenStreams, WantedFlag};
-use crate::base::model::Role;
-use crate::engines::aborts::{AbortSigns, MessageSign};
-use crate::engines::{
-    AdapterSlots, Connector, EngineMetrics, Feature, Health, MAX_RANKS, Model, Priority, Version, series,
-};
+use crate::aborts::{AbortSigns, MessageSign};
+use crate::{AdapterSlots, Connector, EngineMetrics, Feature, Health, MAX_RANKS, Model, Priority, Version, series};
 
 pub(super) const ADAPTER: Adapter = Adapter {
     name: "sglang",
@@ -253,7 +251,7 @@ pub(crate) fn normalize_model(model: &mut Model) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::engines::Facts;
+    use crate::Facts;
 
     fn load(rank: u32, running: u32) -> String {
         format!(

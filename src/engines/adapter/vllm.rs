@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use super::{
     Adapter, MODELS_ROUTE, Mode, PauseSignal, RankMetrics, RankSelector, Responses, Settings, TokenStreams, WantedFlag,
 };
-use crate::engines::aborts::{AbortSigns, MessageSign};
-use crate::engines::series::{self, Series};
-use crate::engines::{AdapterSlots, EngineMetrics, Facts, Feature, Health, MAX_RANKS, Version, parse_models};
+use crate::aborts::{AbortSigns, MessageSign};
+use crate::series::{self, Series};
+use crate::{AdapterSlots, EngineMetrics, Facts, Feature, Health, MAX_RANKS, Version, parse_models};
 
 pub(super) const ADAPTER: Adapter = Adapter {
     name: "vllm",

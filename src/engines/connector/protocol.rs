@@ -7,41 +7,41 @@ use serde_json::Value;
 
 /// The number of send queues among which the gateway chooses. This is SGLang's default. If an engine has a multiple of
 /// it, each of these queues stands for several of the engine's.
-pub(crate) const SEND_QUEUES: u8 = 4;
+pub const SEND_QUEUES: u8 = 4;
 
 /// The calling convention and the quirks of one connector.
-pub(crate) struct Protocol {
-    pub(crate) calls: Calls,
+pub struct Protocol {
+    pub calls: Calls,
     /// Request fields that locate KV, name a request inside the engine, or select a rank.
     pub(super) reserved_fields: &'static [&'static str],
     /// Whether an engine with this connector also accepts aggregated requests.
-    pub(crate) serves_aggregated: bool,
+    pub serves_aggregated: bool,
     /// Whether a decode engine keeps the slot of a cancelled request until the prefill engine has stopped writing.
-    pub(crate) holds_cancelled_slots: bool,
+    pub holds_cancelled_slots: bool,
     /// Whether a decode engine keeps the KV blocks of a cancelled request until its prefill leg has ended by itself.
-    pub(crate) prefill_must_finish: bool,
+    pub prefill_must_finish: bool,
     /// Whether a prefill leg ends only when its KV cache has been transferred.
-    pub(crate) prefill_awaits_transfer: bool,
+    pub prefill_awaits_transfer: bool,
     /// Whether the prefill engine pushes the KV cache to the decode engine, matching the two legs by a shared id. With
     /// such a connector, the decode engine has no transfer metrics, and only a transfer frees a KV cache.
-    pub(crate) pushes_by_id: bool,
+    pub pushes_by_id: bool,
     /// Whether a decode response may count the transferred tokens as cache hits.
-    pub(crate) counts_fetched_as_cached: bool,
+    pub counts_fetched_as_cached: bool,
     /// Copies the prompt logprobs from the prefill response into the decode response, if the connector allows that.
     /// Returns `None` if the prefill response lacks them.
-    pub(crate) add_prompt_logprobs: Option<fn(prefill: &Value, decode: &mut Value) -> Option<()>>,
+    pub add_prompt_logprobs: Option<fn(prefill: &Value, decode: &mut Value) -> Option<()>>,
     /// Whether a prefill engine counts a prompt that it is computing as a running request.
-    pub(crate) counts_running_prefills: bool,
+    pub counts_running_prefills: bool,
     /// Set if the decode leg names the prefill rank by an id from the bootstrap server. A prompt can then be split only
     /// on routes where the gateway selects that rank.
-    pub(crate) rank_directory: Option<RankDirectory>,
+    pub rank_directory: Option<RankDirectory>,
     /// The transfer backend, if any, with which a prefill rank has blocking send queues that the legs can select.
     pub(super) backend_with_send_queues: Option<&'static str>,
 }
 
 impl Protocol {
     /// Whether the legs select one of the [`SEND_QUEUES`] of a prefill engine that has these properties.
-    pub(crate) fn has_send_queues(&self, facts: &BTreeMap<String, String>) -> bool {
+    pub fn has_send_queues(&self, facts: &BTreeMap<String, String>) -> bool {
         let Some(backend) = self.backend_with_send_queues else { return false };
         facts.get("transfer_backend").is_some_and(|found| found == backend)
     }
@@ -49,14 +49,14 @@ impl Protocol {
 
 /// The route of a bootstrap server that lists a prefill engine's ranks.
 #[derive(Clone, Copy)]
-pub(crate) struct RankDirectory {
-    pub(crate) route: &'static str,
-    pub(crate) parse: fn(&[u8]) -> Vec<(u32, String)>,
+pub struct RankDirectory {
+    pub route: &'static str,
+    pub parse: fn(&[u8]) -> Vec<(u32, String)>,
 }
 
 /// The order of a request's two legs.
 #[derive(Clone, Copy)]
-pub(crate) enum Calls {
+pub enum Calls {
     /// Prefill first. Its response has the `kv_transfer_params` that decode needs.
     SequentialWithParameters,
     /// Prefill first. Decode finds the KV in a cache that both engines share.
@@ -69,12 +69,12 @@ pub(crate) enum Calls {
 
 /// The server at which decode engines reach a prefill engine.
 #[derive(Clone, Copy)]
-pub(crate) struct BootstrapServer<'a> {
+pub struct BootstrapServer<'a> {
     /// The host name or IP address, without IPv6 brackets.
-    pub(crate) host: &'a str,
-    pub(crate) port: u16,
+    pub host: &'a str,
+    pub port: u16,
     /// The ranks that the server lists. Each comes with the id by which decode engines address that rank.
-    pub(crate) ranks: &'a [(u32, String)],
+    pub ranks: &'a [(u32, String)],
 }
 
 /// One data-parallel rank of an engine.
@@ -90,12 +90,12 @@ pub struct Rank {
 
 /// The fields that the two legs of [`Calls::Concurrent`] add to the client's request.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct ConcurrentLegs {
-    pub(crate) prefill: LegFields,
-    pub(crate) decode: LegFields,
+pub struct ConcurrentLegs {
+    pub prefill: LegFields,
+    pub decode: LegFields,
     /// The index of the rank that has to serve the prefill leg. It is set if the connector chose the rank because the
     /// router had chosen none.
-    pub(crate) prefill_rank: Option<u32>,
+    pub prefill_rank: Option<u32>,
 }
 
 /// Members of a JSON object, without its braces.

@@ -8,7 +8,7 @@ use super::{Count, PromptCounts, Scanner, State};
 
 /// Edits a response frame by frame, and holds nothing back.
 #[derive(Debug)]
-pub(crate) struct CacheHitEditor {
+pub struct CacheHitEditor {
     scanner: Scanner,
     prefill: PromptCounts,
     /// Whether the prompt token count excludes cache hits, as in Anthropic's API. If so, that count is rewritten too.
@@ -16,11 +16,11 @@ pub(crate) struct CacheHitEditor {
 }
 
 impl CacheHitEditor {
-    pub(crate) fn new(prefill: PromptCounts, excludes_hits: bool) -> Self {
+    pub fn new(prefill: PromptCounts, excludes_hits: bool) -> Self {
         Self { scanner: Scanner::default(), prefill, excludes_hits }
     }
 
-    pub(crate) fn edit(&mut self, frame: Bytes) -> Bytes {
+    pub fn edit(&mut self, frame: Bytes) -> Bytes {
         if self.scanner.has_no_counts(&frame) {
             return frame;
         }

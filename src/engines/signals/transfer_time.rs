@@ -2,9 +2,8 @@
 //! `--enable-metrics`.
 
 use memchr::memmem;
+use seam_types::sse;
 use serde::Deserialize;
-
-use crate::base::sse;
 
 #[derive(Deserialize)]
 struct Response {
@@ -25,7 +24,7 @@ struct MetaInfo {
 
 /// Returns the milliseconds between the end of the prompt's computation and the end of the prefill leg. The leg spends
 /// that time waiting for its last chunk of KV to be transferred. `response` is a JSON body or a whole stream.
-pub(crate) fn prefill_transfer_ms(response: &[u8]) -> Option<u64> {
+pub fn prefill_transfer_ms(response: &[u8]) -> Option<u64> {
     memmem::find(response, b"\"meta_info\"")?;
     let last_event = sse::lines(response).filter_map(sse::data).filter(|data| !sse::is_done(data)).last();
     let Response { meta_info, choices } = serde_json::from_slice(last_event.unwrap_or(response)).ok()?;

@@ -1,7 +1,8 @@
 //! A cursor over a list of extents, treated as one sequence of bytes.
 
+use seam_types::model::Extent;
+
 use super::OutOfArena;
-use crate::base::model::Extent;
 
 /// Extents that cannot be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -16,10 +16,10 @@ use rcgen::{
 };
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
+use seam_cores::mesh::node_uri;
+use seam_types::model::NodeName;
 
-use crate::base::model::NodeName;
-use crate::cores::mesh::node_uri;
-use crate::io::secret_files::{pem_problem, read_secret_file};
+use crate::secret_files::{pem_problem, read_secret_file};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// How far a certificate's validity is backdated, to allow for hosts whose clocks run behind.

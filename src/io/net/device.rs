@@ -5,28 +5,27 @@ use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsRawFd;
 
 use if_addrs::IfAddr;
+use seam_cores::kv_network::ports::Subnet;
 use socket2::{Domain, Socket, Type};
-
-use crate::cores::kv_network::ports::Subnet;
 
 /// One address of a network interface.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Interface {
-    pub(crate) name: String,
-    pub(crate) index: u32,
-    pub(crate) subnet: Subnet,
+pub struct Interface {
+    pub name: String,
+    pub index: u32,
+    pub subnet: Subnet,
 }
 
 /// Whether the host must have the address that a socket is bound to.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Binding {
+pub enum Binding {
     Local,
     /// The host need not have the address yet. The socket starts to work once the address is assigned (`IP_FREEBIND`).
     Free,
 }
 
 /// Returns all of this host's addresses except the link-local ones, with IPv4 addresses first.
-pub(crate) fn interfaces() -> Vec<Interface> {
+pub fn interfaces() -> Vec<Interface> {
     let all = if_addrs::get_if_addrs().unwrap_or_default().into_iter().filter(|it| !it.is_link_local());
     let interface = |it: if_addrs::Interface| {
         let prefix = match &it.addr {
@@ -40,12 +39,12 @@ pub(crate) fn interfaces() -> Vec<Interface> {
     first
 }
 
-pub(crate) fn interface_of(address: IpAddr) -> Option<Interface> {
+pub fn interface_of(address: IpAddr) -> Option<Interface> {
     interfaces().into_iter().find(|it| it.subnet.address == address)
 }
 
 /// Returns an interface's MTU. It uses an `ioctl`, because sysfs may show the devices of another network namespace.
-pub(crate) fn mtu(interface: &str) -> Option<u32> {
+pub fn mtu(interface: &str) -> Option<u32> {
     let socket = Socket::new(Domain::UNIX, Type::DGRAM, None).ok()?;
     // SAFETY: a plain C structure, for which all zeros is valid.
     let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
@@ -60,7 +59,7 @@ pub(crate) fn mtu(interface: &str) -> Option<u32> {
     u32::try_from(unsafe { request.ifr_ifru.ifru_mtu }).ok()
 }
 
-pub(crate) fn bind(socket: &Socket, address: SocketAddr, binding: Binding) -> io::Result<()> {
+pub fn bind(socket: &Socket, address: SocketAddr, binding: Binding) -> io::Result<()> {
     if binding == Binding::Free {
         // This option covers IPv6 too.
         socket.set_freebind_v4(true)?;
@@ -115,7 +114,7 @@ pub(crate) fn pin_if_ambiguous(socket: &Socket, address: IpAddr) {
     }
 }
 
-pub(crate) fn ambiguous(all: &[Interface], address: IpAddr) -> Option<&Interface> {
+pub fn ambiguous(all: &[Interface], address: IpAddr) -> Option<&Interface> {
     let shares_subnet = |own: &Interface, other: &Interface| {
         other.index != own.index
             && other.subnet.address != address

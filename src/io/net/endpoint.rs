@@ -15,6 +15,7 @@ use std::time::Duration;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{ClientConfig, ConnectionError, EndpointConfig, ServerConfig, TransportErrorCode, VarInt};
 use rustls::pki_types::CertificateDer;
+use seam_types::model::NodeName;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Semaphore, mpsc};
 use tokio::time::timeout;
@@ -23,7 +24,6 @@ use super::NodeIdentity;
 use super::device::Binding;
 use super::host_port::reaches;
 use super::tls::{Expected, refusal_in};
-use crate::base::model::NodeName;
 pub use error::{NetError, RenewError};
 use recheck::OpenConnections;
 use refusals::RefusalLog;
@@ -104,7 +104,7 @@ impl Connection {
         self.quinn.close(CODE_CLOSING, reason.as_bytes());
     }
 
-    pub(crate) fn quinn(&self) -> &quinn::Connection {
+    pub fn quinn(&self) -> &quinn::Connection {
         &self.quinn
     }
 }
@@ -201,7 +201,7 @@ impl Endpoint {
         Self::bind_as(addr, identity, traffic, options, Binding::Local)
     }
 
-    pub(crate) fn bind_as(
+    pub fn bind_as(
         addr: SocketAddr,
         identity: &NodeIdentity,
         traffic: Traffic,
@@ -261,7 +261,7 @@ impl Endpoint {
     }
 
     /// The current identity.
-    pub(crate) fn identity(&self) -> NodeIdentity {
+    pub fn identity(&self) -> NodeIdentity {
         self.inner.credentials.get().identity.clone()
     }
 

@@ -9,7 +9,7 @@ const MAX_PREALLOCATED: usize = 2_048;
 
 /// A failure to read a frame.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum FrameError {
+pub enum FrameError {
     /// The stream ended where a frame would start.
     #[error("the stream ended")]
     Ended,
@@ -27,14 +27,14 @@ pub(crate) enum FrameError {
 }
 
 /// Writes `payload` with its length before it.
-pub(crate) async fn write_frame(stream: &mut (impl AsyncWrite + Unpin), payload: &[u8]) -> io::Result<()> {
+pub async fn write_frame(stream: &mut (impl AsyncWrite + Unpin), payload: &[u8]) -> io::Result<()> {
     let mut framed = Vec::with_capacity(payload.len() + 4);
     put_frame(&mut framed, payload)?;
     stream.write_all(&framed).await
 }
 
 /// Appends `payload` to `bytes`, with its length before it.
-pub(crate) fn put_frame(bytes: &mut Vec<u8>, payload: &[u8]) -> io::Result<()> {
+pub fn put_frame(bytes: &mut Vec<u8>, payload: &[u8]) -> io::Result<()> {
     let length = u32::try_from(payload.len()).map_err(|_| io::Error::other("the frame exceeds 4 GiB"))?;
     bytes.extend_from_slice(&length.to_le_bytes());
     bytes.extend_from_slice(payload);
@@ -43,7 +43,7 @@ pub(crate) fn put_frame(bytes: &mut Vec<u8>, payload: &[u8]) -> io::Result<()> {
 
 /// Reads one frame of at most `limit` bytes. The buffer grows as data arrives, so a false length prefix cannot force a
 /// large allocation.
-pub(crate) async fn read_frame(stream: &mut (impl AsyncRead + Unpin), limit: usize) -> Result<Vec<u8>, FrameError> {
+pub async fn read_frame(stream: &mut (impl AsyncRead + Unpin), limit: usize) -> Result<Vec<u8>, FrameError> {
     let mut header = [0_u8; 4];
     if stream.read(&mut header[..1]).await? == 0 {
         return Err(FrameError::Ended);

@@ -97,7 +97,7 @@ impl TryFrom<String> for Advertised {
 }
 
 /// Whether a socket bound to `own` can reach `to`: they must share an address family, unless `own` is `[::]`.
-pub(crate) fn reaches(own: IpAddr, to: IpAddr) -> bool {
+pub fn reaches(own: IpAddr, to: IpAddr) -> bool {
     own == Ipv6Addr::UNSPECIFIED || own.to_canonical().is_ipv4() == to.to_canonical().is_ipv4()
 }
 
@@ -129,7 +129,7 @@ fn parse(text: &str) -> Option<Advertised> {
 }
 
 /// The URL of a port that speaks plain HTTP; `host` is a name or an address without brackets.
-pub(crate) fn http_origin(host: &str, port: u16) -> String {
+pub fn http_origin(host: &str, port: u16) -> String {
     if host.contains(':') { format!("http://[{host}]:{port}") } else { format!("http://{host}:{port}") }
 }
 

@@ -3,17 +3,18 @@
 use std::io::Read;
 use std::net::IpAddr;
 
+use seam_cores::kv_network::ports::{Port, RailDistance};
+
 use super::device::Interface;
 use super::local::own_address_towards;
 use super::netlink;
-use crate::cores::kv_network::ports::{Port, RailDistance};
 
 /// The size of `rtmsg`.
 const ROUTE_BYTES: usize = 12;
 
 /// Among the interfaces that have a route to `port`, returns the one that is most likely on the same rail as `port`.
 /// Without source-based routing rules, only one interface has a route.
-pub(crate) fn interface_towards<'a>(port: &Port, interfaces: &'a [Interface]) -> Option<&'a Interface> {
+pub fn interface_towards<'a>(port: &Port, interfaces: &'a [Interface]) -> Option<&'a Interface> {
     let to = port.address()?;
     let usual = own_address_towards(to).and_then(|own| interfaces.iter().find(|it| it.subnet.address == own));
     let usual_egress = usual.and_then(|own| egress_index(own.subnet.address, to));
@@ -52,7 +53,7 @@ fn egress_index(from: IpAddr, to: IpAddr) -> Option<u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::io::net::device::interface_of;
+    use crate::net::device::interface_of;
 
     #[test]
     fn the_kernel_names_the_interface_of_a_route_and_refuses_a_bad_source() {

@@ -16,10 +16,10 @@ use std::path::Path;
 use std::str::FromStr;
 
 use ring::hkdf;
+use seam_types::model::NodeName;
 
 use super::certs::{Ca, CertsError};
 use super::{ResetSecret, TlsError};
-use crate::base::model::NodeName;
 
 /// The prefix of every secret's text.
 const PREFIX: &str = "seam1_";
@@ -56,7 +56,7 @@ impl Secrets {
         Ok(format!("{PREFIX}{}", hex(&bytes)))
     }
 
-    pub(crate) fn load(path: &Path) -> Result<Self, TlsError> {
+    pub fn load(path: &Path) -> Result<Self, TlsError> {
         let mut bytes = Vec::new();
         File::open(path)
             .and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes))
@@ -81,12 +81,12 @@ impl Secrets {
     }
 
     /// The secret from which all gateways of the mesh derive cache salts.
-    pub(crate) fn salt_secret(&self) -> Vec<u8> {
+    pub fn salt_secret(&self) -> Vec<u8> {
         self.issuing.derive("cache salt", "").to_vec()
     }
 
     /// Whether `self` and `other` have a secret in common.
-    pub(crate) fn overlaps(&self, other: &Self) -> bool {
+    pub fn overlaps(&self, other: &Self) -> bool {
         self.iter().any(|mine| other.iter().any(|theirs| mine == theirs))
     }
 }

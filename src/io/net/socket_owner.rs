@@ -30,7 +30,7 @@ impl Entry {
 
 /// The user who owns the socket at `remote` that is connected to this process's socket at `local`. Returns `None` if
 /// that socket is on another host, in another network namespace, or closed.
-pub(crate) fn of_peer(local: SocketAddr, remote: SocketAddr) -> io::Result<Option<u32>> {
+pub fn of_peer(local: SocketAddr, remote: SocketAddr) -> io::Result<Option<u32>> {
     let ours = canonical(local);
     let theirs = canonical(remote);
     if !HAS_SOCK_DIAG.load(Ordering::Relaxed) {

@@ -6,8 +6,9 @@
 use std::io::{self, ErrorKind, Read};
 use std::net::{IpAddr, SocketAddr};
 
+use seam_cores::kv_network::tcp::{Connection, Counts};
+
 use super::netlink::{self, attribute, bytes, next_message};
-use crate::cores::kv_network::tcp::{Connection, Counts};
 
 pub(super) const SOCK_DIAG_BY_FAMILY: u16 = 20;
 const INET_DIAG_INFO: u16 = 2;
@@ -18,10 +19,10 @@ const SOCKET_BYTES: usize = 72;
 /// The largest datagram of a dump.
 const DUMP_BYTES: usize = 32 << 10;
 /// The maximum number of connections to read. Further ones are left out.
-pub(crate) const MAX_CONNECTIONS: usize = 65_536;
+pub const MAX_CONNECTIONS: usize = 65_536;
 
 /// The established connections that `keep` accepts. Blocks while the kernel walks its table.
-pub(crate) fn read(keep: &dyn Fn(&Connection) -> bool) -> io::Result<Vec<Connection>> {
+pub fn read(keep: &dyn Fn(&Connection) -> bool) -> io::Result<Vec<Connection>> {
     let mut socket = netlink::open(libc::NETLINK_SOCK_DIAG)?;
     let mut found = Vec::new();
     let mut buffer = vec![0; DUMP_BYTES];

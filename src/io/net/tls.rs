@@ -19,16 +19,17 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, UnixTime};
 use rustls::server::NoServerSessionStorage;
 use rustls::{ClientConfig, ServerConfig};
+use seam_cores::mesh::node_uri;
+use seam_types::model::NodeName;
 
 use super::ResetSecret;
 use super::certs::{self, Ca, CertsError};
-use crate::base::model::NodeName;
-use crate::cores::mesh::node_uri;
-use crate::io::secret_files::{pem_problem, read_pem_file, redacted_path};
-pub(crate) use self_issued::MAX_RENEWAL_INTERVAL;
+use crate::secret_files::{pem_problem, read_pem_file, redacted_path};
+pub use self_issued::MAX_RENEWAL_INTERVAL;
 use self_issued::SelfIssued;
+pub(crate) use verify::Expected;
 use verify::{ChainFault, MemberVerifier, Trust};
-pub(crate) use verify::{Expected, OTHER_NODE, Usage, refusal_in};
+pub(crate) use verify::{OTHER_NODE, Usage, refusal_in};
 
 /// The bytes that precede the key in the DER encoding of an Ed25519 public key.
 const ED25519_SPKI_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
@@ -165,7 +166,7 @@ impl NodeIdentity {
     }
 
     /// Creates an identity from a new in-memory CA, which no other node can share.
-    pub(crate) fn private(cluster: &str, node: &NodeName) -> Result<Self, TlsError> {
+    pub fn private(cluster: &str, node: &NodeName) -> Result<Self, TlsError> {
         Self::minted_by(&Ca::in_memory(cluster)?, node, Path::new(""))
     }
 
@@ -222,12 +223,12 @@ impl NodeIdentity {
     }
 
     /// The concatenated certificates of all CAs that this node trusts.
-    pub(crate) fn accepted_cas(&self) -> Vec<u8> {
+    pub fn accepted_cas(&self) -> Vec<u8> {
         self.trust.cas().flatten().copied().collect()
     }
 
-    /// This node's certificate, in the form that [`PublishNode`](crate::cores::mesh::Input::PublishNode) takes.
-    pub(crate) fn certificate_for_mesh(&self) -> Vec<u8> {
+    /// This node's certificate, in the form that [`PublishNode`](seam_cores::mesh::Input::PublishNode) takes.
+    pub fn certificate_for_mesh(&self) -> Vec<u8> {
         // Append the trusted CAs only if they are derived from cluster secrets. CAs from any other source cannot change
         // at run time, so the mesh does not need to be told about them.
         let cas = if self.self_issued.is_some() { self.accepted_cas() } else { Vec::new() };

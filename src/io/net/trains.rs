@@ -12,10 +12,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::{Buf, BufMut};
+use seam_cores::kv_network::train::{Ack, FLOWS, PACKETS, TIMED_PACKETS, Train, is_large};
 use socket2::{Domain, Socket, Type};
 
 use super::device::{self, Binding, Interface};
-use crate::cores::kv_network::train::{Ack, FLOWS, PACKETS, TIMED_PACKETS, Train, is_large};
 
 const HEADER_BYTES: usize = 26;
 /// The packet type of a probe, stored in the packet's first byte. If the packet layout ever changes, `PROBE` and `ACK`
@@ -31,14 +31,14 @@ const SIOCGSTAMP: u32 = 0x8906;
 
 /// How the packets of one port leave the host.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Egress {
-    pub(crate) interface: Interface,
+pub struct Egress {
+    pub interface: Interface,
     /// Whether packets leave through `interface` regardless of the routing table, as an RDMA port's packets do.
-    pub(crate) is_pinned: bool,
+    pub is_pinned: bool,
     /// Whether this is an RDMA port. Its probes must not be fragmented, because RDMA, unlike TCP, cannot adapt to a
     /// smaller path MTU.
-    pub(crate) is_rdma: bool,
-    pub(crate) traffic_class: u8,
+    pub is_rdma: bool,
+    pub traffic_class: u8,
 }
 
 impl Egress {
@@ -115,15 +115,15 @@ fn receive(socket: &UdpSocket, kind: u8, each: &mut dyn FnMut(Header, SocketAddr
 
 /// The sender of probes on one NIC port. Each flow has its own UDP source port, so that switches spread the flows over
 /// their paths.
-pub(crate) struct Sender(Vec<UdpSocket>);
+pub struct Sender(Vec<UdpSocket>);
 
 impl Sender {
-    pub(crate) fn open(egress: &Egress) -> io::Result<Self> {
+    pub fn open(egress: &Egress) -> io::Result<Self> {
         (0..FLOWS).map(|_| egress.open(0)).collect::<io::Result<_>>().map(Self)
     }
 
     /// Sends one train. Returns false if this host's own buffers were full. A packet that has no route counts as lost.
-    pub(crate) fn send(&self, train: &Train) -> bool {
+    pub fn send(&self, train: &Train) -> bool {
         let ip_and_udp_bytes = if train.to.is_ipv4() { 28 } else { 48 };
         let mut large = vec![0; usize::from(train.frame_bytes).saturating_sub(ip_and_udp_bytes).max(HEADER_BYTES)];
         let mut small = [0; HEADER_BYTES];
@@ -143,7 +143,7 @@ impl Sender {
     }
 
     /// The acknowledgements that have arrived since the last call.
-    pub(crate) fn read(&self) -> Vec<Ack> {
+    pub fn read(&self) -> Vec<Ack> {
         let mut acks = Vec::new();
         for socket in &self.0 {
             receive(socket, ACK, &mut |Header { link, train, packet, sent_us, .. }, _| {
@@ -158,22 +158,22 @@ impl Sender {
 }
 
 /// The receiver of probes on one NIC port.
-pub(crate) struct Responder {
-    pub(crate) socket: UdpSocket,
-    pub(crate) token: u64,
-    pub(crate) port: u16,
+pub struct Responder {
+    pub socket: UdpSocket,
+    pub token: u64,
+    pub port: u16,
     unsent: AtomicU64,
 }
 
 impl Responder {
-    pub(crate) fn open(egress: &Egress, port: u16) -> io::Result<Self> {
+    pub fn open(egress: &Egress, port: u16) -> io::Result<Self> {
         let socket = egress.open(port)?;
         let token = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;
         Ok(Self { port: socket.local_addr()?.port(), socket, token, unsent: AtomicU64::new(0) })
     }
 
     /// Acknowledges the packets that have arrived. Returns whether the socket is now empty.
-    pub(crate) fn acknowledge(&self) -> bool {
+    pub fn acknowledge(&self) -> bool {
         receive(&self.socket, PROBE, &mut |mut header, from| {
             if header.token != self.token {
                 return;
@@ -192,7 +192,7 @@ impl Responder {
     }
 
     /// The number of packets that this host has dropped because its own buffers were full.
-    pub(crate) fn overflows(&self) -> u64 {
+    pub fn overflows(&self) -> u64 {
         let mut info = [0_u32; libc::SK_MEMINFO_DROPS as usize + 1];
         let mut length = size_of_val(&info) as libc::socklen_t;
         // SAFETY: the pointer and the length describe `info`, which stays zero if the call fails.

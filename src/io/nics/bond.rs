@@ -5,8 +5,9 @@
 
 use std::path::Path;
 
-use crate::cores::nics::Reading;
-use crate::io::transport::verbs::sysfs::text;
+use seam_cores::nics::Reading;
+
+use crate::transport::verbs::sysfs::text;
 
 pub(super) struct Bond {
     pub(super) name: String,

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::Path;
 
-use crate::cores::nics::CounterKind::{
+use seam_cores::nics::CounterKind::{
     BrokenConnections, CongestionNotices, EarlyRetransmissions, LinkDowns, LinkErrors, ReadRetries, ReceivedBytes,
     ReceivedPackets, Retransmissions, SentBytes, SentNotices, SentPackets, Timeouts,
 };
-use crate::cores::nics::{Counter, CounterKind};
+use seam_cores::nics::{Counter, CounterKind};
 
 /// A counter's file, what it counts, and its width in bits if the counter saturates.
 pub(super) type Source = (&'static str, CounterKind, Option<u32>);

@@ -3,22 +3,22 @@
 use std::path::Path;
 
 use super::port_of_interface;
-use crate::io::net::device::Interface;
-use crate::io::transport::verbs::sysfs::{self, text};
-use crate::io::transport::verbs::{ROCE_TRAFFIC_CLASS, VerbsConfig};
+use crate::net::device::Interface;
+use crate::transport::verbs::sysfs::{self, text};
+use crate::transport::verbs::{ROCE_TRAFFIC_CLASS, VerbsConfig};
 
 /// What probes need to know about an RDMA port.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct RdmaDevice {
+pub struct RdmaDevice {
     /// The interface that has the port's IP address. On InfiniBand, this is the IPoIB interface.
-    pub(crate) interface: Option<Interface>,
+    pub interface: Option<Interface>,
     /// The port, and the traffic class that engines use on it.
-    pub(crate) verbs: VerbsConfig,
+    pub verbs: VerbsConfig,
 }
 
 /// Looks up an RDMA port by its reported name, which involves reading the port's whole GID table. If the port has the
 /// addresses of several `interfaces`, the first of them is chosen.
-pub(crate) fn rdma_device(root: &Path, name: &str, interfaces: &[Interface]) -> Option<RdmaDevice> {
+pub fn rdma_device(root: &Path, name: &str, interfaces: &[Interface]) -> Option<RdmaDevice> {
     let (device, number) = name.split_once(':').unwrap_or((name, "1"));
     let folder = root.join("class/infiniband").join(device);
     let port = sysfs::port(device.to_owned(), folder.join("ports").join(number), number.parse().ok()?)?;
@@ -43,7 +43,7 @@ pub(crate) fn rdma_device(root: &Path, name: &str, interfaces: &[Interface]) -> 
 }
 
 /// Whether sysfs shows the driver's counters for an RDMA port. They are hidden from other network namespaces.
-pub(crate) fn shows_counters(root: &Path, name: &str) -> bool {
+pub fn shows_counters(root: &Path, name: &str) -> bool {
     let (device, number) = name.split_once(':').unwrap_or((name, "1"));
     root.join(format!("class/infiniband/{device}/ports/{number}/hw_counters")).exists()
 }

@@ -3,15 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use seam_cores::nics::{Monitor, Nic, Reading};
+use seam_types::core::Now;
+
 use super::inventory::{Inventory, missing_port};
 use super::topology::{self, PlacedPort};
 use super::{Reader, Selection, ordinals};
-use crate::base::core::Now;
-use crate::cores::nics::{Monitor, Nic, Reading};
 
 /// The state of a host's NICs that is kept between polls.
 #[derive(Default)]
-pub(crate) struct HostNics {
+pub struct HostNics {
     reader: Reader,
     monitor: Monitor,
     inventory: Inventory,
@@ -29,7 +30,7 @@ pub(crate) struct HostNics {
 impl HostNics {
     /// Polls the NICs and returns their status. This call blocks, because drivers query the firmware for some counters.
     /// The ports in `required` are expected to be up.
-    pub(crate) fn update(&mut self, now: Now, sysfs: &Path, selection: &Selection, required: &[String]) -> Vec<Nic> {
+    pub fn update(&mut self, now: Now, sysfs: &Path, selection: &Selection, required: &[String]) -> Vec<Nic> {
         let mut readings = self.reader.read(sysfs, selection);
         self.inventory.update(sysfs, selection, required, &mut readings);
         self.tie_to_gpus(sysfs, &readings, required);

@@ -7,8 +7,9 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use seam_cores::nics::{Nic, Reading};
+
 use super::{MAX_PORTS, Selection, is_virtual_function, topology};
-use crate::cores::nics::{Nic, Reading};
 
 /// The ports that have been up or are required, by name.
 #[derive(Default)]

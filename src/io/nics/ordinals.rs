@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use super::topology::AMD;
-use crate::io::transport::verbs::sysfs::{numbers, text};
+use crate::transport::verbs::sysfs::{numbers, text};
 
 const KFD_NODES: &str = "class/kfd/kfd/topology/nodes";
 

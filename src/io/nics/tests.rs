@@ -1,9 +1,9 @@
 //! Tests with mock sysfs trees. The trees follow the drivers' documentation, and none was copied from real hardware.
 
+use seam_cores::nics::CounterKind::{self, *};
 use tempfile::TempDir;
 
 use super::*;
-use crate::cores::nics::CounterKind::{self, *};
 
 /// Builds a sysfs tree. A line that ends in `/` names a folder under `class`. Each following `file = content` line
 /// creates a file in that folder.

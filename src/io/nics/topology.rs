@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use crate::io::transport::verbs::sysfs::{names, text};
+use crate::transport::verbs::sysfs::{names, text};
 
 const NVIDIA: &str = "0x10de";
 pub(super) const AMD: &str = "0x1002";

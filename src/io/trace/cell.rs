@@ -6,12 +6,12 @@
 use std::borrow::Cow;
 
 /// Escapes a text for use as a cell. Do not pass numbers, because a negative number would be turned into text.
-pub(crate) fn escape(text: &str) -> Cow<'_, str> {
+pub fn escape(text: &str) -> Cow<'_, str> {
     if is_like_formula(text) { format!("'{text}").into() } else { text.into() }
 }
 
 /// Returns the original text of an escaped cell.
-pub(crate) fn unescape(cell: &str) -> &str {
+pub fn unescape(cell: &str) -> &str {
     cell.strip_prefix('\'').filter(|text| is_like_formula(text)).unwrap_or(cell)
 }
 

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use super::TraceError;
-pub(crate) use record::Record;
-pub(crate) use segment::Remainder;
+pub use record::Record;
+pub use segment::Remainder;
 use segment::Segment;
 pub use workers::WorkerNames;
 
@@ -50,7 +50,7 @@ impl DynamoTrace {
 
     /// Merges the segments, and calls `take` for each request in the order in which the requests ended. A segment's
     /// file is kept open only while the merge is within that segment's time range.
-    pub(crate) fn read(&self, mut take: impl FnMut(Record)) -> Result<Remainder, TraceError> {
+    pub fn read(&self, mut take: impl FnMut(Record)) -> Result<Remainder, TraceError> {
         let mut remainder = Remainder::default();
         let mut waiting = Vec::new();
         for file in &self.files {

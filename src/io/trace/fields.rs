@@ -16,7 +16,7 @@ const MAX_LINES_ABOVE_HEADER: usize = 1_000;
 
 /// The fields of one line. The buffers are reused for the next line.
 #[derive(Default)]
-pub(crate) struct Fields {
+pub struct Fields {
     line: String,
     /// The separator, detected from the header.
     separator: char,
@@ -31,11 +31,7 @@ impl Fields {
     ///
     /// `missing` counts the required columns that a line lacks. If no line has them all, the closest match becomes the
     /// current line, so that the caller's error refers to it. The lines that were read after it are then lost.
-    pub(crate) fn read_header(
-        &mut self,
-        lines: &mut Lines,
-        missing: impl Fn(&Self) -> usize,
-    ) -> Result<bool, TraceError> {
+    pub fn read_header(&mut self, lines: &mut Lines, missing: impl Fn(&Self) -> usize) -> Result<bool, TraceError> {
         let mut any = lines.read_line(&mut self.line)?;
         // A file written for spreadsheets may start with a line that names the separator.
         if self.line.len() == "sep=,".len() && self.line.starts_with("sep=") {
@@ -74,7 +70,7 @@ impl Fields {
     }
 
     /// Counts the columns in `names` that are missing from this line.
-    pub(crate) fn missing_columns(&self, names: &[&str]) -> usize {
+    pub fn missing_columns(&self, names: &[&str]) -> usize {
         names.iter().filter(|name| !(0..self.len()).any(|index| is_alike(self.get(index), name))).count()
     }
 
@@ -84,7 +80,7 @@ impl Fields {
     }
 
     /// Reads and splits the next line with a non-empty field. Returns whether there was one.
-    pub(crate) fn read(&mut self, lines: &mut Lines) -> Result<bool, TraceError> {
+    pub fn read(&mut self, lines: &mut Lines) -> Result<bool, TraceError> {
         while lines.read_line(&mut self.line)? {
             // Skip a line of only separators, which is how spreadsheets write an empty row.
             if self.line.contains(|letter: char| letter != self.separator && !letter.is_whitespace()) {
@@ -102,7 +98,7 @@ impl Fields {
     }
 
     /// Splits the current line into fields.
-    pub(crate) fn split(&mut self, lines: &Lines) -> Result<(), TraceError> {
+    pub fn split(&mut self, lines: &Lines) -> Result<(), TraceError> {
         self.spans.clear();
         self.quoted = self.line.contains('"');
         if self.quoted {
@@ -118,23 +114,23 @@ impl Fields {
     }
 
     /// Whether the line is the beginning of a JSON object or array.
-    pub(crate) fn begins_json(&self) -> bool {
+    pub fn begins_json(&self) -> bool {
         self.line.trim_start().starts_with(['{', '['])
     }
 
     /// The number of fields.
-    pub(crate) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.spans.len()
     }
 
     /// One field, trimmed; empty if `index` is past the last.
-    pub(crate) fn get(&self, index: usize) -> &str {
+    pub fn get(&self, index: usize) -> &str {
         let text = if self.quoted { &self.unquoted } else { &self.line };
         self.spans.get(index).and_then(|span| text.get(span.clone())).unwrap_or_default().trim()
     }
 
     /// One field, prepared for parsing as a number. In a semicolon-separated file, a comma is the decimal mark.
-    pub(crate) fn decimal(&self, index: usize) -> Cow<'_, str> {
+    pub fn decimal(&self, index: usize) -> Cow<'_, str> {
         let text = self.get(index);
         match text.split_once(',') {
             Some((whole, rest)) if self.separator == ';' && !text.contains('.') => format!("{whole}.{rest}").into(),
@@ -190,7 +186,7 @@ impl Fields {
 }
 
 /// Whether a header field matches a column name, ignoring case and word separators.
-pub(crate) fn is_alike(field: &str, name: &str) -> bool {
+pub fn is_alike(field: &str, name: &str) -> bool {
     letters(field).eq(letters(name))
 }
 
@@ -199,23 +195,23 @@ fn letters(text: &str) -> impl Iterator<Item = u8> {
 }
 
 /// Formats input for an error message: escaped, and truncated to 80 characters.
-pub(crate) fn shown(text: &str) -> String {
+pub fn shown(text: &str) -> String {
     if text.is_empty() { "nothing".to_owned() } else { format!("{text:?}").chars().take(80).collect() }
 }
 
 /// A finite number of at least 0.
-pub(crate) fn number(text: &str) -> Option<f64> {
+pub fn number(text: &str) -> Option<f64> {
     // Adding 0.0 turns -0.0 into 0.0.
     text.parse::<f64>().ok().map(|number| number + 0.0).filter(|number| number.is_finite() && *number >= 0.0)
 }
 
 /// A number in [0, 1].
-pub(crate) fn share(text: &str) -> Option<f64> {
+pub fn share(text: &str) -> Option<f64> {
     number(text).filter(|number| *number <= 1.0)
 }
 
 /// `true` or `false` in any case, `1` or `0`.
-pub(crate) fn flag(text: &str) -> Option<bool> {
+pub fn flag(text: &str) -> Option<bool> {
     if text == "1" || text.eq_ignore_ascii_case("true") {
         Some(true)
     } else if text == "0" || text.eq_ignore_ascii_case("false") {
@@ -230,7 +226,7 @@ mod tests {
     use std::io::Cursor;
 
     use super::*;
-    use crate::io::trace::open_lines;
+    use crate::trace::open_lines;
 
     fn fields(line: &str) -> Result<Vec<String>, String> {
         let mut lines = open_lines("t", Cursor::new(line.to_owned())).unwrap();

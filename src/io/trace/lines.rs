@@ -17,7 +17,7 @@ type Input = Box<dyn BufRead + Send>;
 
 /// Reads lines of UTF-8 text without their terminators. Skips blank lines and a byte order mark. A line may end
 /// in LF, CRLF or CR.
-pub(crate) struct Lines {
+pub struct Lines {
     file: String,
     input: Input,
     gzip: bool,
@@ -44,7 +44,7 @@ impl Lines {
     }
 
     /// The number of the line that was read last, from 1.
-    pub(crate) fn line(&self) -> u64 {
+    pub fn line(&self) -> u64 {
         self.line
     }
 
@@ -55,7 +55,7 @@ impl Lines {
     }
 
     /// Reads the next non-blank line into `text`, reusing its buffer. Returns whether there was one.
-    pub(crate) fn read_line(&mut self, text: &mut String) -> Result<bool, TraceError> {
+    pub fn read_line(&mut self, text: &mut String) -> Result<bool, TraceError> {
         loop {
             let mut bytes = std::mem::take(text).into_bytes();
             bytes.clear();
@@ -117,12 +117,12 @@ impl Lines {
     }
 
     /// An error about the line that was read last.
-    pub(crate) fn malformed(&self, field: &str, found: &str, allowed: &str) -> TraceError {
+    pub fn malformed(&self, field: &str, found: &str, allowed: &str) -> TraceError {
         self.malformed_untruncated(field, found.chars().take(80).collect(), allowed)
     }
 
     /// Like `malformed`, but does not truncate `found`, which is Seam's own description rather than input.
-    pub(crate) fn malformed_untruncated(&self, field: &str, found: String, allowed: &str) -> TraceError {
+    pub fn malformed_untruncated(&self, field: &str, found: String, allowed: &str) -> TraceError {
         let file = self.file.clone();
         let field = field.to_owned();
         let allowed = allowed.to_owned();
@@ -144,7 +144,7 @@ impl Lines {
 }
 
 /// Opens `input` as lines, detecting gzip by content.
-pub(crate) fn open_lines(name: &str, input: impl Read + Send + 'static) -> Result<Lines, TraceError> {
+pub fn open_lines(name: &str, input: impl Read + Send + 'static) -> Result<Lines, TraceError> {
     let io = |source| TraceError::Io { file: name.to_owned(), source };
     let (head, input) = peek(Box::new(input), 2).map_err(io)?;
     let gzip = head == [0x1f, 0x8b];

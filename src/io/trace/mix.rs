@@ -5,8 +5,7 @@ use std::str::FromStr;
 
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::Rng;
-
-use crate::base::model::WorkloadName;
+use seam_types::model::WorkloadName;
 
 /// The maximum number of classes in a mix.
 pub const MAX_CLASSES: usize = 64;
@@ -24,7 +23,7 @@ impl Mix {
     }
 
     /// Draws the class of the next request.
-    pub(crate) fn draw(&self, rng: &mut ChaCha8Rng) -> Option<&WorkloadName> {
+    pub fn draw(&self, rng: &mut ChaCha8Rng) -> Option<&WorkloadName> {
         let sum: u64 = self.0.iter().map(|(_, share)| u64::from(*share)).sum();
         // The modulo bias is negligible for a sum this far below 2^64.
         let mut rest = rng.next_u64().checked_rem(sum)?;

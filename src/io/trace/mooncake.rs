@@ -1,11 +1,11 @@
 //! The JSON lines formats: Mooncake and Qwen-Bailian, which differ mainly in their time unit.
 
+use seam_types::codec::normalize_integers;
 use serde_json::Value;
 
 use super::lines::Lines;
 use super::turns::Turns;
 use super::{TraceError, TraceFormat, TraceRequest};
-use crate::base::codec::normalize_integers;
 
 pub(super) struct Mooncake {
     lines: Lines,

@@ -2,10 +2,11 @@
 
 use std::time::UNIX_EPOCH;
 
+use seam_types::codec::parse_integer;
+
 use super::fields::{Fields, is_alike, number};
 use super::lines::Lines;
 use super::{TraceError, TraceFormat, TraceRequest};
-use crate::base::codec::parse_integer;
 
 /// The columns that identify each format: arrival time, input tokens and output tokens.
 const FORMATS: [(TraceFormat, [&str; 3]); 6] = [
@@ -121,7 +122,7 @@ fn sum_of(list: &str) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use crate::io::trace::TraceReader;
+    use crate::trace::TraceReader;
 
     #[test]
     fn a_title_above_the_header_and_cr_line_ends_are_accepted() {

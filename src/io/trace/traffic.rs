@@ -2,9 +2,9 @@
 
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::SeedableRng;
+use seam_types::model::WorkloadName;
 
 use super::{KvModel, Mix, TraceError, TraceRequest};
-use crate::base::model::WorkloadName;
 
 /// The settings for turning a trace into requests.
 #[derive(Clone, Debug, PartialEq)]

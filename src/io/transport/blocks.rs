@@ -5,12 +5,12 @@ use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use seam_types::model::Extent;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use super::PathError;
-use crate::base::model::Extent;
-use crate::io::arena::{Arena, Run};
+use crate::arena::{Arena, Run};
 
 /// Extra time that `Deadline::within` adds to each sleep while the write is waiting for more blocks from its source.
 /// The deadline's clock is paused during such a wait. Without the extra time, a deadline that was paused just before it

@@ -6,11 +6,12 @@ use std::pin::pin;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use seam_types::model::NodeName;
+
 use super::blocks::Deadline;
 use super::slots::{Slot, Slots};
 use super::{PathError, Peer};
-use crate::base::model::NodeName;
-use crate::io::net::{Connection, Endpoint, NetError};
+use crate::net::{Connection, Endpoint, NetError};
 
 /// The size of the pool; the least recently used connection is evicted.
 const MAX_CONNECTIONS: usize = 2_048;

@@ -31,10 +31,10 @@ mod wire;
 use std::sync::Arc;
 use std::time::Duration;
 
+use seam_types::model::NodeName;
 use tokio_util::sync::CancellationToken;
 
 use super::BoxFuture;
-use crate::base::model::NodeName;
 #[cfg(any(feature = "nixl", feature = "ucx", feature = "verbs"))]
 pub(super) use arrivals::Arrivals;
 pub use rail::FabricRail;
@@ -44,7 +44,7 @@ pub const MAX_GREETING: usize = 64 * 1024;
 
 /// The size in bytes of the scratch memory, which is registered in addition to the arena and used only for probes. This
 /// host's probes read from one half of it, and peers' probes write to the other half.
-pub(crate) const SCRATCH_BYTES: u64 = 2 * 1024 * 1024;
+pub const SCRATCH_BYTES: u64 = 2 * 1024 * 1024;
 
 /// A library's error, classified by what it means for the path.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -92,7 +92,7 @@ pub struct Put {
 #[cfg(any(feature = "nixl", feature = "ucx", feature = "verbs"))]
 impl Put {
     /// Returns a failed put if any piece lies outside a peer's arena of `arena_bytes`.
-    pub(crate) fn outside(pieces: &[Piece], arena_bytes: u64) -> Option<Self> {
+    pub fn outside(pieces: &[Piece], arena_bytes: u64) -> Option<Self> {
         let is_outside = |piece: &&Piece| piece.remote.checked_add(piece.bytes).is_none_or(|end| end > arena_bytes);
         let piece = pieces.iter().find(is_outside)?;
         let detail = format!("{} bytes at offset {} are outside the peer's arena", piece.bytes, piece.remote);

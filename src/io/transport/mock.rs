@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use rand::SeedableRng as _;
 use rand_chacha::ChaCha8Rng;
+use seam_types::model::NodeName;
 use tokio::time::{Instant, sleep};
 
 use super::{Backend, BoxFuture, PathError, Peer, Write, Written};
-use crate::base::model::NodeName;
 pub use faults::{Fault, FaultMode, Faults, InvalidFaults};
 
 /// A handle that controls one rail's injected faults. Clones share the state.

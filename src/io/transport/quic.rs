@@ -14,14 +14,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use seam_types::model::NodeName;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
 use super::dial::Dialer;
 use super::{Backend, BoxFuture, Landing, PathError, Peer, Write, Written};
-use crate::base::model::NodeName;
-use crate::io::arena::Arena;
-use crate::io::net::{Endpoint, EndpointCounters, EndpointOptions, NetError, NodeIdentity, Traffic};
+use crate::arena::Arena;
+use crate::net::{Endpoint, EndpointCounters, EndpointOptions, NetError, NodeIdentity, Traffic};
 use load::{LoadLog, ResponderLoad};
 
 /// The maximum size of a small probe. Larger probes use the bulk connection, so that they do not delay small ones.
@@ -108,7 +108,7 @@ impl QuicRail {
         Ok(Self::on_endpoint(Endpoint::bind_with(bind, identity, Traffic::Rail, options)?, arena, landing))
     }
 
-    pub(crate) fn on_endpoint(endpoint: Endpoint, arena: Arc<Arena>, landing: Arc<dyn Landing>) -> Self {
+    pub fn on_endpoint(endpoint: Endpoint, arena: Arc<Arena>, landing: Arc<dyn Landing>) -> Self {
         let counters = Counters::default();
         let load = LoadLog::default();
         let shared = Arc::new(Shared { arena, landing, counters, load, writes: TaskTracker::new() });
@@ -119,12 +119,12 @@ impl QuicRail {
 
     /// Registers a callback that returns how long this process has been stalled since a given instant. The rail uses it
     /// to answer load queries. Only the first registration takes effect.
-    pub(crate) fn report_stalls(&self, stalled_since: impl Fn(Instant) -> Duration + Send + Sync + 'static) {
+    pub fn report_stalls(&self, stalled_since: impl Fn(Instant) -> Duration + Send + Sync + 'static) {
         let _ = self.shared.load.stalled_since.set(Box::new(stalled_since));
     }
 
     /// Queries a peer's load since `start`. `None` on a timeout, or if the peer's version lacks the query.
-    pub(crate) async fn load_of(&self, peer: &Peer, start: Instant, deadline: Duration) -> Option<ResponderLoad> {
+    pub async fn load_of(&self, peer: &Peer, start: Instant, deadline: Duration) -> Option<ResponderLoad> {
         load::query(&self.dialer, peer, start, deadline).await
     }
 

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::base::lru::Lru;
+use seam_types::lru::Lru;
 
 /// A cache entry. The async lock is held while its value is being created.
 pub(super) type Slot<V> = Arc<tokio::sync::Mutex<Option<V>>>;

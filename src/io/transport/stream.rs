@@ -2,11 +2,12 @@
 
 use std::ops::{Deref, DerefMut};
 
+use seam_types::codec::{self, Wire};
+use seam_types::model::NodeName;
+
 use super::PathError;
-use crate::base::codec::{self, Wire};
-use crate::base::model::NodeName;
-use crate::io::net::frame::{FrameError, read_frame, write_frame};
-use crate::io::net::{Connection, ConnectionError, ReadError, RecvStream, SendStream, VarInt, WriteError};
+use crate::net::frame::{FrameError, read_frame, write_frame};
+use crate::net::{Connection, ConnectionError, ReadError, RecvStream, SendStream, VarInt, WriteError};
 
 /// Reset code: the operation was cancelled, and none of its bytes can still land.
 pub(super) const CODE_CANCELLED: VarInt = VarInt::from_u32(1);

@@ -18,6 +18,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use memmap2::MmapRaw;
+use seam_types::model::NodeName;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
@@ -27,8 +28,7 @@ use super::fabric::scratch;
 use super::fabric::{FabricError, Put};
 use super::starting;
 use super::waker::{Waker, wait};
-use crate::base::model::NodeName;
-use crate::io::arena::{Arena, Segment};
+use crate::arena::{Arena, Segment};
 use event_loop::EventLoop;
 pub(super) use fabric::Threaded;
 pub(super) use members::{Announcement, Members};

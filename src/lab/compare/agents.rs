@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use seam_config::ProbeConfig;
+use seam_config::plan::Contender;
+use seam_engines::TOKEN_TIME_HOLDS_MS;
+use seam_sim::{Notice, Settings, Then};
+use seam_types::model::{LeaseId, OnNoAdmissible, Profile, RequestId};
+
 use super::run::{ATTEMPTS, Router, Run};
 use super::script::Script;
-use crate::base::model::{LeaseId, OnNoAdmissible, Profile, RequestId};
-use crate::engines::TOKEN_TIME_HOLDS_MS;
-use crate::io::config::ProbeConfig;
-use crate::io::config::plan::Contender;
-use crate::lab::sim::{Notice, Settings, Then};
 
 /// A decode host's KV capacity, set so high that its session limit is always reached first.
 const KV_BYTES: u64 = 1 << 60;

@@ -9,16 +9,16 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use rand::SeedableRng;
 use rand::seq::SliceRandom;
 use rand_chacha::ChaCha8Rng;
+use seam_config::plan::Contender;
+use seam_cores::policy::decide::Load;
+use seam_sim::baselines::{Ask, Finished, Policy, Rival, Sight};
+use seam_sim::{Notice, Process};
+use seam_types::model::{Capacity, PathState};
 
 use super::engine::Engine;
 use super::faults::{Injection, Route};
 use super::requests::Request;
 use super::run::{ATTEMPTS, Router, Run};
-use crate::base::model::{Capacity, PathState};
-use crate::cores::policy::decide::Load;
-use crate::io::config::plan::Contender;
-use crate::lab::baselines::{Ask, Finished, Policy, Rival, Sight};
-use crate::lab::sim::{Notice, Process};
 
 /// A host answers a Prequal probe with the median slowdown of its recent requests. This pair holds the maximum number
 /// of those requests, and their maximum age in milliseconds.

@@ -1,8 +1,9 @@
 //! One combination of a plan's parameters.
 
+use seam_config::plan::{FaultName, Fleet, Plan};
+use seam_io::trace::KvModel;
+
 use super::trace::Trace;
-use crate::io::config::plan::{FaultName, Fleet, Plan};
-use crate::io::trace::KvModel;
 
 /// The fewest rails per host in the dead-rail scenario, so that traffic has other rails to move to.
 const DEAD_RAIL_MIN_RAILS: usize = 4;

@@ -3,13 +3,13 @@
 
 use std::collections::BTreeMap;
 
+use seam_config::plan::{Contender, Plan};
 use serde_json::{Value, json};
 
 use super::case::Case;
 use super::measure::Measure;
 use super::stats::{Mean, rounded};
 use super::tally::{Tally, groups};
-use crate::io::config::plan::{Contender, Plan};
 
 /// The widely deployed balancers.
 pub(super) const DEPLOYED: &[Contender] = &[Contender::RoundRobin, Contender::LeastLoaded, Contender::P2cEwma];

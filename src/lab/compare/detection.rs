@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use seam_cores::policy::record::DecisionRecord;
+use seam_sim::Audit;
+use seam_types::model::{PathId, PathState};
+
 use super::faults::{Injection, Route};
 use super::measure::Measure;
 use super::script::Script;
 use super::stats::percent;
-use crate::base::model::{PathId, PathState};
-use crate::cores::policy::record::DecisionRecord;
-use crate::lab::sim::Audit;
 
 /// For this long after a fault ends, its path still counts as faulty, because operations that began during the fault
 /// may still be finishing.

@@ -1,16 +1,9 @@
 //! A decode engine model: each step gives every session one token, and takes longer with more sessions.
 
-use crate::io::config::plan::Fleet;
+use seam_config::plan::Fleet;
 
 /// A session counts as finished when it has fewer tokens left than this, which allows for rounding errors.
 const EPSILON_TOKENS: f64 = 1e-6;
-
-impl Fleet {
-    /// A healthy engine's time per token at this many sessions.
-    pub(super) fn token_ms(&self, sessions: u32) -> f64 {
-        self.step_ms + self.session_ms * f64::from(sessions)
-    }
-}
 
 /// One engine's true state. [Advance](Self::advance) it before changing any field.
 #[derive(Clone, Debug)]

@@ -1,7 +1,7 @@
 //! The errors of a comparison.
 
-use crate::io::config::ConfigError;
-use crate::io::trace::TraceError;
+use seam_config::ConfigError;
+use seam_io::trace::TraceError;
 
 /// An error that prevents a comparison.
 #[derive(Debug, thiserror::Error)]

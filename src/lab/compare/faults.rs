@@ -4,11 +4,11 @@ use std::ops::Range;
 
 use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
+use seam_config::plan::FaultName;
+use seam_sim::Fault;
+use seam_types::model::Blame;
 
 use super::case::Case;
-use crate::base::model::Blame;
-use crate::io::config::plan::FaultName;
-use crate::lab::sim::Fault;
 
 /// The time of the first request: late enough for the agents to have joined the mesh and probed their paths.
 const FIRST_REQUEST_MS: f64 = 5_000.0;

@@ -1,8 +1,7 @@
 //! The quantities that a comparison measures.
 
+use seam_types::model::coded;
 use serde::{Deserialize, Serialize};
-
-use crate::base::model::coded;
 
 coded!(
     /// A quantity that is measured in a run. The variants before [`OverCommits`](Self::OverCommits) are per class, and

@@ -11,18 +11,18 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, PKCS_ED25519, SanType};
+use seam_cores::mesh::{
+    Aged, Form, Input, MAX_PACKET, Member, MemberState, MeshEvent, MeshSize, Output, RecordSigner, SyncPush, SyncReply,
+    node_uri,
+};
+use seam_sim::{Action, Gossip, Key, Link, Settings, World};
+use seam_types::codec::PacketReader;
+use seam_types::model::{LoadRecord, NodeName};
+use seam_types::stats::quantile;
 
 use super::error::CompareError;
 use super::in_parallel;
 use super::stats::rounded;
-use crate::base::codec::PacketReader;
-use crate::base::model::{LoadRecord, NodeName};
-use crate::base::stats::quantile;
-use crate::cores::mesh::{
-    Aged, Form, Input, MAX_PACKET, Member, MemberState, MeshEvent, MeshSize, Output, RecordSigner, SyncPush, SyncReply,
-    node_uri,
-};
-use crate::lab::sim::{Action, Gossip, Key, Link, Settings, World};
 
 const CLUSTER: &str = "seam";
 /// The overhead that IP, UDP and QUIC add to each packet, in bytes.

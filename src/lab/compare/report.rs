@@ -1,14 +1,14 @@
 //! Renders comparison results as tables, a chart and CSV.
 
+use seam_config::plan::{Contender, FaultName, GROUPS, Plan};
 use serde_json::Value;
 
 use super::cells::{BASELINES, BySeed, CaseRuns, DEPLOYED, Results, minus, pooled};
 use super::measure::Measure;
 use super::stats::Mean;
 use super::tally::groups;
-use crate::io::config::plan::{Contender, FaultName, GROUPS, Plan};
-use crate::lab::eval::chart::{Axis, BarChart, BarSeries, ChartError};
-use crate::lab::eval::sheet::{Column, Sheet};
+use crate::eval::chart::{Axis, BarChart, BarSeries, ChartError};
+use crate::eval::sheet::{Column, Sheet};
 
 /// The faults of paths and NICs.
 const OF_PATHS: [FaultName; 8] = [
@@ -43,7 +43,7 @@ impl Results<'_> {
     #[must_use]
     pub fn to_csv(&self) -> String {
         let text = |(_, value): (String, Value)| match value {
-            Value::String(text) => crate::io::trace::cell::escape(&text).into_owned(),
+            Value::String(text) => seam_io::trace::cell::escape(&text).into_owned(),
             other => other.as_f64().map(|number| number.to_string()).unwrap_or_default(),
         };
         let keys = self.cells().take(1).map(|cell| cell.into_iter().map(|(key, _)| key).collect::<Vec<_>>());

@@ -10,7 +10,6 @@ use super::case::Case;
 use super::error::CompareError;
 use super::faults::Schedule;
 use super::trace::{MAX_REQUESTS, Row};
-use crate::io::config::plan::Fleet;
 
 /// One request. Times are since the run began.
 #[derive(Clone, Copy, Debug)]
@@ -36,12 +35,6 @@ impl Request {
     /// the link's bandwidth.
     pub(super) fn budget_ms(&self) -> u64 {
         (5_000 + (20.0 * self.wire_ms) as u64).min(600_000)
-    }
-}
-
-impl Fleet {
-    fn prompt_ms(&self, tokens: u64) -> f64 {
-        (tokens as f64 * self.prompt_token_ms).max(self.least_prompt_ms)
     }
 }
 

@@ -10,16 +10,17 @@
 
 use std::collections::BTreeMap;
 
+use seam_config::plan::Fleet;
+use seam_sim::queue::Queue;
+use seam_sim::{Action, Notice, World};
+use seam_types::model::PathId;
+
 use super::detection::Detection;
 use super::engine::Engine;
 use super::error::CompareError;
 use super::faults::{Injection, Route};
 use super::requests::Request;
 use super::script::Script;
-use crate::base::model::PathId;
-use crate::io::config::plan::Fleet;
-use crate::lab::sim::queue::Queue;
-use crate::lab::sim::{Action, Notice, World};
 
 /// A request that could not be placed is retried after this delay. The oldest queued request is also retried whenever a
 /// session ends.

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use seam_config::plan::{GROUPS, Plan};
+use seam_types::model::Workload;
+use seam_types::stats::quantile;
+
 use super::measure::Measure;
 use super::requests::Request;
 use super::run::{Outcome, Run};
 use super::stats::percent;
-use crate::base::model::Workload;
-use crate::base::stats::quantile;
-use crate::io::config::plan::{GROUPS, Plan};
 
 /// The available measurements for each of [`groups`].
 pub(super) type Tally = Vec<BTreeMap<Measure, f64>>;

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rand::{RngExt, SeedableRng};
+use seam_config::plan::{FaultName, Fleet};
+use seam_io::trace::TraceRequest;
+use seam_sim::{Notice, Settings};
+use seam_types::sweep::sweep;
 
 use super::cells::{BASELINES, CaseRuns};
 use super::engine::Engine;
 use super::*;
-use crate::base::sweep::sweep;
-use crate::io::config::plan::{FaultName, Fleet};
-use crate::io::trace::TraceRequest;
-use crate::lab::sim::{Notice, Settings};
 
 fn small() -> Plan {
     let text = "fleet = {prefill = 4, decode = 4}\ntime = {before = '20s', fault = '40s', after = '0s'}";

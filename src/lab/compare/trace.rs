@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use crate::base::stats::quantile;
-use crate::io::config::plan::BUILTIN;
-use crate::io::trace::{Builtin, TraceError, TraceReader, TraceRequest};
+use seam_config::plan::BUILTIN;
+use seam_io::trace::{Builtin, TraceError, TraceReader, TraceRequest};
+use seam_types::stats::quantile;
 
 /// The maximum number of requests that are read from a trace. The same limit applies to the requests of one run.
 pub(super) const MAX_REQUESTS: usize = 500_000;

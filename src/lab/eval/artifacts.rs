@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
+use seam_types::model::Profile;
 use serde::Serialize;
 
 use super::chart::ChartError;
@@ -12,8 +13,7 @@ use super::experiments::{self, Report};
 use super::history::{self, Histories};
 use super::scenario::{self, ScenarioName};
 use super::summary;
-use crate::base::model::Profile;
-use crate::lab::replay::ReplayError;
+use crate::replay::ReplayError;
 
 /// One output file.
 #[derive(Clone, Debug, PartialEq, Eq)]

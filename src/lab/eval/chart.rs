@@ -3,18 +3,6 @@
 //! A [`LineChart`] or [`BarChart`] is plain data, which [`LineChart::to_svg`] or [`BarChart::to_svg`] validates and
 //! draws. The picture follows the viewer's light or dark theme. Series differ not only in colour, but also in their
 //! dashes and markers or their hatching, so a chart can be read without colour.
-//!
-//! ```
-//! use seam::eval::chart::{Axis, BarChart, BarSeries};
-//!
-//! let chart = BarChart::new("Right choices", Axis::new("requests (%)").range(0.0, 100.0))
-//!     .groups(["gray failure", "flapping"])
-//!     .series(BarSeries::new("Seam", 0, [Some(95.5), Some(82.6)]))
-//!     .series(BarSeries::new("round robin", 1, [Some(50.0), None]))
-//!     .footnote("n = 67 and 23");
-//! assert!(chart.to_svg()?.starts_with("<svg"));
-//! # Ok::<(), seam::eval::chart::ChartError>(())
-//! ```
 
 mod bar;
 mod check;
@@ -26,7 +14,7 @@ mod scale;
 pub(crate) mod svg;
 #[cfg(test)]
 mod tests;
-pub(crate) mod text;
+pub mod text;
 
 pub use limits::{MAX_GROUPS, MAX_LEVELS, MAX_NAME_CHARS, MAX_POINTS, MAX_SERIES, MAX_TEXT_CHARS, MAX_VALUE};
 

@@ -6,16 +6,15 @@ use std::io::{BufRead, BufReader};
 use std::sync::Arc;
 
 use flate2::read::GzDecoder;
+use seam_cores::health::score::ThresholdField;
+use seam_cores::health::window::Point;
+use seam_cores::health::{ProfileTrack, SAMPLES_APART_MS, Settings, Thresholds};
+use seam_cores::policy::decide::{Candidate, Decision, MAX_EXCLUDED_FRACTION, Target, Terms, decide};
+use seam_sim::baselines::{Ask, Choosable, Finished, Policy, Rival, Sight};
+use seam_types::core::Mono;
+use seam_types::model::{Capacity, PathState, PoolName, Profile, Workload};
 use serde::Deserialize;
 use serde_json::Value;
-
-use crate::base::core::Mono;
-use crate::base::model::{Capacity, PathState, PoolName, Profile, Workload};
-use crate::cores::health::score::ThresholdField;
-use crate::cores::health::window::Point;
-use crate::cores::health::{ProfileTrack, SAMPLES_APART_MS, Settings, Thresholds};
-use crate::cores::policy::decide::{Candidate, Decision, MAX_EXCLUDED_FRACTION, Target, Terms, decide};
-use crate::lab::baselines::{Ask, Choosable, Finished, Policy, Rival, Sight};
 
 const EPISODES: &[u8] = include_bytes!("data/experiments.jsonl.gz");
 /// The simulated time between episodes, in milliseconds. It is long enough for a baseline's state to go stale.

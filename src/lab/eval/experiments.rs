@@ -1,4 +1,4 @@
-//! Computes the five published experiments from the episodes of [`crate::lab::eval::episode`]. Each experiment has its
+//! Computes the five published experiments from the episodes of [`crate::eval::episode`]. Each experiment has its
 //! own file. The results use the same field names and rounding as the published results.
 
 mod baselines;
@@ -11,8 +11,10 @@ mod stats;
 mod tradeoff;
 mod trials;
 
+use seam_types::model::Profile;
 use serde::Serialize;
 
+use super::episode::{BadEpisode, published};
 pub use baselines::{Baselines, Standing};
 pub use boundary::{Boundary, BoundaryPoint};
 pub use charts::charts;
@@ -20,9 +22,6 @@ pub use hysteresis::{Hysteresis, Stability};
 pub use scarcity::{Scarcity, ScarcityPoint};
 pub use sheets::sheets;
 pub use tradeoff::{Tradeoff, TradeoffPoint};
-
-use super::episode::{BadEpisode, published};
-use crate::base::model::Profile;
 use trials::Trials;
 
 /// The results of every experiment under one profile.

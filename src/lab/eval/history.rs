@@ -1,12 +1,13 @@
 //! The published ten-request trace, replayed under both profiles and in both views. A view ([`Choosable`]) is the set
 //! of pools that the baselines may choose from.
 
+use seam_sim::baselines::{Choosable, Policy};
+use seam_types::model::Profile;
+
 use super::artifacts::{Artifact, EvalError, PROFILES};
 use super::chart::{Axis, BarChart, BarSeries, ChartError};
 use super::sheet::{Column, Sheet, pct};
-use crate::base::model::Profile;
-use crate::lab::baselines::{Choosable, Policy};
-use crate::lab::replay::{ChoicesCsv, Settings, Summary, replay};
+use crate::replay::{ChoicesCsv, Settings, Summary, replay};
 
 const TRACE: &[u8] = include_bytes!("data/replay_trace.csv");
 const NAME: &str = "replay_trace.csv";

@@ -3,16 +3,6 @@
 //! ```text
 //! seed ─▶ draws of each pool's fault pattern ─▶ path health of the profile ─▶ one route per request
 //! ```
-//!
-//! ```
-//! use seam::eval::scenario::{DEFAULT_SEED, ScenarioName, named, run};
-//! use seam::model::Profile;
-//!
-//! let gray = named(ScenarioName::E).unwrap();
-//! let result = run(&gray, Profile::Mesh, DEFAULT_SEED);
-//! let release = result.summary.routes.last().unwrap();
-//! assert_eq!(release.chosen.as_ref().unwrap().as_str(), "clean");
-//! ```
 
 mod artifacts;
 mod published;
@@ -21,22 +11,22 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use seam_cores::health::window::Point;
+use seam_cores::health::{Thresholds, health_of};
+use seam_cores::policy::decide::{Candidate, MAX_EXCLUDED_FRACTION, Target, Terms, decide};
+use seam_cores::policy::record::{CandidateRecord, Context, DecisionRecord};
+use seam_cores::policy::round4;
+use seam_cores::policy::select::Skipped;
+use seam_types::fault::FaultPattern;
+use seam_types::model::{
+    Capacity, DecisionId, NodeName, Outcome, PathState, PoolName, Profile, Reason, Workload, WorkloadName, coded,
+};
+
+pub use artifacts::{PoolTally, RouteTally, TALLY_SEEDS, Tally, decision_trace, scenarios_json, tally};
+pub use published::{named, published};
 use rand::SeedableRng as _;
 use rand_chacha::ChaCha8Rng;
 use serde::{Deserialize, Serialize};
-
-use crate::base::fault::FaultPattern;
-use crate::base::model::{
-    Capacity, DecisionId, NodeName, Outcome, PathState, PoolName, Profile, Reason, Workload, WorkloadName, coded,
-};
-use crate::cores::health::window::Point;
-use crate::cores::health::{Thresholds, health_of};
-use crate::cores::policy::decide::{Candidate, MAX_EXCLUDED_FRACTION, Target, Terms, decide};
-use crate::cores::policy::record::{CandidateRecord, Context, DecisionRecord};
-use crate::cores::policy::round4;
-use crate::cores::policy::select::Skipped;
-pub use artifacts::{PoolTally, RouteTally, TALLY_SEEDS, Tally, decision_trace, scenarios_json, tally};
-pub use published::{named, published};
 
 /// The default random seed. It is the smallest seed for which every faulty path is in a degraded state by the time that
 /// the requests arrive. [`tally`] counts the path states over many seeds.

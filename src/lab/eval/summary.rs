@@ -2,11 +2,12 @@
 
 use std::fmt::Write as _;
 
+use seam_sim::baselines::Policy;
+use seam_types::model::Profile;
+
 use super::experiments::{Report, Standing, sheets};
 use super::history::Histories;
-use crate::base::model::Profile;
-use crate::lab::baselines::Policy;
-use crate::lab::replay::STRICT_CLASSES;
+use crate::replay::STRICT_CLASSES;
 
 /// Renders the page as Markdown. Every number on the page also appears in the evaluation's other output files.
 pub(super) fn markdown(reports: &[(Profile, Report)], histories: &Histories) -> String {

@@ -2,8 +2,9 @@
 
 use std::io::Write;
 
+use seam_io::trace::cell::escape;
+
 use super::{Placed, Sink};
-use crate::io::trace::cell::escape;
 
 /// Writes one CSV line per request: `request_id`, `workload`, one column per policy with the pool that it chose (empty
 /// if none), and `seam_outcome`. Text that a spreadsheet would run as a formula gets a leading apostrophe.

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::base::model::{Workload, WorkloadName};
-use crate::cores::policy::limits::Limits;
-use crate::cores::policy::{Costs, Settings};
-use crate::io::config::PolicyText;
+use seam_config::PolicyText;
+use seam_cores::policy::limits::Limits;
+use seam_cores::policy::{Costs, Settings};
+use seam_types::model::{Workload, WorkloadName};
 
 const KEY_PREFIX: &str = "policy.workloads.";
 const MAX_LIMIT: Duration = Duration::from_secs(24 * 3_600);

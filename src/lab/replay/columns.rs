@@ -2,10 +2,11 @@
 
 use std::borrow::Cow;
 
+use seam_io::trace::cell::unescape;
+use seam_io::trace::fields::{Fields, is_alike};
+use seam_io::trace::{Lines, TraceError};
+
 use super::timestamp::parse_ms;
-use crate::io::trace::cell::unescape;
-use crate::io::trace::fields::{Fields, is_alike};
-use crate::io::trace::{Lines, TraceError};
 
 /// The columns that a trace must have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,10 +1,11 @@
 //! Gives access to the gateway's per-host cost estimates in journal items. These functions exist because the entry
 //! types of the released API have no field for the estimates.
 
+use seam_types::model::NodeName;
+
 use super::class_changes::ClassChanges;
 use super::journal::{Item, What};
 use super::retrial::Retrial;
-use crate::base::model::NodeName;
 
 /// The gateway's cost estimate for each decode host, in milliseconds, if `item` is a route request that has them. Empty
 /// for any other item.

@@ -21,10 +21,11 @@ mod verdict;
 
 use std::collections::BTreeMap;
 
-use crate::base::model::PathState;
-use crate::cores::routing::recorded::{RecordedPaths, Route};
-use crate::io::trace::TraceError;
-use crate::io::trace::dynamo::{DynamoTrace, Record, WorkerNames};
+use seam_io::trace::TraceError;
+use seam_io::trace::dynamo::{DynamoTrace, Record, WorkerNames};
+use seam_router::recorded::{RecordedPaths, Route};
+use seam_types::model::PathState;
+
 use faults::Faults;
 use figures::Figures;
 pub use report::{Counts, Finding, PairFigures, Report, RequestFigures, StageFigures, Verdict};

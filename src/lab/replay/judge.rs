@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use seam_cores::health::Thresholds;
+use seam_cores::health::score::gfs;
+use seam_cores::health::window::WindowStats;
+use seam_cores::policy::decide::Candidate;
+use seam_types::model::{PathHealth, PathState};
+
 use super::known::Pool;
 use super::requests::Row;
-use crate::base::model::{PathHealth, PathState};
-use crate::cores::health::Thresholds;
-use crate::cores::health::score::gfs;
-use crate::cores::health::window::WindowStats;
-use crate::cores::policy::decide::Candidate;
 
 /// The path state for one row's metrics.
 ///

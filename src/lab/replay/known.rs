@@ -3,8 +3,8 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use crate::base::model::{InvalidName, PoolName};
-use crate::cores::policy::decide::Target;
+use seam_cores::policy::decide::Target;
+use seam_types::model::{InvalidName, PoolName};
 
 /// The maximum number of pools in one replay.
 pub const MAX_POOLS: usize = 65_536;

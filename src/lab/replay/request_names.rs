@@ -6,11 +6,12 @@
 
 use std::collections::BTreeMap;
 
+use seam_journal::{Entry, Said};
+use seam_router::{Input, is_id_of, loggable_id};
+use seam_types::model::{InvalidName, RequestId};
+
 use super::journal::{History, Life, What};
 use super::routing::{RoutingEntry, RoutingLogs};
-use crate::base::model::{InvalidName, RequestId};
-use crate::cores::routing::{Input, is_id_of, loggable_id};
-use crate::io::journal::{Entry, Said};
 
 /// Translates the `id` by which a client knows a request to the id under which the journals recorded it.
 ///

@@ -2,13 +2,14 @@
 
 use std::io::Read;
 
+use seam_io::trace::fields::{Fields, flag, number, share, shown};
+use seam_io::trace::{Lines, TraceError, open_lines};
+use seam_types::codec::parse_integer;
+use seam_types::model::{Capacity, InvalidName, Mode, OnNoAdmissible, RequestId, Workload, WorkloadName};
+
 use super::columns::{Column, Columns, PREFIX_BLOCKS};
 use super::known::{MAX_POOLS, Pools, Refused, RequestIds, hash_of};
 use super::timestamp;
-use crate::base::codec::parse_integer;
-use crate::base::model::{Capacity, InvalidName, Mode, OnNoAdmissible, RequestId, Workload, WorkloadName};
-use crate::io::trace::fields::{Fields, flag, number, share, shown};
-use crate::io::trace::{Lines, TraceError, open_lines};
 
 /// The maximum number of candidates in one request.
 pub const MAX_CANDIDATES: usize = 4_096;

@@ -26,28 +26,27 @@ mod world;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use seam_cores::health;
+use seam_cores::health::score::ThresholdError;
+use seam_cores::health::{SampleKind, SampleOutcome};
+use seam_cores::policy::record::{CandidateRecord, DecisionRecord};
+use seam_cores::policy::{self, Costs};
+use seam_io::trace::TraceError;
+use seam_journal::{Entry, Input, Part, Said, Snapshot, Turn};
+use seam_sim::baselines::{Ask, Choosable, Finished, Policy, Rival, Sight};
+use seam_types::core::Now;
+use seam_types::model::{PathId, RequestId};
 use serde::Serialize;
-
-pub use import::{Import, Imported};
-pub use pending::{Change, Choice, Explained, Rule};
-pub use rules::{Rules, ThresholdChange};
-pub use tally::{ClassRow, Row};
 
 use super::class_changes::ClassChanges;
 use super::request_names::is_attempt;
-use crate::base::core::Now;
-use crate::base::model::{PathId, RequestId};
-use crate::cores::health;
-use crate::cores::health::score::ThresholdError;
-use crate::cores::health::{SampleKind, SampleOutcome};
-use crate::cores::policy::record::{CandidateRecord, DecisionRecord};
-use crate::cores::policy::{self, Costs};
-use crate::io::journal::{Entry, Input, Part, Said, Snapshot, Turn};
-use crate::io::trace::TraceError;
-use crate::lab::baselines::{Ask, Choosable, Finished, Policy, Rival, Sight};
 use import::{Arrivals, Stream};
+pub use import::{Import, Imported};
+pub use pending::{Change, Choice, Explained, Rule};
 use pending::{Decided, Observed, PendingRequests};
+pub use rules::{Rules, ThresholdChange};
 use tally::Tallies;
+pub use tally::{ClassRow, Row};
 use world::World;
 
 /// The maximum number of changes listed; the rest are counted.

@@ -1,11 +1,10 @@
 //! The metrics of a CSV replay, per policy and in total.
 
+use seam_cores::policy::decide::{Candidate, Decision};
+use seam_sim::baselines::{Choosable, Policy};
+use seam_types::model::{PathState, Profile, Workload};
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
-
-use crate::base::model::{PathState, Profile, Workload};
-use crate::cores::policy::decide::{Candidate, Decision};
-use crate::lab::baselines::{Choosable, Policy};
 
 /// The strict classes of the published trace.
 pub const STRICT_CLASSES: [&str; 3] = ["interactive", "release", "strict-online"];

@@ -2,7 +2,7 @@
 
 use std::time::UNIX_EPOCH;
 
-use crate::io::trace::fields::number;
+use seam_io::trace::fields::number;
 
 /// Numeric timestamps from this value up are read as milliseconds, and smaller ones as seconds. The value is a date in
 /// the year 5138 if read as seconds, and in 1973 if read as milliseconds.

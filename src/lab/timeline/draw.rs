@@ -15,9 +15,9 @@ use super::fold::Folded;
 use super::options::Options;
 use super::picture::Picture;
 use super::scale::Scale;
-use crate::lab::eval::chart::ink::Ink;
-use crate::lab::eval::chart::svg::{self, AXIS, LABEL, PAD};
-use crate::lab::eval::chart::text;
+use crate::eval::chart::ink::Ink;
+use crate::eval::chart::svg::{self, AXIS, LABEL, PAD};
+use crate::eval::chart::text;
 use captions::Counts;
 use sheet::{HEADING, Sheet};
 
@@ -53,7 +53,7 @@ pub(super) fn draw(facts: &Facts, folded: &Folded<'_>, options: &Options, window
     let from_ms = window.from;
     let to_ms = window.to;
     let when = captions::when(window);
-    let first_trouble = folded.first_trouble.map(crate::lab::replay::journal::utc);
+    let first_trouble = folded.first_trouble.map(crate::replay::journal::utc);
     let example = folded.first_trouble.and_then(|_| example::example(facts, folded));
     let Counts { lanes, folded, crowded_out, decisions, refused, transfers, failed } = counts;
     let left_out = facts.left_out;

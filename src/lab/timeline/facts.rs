@@ -2,14 +2,15 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use seam_cores::policy::overrides::OverrideTarget;
+use seam_journal::Header;
+use seam_types::model::{Generation, LeaseId, NodeName, Outcome, PathId, PathState, RequestId, WorkloadName};
+
 use super::error::TimelineError;
 use super::lack::HoleCauses;
 use super::options::Options;
 use super::time::LAST_MS;
-use crate::base::model::{Generation, LeaseId, NodeName, Outcome, PathId, PathState, RequestId, WorkloadName};
-use crate::cores::policy::overrides::OverrideTarget;
-use crate::io::journal::Header;
-use crate::lab::replay::journal::{Axis, utc};
+use crate::replay::journal::{Axis, utc};
 
 /// The maximum number of decisions and transfers that are kept. The picture notes how many more were omitted.
 pub const MAX_EVENTS: usize = 200_000;

@@ -3,11 +3,12 @@
 
 use std::collections::BTreeMap;
 
+use seam_types::model::{NodeName, PathState};
+
 use super::error::TimelineError;
 use super::facts::{Ended, Facts, Lane, Window};
 use super::options::Options;
 use super::spans::{Span, spans};
-use crate::base::model::{NodeName, PathState};
 
 /// The maximum number of paths that get their own lane.
 pub const MAX_LANES: usize = 400;

@@ -1,19 +1,20 @@
 //! Converts journal entries to the timeline's facts.
 
-pub(crate) mod dynamo;
+pub mod dynamo;
 mod events;
-pub(crate) mod gateway;
+pub mod gateway;
 
 use std::collections::BTreeSet;
 
+use seam_cores::health;
+use seam_cores::mesh::MemberState;
+use seam_cores::policy;
+use seam_journal::{Entry, Header, Input, Part, Said, Snapshot, Turn};
+use seam_types::core::Now;
+use seam_types::model::{NodeName, PathId, PathState};
+
 use super::facts::{End, Ended, Facts, Incarnation, Lane, Leased, MAX_CHANGES, reserve};
 use super::lack::{HoleCauses, Lack};
-use crate::base::core::Now;
-use crate::base::model::{NodeName, PathId, PathState};
-use crate::cores::health;
-use crate::cores::mesh::MemberState;
-use crate::cores::policy;
-use crate::io::journal::{Entry, Header, Input, Part, Said, Snapshot, Turn};
 use events::truncated;
 
 impl Facts {
@@ -312,6 +313,6 @@ impl Facts {
 }
 
 /// The incarnation's monotonic time that corresponds to `at`.
-fn policy_time(incarnation: Option<&Incarnation>, at: u64) -> crate::base::core::Mono {
+fn policy_time(incarnation: Option<&Incarnation>, at: u64) -> seam_types::core::Mono {
     incarnation.map_or_else(Default::default, |incarnation| incarnation.axis.mono(at))
 }

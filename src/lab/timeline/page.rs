@@ -1,6 +1,6 @@
 //! Wraps the timeline in an HTML page.
 
-use crate::lab::eval::chart::text;
+use crate::eval::chart::text;
 
 /// Adds zoom buttons, and shows titles as tooltips at the pointer. Without scripts, the browser shows the titles
 /// itself.

@@ -2,7 +2,7 @@
 
 use super::facts::Window;
 use super::time;
-use crate::lab::eval::chart::svg::tenth;
+use crate::eval::chart::svg::tenth;
 
 /// The minimum gap between tick labels, in pixels.
 const BETWEEN: f64 = 28.0;

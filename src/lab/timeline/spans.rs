@@ -1,9 +1,10 @@
 //! Lays out a lane: its states as contiguous spans, and its decisions in columns.
 
+use seam_types::model::PathState;
+
 use super::facts::{Decision, Lane, Window};
 use super::scale::Scale;
-use crate::base::model::PathState;
-use crate::lab::eval::chart::svg::tenth;
+use crate::eval::chart::svg::tenth;
 
 /// Width of a column of decisions in pixels.
 pub(super) const COLUMN: f64 = 3.0;

@@ -1,8 +1,8 @@
 //! Parses and formats the timeline's times.
 
 use super::error::TimelineError;
-use crate::lab::replay::journal::utc;
-use crate::lab::replay::timestamp::{self, TimestampError};
+use crate::replay::journal::utc;
+use crate::replay::timestamp::{self, TimestampError};
 
 /// The last millisecond of the year 9999. Later times cannot be formatted as dates.
 pub(super) const LAST_MS: u64 = 253_402_300_799_999;

@@ -15,12 +15,12 @@ use hyper_util::client::legacy::connect::{Connect, HttpConnector};
 use hyper_util::client::legacy::{self, Client, ResponseFuture};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustls::ClientConfig;
+use seam_daemon::http::parse_cas;
+use seam_io::secret_files::read_secret_file;
+use seam_types::causes::with_causes;
 use tokio::net::UnixStream;
 
 use super::ClientError;
-use crate::agent::http::parse_cas;
-use crate::base::causes::with_causes;
-use crate::io::secret_files::read_secret_file;
 
 /// Maximum number of idle connections.
 const MAX_IDLE: usize = 32;

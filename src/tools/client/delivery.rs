@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use seam_types::api::{Done, TransferAttempt, TransferReport, TransferRequest, TransferResult};
+use seam_types::model::{Extent, LeaseId, RequestId};
 use tokio::time::sleep;
 
 use super::{Client, ClientError, segment};
-use crate::base::api::{Done, TransferAttempt, TransferReport, TransferRequest, TransferResult};
-use crate::base::model::{Extent, LeaseId, RequestId};
 
 /// A failed transfer.
 #[derive(Debug)]

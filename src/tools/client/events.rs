@@ -2,10 +2,10 @@
 
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
+use seam_types::sse;
 use serde::de::DeserializeOwned;
 
 use super::ClientError;
-use crate::base::sse;
 
 /// Maximum size of an event, in bytes.
 const MAX_EVENT_BYTES: usize = 4 * 1024 * 1024;
@@ -97,7 +97,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::tools::client::Client;
+    use crate::client::Client;
 
     #[tokio::test]
     async fn a_stream_that_is_dropped_closes_its_connection() {

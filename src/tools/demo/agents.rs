@@ -5,6 +5,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use seam_config::{AgentConfig, Config};
+use seam_daemon::{Agent, launch};
+use seam_io::arena::Arena;
+use seam_types::api::{PathLine, Status};
+use seam_types::model::PathState;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -12,12 +17,7 @@ use tokio_util::sync::CancellationToken;
 use super::host::{HostSpec, Kind, config, hosts, journal};
 use super::plan::Plan;
 use super::{DemoError, Options};
-use crate::agent::{Agent, launch};
-use crate::base::api::{PathLine, Status};
-use crate::base::model::PathState;
-use crate::io::arena::Arena;
-use crate::io::config::{AgentConfig, Config};
-use crate::tools::client::Client;
+use crate::client::Client;
 
 /// Timeout for the agents to find each other and measure their paths.
 const READY_WITHIN: Duration = Duration::from_secs(30);

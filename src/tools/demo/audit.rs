@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::model::{Extent, LeaseId, NodeName};
+use seam_types::model::{Extent, LeaseId, NodeName};
 
 /// A lease that was certainly held from `from_ns` to `until_ns`.
 ///
@@ -11,8 +11,8 @@ use crate::base::model::{Extent, LeaseId, NodeName};
 /// therefore within the real one, and the audit has no false positives.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Held {
-    pub(crate) lease: LeaseId,
-    pub(crate) extents: Vec<Extent>,
+    pub lease: LeaseId,
+    pub extents: Vec<Extent>,
     /// Nanoseconds since the start of the run.
     pub(crate) from_ns: u64,
     /// Nanoseconds since the start of the run; exclusive.

@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use seam_types::model::{Lease, LeaseId, RequestId};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::audit::Held;
-use crate::base::model::{Lease, LeaseId, RequestId};
 
 /// A BLAKE3 hash.
 pub(crate) type Hash = [u8; 32];
@@ -151,8 +151,9 @@ pub(crate) fn hex(hash: &Hash) -> String {
 
 #[cfg(test)]
 mod tests {
+    use seam_types::model::Extent;
+
     use super::*;
-    use crate::base::model::Extent;
 
     fn lease(id: &str) -> Lease {
         let extents = vec![Extent { offset: 0, bytes: 65_536 }];

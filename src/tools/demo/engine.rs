@@ -5,6 +5,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use seam_io::arena::Arena;
+use seam_types::api::{Arrival, CapacityReport, Done};
+use seam_types::model::{Lease, LeaseId};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -12,10 +15,7 @@ use tokio_util::sync::CancellationToken;
 use super::audit_log::AuditLog;
 use super::plan::Plan;
 use super::source::read_back;
-use crate::base::api::{Arrival, CapacityReport, Done};
-use crate::base::model::{Lease, LeaseId};
-use crate::io::arena::Arena;
-use crate::tools::client::Client;
+use crate::client::Client;
 
 /// The interval between samples of the engine's own load.
 const READING_EVERY: Duration = Duration::from_millis(100);

@@ -5,16 +5,16 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use seam_cores::policy::record::DecisionRecord;
+use seam_types::api::RouteRequest;
+use seam_types::model::{Extent, ModelName, Outcome, PathId, Reason, WorkloadName};
 use tokio::time::Instant;
 
 use super::audit_log::AuditLog;
 use super::plan::Plan;
 use super::source::{Slot, Source, key};
 use super::summary::{Observation, Routed, TransferOutcome, is_degraded};
-use crate::base::api::RouteRequest;
-use crate::base::model::{Extent, ModelName, Outcome, PathId, Reason, WorkloadName};
-use crate::cores::policy::record::DecisionRecord;
-use crate::tools::client::{Client, Undelivered};
+use crate::client::{Client, Undelivered};
 
 /// The state that all requests share.
 pub(crate) struct Gateway {

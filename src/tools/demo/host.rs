@@ -95,11 +95,12 @@ fn write(
 
 #[cfg(test)]
 mod tests {
+    use seam_config::Config;
+    use seam_io::trace::Builtin;
+    use seam_types::model::{BackendKind, Role};
+
     use super::*;
-    use crate::base::model::{BackendKind, Role};
-    use crate::io::config::Config;
-    use crate::io::trace::Builtin;
-    use crate::tools::demo::Options;
+    use crate::demo::Options;
 
     #[test]
     fn every_host_has_a_configuration_that_an_agent_accepts() {

@@ -1,7 +1,8 @@
 //! Reads the demo's requests from a trace or the built-in stream.
 
+use seam_io::trace::{Builtin, TraceReader, TraceRequest};
+
 use super::{DemoError, Options};
-use crate::io::trace::{Builtin, TraceReader, TraceRequest};
 
 /// Returns the source's name and its first `options.requests` requests.
 pub(crate) fn read(options: &Options) -> Result<(String, Vec<TraceRequest>), DemoError> {

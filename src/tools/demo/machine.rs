@@ -62,7 +62,7 @@ impl Lateness {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tools::demo::report::{OtherPath, StateAt};
+    use crate::demo::report::{OtherPath, StateAt};
 
     #[test]
     fn the_machine_is_blamed_only_if_it_was_late_and_detection_was_wrong() {

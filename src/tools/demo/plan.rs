@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::SeedableRng;
+use seam_io::trace::{KvModel, Mix, TraceRequest};
+use seam_types::model::PAGE_BYTES;
 
 use super::Options;
-use crate::base::model::PAGE_BYTES;
-use crate::io::trace::{KvModel, Mix, TraceRequest};
 
 /// The largest request of a run becomes this many bytes; the others shrink by the same factor.
 pub(crate) const LARGEST_BYTES: u64 = 1024 * 1024;
@@ -62,28 +62,28 @@ impl Class {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Planned {
     /// The send time, relative to the start of the stream.
-    pub(crate) at: Duration,
-    pub(crate) class: Class,
+    pub at: Duration,
+    pub class: Class,
     /// The transfer size in bytes, after scaling.
-    pub(crate) kv_bytes: u64,
+    pub kv_bytes: u64,
     /// The duration of the decode session.
-    pub(crate) session: Duration,
+    pub session: Duration,
     /// The index of the prefill host that receives the request.
-    pub(crate) prefill: usize,
+    pub prefill: usize,
 }
 
 /// The schedule and sizing of a whole run.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Plan {
-    pub(crate) requests: Vec<Planned>,
+    pub requests: Vec<Planned>,
     /// The factor by which real KV sizes are scaled down, at least 1.
-    pub(crate) shrink: f64,
+    pub shrink: f64,
     /// The largest request's true KV bytes.
     pub(crate) largest_true_bytes: u64,
-    pub(crate) max_sessions: u32,
+    pub max_sessions: u32,
     /// The mean number of sessions on one decode host.
     pub(crate) mean_sessions: f64,
-    pub(crate) token_time_ms: f64,
+    pub token_time_ms: f64,
     pub(crate) slot_bytes: u64,
     pub(crate) prefill_arena_bytes: u64,
     pub(crate) decode_arena_bytes: u64,
@@ -236,7 +236,7 @@ mod tests {
     fn strict_classes_are_those_of_effective_criticality_seven_tenths() {
         for class in Class::ALL {
             let workload =
-                crate::base::model::builtin_workloads().into_iter().find(|w| w.name.as_str() == class.as_str());
+                seam_types::model::builtin_workloads().into_iter().find(|w| w.name.as_str() == class.as_str());
             assert_eq!(workload.unwrap().effective_criticality() >= 0.7, class.is_strict(), "{class:?}");
         }
     }

@@ -94,7 +94,7 @@ pub struct Share {
 }
 
 impl Share {
-    pub(crate) fn add(&mut self, counts: bool) {
+    pub fn add(&mut self, counts: bool) {
         self.count += u64::from(counts);
         self.of += 1;
     }

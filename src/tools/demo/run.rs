@@ -5,6 +5,9 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use seam_cores::policy::record::DecisionRecord;
+use seam_types::api::{Done, PathLine};
+use seam_types::model::{BackendKind, ModelName, NodeName, PathId, PathState, RailName};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval_at, sleep_until, timeout};
@@ -24,9 +27,6 @@ use super::source::Source;
 use super::summary::{Fault, Observation, gray, interesting, summarise};
 use super::watch::Watch;
 use super::{DemoError, Options, input, story};
-use crate::base::api::{Done, PathLine};
-use crate::base::model::{BackendKind, ModelName, NodeName, PathId, PathState, RailName};
-use crate::cores::policy::record::DecisionRecord;
 
 /// The delay of the gray path, in milliseconds. It exceeds the strict classes' latency limits, but not batch's.
 const FAULT_MS: f64 = 32.0;

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use seam_io::arena::{Arena, OutOfArena};
+use seam_types::model::Extent;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::audit_log::Hash;
 use super::plan::{BLOCK_BYTES, SLOTS};
-use crate::base::model::Extent;
-use crate::io::arena::{Arena, OutOfArena};
 
 /// One prefill host's arena, divided into slots of the largest request's size.
 pub(crate) struct Source {

@@ -1,11 +1,12 @@
 //! Narrates the events of a run.
 
+use seam_cores::policy::explain::{conclusion, explain_candidate};
+use seam_cores::policy::record::DecisionRecord;
+use seam_types::model::PathId;
+
 use super::plan::Class;
 use super::report::{GrayReport, Share};
 use super::summary::{Fault, Observation};
-use crate::base::model::PathId;
-use crate::cores::policy::explain::{conclusion, explain_candidate};
-use crate::cores::policy::record::DecisionRecord;
 
 /// Describes the requests that the gray path has carried since its fault was detected.
 pub(super) fn placement(gray: &GrayReport) -> Option<String> {

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use seam_types::model::{Outcome, PathId, PathState, Reason};
+use seam_types::stats::quantile;
+
 use super::plan::Class;
 use super::report::{ClassReport, GrayReport, OtherPath, Report, Share, StateAt, Transfers};
-use crate::base::model::{Outcome, PathId, PathState, Reason};
-use crate::base::stats::quantile;
 
 /// The key under which the report counts requests that got no decision.
 const NO_RESPONSE: &str = "no_answer";

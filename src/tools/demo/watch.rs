@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use seam_types::api::PathLine;
+use seam_types::model::{NodeName, PathId, PathState};
 use serde::Deserialize;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use super::audit_log::AuditLog;
 use super::summary::StateChange;
-use crate::base::api::PathLine;
-use crate::base::model::{NodeName, PathId, PathState};
-use crate::tools::client::{Client, ClientError};
+use crate::client::{Client, ClientError};
 
 /// Maximum changes to keep; a run has a few dozen.
 const MAX_CHANGES: usize = 10_000;

@@ -7,13 +7,14 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
+use seam_config::{AgentConfig, ApiConfig, Config, Credentials, GatewayConfig};
+use seam_daemon::addresses::choose;
+use seam_daemon::api::{Access, gateway_acceptor};
+use seam_daemon::folder::HeldFile;
+use seam_daemon::gateway::Keys;
+use seam_io::net::{Advertised, NodeIdentity, TlsError};
+
 use super::Finding;
-use crate::agent::addresses::choose;
-use crate::agent::api::{Access, gateway_acceptor};
-use crate::agent::folder::HeldFile;
-use crate::agent::gateway::Keys;
-use crate::io::config::{AgentConfig, ApiConfig, Config, Credentials, GatewayConfig};
-use crate::io::net::{Advertised, NodeIdentity, TlsError};
 
 /// Certificates that expire within this time get a warning.
 const SOON: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -83,7 +84,7 @@ fn memory(path: &Path, size: u64, node: &str) -> Finding {
         return Finding::fail(WHAT, format!("{} is in use by {holder}", path.display()), "choose another arena.path");
     }
     if let Ok(found) = fs::metadata(path)
-        && let Err(error) = crate::io::arena::check_private(path, &found)
+        && let Err(error) = seam_io::arena::check_private(path, &found)
     {
         return Finding::fail(WHAT, error.to_string(), "the agent creates a private file if there is none");
     }
@@ -325,7 +326,7 @@ mod tests {
         let verdict = || examine_secret(&config).unwrap().verdict;
         fs::write(&file, "a passphrase").unwrap();
         assert_eq!(verdict(), Verdict::Fail);
-        fs::write(&file, crate::io::net::Secrets::generate().unwrap()).unwrap();
+        fs::write(&file, seam_io::net::Secrets::generate().unwrap()).unwrap();
         assert_eq!(verdict(), Verdict::Ok);
         fs::set_permissions(&file, fs::Permissions::from_mode(0o644)).unwrap();
         assert_eq!(verdict(), Verdict::Warn);

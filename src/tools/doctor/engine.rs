@@ -7,19 +7,19 @@ use futures_util::future::join_all;
 use http_body_util::Full;
 use hyper::Method;
 use hyper::header::CONTENT_TYPE;
+use seam_config::{AgentConfig, Config, EngineSpec, EngineUrl};
+use seam_daemon::engine::{Poller, StatusClient, chat_ids, credentials, detect, list_models};
+use seam_daemon::gateway::{KvOffer, SIDE_CHANNEL};
+use seam_daemon::http::{self, EngineClient};
+use seam_engines::adapter::MODELS_ROUTE;
+use seam_engines::{Credentials, EngineKind, EngineStatus, Health, State};
+use seam_io::net::http_origin;
+use seam_router::{Additions, Cause, EngineRole, Leg, Request, Route};
+use seam_types::core::Now;
+use seam_types::model::Role;
 use tokio::net::TcpStream;
 
 use super::Finding;
-use crate::agent::engine::{Poller, StatusClient, chat_ids, credentials, detect, list_models};
-use crate::agent::gateway::{KvOffer, SIDE_CHANNEL};
-use crate::agent::http::{self, EngineClient};
-use crate::base::core::Now;
-use crate::base::model::Role;
-use crate::cores::routing::{Additions, Cause, EngineRole, Leg, Request, Route};
-use crate::engines::adapter::MODELS_ROUTE;
-use crate::engines::{Credentials, EngineKind, EngineStatus, Health, State};
-use crate::io::config::{AgentConfig, Config, EngineSpec, EngineUrl};
-use crate::io::net::http_origin;
 
 /// The timeout of a status request.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);

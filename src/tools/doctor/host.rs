@@ -1,13 +1,13 @@
 //! Checks the host: clock, socket buffers, locked memory, RDMA devices and libraries.
 
 use rustix::process::{Resource, getrlimit};
+use seam_config::{Config, RailConfig};
+use seam_io::transport::fabric::SCRATCH_BYTES;
+use seam_io::transport::nixl;
+use seam_io::transport::verbs::sysfs::{self, Port};
+use seam_types::model::BackendKind;
 
 use super::{Finding, Kernel};
-use crate::base::model::BackendKind;
-use crate::io::config::{Config, RailConfig};
-use crate::io::transport::fabric::SCRATCH_BYTES;
-use crate::io::transport::nixl;
-use crate::io::transport::verbs::sysfs::{self, Port};
 
 /// The socket buffer size that a rail requests, in bytes.
 const SOCKET_BUFFER: u64 = 4 * 1024 * 1024;
@@ -127,7 +127,7 @@ fn verbs_libraries(config: Option<&Config>) -> Vec<Finding> {
     let verbs = rails.filter(|rail| rail.backend == BackendKind::Verbs);
     let finding = |rail: &RailConfig| {
         let what = format!("libibverbs for rail {}", rail.name);
-        match crate::io::transport::verbs::try_load(&rail.verbs.clone().unwrap_or_default()) {
+        match seam_io::transport::verbs::try_load(&rail.verbs.clone().unwrap_or_default()) {
             Ok(()) => Finding::ok(&what, "the library loads"),
             Err(error) => {
                 Finding::fail(&what, error.to_string(), "install libibverbs; without it the rail is disabled")
@@ -191,7 +191,7 @@ fn describe(found: &nixl::Found) -> String {
 /// is the only way to get its version.
 #[cfg(feature = "ucx")]
 fn ucx_libraries(config: Option<&Config>) -> Vec<Finding> {
-    use crate::io::transport::ucx;
+    use seam_io::transport::ucx;
 
     let describe = |found: &ucx::Found| format!("{}, {}", found.version, found.path.display());
     let rails = config.into_iter().flat_map(|config| &config.rails);
@@ -307,7 +307,7 @@ mod tests {
         let mut config = config();
         let library = Some("/nowhere/libibverbs.so.1".into());
         config.rails[1].backend = BackendKind::Verbs;
-        config.rails[1].verbs = Some(crate::io::transport::verbs::VerbsConfig { library, ..Default::default() });
+        config.rails[1].verbs = Some(seam_io::transport::verbs::VerbsConfig { library, ..Default::default() });
         let [found] = &verbs_libraries(Some(&config))[..] else { panic!("one rail") };
         assert_eq!((found.what.as_str(), found.verdict), ("libibverbs for rail r1", Verdict::Fail));
         assert!(found.found.contains("/nowhere/libibverbs.so.1") && found.found.contains("No such file"), "{found:?}");

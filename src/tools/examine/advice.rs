@@ -2,15 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use seam_daemon::engine::chat_ids;
+use seam_daemon::survey::Survey;
+use seam_engines::adapter::WantedFlag;
+use seam_engines::copy_prompt::PromptKind;
+use seam_engines::{EngineKind, EngineStatus, State};
+use seam_router::{EngineRole, EngineView, Finding, Part, Sample};
+use seam_types::diagnosis::names;
+use seam_types::model::NodeName;
+
 use super::report::{EngineResult, Examination, Output, PairResult, Speed};
-use crate::agent::engine::chat_ids;
-use crate::agent::survey::Survey;
-use crate::base::model::NodeName;
-use crate::cores::console::names;
-use crate::cores::routing::{EngineRole, EngineView, Finding, Part, Sample};
-use crate::engines::adapter::WantedFlag;
-use crate::engines::copy_prompt::PromptKind;
-use crate::engines::{EngineKind, EngineStatus, State};
 
 pub(super) fn conclude(survey: &Survey, mut engines: Vec<EngineResult>, pairs: Vec<PairResult>) -> Examination {
     let findings = Vec::from_iter(survey.checks.findings.iter().filter(|finding| finding.ended_ms.is_none()));

@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use seam_router::{EngineRole, Sample};
+use seam_types::model::{NodeName, coded};
 use serde::{Deserialize, Serialize};
-
-use crate::base::model::{NodeName, coded};
-use crate::cores::routing::{EngineRole, Sample};
 
 /// The results of examining a fleet.
 #[derive(Debug, Serialize)]

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use seam_engines::{EngineStatus, Model};
+
 use super::report::EngineResult;
-use crate::engines::{EngineStatus, Model};
 
 const KV_TOKENS: &str = "kv_tokens";
 /// The relative difference up to which two KV cache sizes count as equal. Identical engines differ slightly, because

@@ -6,11 +6,12 @@
 
 use std::collections::BTreeMap;
 
+use seam_daemon::gateway::Probes;
+use seam_daemon::survey::Survey;
+use seam_types::model::NodeName;
+use seam_types::stats::quantile;
+
 use super::report::{EngineResult, PairResult, Speed};
-use crate::agent::gateway::Probes;
-use crate::agent::survey::Survey;
-use crate::base::model::NodeName;
-use crate::base::stats::quantile;
 
 /// To count as slow, a time per token must exceed the peers' median by at least this many milliseconds. Smaller
 /// differences are noise from timers and from the network path to the engine.

@@ -6,14 +6,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-
-use crate::agent::engine::{StatusClient, detect};
-use crate::agent::http::EngineClient;
-use crate::base::model::Role;
-use crate::engines::Credentials;
-use crate::io::config::{EngineUrl, LocalEngineKind};
-pub use crate::io::net::local::{address, host_name};
-use crate::io::transport::verbs::sysfs::{self, Port};
+use seam_config::{EngineUrl, LocalEngineKind};
+use seam_daemon::engine::{StatusClient, detect};
+use seam_daemon::http::EngineClient;
+use seam_engines::Credentials;
+pub use seam_io::net::local::{address, host_name};
+use seam_io::transport::verbs::sysfs::{self, Port};
+use seam_types::model::Role;
 
 /// The timeout for detecting an engine.
 const DETECT_TIMEOUT: Duration = Duration::from_secs(2);

@@ -3,12 +3,12 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
+use seam_config::{AgentConfig, Config, ConfigError, LocalEngineKind, Problem, probe_port};
+use seam_io::net::certs::{CA_CERT, file_names};
+use seam_types::model::Role;
 use toml::{Table, Value, toml};
 
 use super::{CONFIG_FILE, Setup};
-use crate::base::model::Role;
-use crate::io::config::{AgentConfig, Config, ConfigError, LocalEngineKind, Problem, probe_port};
-use crate::io::net::certs::{CA_CERT, file_names};
 
 const HEAD: &str = "# Written by `seamctl init`. `seamctl files config` lists all other keys and their defaults.\n";
 
@@ -169,9 +169,9 @@ fn written(mut table: Table) -> String {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::tools::setup::found::RdmaPort;
+    use crate::setup::found::RdmaPort;
 
-    pub(in crate::tools::setup) fn decode_host() -> Setup {
+    pub(in crate::setup) fn decode_host() -> Setup {
         Setup {
             dir: "/etc/seam".into(),
             data_dir: "/var/lib/seam".into(),

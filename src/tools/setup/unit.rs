@@ -54,7 +54,7 @@ fn quote(path: &Path) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tools::setup::text::tests::decode_host;
+    use crate::setup::text::tests::decode_host;
 
     fn changed(unit: &str) -> Vec<&str> {
         unit.lines().filter(|line| !line.starts_with('#') && !UNIT.lines().any(|known| known == *line)).collect()

@@ -2,12 +2,12 @@
 
 use std::hint::black_box;
 
-use seam::core::{Core, Mono, Now};
-use seam::model::{NodeName, Role};
-use seam::unstable::engines::{EngineStatus, Load, Model, RankStatus, State};
-use seam::unstable::routing::{
+use seam_engines::{EngineStatus, Load, Model, RankStatus, State};
+use seam_router::{
     Additions, Class, Input, Leg, Output, Placement, Request, Route, Router, Rules, StatusUpdate, Step, StepResult,
 };
+use seam_types::core::{Core, Mono, Now};
+use seam_types::model::{NodeName, Role};
 
 use super::Work;
 

@@ -10,10 +10,10 @@ mod routes;
 
 use std::hint::black_box;
 
-use seam::health::Thresholds;
-use seam::model::Profile;
-use seam::policy::decide::{Terms, decide};
-use seam::policy::record::DecisionRecord;
+use seam_cores::health::Thresholds;
+use seam_cores::policy::decide::{Terms, decide};
+use seam_cores::policy::record::DecisionRecord;
+use seam_types::model::Profile;
 
 const ROUNDS: usize = 100;
 

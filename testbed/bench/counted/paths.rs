@@ -2,11 +2,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use seam::core::{Core, Mono, Now};
-use seam::model::{NodeName, Role};
-use seam::unstable::routing::{
-    Class, Input, Output, RequestProfile, Route, Router, Rules, StatusUpdate, Step, StepResult,
-};
+use seam_router::{Class, Input, Output, RequestProfile, Route, Router, Rules, StatusUpdate, Step, StepResult};
+use seam_types::core::{Core, Mono, Now};
+use seam_types::model::{NodeName, Role};
 
 use super::{Work, gateway};
 

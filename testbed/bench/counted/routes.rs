@@ -4,16 +4,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use seam::api::RouteRequest;
-use seam::core::{Core, Mono, Now};
-use seam::health::{PathReport, Thresholds};
-use seam::ledger::{self, Ledger};
-use seam::model::{
+use seam_cores::health::{PathReport, Thresholds};
+use seam_cores::ledger::{self, Ledger};
+use seam_cores::policy::view::Own;
+use seam_cores::policy::{Input, Output, Policy, Settings};
+use seam_types::api::RouteRequest;
+use seam_types::core::{Core, Mono, Now};
+use seam_types::model::{
     BackendKind, LeaseCall, LeaseCallReply, LeaseId, Mover, NodeName, NodeRecord, ObservedPath, PathHealth, PathId,
     PathState, PathsRecord, Profile, RailRecord, Role, builtin_workloads,
 };
-use seam::policy::view::Own;
-use seam::policy::{Input, Output, Policy, Settings};
 
 use super::Work;
 

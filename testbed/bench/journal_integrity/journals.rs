@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use seam::journal::{Entry, Said};
-use seam::model::RequestId;
-use seam::replay::journal::{History, Life, LifeReport, SegmentFile, What};
+use seam_journal::{Entry, Said};
+use seam_lab::replay::journal::{History, Life, LifeReport, SegmentFile, What};
+use seam_types::model::RequestId;
 use serde_json::Value;
 
 use crate::load::Load;

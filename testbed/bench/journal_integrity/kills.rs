@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
-use seam::api::Done;
-use seam::replay::journal::History;
+use seam_lab::replay::journal::History;
+use seam_types::api::Done;
 use serde_json::json;
 use tokio::time::sleep;
 

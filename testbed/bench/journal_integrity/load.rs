@@ -3,10 +3,10 @@
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
-use seam::api::{Done, TransferReport, TransferResult};
-use seam::client::Client;
-use seam::model::LeaseId;
-use seam::policy::record::DecisionRecord;
+use seam_cores::policy::record::DecisionRecord;
+use seam_tools::client::Client;
+use seam_types::api::{Done, TransferReport, TransferResult};
+use seam_types::model::LeaseId;
 use serde_json::json;
 use tokio::time::sleep;
 

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use rustix::process::Signal;
-use seam::api::Done;
-use seam::model::Reason;
+use seam_types::api::Done;
+use seam_types::model::Reason;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 

@@ -6,12 +6,12 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use seam::arena::Arena;
-use seam::model::{Extent, LeaseId, NodeName};
-use seam::net::{EndpointOptions, NodeIdentity};
-use seam::transport::fabric::{Fabric, FabricRail, Link, Piece};
-use seam::transport::quic::QuicRail;
-use seam::transport::{Backend, BoxFuture, Landing, Peer, Write};
+use seam_io::arena::Arena;
+use seam_io::net::{EndpointOptions, NodeIdentity};
+use seam_io::transport::fabric::{Fabric, FabricRail, Link, Piece};
+use seam_io::transport::quic::QuicRail;
+use seam_io::transport::{Backend, BoxFuture, Landing, Peer, Write};
+use seam_types::model::{Extent, LeaseId, NodeName};
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
 
@@ -38,12 +38,12 @@ impl Kind {
         #[allow(unused_mut, reason = "only builds with nixl or ucx add to it")]
         let mut here = vec![Self::Quic];
         #[cfg(feature = "nixl")]
-        match seam::transport::nixl::find(super::plain::nixl_library().as_deref()) {
+        match seam_io::transport::nixl::find(super::plain::nixl_library().as_deref()) {
             Ok(_) => here.push(Self::Nixl),
             Err(error) => eprintln!("skipped: {error}"),
         }
         #[cfg(feature = "ucx")]
-        match seam::transport::ucx::find(None) {
+        match seam_io::transport::ucx::find(None) {
             Ok(_) => here.push(Self::Ucx),
             Err(error) => eprintln!("skipped: {error}"),
         }
@@ -69,13 +69,16 @@ impl Kind {
             #[cfg(feature = "nixl")]
             Self::Nixl => {
                 let library = super::plain::nixl_library();
-                let config = seam::transport::nixl::NixlConfig { library, ..Default::default() };
-                Some(Arc::new(seam::transport::nixl::Nixl::start(node, &config, receives, Arc::clone(arena)).unwrap()))
+                let config = seam_io::transport::nixl::NixlConfig { library, ..Default::default() };
+                Some(Arc::new(
+                    seam_io::transport::nixl::Nixl::start(node, &config, receives, Arc::clone(arena)).unwrap(),
+                ))
             }
             #[cfg(feature = "ucx")]
             Self::Ucx => {
-                let expected = seam::transport::ucx::Expected { rail: "bench".to_owned(), bandwidth_gbps: 1.0 };
-                let ucx = seam::transport::ucx::Ucx::start(&Default::default(), receives, expected, Arc::clone(arena));
+                let expected = seam_io::transport::ucx::Expected { rail: "bench".to_owned(), bandwidth_gbps: 1.0 };
+                let ucx =
+                    seam_io::transport::ucx::Ucx::start(&Default::default(), receives, expected, Arc::clone(arena));
                 Some(Arc::new(ucx.unwrap()))
             }
         }

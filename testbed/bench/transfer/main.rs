@@ -12,8 +12,9 @@ mod tcp;
 
 use std::collections::BTreeMap;
 
+use seam_types::stats::quantile;
+
 use ends::{Kind, Sender};
-use seam::unstable::quantile;
 
 /// The same allocator as the agent.
 #[global_allocator]

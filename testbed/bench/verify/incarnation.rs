@@ -6,14 +6,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, PKCS_ED25519, SanType};
-use seam::core::{Core, Now};
-use seam::health::HealthCore;
-use seam::journal::{Entry, Header, Input, Part, Snapshot, Taped, Turn, Writer, segment_name};
-use seam::ledger::Ledger;
-use seam::mesh::{MeshCore, MeshSize, RecordSigner, node_uri};
-use seam::model::NodeName;
-use seam::policy::Policy;
-use seam::sim::{Action, Arrivals, Fault, Gossip, Key, START_MS, Settings, Tapes, World};
+use seam_cores::health::HealthCore;
+use seam_cores::ledger::Ledger;
+use seam_cores::mesh::{MeshCore, MeshSize, RecordSigner, node_uri};
+use seam_cores::policy::Policy;
+use seam_journal::{Entry, Header, Input, Part, Snapshot, Taped, Turn, Writer, segment_name};
+use seam_sim::{Action, Arrivals, Fault, Gossip, Key, START_MS, Settings, Tapes, World};
+use seam_types::core::{Core, Now};
+use seam_types::model::NodeName;
 
 const PREFILL: usize = 2;
 const DECODE: usize = 4;
@@ -47,7 +47,7 @@ pub(crate) fn write(dir: &Path, turns: usize) -> String {
     format!("{}; {bytes} bytes in {} segments", by_core.join(", "), segment + 1)
 }
 
-const START_NOW: Now = Now { mono: seam::core::Mono(0), wall_ms: START_MS };
+const START_NOW: Now = Now { mono: seam_types::core::Mono(0), wall_ms: START_MS };
 
 /// The four cores of the node: a prefill host's, and a decode host's ledger.
 struct Cores {
@@ -91,7 +91,7 @@ impl Cores {
 fn begin(dir: &Path, segment: u64, opened: Now, cores: &Cores) -> Writer<BufWriter<File>> {
     let node: NodeName = "n0".parse().unwrap();
     let file = File::create_new(dir.join(segment_name(&node, GENERATION, segment))).unwrap();
-    let (build, config_hash) = (seam::BUILD.to_owned(), "0".repeat(16));
+    let (build, config_hash) = (seam_journal::BUILD.to_owned(), "0".repeat(16));
     let header = Header { node, generation: GENERATION, segment, build, config_hash, opened, says: Vec::new() };
     let mut writer = Writer::begin(BufWriter::new(file), &header).unwrap();
     for snapshot in cores.snapshots() {
@@ -144,7 +144,7 @@ fn settings() -> Settings {
         until_ms: u64::MAX,
     };
     let base = Settings::new(1, PREFILL, DECODE);
-    let ledger = seam::ledger::Settings { max_sessions: 64, ..base.ledger.clone() };
+    let ledger = seam_cores::ledger::Settings { max_sessions: 64, ..base.ledger.clone() };
     Settings { arrivals: Some(arrivals), ledger, session_ms: 1_000.0, gossip: gossip(), ..base }
 }
 

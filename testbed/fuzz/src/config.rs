@@ -1,6 +1,6 @@
 //! Fuzzes the agent's configuration.
 
-use seam::config::Config;
+use seam_config::Config;
 
 /// An accepted configuration survives a round trip through a file.
 pub fn run(data: &[u8]) {

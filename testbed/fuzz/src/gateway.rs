@@ -3,10 +3,11 @@
 
 use std::collections::BTreeMap;
 
+use seam_router::{Ask, Fleet, Join, Route, Span};
+use seam_engines::EngineKind;
+use seam_router::{Additions, Cut, Leg, Request, Search, Transcript};
+
 use seam::engine::{sglang, vllm};
-use seam::gateway::{Ask, Fleet, Join, Route, Span};
-use seam::unstable::engines::EngineKind;
-use seam::unstable::routing::{self, Additions, Cut, Leg, Request, Search, Transcript};
 use serde_json::value::RawValue;
 
 /// An accepted body yields legs that are valid JSON, and never lets a client refer to another client's KV.
@@ -28,7 +29,7 @@ pub fn run(data: &[u8]) {
             fleet.inherit(&node, &serde_json::from_slice::<Vec<_>>(rest).unwrap_or_default());
         }
         9 => {
-            for route in [routing::Route::Generate, routing::Route::GenerateTokens] {
+            for route in [seam_router::Route::Generate, seam_router::Route::GenerateTokens] {
                 let Ok(request) = Request::parse(route, rest.to_vec().into()) else { continue };
                 for leg in [Leg::Prefill, Leg::Aggregated] {
                     let body = request.body(
@@ -41,8 +42,8 @@ pub fn run(data: &[u8]) {
                 }
             }
         }
-        10 => resumed(routing::Route::Chat, rest),
-        11 => resumed(routing::Route::Completions, rest),
+        10 => resumed(seam_router::Route::Chat, rest),
+        11 => resumed(seam_router::Route::Completions, rest),
         choice => {
             let route = Route::SPLIT[usize::from(choice) % Route::SPLIT.len()];
             let Ok(ask) = Ask::read(route, rest.to_vec().into()) else { return };
@@ -75,15 +76,15 @@ fn joined(answer: &[u8], is_stream: bool) {
 
 /// A stream that moves any number of times yields continuations that are valid JSON. `data` has parts that end with a
 /// zero byte: the client's body, and then for each engine its stream and the text of its last tokens.
-fn resumed(route: routing::Route, data: &[u8]) {
+fn resumed(route: seam_router::Route, data: &[u8]) {
     let mut parts = data.split(|byte| *byte == 0);
     let Ok(request) = Request::parse(route, parts.next().unwrap_or_default().to_vec().into()) else { return };
     let Ok(plan) = request.resume_plan() else { return };
     let mut transcript = plan.transcript(Some(EngineKind::Vllm)).expect("vLLM streams token ids on this route");
-    transcript = transcript.with(routing::Extras::default(), data.len().is_multiple_of(2));
+    transcript = transcript.with(seam_router::Extras::default(), data.len().is_multiple_of(2));
     while let Some(stream) = parts.next() {
         relay(&mut transcript, stream);
-        _ = (transcript.end(), transcript.closing_events(), routing::glance(stream));
+        _ = (transcript.end(), transcript.closing_events(), seam_router::glance(stream));
         let text = String::from_utf8_lossy(parts.next().unwrap_or_default());
         let Some(cut) = find_cut(&transcript, &text) else { return };
         assert!(cut.tokens <= transcript.output_tokens());

@@ -3,17 +3,17 @@
 use std::path::Path;
 use std::sync::Once;
 
-use seam::codec;
-use seam::core::{Mono, Now};
-use seam::health::{self, HealthCore, Sample, SampleKind, SampleOutcome};
-use seam::host::Heard;
-use seam::journal::{Entry, Gap, Header, Input, Part, Snapshot, Taped, Turn, Writer};
-use seam::ledger::{self, Ledger};
-use seam::mesh::{self, MeshCore, MeshSize};
-use seam::model::{NodeName, PathSpec, Profile, builtin_workloads};
-use seam::policy::view::Own;
-use seam::policy::{self, Policy};
-use seam::replay::journal::{Verifier, in_step, segment_items};
+use seam_types::codec;
+use seam_types::core::{Mono, Now};
+use seam_cores::health::{self, HealthCore, Sample, SampleKind, SampleOutcome};
+use seam_cores::host::Heard;
+use seam_journal::{Entry, Gap, Header, Input, Part, Snapshot, Taped, Turn, Writer};
+use seam_cores::ledger::{self, Ledger};
+use seam_cores::mesh::{self, MeshCore, MeshSize};
+use seam_types::model::{NodeName, PathSpec, Profile, builtin_workloads};
+use seam_cores::policy::view::Own;
+use seam_cores::policy::{self, Policy};
+use seam_lab::replay::journal::{Verifier, in_step, segment_items};
 
 /// Maximum items per segment.
 const MAX_ITEMS: usize = 4_096;
@@ -27,7 +27,7 @@ pub fn run(data: &[u8]) {
     if choice % 2 == 0 {
         verify(rest);
     } else {
-        verify(&framed(if choice % 4 == 1 { seam::BUILD } else { "0" }, rest));
+        verify(&framed(if choice % 4 == 1 { seam_journal::BUILD } else { "0" }, rest));
     }
 }
 
@@ -109,7 +109,7 @@ fn life() -> Vec<Entry> {
         size: MeshSize::Local,
         seed: 1,
     });
-    let path: seam::model::PathId = "n0>d0/r0/quic".parse().expect("a path");
+    let path: seam_types::model::PathId = "n0>d0/r0/quic".parse().expect("a path");
     let spec = PathSpec { id: path.clone(), address: "127.0.0.1:1".into(), bandwidth_gbps: 10.0 };
     let sample = health::Input::Sample(Sample {
         path,
@@ -169,7 +169,7 @@ fn policy_settings() -> policy::Settings {
         thresholds: health::Thresholds::of(Profile::Mesh),
         workloads: builtin_workloads().into_iter().map(Into::into).collect(),
         config_hash: "0".into(),
-        mover: seam::model::Mover::Seam,
+        mover: seam_types::model::Mover::Seam,
         max_kv_bytes: 1 << 30,
         lease_ttl_ms: 10_000,
         lease_timeout_ms: 250,

@@ -18,7 +18,7 @@ pub mod whatif;
 
 // `rail` includes a source file of Seam, which imports these names from here.
 mod base {
-    pub(crate) use seam::{codec, model};
+    pub(crate) use seam_types::{codec, model};
 }
 
 /// A fuzz target.

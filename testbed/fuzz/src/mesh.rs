@@ -4,13 +4,10 @@ use std::net::SocketAddr;
 use std::sync::LazyLock;
 
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, PKCS_ED25519, SanType};
-use seam::codec::{self, Blob};
-use seam::core::{Core, Mono, Now};
-use seam::mesh::{
-    Aged, Envelope, Input, MAX_MEMBERS, MAX_PACKET, MeshCore, MeshSize, Output, RecordKind, RecordSigner, Settings,
-    SyncPush, node_uri,
-};
-use seam::model::{Generation, NodeName};
+use seam_types::codec::{self, Blob};
+use seam_types::core::{Core, Mono, Now};
+use seam_cores::mesh::{Aged, Envelope, Input, MAX_MEMBERS, MAX_PACKET, MeshCore, MeshSize, Output, RecordKind, RecordSigner, Settings, SyncPush, node_uri};
+use seam_types::model::{Generation, NodeName};
 
 const CLUSTER: &str = "fuzz";
 const BORN: Generation = 1_800_000_000_000;
@@ -32,7 +29,7 @@ pub fn run(data: &[u8]) {
 pub fn seeds() -> Vec<Vec<u8>> {
     let mut pair = Pair::new();
     pair.meet();
-    let load = codec::encode(&seam::mesh::first::Load::from(crate::codec::load())).expect("small");
+    let load = codec::encode(&seam_cores::mesh::first::Load::from(crate::codec::load())).expect("small");
     let mut seeds = pair.heard;
     seeds.push(step(6, 1, &[&[9], load.as_slice()].concat()));
     seeds.push(step(7, 0, &[4, 1, 30, 255]));

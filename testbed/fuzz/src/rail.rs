@@ -1,6 +1,6 @@
 //! Fuzzes the messages on a rail's streams.
 
-use seam::codec;
+use seam_types::codec;
 
 // The messages are private to the backend; this compiles their source as it is.
 #[path = "../../../src/io/transport/quic/wire.rs"]

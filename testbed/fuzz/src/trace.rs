@@ -2,7 +2,7 @@
 
 use std::io::Cursor;
 
-use seam::trace::{MAX_TOKENS, TraceReader};
+use seam_io::trace::{MAX_TOKENS, TraceReader};
 
 /// Requests come in order of arrival, and within the limits.
 pub fn run(data: &[u8]) {

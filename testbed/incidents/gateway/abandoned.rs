@@ -1,7 +1,7 @@
-//! Keeps a decode leg open after its flow has given it up, as `src/agent/gateway/kv_leg.rs` does. The leg's id in the
+//! Keeps a decode leg open after its flow has given it up, as `src/daemon/gateway/kv_leg.rs` does. The leg's id in the
 //! router is that of its call.
 
-use seam::unstable::routing::{Input, LegEnd};
+use seam_router::{Input, LegEnd};
 
 use super::requests::{FlowId, Phase};
 use super::{Owner, Seam};

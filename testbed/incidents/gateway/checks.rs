@@ -1,6 +1,6 @@
 //! Performs the output checks that the routers find due.
 
-use seam::unstable::routing::{Check, CheckResult, CheckTarget, Grade, Input, Target, TestEvent};
+use seam_router::{Check, CheckResult, CheckTarget, Grade, Input, Target, TestEvent};
 
 use super::{Owner, Seam, call_to, mono};
 use crate::traffic::Request;

@@ -1,7 +1,7 @@
 //! The gateways' calls to agents: placement queries for split requests, and leases for aggregated ones.
 
-use seam::model::{LeaseAsk, LeaseCall, LeaseCallReply, LeaseId, LeaseRefusal, LeaseReply, NodeName, RequestId};
-use seam::unstable::routing::{Input, LeaseTerms, NoPlacement, Placement, PlacementQuery, StepResult, Target};
+use seam_router::{Input, LeaseTerms, NoPlacement, Placement, PlacementQuery, StepResult, Target};
+use seam_types::model::{LeaseAsk, LeaseCall, LeaseCallReply, LeaseId, LeaseRefusal, LeaseReply, NodeName, RequestId};
 
 use super::requests::FlowId;
 use super::{Seam, Timer};

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::collections::btree_map::Entry;
 
-use seam::unstable::engines::{EngineStatus, Health, Incarnation};
-use seam::unstable::routing::{Address, EngineId, Input, Proof, StatusUpdate, Target};
+use seam_engines::{EngineStatus, Health, Incarnation};
+use seam_router::{Address, EngineId, Input, Proof, StatusUpdate, Target};
 
 use super::polls::{TIMEOUT, Watcher};
 use super::{Gateway, Seam, Timer, engine_name, engine_number, mono};

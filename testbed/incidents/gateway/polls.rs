@@ -1,11 +1,11 @@
 //! Polls the engines, and derives their status with the real tracker. The first gateway polls for all, as in a mesh.
 //! Each agent polls its own engine in the same way.
 
-use seam::model::{NodeName, Role};
-use seam::unstable::engines::{
+use seam_engines::{
     AdapterSlots, Condition, Connector, EngineStatus, Health, Limits, Model, Poll, State, StatusTracker,
 };
-use seam::unstable::routing::{Address, Input, StatusUpdate};
+use seam_router::{Address, Input, StatusUpdate};
+use seam_types::model::{NodeName, Role};
 
 use super::{Owner, Seam, TICK, Timer, clock, engine_name, mono};
 use crate::incident::{FaultKind, Server, Setting};

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::iter::successors;
 
-use seam::core::Mono;
-use seam::unstable::policy::Limits;
-use seam::unstable::routing::{
+use seam_cores::policy::limits::Limits;
+use seam_router::{
     Cause, Class, Decision, Failure, Input, Output, QueueTerms, Remedy, RequestProfile, Route, Step, StepResult, Target,
 };
+use seam_types::core::Mono;
 
 use super::leases::Holdings;
 use super::polls::model_name;

@@ -1,6 +1,6 @@
 //! Relays the responses that have begun, and moves their streams. A continuation takes over with its first token.
 
-use seam::unstable::routing::{Cause, Input, Output, Progress, Usage, Verdict};
+use seam_router::{Cause, Input, Output, Progress, Usage, Verdict};
 
 use super::requests::{FlowId, Phase};
 use super::{Seam, Timer};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use seam::model::NodeName;
-use seam::unstable::routing::{CheckTarget, Input, Target, TestEvent, TransferTest};
+use seam_router::{CheckTarget, Input, Target, TestEvent, TransferTest};
+use seam_types::model::NodeName;
 
 use super::requests::{FlowId, Phase};
 use super::{Owner, Seam, Timer, call_to, engine_number, mono, time_of};

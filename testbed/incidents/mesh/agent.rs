@@ -1,31 +1,34 @@
-//! One process of an agent: the real health, policy and ledger cores, connected by `seam::host` as in `src/agent`.
+//! One process of an agent: the real health, policy and ledger cores, connected by `seam_cores::host` as in `src/daemon`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use seam::api::RouteRequest;
-use seam::core::{Core as _, Mono, Now};
-use seam::health::{self, HealthCore};
-use seam::host::directory::Directory;
-use seam::host::errands::policy_said;
-use seam::host::headroom::Headroom;
-use seam::host::lease_calls::{Call, Next};
-use seam::host::probes::{Hints, Probe, Prober, Rates};
-use seam::host::reports::Reports;
-use seam::host::transfers::Measured;
-use seam::host::{Step, Told};
-use seam::ledger::{self, EngineWord, Ledger, LongestLease};
-use seam::mesh::{self, MeshEvent};
-use seam::model::{
+use seam_cores::health::{self, HealthCore};
+use seam_cores::host::directory::Directory;
+use seam_cores::host::errands::policy_said;
+use seam_cores::host::headroom::Headroom;
+use seam_cores::host::lease_calls::{Call, Next};
+use seam_cores::host::probes::{Hints, Probe, Prober, Rates};
+use seam_cores::host::reports::Reports;
+use seam_cores::host::transfers::Measured;
+use seam_cores::host::{Step, Told};
+use seam_cores::ledger::{self, EngineWord, Ledger, LongestLease};
+use seam_cores::mesh::{self, MeshEvent};
+use seam_cores::policy::costs::step_with_forecast;
+use seam_cores::policy::forecast::Forecast;
+use seam_cores::policy::limits::Limits;
+use seam_cores::policy::objections::{Objection, has_objections, objections};
+use seam_cores::policy::record::DecisionRecord;
+use seam_cores::policy::view::Own;
+use seam_cores::policy::{self, Policy};
+use seam_engines::{EngineStatus, State};
+use seam_router::PlacementQuery;
+use seam_types::api::RouteRequest;
+use seam_types::core::{Core as _, Mono, Now};
+use seam_types::model::{
     Generation, HostRecord, LeaseCallReply, LeaseId, Mover, NodeName, NodeRecord, ObservedPath, PathHealth,
     PathsRecord, RequestId, Role,
 };
-use seam::policy::record::DecisionRecord;
-use seam::policy::view::Own;
-use seam::policy::{self, Policy};
-use seam::unstable::engines::{EngineStatus, State};
-use seam::unstable::policy::{Forecast, Limits, Objection, has_objections, objections, step_with_forecast};
-use seam::unstable::routing::PlacementQuery;
 
 /// The ledger gets a poll without metrics only after this many milliseconds.
 const MAX_LEASE_WAIT_MS: u64 = 5_000;
@@ -77,7 +80,7 @@ impl Agent {
         record: Arc<NodeRecord>,
         longest: Option<LongestLease>,
     ) -> Self {
-        let defaults = seam::sim::Settings::new(0, 0, 0);
+        let defaults = seam_sim::Settings::new(0, 0, 0);
         let (node, decodes) = (record.node.clone(), record.has_role(Role::Decode));
         let rails = if record.has_role(Role::Prefill) { record.rails.clone() } else { Vec::new() };
         let own = Own { node: node.clone(), rails: rails.clone(), model: None, compat: None };
@@ -193,7 +196,7 @@ impl Agent {
         self.tell(now, Told::Policy(policy::Input::Paths { observer: self.record.node.clone(), record }));
     }
 
-    /// Gives the ledger a poll of the engine, as `src/agent/engine/hosted.rs` does.
+    /// Gives the ledger a poll of the engine, as `src/daemon/engine/hosted.rs` does.
     pub(super) fn read_engine(&mut self, now: Now, status: &EngineStatus) {
         let Some((_, terms)) = &mut self.ledger else { return };
         let load = &status.load;

@@ -1,8 +1,8 @@
 //! Starts and stops the agents, and models membership and gossip by their delays.
 
-use seam::host::Told;
-use seam::ledger;
-use seam::mesh::MeshEvent;
+use seam_cores::host::Told;
+use seam_cores::ledger;
+use seam_cores::mesh::MeshEvent;
 
 use super::agent::Agent;
 use super::{Mesh, Message, Notice};

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
 
 use flate2::read::GzDecoder;
-use seam::core::Mono;
-use seam::health::window::Point;
-use seam::health::{MeshTrack, Settings, Thresholds, Track};
-use seam::model::{PathState, Profile};
+use seam_cores::health::window::Point;
+use seam_cores::health::{MeshTrack, Settings, Thresholds, Track};
+use seam_types::core::Mono;
+use seam_types::model::{PathState, Profile};
 use serde_json::Value;
 
 struct Pool {

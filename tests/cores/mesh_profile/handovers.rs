@@ -1,6 +1,6 @@
 //! KV handovers between engines are compared with their own path's history.
 
-use seam::health::Handover;
+use seam_cores::health::Handover;
 
 use super::*;
 

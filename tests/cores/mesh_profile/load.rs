@@ -2,7 +2,7 @@
 
 use rand::{RngExt as _, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use seam::health::RAIL_QUEUE_BYTES;
+use seam_cores::health::RAIL_QUEUE_BYTES;
 
 use super::*;
 

@@ -2,10 +2,10 @@
 
 use rand::{RngExt as _, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use seam::health::Handover;
+use seam_cores::health::Handover;
+use seam_types::sweep::sweep;
 
 use super::*;
-use crate::sweep::sweep;
 
 const DECLARED_GBPS: [f64; 3] = [1.0, 10.0, 400.0];
 

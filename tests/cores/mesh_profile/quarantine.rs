@@ -3,11 +3,10 @@
 use proptest::prelude::*;
 use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
-
-use seam::health::Thresholds;
+use seam_cores::health::Thresholds;
+use seam_types::sweep::sweep;
 
 use super::*;
-use crate::sweep::sweep;
 
 #[test]
 fn one_failure_followed_by_clean_probes_does_not_quarantine() {

@@ -1,6 +1,6 @@
 //! Wall clocks that are off by an hour.
 
-use seam::mesh::Input;
+use seam_cores::mesh::Input;
 
 use super::net::{Net, SECOND, WALL0, load, name};
 

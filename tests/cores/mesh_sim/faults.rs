@@ -1,10 +1,10 @@
 //! Meshes under faults: which are declared down, and how soon the mesh converges again.
 
-use seam::mesh::{Input, OriginDigest, RecordKind, SyncAsk, SyncReply};
-use seam::sim::Action;
+use seam_cores::mesh::{Input, OriginDigest, RecordKind, SyncAsk, SyncReply};
+use seam_sim::Action;
+use seam_types::sweep::sweep;
 
 use super::net::{Net, SECOND, WALL0, addr, load, name};
-use crate::sweep::sweep;
 
 const MINUTE: u64 = 60 * SECOND;
 
@@ -164,14 +164,15 @@ fn a_sync_between_nodes_in_agreement_sends_few_bytes() {
     assert!(exchanges > 20 && bytes / exchanges <= 48, "{exchanges} rounds, {bytes} bytes");
 
     // For comparison: the size of a full state exchange, as happens when everything differs.
-    let member = |index| seam::mesh::Member { name: name(index), addr: addr(index), generation: WALL0, renewals: 0 };
+    let member =
+        |index| seam_cores::mesh::Member { name: name(index), addr: addr(index), generation: WALL0, renewals: 0 };
     let members: Vec<_> = (0..100).map(|index| foca::Member::alive(member(index))).collect();
     let seqs = vec![(RecordKind::Node, 1), (RecordKind::Load, 300)];
     let digest = (0..100).map(|index| OriginDigest { origin: name(index), generation: WALL0, seqs: seqs.clone() });
     let ask =
         SyncAsk::Entries { member_buckets: !0, members: members.clone(), record_buckets: !0, digest: digest.collect() };
     let reply = SyncReply::Delta { members, records: Vec::new(), want: Vec::new() };
-    let flat = seam::codec::encode(&ask).unwrap().len() + seam::codec::encode(&reply).unwrap().len();
+    let flat = seam_types::codec::encode(&ask).unwrap().len() + seam_types::codec::encode(&reply).unwrap().len();
     println!("a full state exchange of 100 nodes: {flat} bytes");
     assert!(flat > 100 * bytes / exchanges);
 }

@@ -3,14 +3,14 @@
 use proptest::prelude::*;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use seam::codec::{self, Blob, Wire};
-use seam::core::{Core, Mono, Now};
-use seam::mesh::first::{Load, Node, Paths};
-use seam::mesh::{
+use seam_cores::mesh::first::{Load, Node, Paths};
+use seam_cores::mesh::{
     Aged, Envelope, Input, MAX_MEMBERS, Member, MeshCore, MeshSize, RecordKind, Refusal, Settings, SyncAsk,
 };
-use seam::model::{LoadRecord, NodeName};
-use seam::sim::Key;
+use seam_sim::Key;
+use seam_types::codec::{self, Blob, Wire};
+use seam_types::core::{Core, Mono, Now};
+use seam_types::model::{LoadRecord, NodeName};
 
 use super::net::{Authority, CLUSTER, Net, SECOND, WALL0, load, name, paths};
 

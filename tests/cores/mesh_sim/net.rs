@@ -6,14 +6,16 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, PKCS_ED25519, SanType};
-use seam::codec::{self, Blob, Wire};
-use seam::core::{Mono, Now};
-use seam::mesh::{
+use seam_cores::mesh::{
     Aged, Envelope, Form, Input, MeshCore, MeshEvent, MeshSize, Output, RecordKind, RecordSigner, Refusal, SyncAsk,
     SyncPush, SyncReply, node_uri,
 };
-use seam::model::{Generation, HostRecord, LoadRecord, NodeName, ObservedPath, PathHealth, PathState, PathsRecord};
-use seam::sim::{Action, Gossip, Key, Link, Process, START_MS, Settings, World};
+use seam_sim::{Action, Gossip, Key, Link, Process, START_MS, Settings, World};
+use seam_types::codec::{self, Blob, Wire};
+use seam_types::core::{Mono, Now};
+use seam_types::model::{
+    Generation, HostRecord, LoadRecord, NodeName, ObservedPath, PathHealth, PathState, PathsRecord,
+};
 
 pub(crate) const CLUSTER: &str = "test";
 pub(crate) const WALL0: u64 = START_MS;
@@ -286,7 +288,7 @@ impl Node {
 
     fn record_output(&mut self, output: Output) {
         match output {
-            Output::Packet { bytes, .. } => assert!(bytes.len() <= seam::mesh::MAX_PACKET),
+            Output::Packet { bytes, .. } => assert!(bytes.len() <= seam_cores::mesh::MAX_PACKET),
             Output::SyncAsk { bytes, .. } => {
                 assert_compatible::<SyncAsk>(&bytes);
                 self.sync_bytes += bytes.len();

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use seam::mesh::{Input, RecordKind, Refusal};
-use seam::model::HostRecord;
+use seam_cores::mesh::{Input, RecordKind, Refusal};
+use seam_types::model::HostRecord;
 
 use super::net::{Net, SECOND, WALL0, load, name};
 

@@ -4,10 +4,10 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::sync::{Arc, LazyLock};
 
-use seam::core::Core;
-use seam::journal::{Entry, Input, Said, Snapshot, Turn};
-use seam::model::Workload;
-use seam::policy::{self, Policy};
+use seam_cores::policy::{self, Policy};
+use seam_journal::{Entry, Input, Said, Snapshot, Turn};
+use seam_types::core::Core;
+use seam_types::model::Workload;
 use serde_json::Value;
 
 use super::format::{SECOND, played_today};
@@ -24,7 +24,7 @@ pub(crate) fn seamctl(dir: &Path, args: &[&str]) -> Output {
 
 /// Masks the values that change with the cores: the build name, byte counts and the output hash.
 fn masked(text: &str) -> String {
-    let text = text.replace(seam::BUILD, "BUILD");
+    let text = text.replace(seam_journal::BUILD, "BUILD");
     let (mut masked, mut before) = (String::new(), "");
     for word in text.split_inclusive([' ', '\n']) {
         let digits = word.find(|letter: char| !letter.is_ascii_hexdigit()).unwrap_or(word.len());

@@ -2,14 +2,14 @@
 
 use std::path::Path;
 
-use seam::core::{Mono, Now};
-use seam::health::{self, HealthCore, Sample, SampleKind, SampleOutcome};
-use seam::journal::{Entry, Header, Input, Part, Taped};
-use seam::model::PathSpec;
-use seam::replay::journal::{History, LifeReport, Lost, Noted, Report, Verifier, segment_items};
+use seam_cores::health::{self, HealthCore, Sample, SampleKind, SampleOutcome};
+use seam_journal::{Entry, Header, Input, Part, Taped};
+use seam_lab::replay::journal::{History, LifeReport, Lost, Noted, Report, Verifier, segment_items};
+use seam_types::core::{Mono, Now};
+use seam_types::model::PathSpec;
+use seam_types::sweep::sweep;
 
 use super::recorder::{GENERATION, STORY, bytes, header, node, turns, verify, write};
-use crate::sweep::sweep;
 
 #[test]
 fn a_missing_segment_is_reported_and_every_core_but_the_mesh_resumes() {
@@ -148,7 +148,7 @@ fn steps_queued_before_the_oldest_remaining_segment_opened_are_not_damage() {
 /// A small journal of the health core, as bytes.
 fn small() -> Vec<u8> {
     let mut core = HealthCore::default();
-    let id: seam::model::PathId = "p0>d0/r0/quic".parse().unwrap();
+    let id: seam_types::model::PathId = "p0>d0/r0/quic".parse().unwrap();
     let spec = PathSpec { id: id.clone(), address: "127.0.0.1:1".into(), bandwidth_gbps: 10.0 };
     let sample = |elapsed_ms| {
         health::Input::Sample(Sample {
@@ -167,10 +167,10 @@ fn small() -> Vec<u8> {
     for (at, input) in [health::Input::PathUp(spec), sample(1.0), sample(90.0)].into_iter().enumerate() {
         let now = Now { mono: Mono(at as u64), wall_ms: 3 };
         let mut out = Vec::new();
-        seam::core::Core::step(&mut core, now, input.clone(), &mut out);
+        seam_types::core::Core::step(&mut core, now, input.clone(), &mut out);
         let said = out.iter().filter_map(HealthCore::said).collect();
-        let digest = seam::journal::digest(&out, &mut Vec::new());
-        entries.push(Entry::Turn(seam::journal::Turn { now, input: Input::Health(input), said, digest }));
+        let digest = seam_journal::digest(&out, &mut Vec::new());
+        entries.push(Entry::Turn(seam_journal::Turn { now, input: Input::Health(input), said, digest }));
     }
     entries.push(Entry::Closed(Now::default()));
     bytes(&header("n0", 0), &entries)

@@ -2,18 +2,18 @@
 
 use std::sync::Arc;
 
-use seam::health;
-use seam::journal::{Entry, Input, Part, Said, Snapshot};
-use seam::replay::journal::{Lost, Wrong};
+use seam_cores::health;
+use seam_journal::{Entry, Input, Part, Said, Snapshot};
+use seam_lab::replay::journal::{Lost, Wrong};
 
 use super::recorder::{STORY, differences, turns, verify, write, write_as};
 
 /// The index of the first step that matches `wanted`.
-fn find(entries: &[Entry], wanted: impl Fn(&seam::journal::Turn) -> bool) -> usize {
+fn find(entries: &[Entry], wanted: impl Fn(&seam_journal::Turn) -> bool) -> usize {
     entries.iter().position(|entry| matches!(entry, Entry::Turn(turn) if wanted(turn))).unwrap()
 }
 
-fn turn_mut(entry: &mut Entry) -> &mut seam::journal::Turn {
+fn turn_mut(entry: &mut Entry) -> &mut seam_journal::Turn {
     let Entry::Turn(turn) = entry else { panic!("{entry:?}") };
     turn
 }

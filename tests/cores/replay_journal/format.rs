@@ -6,17 +6,17 @@ use std::io::{BufReader, Read};
 use std::path::{Path, PathBuf};
 
 use flate2::read::GzDecoder;
-use seam::api::RouteRequest;
-use seam::codec::{self, Wire};
-use seam::core::Core;
-use seam::core::Now;
-use seam::health::HealthCore;
-use seam::journal::{Entry, Input, Part, Reader, Snapshot, Turn};
-use seam::ledger::{self, EngineWord, Ledger};
-use seam::mesh::{self, Aged, Envelope, MeshCore, RecordKind, SyncAsk, SyncPush, SyncReply, first};
-use seam::model::{HostEngine, HostRecord, LeaseId, LoadRecord, NodeRecord, PathsRecord};
-use seam::policy::{self, Policy};
-use seam::replay::journal::{Noted, to_json};
+use seam_cores::health::HealthCore;
+use seam_cores::ledger::{self, EngineWord, Ledger};
+use seam_cores::mesh::{self, Aged, Envelope, MeshCore, RecordKind, SyncAsk, SyncPush, SyncReply, first};
+use seam_cores::policy::{self, Policy};
+use seam_journal::{Entry, Input, Part, Reader, Snapshot, Turn};
+use seam_lab::replay::journal::{Noted, to_json};
+use seam_types::api::RouteRequest;
+use seam_types::codec::{self, Wire};
+use seam_types::core::Core;
+use seam_types::core::Now;
+use seam_types::model::{HostEngine, HostRecord, LeaseId, LoadRecord, NodeRecord, PathsRecord};
 
 use super::command::seamctl;
 use super::recorder::verify;
@@ -192,7 +192,7 @@ fn every_journal_of_the_first_release_opens_and_replays() {
     assert!(["gap", "mesh running", "snapshot", "closed"].iter().all(|kind| kinds.contains_key(kind)), "{kinds:?}");
 
     let report = verify(&[dir.path()]);
-    let tally = |of: fn(&seam::replay::journal::Tally) -> bool| {
+    let tally = |of: fn(&seam_lab::replay::journal::Tally) -> bool| {
         report.lives.iter().any(|incarnation| of(&incarnation.overview.tally))
     };
     assert!(tally(|tally| tally.torn_end) && tally(|tally| !tally.closed) && tally(|tally| tally.decisions > 0));

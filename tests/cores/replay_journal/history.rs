@@ -1,10 +1,10 @@
 //! Segment discovery, and several incarnations merged on one time axis.
 
-use seam::core::{Mono, Now};
-use seam::health;
-use seam::journal::{Entry, Input, Turn, segment_name};
-use seam::replay::journal::{History, What};
-use seam::sim::START_MS;
+use seam_cores::health;
+use seam_journal::{Entry, Input, Turn, segment_name};
+use seam_lab::replay::journal::{History, What};
+use seam_sim::START_MS;
+use seam_types::core::{Mono, Now};
 
 use super::recorder::{GENERATION, bytes, header, node};
 

@@ -4,23 +4,23 @@ use std::path::Path;
 use std::sync::LazyLock;
 
 use proptest::prelude::*;
-use seam::api::RouteRequest;
-use seam::codec::Blob;
-use seam::core::{Core, Mono, Now};
-use seam::health::{self, PathReport, Sample, SampleKind, SampleOutcome};
-use seam::journal::{Entry, Input, Part};
-use seam::ledger::{self, EngineWord, LongestLease};
-use seam::mesh::{self, MeshCore, MeshSize, Output};
-use seam::model::{
+use seam_cores::health::{self, PathReport, Sample, SampleKind, SampleOutcome};
+use seam_cores::ledger::{self, EngineWord, LongestLease};
+use seam_cores::mesh::{self, MeshCore, MeshSize, Output};
+use seam_cores::policy;
+use seam_journal::{Entry, Input, Part};
+use seam_lab::replay::journal::{Verifier, segment_items};
+use seam_sim::{Gossip, Settings, World};
+use seam_types::api::RouteRequest;
+use seam_types::codec::Blob;
+use seam_types::core::{Core, Mono, Now};
+use seam_types::model::{
     Extent, Lease, LeaseAsk, LeaseCall, LeaseId, LeaseRefusal, LeaseReply, LoadRecord, PathHealth, PathSpec, PathState,
     Quote, RequestId,
 };
-use seam::policy;
-use seam::replay::journal::{Verifier, segment_items};
-use seam::sim::{Gossip, Settings, World};
+use seam_types::sweep::sweep;
 
 use super::recorder::{Cores, GENERATION, STORY, bytes, header, node};
-use crate::sweep::sweep;
 use crate::world::common::cores;
 
 static GOSSIP: LazyLock<Gossip> = LazyLock::new(|| cores(MeshSize::Local, 2, 2));
@@ -64,7 +64,8 @@ fn pause() -> impl Strategy<Value = u64> {
 }
 
 fn health_input() -> impl Strategy<Value = health::Input> {
-    let path = || (0..4u32).prop_map(|number| format!("p0>d{number}/r0/quic").parse::<seam::model::PathId>().unwrap());
+    let path =
+        || (0..4u32).prop_map(|number| format!("p0>d{number}/r0/quic").parse::<seam_types::model::PathId>().unwrap());
     let kind = prop_oneof![Just(SampleKind::Probe), Just(SampleKind::Transfer), Just(SampleKind::Reported)];
     let outcome =
         prop_oneof![6 => Just(SampleOutcome::Ok), 1 => Just(SampleOutcome::Lost), 1 => Just(SampleOutcome::Failed)];

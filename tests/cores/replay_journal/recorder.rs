@@ -3,15 +3,15 @@
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
-use seam::core::{Core, Now};
-use seam::health::HealthCore;
-use seam::journal::{Entry, Header, Input, Part, Snapshot, Taped, Turn, Writer, segment_name};
-use seam::ledger::Ledger;
-use seam::mesh::{MeshCore, MeshSize};
-use seam::model::{Generation, NodeName};
-use seam::policy::Policy;
-use seam::replay::journal::{History, Report};
-use seam::sim::{Action, Fault, Gossip, START_MS, Settings, World};
+use seam_cores::health::HealthCore;
+use seam_cores::ledger::Ledger;
+use seam_cores::mesh::{MeshCore, MeshSize};
+use seam_cores::policy::Policy;
+use seam_journal::{Entry, Header, Input, Part, Snapshot, Taped, Turn, Writer, segment_name};
+use seam_lab::replay::journal::{History, Report};
+use seam_sim::{Action, Fault, Gossip, START_MS, Settings, World};
+use seam_types::core::{Core, Now};
+use seam_types::model::{Generation, NodeName};
 
 use crate::world::common::{MIB, SECOND, assert_safe, cores, mixed};
 
@@ -123,7 +123,7 @@ pub(crate) fn header(name: &str, segment: u64) -> Header {
         node: node(name),
         generation: GENERATION,
         segment,
-        build: seam::BUILD.into(),
+        build: seam_journal::BUILD.into(),
         config_hash: "c0ffee".into(),
         opened: Now { wall_ms: START_MS, ..Now::default() },
         says: Vec::new(),
@@ -142,7 +142,7 @@ pub(crate) fn bytes(header: &Header, entries: &[Entry]) -> Vec<u8> {
 
 /// Writes the segments of one incarnation as files numbered from 0, and returns their paths.
 pub(crate) fn write(dir: &Path, name: &str, segments: &[Vec<Entry>]) -> Vec<PathBuf> {
-    write_as(seam::BUILD, dir, name, segments)
+    write_as(seam_journal::BUILD, dir, name, segments)
 }
 
 /// Like `write`, with another build's name.

@@ -1,13 +1,13 @@
 //! Replay reproduces the recorded outputs.
 
-use seam::codec::{append_named, decode_named};
-use seam::journal::{Entry, Gap, Part, Taped};
-use seam::replay::journal::{Lost, Noted};
+use seam_journal::{Entry, Gap, Part, Taped};
+use seam_lab::replay::journal::{Lost, Noted};
+use seam_types::codec::{append_named, decode_named};
+use seam_types::sweep::sweep;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::recorder::{STORY, turns, verify, write};
-use crate::sweep::sweep;
 
 #[test]
 fn all_four_cores_replay_identically_wherever_the_segments_are_split() {

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, PKCS_ED25519, SanType};
-use seam::mesh::{MeshSize, RecordSigner, node_uri};
-use seam::model::{NodeName, PathId, PathState, WorkloadName};
-use seam::sim::{Action, Arrivals, Gossip, Key, Settings, World};
+use seam_cores::mesh::{MeshSize, RecordSigner, node_uri};
+use seam_sim::{Action, Arrivals, Gossip, Key, Settings, World};
+use seam_types::model::{NodeName, PathId, PathState, WorkloadName};
 
 pub(crate) const MIB: u64 = 1 << 20;
 pub(crate) const SECOND: u64 = 1_000;

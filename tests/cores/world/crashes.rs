@@ -1,11 +1,11 @@
 //! Processes that crash, pause or restart.
 
-use seam::ledger::Stage;
-use seam::mesh::MeshSize;
-use seam::sim::{Action, Settings, Then, World};
+use seam_cores::ledger::Stage;
+use seam_cores::mesh::MeshSize;
+use seam_sim::{Action, Settings, Then, World};
+use seam_types::sweep::sweep;
 
 use super::common::{MIB, SECOND, assert_safe, class, cores, held, mixed, settings, warm};
-use crate::sweep::sweep;
 
 /// The number of undelivered leases that `holder` has on `d0`.
 fn held_by(world: &World, holder: &str) -> usize {
@@ -16,7 +16,7 @@ fn held_by(world: &World, holder: &str) -> usize {
 #[test]
 fn a_killed_prefill_hosts_leases_are_freed_by_ttl_or_the_down_notice() {
     // Each case: the lease TTL, the gossip, and the time within which everything is freed.
-    let direct = |down_after_ms| seam::sim::Gossip::Direct { delay_ms: (100, 300), down_after_ms };
+    let direct = |down_after_ms| seam_sim::Gossip::Direct { delay_ms: (100, 300), down_after_ms };
     let cases = [
         (2 * SECOND, direct(5_000), 2_600),
         (20 * SECOND, direct(5_000), 6_000),

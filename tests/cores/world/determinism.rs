@@ -1,13 +1,13 @@
 //! Determinism: a seed reproduces its run, and an input log its outputs.
 
-use seam::core::{Core, Now};
-use seam::health::HealthCore;
-use seam::mesh::{MeshCore, MeshSize};
-use seam::policy::Policy;
-use seam::sim::{Action, Fault, Gossip, Settings, Tapes, World};
+use seam_cores::health::HealthCore;
+use seam_cores::mesh::{MeshCore, MeshSize};
+use seam_cores::policy::Policy;
+use seam_sim::{Action, Fault, Gossip, Settings, Tapes, World};
+use seam_types::core::{Core, Now};
+use seam_types::sweep::sweep;
 
 use super::common::{MIB, SECOND, assert_safe, cores, mixed, world};
-use crate::sweep::sweep;
 
 fn busy(seed: u64, gossip: Gossip) -> World {
     let arrivals = Some(mixed(4.0, 16 * MIB, 20 * SECOND));

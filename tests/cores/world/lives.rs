@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use seam::ledger::Stage;
-use seam::mesh::MeshSize;
-use seam::model::{LeaseId, PathState};
-use seam::sim::{Action, Then, World};
+use seam_cores::ledger::Stage;
+use seam_cores::mesh::MeshSize;
+use seam_sim::{Action, Then, World};
+use seam_types::model::{LeaseId, PathState};
+use seam_types::sweep::sweep;
 
 use super::common::{MIB, SECOND, assert_safe, cores, held, mixed, settings, warm};
-use crate::sweep::sweep;
 
 /// Schedules per run, half for each test. `SEAM_LIVES_RUNS` overrides it.
 const RUNS: u64 = 8;

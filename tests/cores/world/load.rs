@@ -1,9 +1,9 @@
 //! A host's own load must not count against its paths.
 
-use seam::sim::{Settings, World};
+use seam_sim::{Settings, World};
+use seam_types::sweep::sweep;
 
 use super::common::{MIB, SECOND, assert_safe, mixed, settings, world};
-use crate::sweep::sweep;
 
 /// Runs senders that use about a third of their rails. Also returns the measured fraction.
 fn a_third(seed: u64, prefill: usize, minutes: u64) -> (World, f64) {

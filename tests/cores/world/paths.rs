@@ -1,10 +1,10 @@
 //! Paths that fail, flap or stall, and healthy paths that appear to.
 
-use seam::model::{Blame, NodeName, PathId, PathState};
-use seam::sim::{Action, Fault, Link, Probing, Settings, Then, World};
+use seam_sim::{Action, Fault, Link, Probing, Settings, Then, World};
+use seam_types::model::{Blame, NodeName, PathId, PathState};
+use seam_types::sweep::sweep;
 
 use super::common::{MIB, SECOND, assert_safe, class, for_a_while, held, mixed, settings, state, warm};
-use crate::sweep::sweep;
 
 fn first_path(world: &World) -> PathId {
     world.path(world.prefill(0), world.decode(0)).unwrap()
@@ -184,9 +184,9 @@ fn one_broken_edge_restricts_that_edge_alone() {
         world.run(20 * SECOND);
         let since = world.now_ms();
         world.run(20 * SECOND);
-        let strict = |placed: &&seam::sim::Placed| placed.at_ms > since && placed.class.as_str() != "batch";
+        let strict = |placed: &&seam_sim::Placed| placed.at_ms > since && placed.class.as_str() != "batch";
         let used = |from: &str, to: &str| {
-            let same = |p: &&seam::sim::Placed| p.path.source.as_str() == from && p.path.destination.as_str() == to;
+            let same = |p: &&seam_sim::Placed| p.path.source.as_str() == from && p.path.destination.as_str() == to;
             world.audit().placed.iter().filter(strict).filter(same).count()
         };
         println!(

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use seam::model::LeaseRefusal;
-use seam::sim::{Action, Settings, Then};
+use seam_sim::{Action, Settings, Then};
+use seam_types::model::LeaseRefusal;
+use seam_types::sweep::sweep;
 
 use super::common::{MIB, SECOND, assert_safe, class, mixed, settings, warm};
-use crate::sweep::sweep;
 
 #[test]
 fn a_burst_from_16_hosts_within_one_gossip_interval_spreads_over_8_equal_hosts() {
@@ -87,7 +87,7 @@ fn only_tolerant_work_is_admitted_until_a_probe_blackout_ends() {
         base.policy.lease_ttl_ms = 500;
         let mut world = warm(base);
         // No transfer is started, because it would produce a sample.
-        let placed = |world: &mut seam::sim::World, work: &str| {
+        let placed = |world: &mut seam_sim::World, work: &str| {
             let request = world.route(0, &class(work), MIB, None, Then::Hold).unwrap();
             world.run(600);
             world.audit().requests[&request].lease.is_some()

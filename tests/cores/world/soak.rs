@@ -2,12 +2,12 @@
 
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use seam::ledger::EngineWord;
-use seam::mesh::MeshSize;
-use seam::sim::{Action, Fault, Settings, Then, World};
+use seam_cores::ledger::EngineWord;
+use seam_cores::mesh::MeshSize;
+use seam_sim::{Action, Fault, Settings, Then, World};
+use seam_types::sweep::sweep;
 
 use super::common::{MIB, SECOND, assert_safe, class, cores, held, mixed, settings, warm, world};
-use crate::sweep::sweep;
 
 /// Schedules a random fault and its repair.
 fn inject_fault(world: &mut World, rng: &mut ChaCha8Rng, prefill: usize, decode: usize) {

@@ -5,7 +5,8 @@ use std::sync::{Arc, Mutex};
 
 use axum::Router;
 use axum::http::{HeaderMap, Uri};
-use seam::unstable::engines::State;
+use seam_engines::State;
+use seam_types::sweep::sweep;
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio_util::task::AbortOnDropHandle;
@@ -17,7 +18,6 @@ use crate::mesh::{Host, PLAIN, plain, with};
 use crate::support::common::until;
 use crate::support::http::{json_request, open};
 use crate::support::tls_proxy::start_tls_proxy;
-use crate::sweep::sweep;
 
 /// An unrelated vLLM server that reports no start time.
 struct Stranger {
@@ -65,7 +65,7 @@ async fn discovered_engines_get_the_operators_key_and_ca() {
         (ApiServer::start().await, Engines::default().start(keyed()), tempfile::tempdir().unwrap());
     let tls = start_tls_proxy(dir.path(), engine.address()).await;
     api.put(&pod("a", "any", tls.address));
-    let ca = format!("engine.ca={}", dir.path().join(seam::net::certs::CA_CERT).display());
+    let ca = format!("engine.ca={}", dir.path().join(seam_io::net::certs::CA_CERT).display());
     let gateway = api.gateway(&[&key_setting(&dir), &ca]).await;
     gateway.lists(&["a"]).await;
     let reply = gateway.ask_with(&[("authorization", "Bearer sk-engine")], &plain(0)).await;

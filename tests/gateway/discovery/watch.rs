@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 
-use seam::net::certs;
+use seam_io::net::certs;
 use serde_json::json;
 
 use super::api_server::Cluster;

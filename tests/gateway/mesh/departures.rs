@@ -3,8 +3,8 @@
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use seam::api::MemberLine;
-use seam::console::Overview;
+use seam_findings::Overview;
+use seam_types::api::MemberLine;
 
 use super::*;
 use crate::engines::{Kind, Role, expected_text};

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use seam::unstable::routing::EngineRole::{Decode, Prefill};
+use seam_router::EngineRole::{Decode, Prefill};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use seam::api::Status;
-use seam::unstable::routing::EngineRole::{Decode, Prefill};
+use seam_router::EngineRole::{Decode, Prefill};
+use seam_types::api::Status;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

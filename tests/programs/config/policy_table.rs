@@ -1,8 +1,8 @@
 //! The `policy` table, by itself or in a whole configuration.
 
-use seam::config::{PolicyConfig, PolicyText};
-use seam::health::Thresholds;
-use seam::model::Profile;
+use seam_config::{PolicyConfig, PolicyText};
+use seam_cores::health::Thresholds;
+use seam_types::model::Profile;
 
 use super::*;
 

@@ -286,9 +286,9 @@ fn a_title_comments_and_cr_line_ends_change_no_result() {
 #[test]
 fn ids_that_look_like_formulas_are_written_as_text_and_read_back() {
     let choices = |id: &str| {
-        let mut choices = seam::replay::ChoicesCsv::new(Vec::new());
+        let mut choices = seam_lab::replay::ChoicesCsv::new(Vec::new());
         let input = std::io::Cursor::new(trace(&[row(&[("request_id", id), ("pool_id", "-a")])]));
-        seam::replay::replay("t.csv", input, reference(), &mut choices).unwrap();
+        seam_lab::replay::replay("t.csv", input, reference(), &mut choices).unwrap();
         String::from_utf8(choices.finish().unwrap()).unwrap()
     };
     let written = choices("=1+1");

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use seam::core::{Core, Mono, Now};
-use seam::health::{self, HealthCore};
-use seam::journal::{Entry, Header, Input, Said, Taped, Turn, Writer, segment_name};
-use seam::ledger::Ledger;
-use seam::model::{NodeName, PathId, PathSpec, PathState};
-use seam::policy::{self, Policy};
-use seam::sim::{Action, Arrivals, Fault, START_MS, Settings, World};
+use seam_cores::health::{self, HealthCore};
+use seam_cores::ledger::Ledger;
+use seam_cores::policy::{self, Policy};
+use seam_journal::{Entry, Header, Input, Said, Taped, Turn, Writer, segment_name};
+use seam_sim::{Action, Arrivals, Fault, START_MS, Settings, World};
+use seam_types::core::{Core, Mono, Now};
+use seam_types::model::{NodeName, PathId, PathSpec, PathState};
 
 /// A mesh in which one path jitters, another refuses, and a decode host dies and comes back.
 pub(crate) struct Incident {

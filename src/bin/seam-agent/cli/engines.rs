@@ -2,8 +2,8 @@
 //! spaces or commas.
 
 use clap::parser::Indices;
-use seam::config::EngineUrl;
-use seam::unstable::routing::EngineRole;
+use seam_config::EngineUrl;
+use seam_router::EngineRole;
 
 /// All values of one flag.
 pub(super) struct Flag<'a> {

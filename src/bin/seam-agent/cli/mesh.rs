@@ -3,9 +3,9 @@
 use std::net::IpAddr;
 
 use clap::{ArgMatches, Args, ValueEnum};
-use seam::model::{BackendKind, NodeName};
-use seam::unstable::ConfigSource;
-use seam::unstable::routing::EngineRole;
+use seam_config::source::ConfigSource;
+use seam_router::EngineRole;
+use seam_types::model::{BackendKind, NodeName};
 use toml::Value;
 
 use super::engines;

@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args};
-use seam::unstable::engines::Connector;
+use seam_engines::Connector;
 
 use super::parse_host;
 use super::router_table::{Action, Arity, TOPICS};

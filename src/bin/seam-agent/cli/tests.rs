@@ -326,7 +326,7 @@ fn incomplete_mesh_flags_name_what_is_missing() {
     ] {
         assert!(error(line).contains(cause), "{}", error(line));
     }
-    let secret = seam::unstable::Secrets::generate().unwrap();
+    let secret = seam_io::net::secret::Secrets::generate().unwrap();
     for (line, cause) in [
         ("--role decode --engine a:1".to_owned(), "--secret-file FILE or set SEAM_SECRET"),
         ("--seed a".to_owned(), "--secret-file FILE or set SEAM_SECRET"),

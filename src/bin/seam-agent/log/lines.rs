@@ -155,7 +155,7 @@ impl<W: Sink> MakeWriter<'_> for &'static Lines<W> {
     }
 
     fn make_writer_for(&self, about: &Metadata<'_>) -> Line<W> {
-        Line { lines: self, may_wait: about.target() == seam::agent::REQUEST_LOG }
+        Line { lines: self, may_wait: about.target() == seam_daemon::REQUEST_LOG }
     }
 }
 

@@ -14,10 +14,11 @@ use anyhow::anyhow;
 use clap::builder::ArgPredicate;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command};
-use seam::config::{EngineUrl, parse_duration};
-use seam::unstable::examine::{Examination, UNKNOWN_TOKEN_BYTES, examine};
-use seam::unstable::routing::EngineRole;
-use seam::unstable::{AgentConfig, ConfigSource};
+use seam_config::agent::AgentConfig;
+use seam_config::source::ConfigSource;
+use seam_config::{EngineUrl, parse_duration};
+use seam_router::EngineRole;
+use seam_tools::examine::{Examination, UNKNOWN_TOKEN_BYTES, examine};
 use serde::Serialize;
 
 use super::fleet_text;

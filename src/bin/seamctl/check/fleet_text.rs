@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use seam::console::names;
-use seam::model::NodeName;
-use seam::unstable::examine::{EngineResult, Examination, Output, PairResult, Speed};
+use seam_tools::examine::{EngineResult, Examination, Output, PairResult, Speed};
+use seam_types::diagnosis::names;
+use seam_types::model::NodeName;
 
 use crate::paint::one_line;
 use crate::table::{count, grid, or_dash, paragraph, unwrapped};

@@ -13,8 +13,9 @@ use std::io::Write;
 use std::time::Duration;
 
 use anyhow::anyhow;
-use seam::unstable::routing::EngineView;
-use seam::unstable::{Explanation, TimedFound};
+use seam_findings::found::TimedFound;
+use seam_findings::why::Explanation;
+use seam_router::EngineView;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 

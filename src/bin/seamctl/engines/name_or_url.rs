@@ -3,10 +3,10 @@
 use std::str::FromStr;
 
 use anyhow::anyhow;
-use seam::client::Client;
-use seam::config::EngineUrl;
-use seam::model::NodeName;
-use seam::unstable::routing::EngineView;
+use seam_config::EngineUrl;
+use seam_router::EngineView;
+use seam_tools::client::Client;
+use seam_types::model::NodeName;
 
 use crate::exit::Failure;
 

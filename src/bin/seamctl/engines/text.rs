@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use seam::unstable::engines::State;
-use seam::unstable::routing::{EngineView, RankView};
+use seam_engines::State;
+use seam_router::{EngineView, RankView};
 
 use crate::paint::one_line;
 use crate::table::{count, or_dash, unwrapped};
@@ -135,7 +135,7 @@ fn rank_problem(rank: &RankView) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use seam::unstable::routing::EngineRole;
+    use seam_router::EngineRole;
 
     use super::*;
 

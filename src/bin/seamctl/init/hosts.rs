@@ -4,9 +4,9 @@ use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
-use seam::model::NodeName;
-use seam::net::NodeIdentity;
-use seam::net::certs::{CA_CERT, cluster_of, file_names, init_ca, issue};
+use seam_io::net::NodeIdentity;
+use seam_io::net::certs::{CA_CERT, cluster_of, file_names, init_ca, issue};
+use seam_types::model::NodeName;
 
 use crate::exit::Failure;
 use crate::shell::quote;

@@ -4,9 +4,9 @@ use std::io::{BufRead, Read, Write};
 use std::path::PathBuf;
 
 use anyhow::anyhow;
-use seam::model::Role;
-use seam::net::certs::cluster_of;
-use seam::setup::found;
+use seam_io::net::certs::cluster_of;
+use seam_tools::setup::found;
+use seam_types::model::Role;
 
 use super::resolve::{default_names, role_of};
 use super::{Init, address, engine, hosts, role, seed};

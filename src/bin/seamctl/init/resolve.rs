@@ -4,12 +4,12 @@ use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
-use seam::config::{EngineUrl, LocalEngineKind};
-use seam::model::{NodeName, Role};
-use seam::net::certs::CA_CERT;
-use seam::net::{Advertised, DEFAULT_MESH_PORT};
-use seam::setup::found::{self, Engine};
-use seam::setup::{Setting, Setup};
+use seam_config::{EngineUrl, LocalEngineKind};
+use seam_io::net::certs::CA_CERT;
+use seam_io::net::{Advertised, DEFAULT_MESH_PORT};
+use seam_tools::setup::found::{self, Engine};
+use seam_tools::setup::{Setting, Setup};
+use seam_types::model::{NodeName, Role};
 
 use super::{Init, hosts};
 use crate::exit::Failure;

@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
 use rustix::fs::Mode;
-use seam::config::{Config, LocalEngineKind};
-use seam::net::DEFAULT_MESH_PORT;
-use seam::net::certs::{CA_CERT, file_names};
-use seam::setup::{CONFIG_FILE, UNIT_FILE, is_hidden};
+use seam_config::{Config, LocalEngineKind};
+use seam_io::net::DEFAULT_MESH_PORT;
+use seam_io::net::certs::{CA_CERT, file_names};
+use seam_tools::setup::{CONFIG_FILE, UNIT_FILE, is_hidden};
 
 use super::hosts::DEFAULT_CLUSTER;
 use super::is_in_pod;

@@ -4,9 +4,9 @@ use std::io::{BufWriter, ErrorKind, Write};
 use std::path::PathBuf;
 
 use clap::Args;
-use seam::journal::{Entry, Part, Turn, Unknown};
-use seam::replay::journal::{Item, Life, What, missing, not_understood, to_json};
-use seam::unstable::routing_log::{FileReport, RoutingEntry, RoutingLogs, Snapshot};
+use seam_journal::{Entry, Part, Turn, Unknown};
+use seam_lab::replay::journal::{Item, Life, What, missing, not_understood, to_json};
+use seam_lab::replay::routing::{FileReport, RoutingEntry, RoutingLogs, Snapshot};
 use serde::Serialize;
 use serde_json::{Error, Value, json};
 
@@ -138,7 +138,7 @@ impl Cat {
 
     fn line(&self, incarnation: &Life, item: &Item, entry: &Entry) -> Result<Value, Error> {
         let mut entry = self.entry(entry)?;
-        let costs = seam::unstable::gateway_costs(item);
+        let costs = seam_lab::replay::costs::gateway_costs(item);
         if !costs.is_empty()
             && let Some(fields) = entry.as_object_mut()
         {

@@ -4,7 +4,7 @@ use std::io::{BufWriter, Write};
 use std::path::PathBuf;
 
 use clap::Args;
-use seam::unstable::routing_log::export;
+use seam_lab::replay::routing::export;
 
 use super::cat::written;
 use crate::exit::Failure;

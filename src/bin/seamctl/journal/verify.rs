@@ -5,10 +5,10 @@ use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use seam::journal::{Damage, Entry, JournalError, Reader};
-use seam::model::{Generation, NodeName};
-use seam::replay::journal::{Broken, Fault, History, Life, SegmentFile, missing};
-use seam::unstable::routing_log::{self, FileState};
+use seam_journal::{Damage, Entry, JournalError, Reader};
+use seam_lab::replay::journal::{Broken, Fault, History, Life, SegmentFile, missing};
+use seam_lab::replay::routing::FileState;
+use seam_types::model::{Generation, NodeName};
 use serde::Serialize;
 
 use crate::exit::{Failure, print, print_json};
@@ -176,8 +176,10 @@ impl FileReport {
     }
 }
 
-impl From<routing_log::FileReport> for FileReport {
-    fn from(routing_log::FileReport { file, entries, bytes, state, detail, .. }: routing_log::FileReport) -> Self {
+impl From<seam_lab::replay::routing::FileReport> for FileReport {
+    fn from(
+        seam_lab::replay::routing::FileReport { file, entries, bytes, state, detail, .. }: seam_lab::replay::routing::FileReport,
+    ) -> Self {
         let state = match state {
             FileState::Sound => State::Sound,
             FileState::Torn if entries == 0 => State::Empty,

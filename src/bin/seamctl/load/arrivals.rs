@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use seam::trace::{Arrival, Builtin, TraceError, TraceReader, TraceRequest, Traffic};
+use seam_io::trace::{Arrival, Builtin, TraceError, TraceReader, TraceRequest, Traffic};
 use tokio::sync::mpsc;
 
 use crate::exit::Failure;

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use seam::api::{RouteRequest, Status, TransferAttempt, TransferResult};
-use seam::client::Client;
-use seam::model::{Extent, LeaseId, NodeName, Role};
-use seam::policy::record::DecisionRecord;
-use seam::trace::Arrival;
+use seam_cores::policy::record::DecisionRecord;
+use seam_io::trace::Arrival;
+use seam_tools::client::Client;
+use seam_types::api::{RouteRequest, Status, TransferAttempt, TransferResult};
+use seam_types::model::{Extent, LeaseId, NodeName, Role};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use seam::model::Outcome;
-use seam::unstable::quantile;
+use seam_types::model::Outcome;
+use seam_types::stats::quantile;
 use serde::{Serialize, Serializer};
 
 use crate::table::{bytes, count, numbers};

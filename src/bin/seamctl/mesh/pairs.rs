@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use seam::client::Client;
-use seam::console::names;
-use seam::model::PathId;
-use seam::unstable::pairs::{EnginePair, Pairs, Resolution};
+use seam_findings::pairs::{EnginePair, Pairs};
+use seam_router::Resolution;
+use seam_tools::client::Client;
+use seam_types::diagnosis::names;
+use seam_types::model::PathId;
 
 use super::REQUEST_TIMEOUT;
 use crate::paint::printable;

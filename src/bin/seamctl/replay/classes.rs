@@ -1,7 +1,7 @@
 //! Text that explains which requests count as strict or tolerant.
 
-use seam::model::STRICT_FROM;
-use seam::replay::{STRICT_CLASSES, TOLERANT_CLASS};
+use seam_lab::replay::{STRICT_CLASSES, TOLERANT_CLASS};
+use seam_types::model::STRICT_FROM;
 
 /// Formats the counts: `6 strict, 4 tolerant`.
 pub(super) fn counts(strict: u64, tolerant: u64) -> String {

@@ -2,11 +2,11 @@
 
 use std::fmt::Write as _;
 
-use seam::config::{PolicyConfig, PolicyText, Said};
-use seam::health::Thresholds;
-use seam::health::score::ThresholdField;
-use seam::model::Profile;
-use seam::unstable::routing_log::ClassChanges;
+use seam_config::{PolicyConfig, PolicyText, Said};
+use seam_cores::health::Thresholds;
+use seam_cores::health::score::ThresholdField;
+use seam_lab::replay::routing::ClassChanges;
+use seam_types::model::Profile;
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 

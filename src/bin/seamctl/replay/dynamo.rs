@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
-use seam::replay::journal::utc;
-use seam::unstable::dynamo::{self, DynamoTrace, Finding, PairFigures, Report, RequestFigures, Verdict, WorkerNames};
+use seam_io::trace::dynamo::{DynamoTrace, WorkerNames};
+use seam_lab::replay::dynamo::{Finding, PairFigures, Report, RequestFigures, Verdict};
+use seam_lab::replay::journal::utc;
 
 use crate::exit::{Failure, print, print_json};
 use crate::paint::one_line;
@@ -23,7 +24,7 @@ pub(crate) fn workers_without_trace() -> Failure {
 
 /// Replays the trace. Fails if it has no request with the id `wanted`.
 pub(crate) fn replay(trace: &DynamoTrace, names: &WorkerNames, wanted: Option<&str>) -> Result<Report, Failure> {
-    let report = dynamo::replay(trace, names, wanted).map_err(Failure::usage)?;
+    let report = seam_lab::replay::dynamo::replay(trace, names, wanted).map_err(Failure::usage)?;
     match wanted.map(one_line) {
         Some(id) if report.wanted_requests == 0 => Err(Failure::failed(anyhow::anyhow!(
             "this trace has no request {id}; it has a client's x-request-id only if the request had a session header, \

@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use seam::replay::{ChoicesCsv, Placed, Sink, Summary};
+use seam_lab::replay::{ChoicesCsv, Placed, Sink, Summary};
 use tempfile::NamedTempFile;
 
 use super::config::With;

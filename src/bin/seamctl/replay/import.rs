@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use seam::replay::retrial::{Import, Imported};
-use seam::trace::{KV_SCALE, KvModel, Mix, SPEEDUP, Traffic};
+use seam_io::trace::{KV_SCALE, KvModel, Mix, SPEEDUP, Traffic};
+use seam_lab::replay::retrial::{Import, Imported};
 
 use crate::number::number;
 use crate::table::{count, paragraph};

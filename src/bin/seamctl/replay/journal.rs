@@ -6,8 +6,8 @@ use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use seam::replay::journal::{History, HistoryError, in_step};
-use seam::unstable::routing_log::{self, RoutingLogs};
+use seam_lab::replay::journal::{History, HistoryError, in_step};
+use seam_lab::replay::routing::RoutingLogs;
 use serde::Serialize;
 
 use super::progress::Progress;
@@ -69,7 +69,7 @@ pub(crate) fn open_beside(paths: &[PathBuf], logs: &RoutingLogs) -> Result<Histo
     let segment = || {
         let item = history.lives().first()?.items().next()?;
         match item.what {
-            seam::replay::journal::What::Broken(broken) => Some(format!("{}: {}", item.place, broken.fault)),
+            seam_lab::replay::journal::What::Broken(broken) => Some(format!("{}: {}", item.place, broken.fault)),
             _ => None,
         }
     };
@@ -105,7 +105,7 @@ fn verify(replay: &Replay, history: &History, logs: &RoutingLogs) -> Result<(), 
     let mut progress = Progress::of_journals(history.bytes());
     let report = history.verify(|bytes| progress.passed(bytes));
     progress.end();
-    let routed = routing_log::verify(logs);
+    let routed = seam_lab::replay::routing::verify(logs);
     let differences = report.differences() + routed.errors() as u64;
     if replay.json {
         #[derive(Serialize)]
@@ -115,9 +115,9 @@ fn verify(replay: &Replay, history: &History, logs: &RoutingLogs) -> Result<(), 
             not_verifiable: u64,
             differences: u64,
             #[serde(flatten)]
-            report: &'a seam::replay::journal::Report,
+            report: &'a seam_lab::replay::journal::Report,
             #[serde(skip_serializing_if = "Option::is_none")]
-            routing: Option<&'a routing_log::Verification>,
+            routing: Option<&'a seam_lab::replay::routing::Verification>,
         }
         print_json(&Verified {
             identical: report.is_identical() && differences == 0 && routing::check(&routed.files).is_ok(),
@@ -164,7 +164,7 @@ fn overview(replay: &Replay, history: &History, logs: &RoutingLogs) -> Result<()
     let lives = history.overviews(|bytes| progress.passed(bytes));
     progress.end();
     let strays = history.stray_reports();
-    let routed = (!logs.is_empty()).then(|| routing_log::verify(logs));
+    let routed = (!logs.is_empty()).then(|| seam_lab::replay::routing::verify(logs));
     match (replay.json, &routed) {
         (true, None) => print_json(&serde_json::json!({ "lives": lives, "strays": strays })),
         (true, Some(routed)) => print_json(&serde_json::json!({ "lives": lives, "strays": strays, "routing": routed })),

@@ -1,15 +1,15 @@
 //! The part of `seamctl replay` that compares the KV paths that gateways chose with those that other policies would
 //! choose, and formats the results.
 
-use seam::model::RequestId;
-use seam::policy::explain::explain;
-use seam::replay::journal::utc;
-use seam::replay::retrial::Chooser;
-use seam::rivals::{Choosable, Policy};
-use seam::unstable::routing_log::{
+use seam_cores::policy::explain::explain;
+use seam_lab::replay::journal::utc;
+use seam_lab::replay::retrial::Chooser;
+use seam_lab::replay::routing::{
     BASELINES, ChosenPath, ClassChanges, ComparedRequest, Comparison, ComparisonSettings, PathCounts, PathRow,
     RoutingLogs,
 };
+use seam_sim::baselines::{Choosable, Policy};
+use seam_types::model::RequestId;
 
 use super::{Replay, classes, routing};
 use crate::paint::printable;
@@ -32,7 +32,7 @@ pub(super) fn compare(
         return None;
     }
     let policies = replay.policies.clone();
-    Some(seam::unstable::routing_log::compare(
+    Some(seam_lab::replay::routing::compare(
         logs,
         &ComparisonSettings { policies, view: view(replay), classes, explain },
     ))

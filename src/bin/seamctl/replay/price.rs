@@ -2,8 +2,8 @@
 //! definition than the similar columns of the table that compares the policies, so the numbers can differ. The text
 //! therefore also quotes each column's count, and says which requests that column covers.
 
-use seam::replay::Summary;
-use seam::rivals::Policy;
+use seam_lab::replay::Summary;
+use seam_sim::baselines::Policy;
 
 use crate::table::count;
 

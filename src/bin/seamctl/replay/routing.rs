@@ -3,13 +3,13 @@
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
-use seam::replay::journal::utc;
-use seam::rivals::Policy;
-use seam::unstable::routing::Decision;
-use seam::unstable::routing_log::{
+use seam_lab::replay::journal::utc;
+use seam_lab::replay::routing::{
     Alternatives, ClassChanges, FileReport, FileState, GatewayReport, Outcomes, RoutingLogs, RuleChanges, Verification,
     alternatives,
 };
+use seam_router::Decision;
+use seam_sim::baselines::Policy;
 
 use super::journal::OTHER_FORMATS;
 use super::{Replay, config};
@@ -103,7 +103,7 @@ pub(super) fn verification_text(Verification { gateways, files }: &Verification)
         }
         let verified = gateway.verified;
         let steps = count(gateway.steps as usize, "step");
-        let _ = match (gateway.differences.is_empty(), gateway.build == seam::BUILD) {
+        let _ = match (gateway.differences.is_empty(), gateway.build == seam_journal::BUILD) {
             (true, _) => writeln!(text, "  Identical: {steps} replayed, every decision as recorded."),
             (false, true) => writeln!(text, "  Different: only {verified} of {steps} replayed as recorded."),
             (false, false) => {

@@ -3,18 +3,18 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use seam::config::WorkloadConfig;
-use seam::model::{Profile, RequestId, Workload};
-use seam::policy::explain::explain;
-use seam::replay::journal::{History, Overview, StrayReport, utc};
-use seam::replay::retrial::{
+use seam_config::WorkloadConfig;
+use seam_cores::policy::explain::explain;
+use seam_lab::replay::journal::{History, Overview, StrayReport, utc};
+use seam_lab::replay::retrial::{
     Change, Choice, Chooser, ClassRow, Explained, Report, Retrial, Row, Rules, Settings, ThresholdChange,
 };
-use seam::rivals::Choosable;
-use seam::timeline::parse_time;
-use seam::unstable::routing_log::{
+use seam_lab::replay::routing::{
     Alternatives, ClassChanges, ComparedRequest, Comparison, RoutingLogs, change_classes, recorded_id,
 };
+use seam_lab::timeline::parse_time;
+use seam_sim::baselines::Choosable;
+use seam_types::model::{Profile, RequestId, Workload};
 use serde::Serialize;
 
 use super::journal::paragraphs;
@@ -286,7 +286,7 @@ fn replay_journals(
                     lives.push(seen);
                 }
             }
-            seam::unstable::feed_retrial(&mut retrial, item);
+            seam_lab::replay::costs::feed_retrial(&mut retrial, item);
             // There is no need to read the rest.
             if retrial.is_broken() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         },
@@ -552,7 +552,7 @@ mod tests {
 
     #[test]
     fn the_result_gives_seams_refusals_and_names_the_best_baseline() {
-        use seam::rivals::Policy::{BinaryHealthOnly, CapacityOnly, LowestLatency};
+        use seam_sim::baselines::Policy::{BinaryHealthOnly, CapacityOnly, LowestLatency};
         let rows = [
             Row { refused: 6, ..row(Chooser::Seam, 1) },
             row(Chooser::Rival(CapacityOnly), 9),

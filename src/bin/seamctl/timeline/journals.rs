@@ -1,7 +1,7 @@
 //! Feeds journals into a timeline, one incarnation at a time.
 
-use seam::replay::journal::{History, Item, Life, What, missing, not_understood};
-use seam::timeline::{Lack, Timeline};
+use seam_lab::replay::journal::{History, Item, Life, What, missing, not_understood};
+use seam_lab::timeline::{Lack, Timeline};
 
 /// Feeds all segments, in order within each incarnation. Returns a message for each missing or unreadable part.
 pub(super) fn feed(history: &History, timeline: &mut Timeline) -> Vec<String> {

@@ -3,12 +3,13 @@
 
 use std::ops::Bound;
 
+use seam_types::core::Mono;
+use seam_types::model::PathId;
+
 use super::{HealthCore, TrackedPath};
-use crate::base::core::Mono;
-use crate::base::model::PathId;
-use crate::cores::health::live::{LONG_WIRE_MS, MIN_BULK_WIRE_MS, Reference};
-use crate::cores::health::pace::MAX_DEADLINE_MS;
-use crate::cores::health::{Canary, MeshTrack, SampleKind};
+use crate::health::live::{LONG_WIRE_MS, MIN_BULK_WIRE_MS, Reference};
+use crate::health::pace::MAX_DEADLINE_MS;
+use crate::health::{Canary, MeshTrack, SampleKind};
 
 /// A path is compared with at most this many peers, which bounds the samples that one comparison reads.
 const MAX_PEERS: usize = 8;

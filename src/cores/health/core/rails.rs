@@ -2,15 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use seam_types::core::Mono;
+use seam_types::model::RailName;
+
 use super::HealthCore;
-use crate::base::core::Mono;
-use crate::base::model::RailName;
-use crate::cores::health::live::Noise;
+use crate::health::live::Noise;
 
 impl HealthCore {
     /// The highest rate that a recent large sample achieved on each rail, in gigabits per second. Rails without such a
     /// sample are omitted.
-    pub(crate) fn achieved_gbps(&self, now: Mono) -> BTreeMap<RailName, f64> {
+    pub fn achieved_gbps(&self, now: Mono) -> BTreeMap<RailName, f64> {
         let mut achieved = BTreeMap::new();
         for ((rail, _), proven) in &self.rails {
             let paths = self.paths.iter().filter(|(path, _)| path.rail == *rail);
@@ -23,7 +24,7 @@ impl HealthCore {
     }
 
     /// The steady noise that all of this host's paths share, if it is more than a quiet network has.
-    pub(crate) fn shared_noise(&self) -> Option<Noise> {
+    pub fn shared_noise(&self) -> Option<Noise> {
         let mut of_paths = self.paths.values().map(|tracked| tracked.track.as_mesh()?.shared_noise());
         let first = of_paths.next()??;
         if of_paths.all(|noise| noise.is_some()) { Some(first) } else { None }

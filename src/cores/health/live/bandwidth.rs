@@ -9,13 +9,13 @@
 
 use std::collections::VecDeque;
 
+use seam_types::core::Mono;
+use seam_types::model::PathState;
 use serde::{Deserialize, Serialize};
 
 use super::flaps::Flaps;
 use super::worse;
-use crate::base::core::Mono;
-use crate::base::model::PathState;
-use crate::cores::health::Thresholds;
+use crate::health::Thresholds;
 
 /// Minimum usual time for a sample to measure bandwidth, in milliseconds. Below it, the host's own scheduling delay
 /// dominates.

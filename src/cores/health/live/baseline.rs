@@ -10,11 +10,11 @@ mod tests;
 
 use std::collections::VecDeque;
 
+use seam_types::core::Mono;
+use seam_types::stats::quantile;
 use serde::{Deserialize, Serialize};
 
 use super::PROVEN_FOR_MS;
-use crate::base::core::Mono;
-use crate::base::stats::quantile;
 
 /// The most samples that one path keeps.
 const MAX_SAMPLES: usize = 64;

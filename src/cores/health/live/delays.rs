@@ -4,12 +4,12 @@
 //! kind. A probe can be repeated to confirm a delay, but a transfer cannot. So delays count only once several are in
 //! the window.
 
+use seam_types::core::Mono;
 use serde::{Deserialize, Serialize};
 
 use super::window::{FreshStats, FreshWindow};
-use crate::base::core::Mono;
-use crate::cores::health::window::{Point, WindowStats};
-use crate::cores::health::{SampleKind, Thresholds};
+use crate::health::window::{Point, WindowStats};
+use crate::health::{SampleKind, Thresholds};
 
 /// The number of delayed samples that the window must hold before any delay counts.
 const DELAYS_TO_CONFIRM: usize = 4;

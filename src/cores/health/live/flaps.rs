@@ -1,10 +1,10 @@
 //! Flap damping: each time that a path is taken out of service, its hold time doubles and it needs more clean windows
 //! to recover.
 
+use seam_types::core::Mono;
 use serde::{Deserialize, Serialize};
 
-use crate::base::core::Mono;
-use crate::cores::health::Thresholds;
+use crate::health::Thresholds;
 
 /// The maximum factor by which flapping increases the number of clean windows that a path needs to recover. Requiring
 /// even more windows would make recovery a matter of luck. This limit does not apply to the hold time.

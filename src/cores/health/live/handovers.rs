@@ -2,9 +2,10 @@
 //!
 //! An engine's time and size are known only within bounds, so a handover gets wider margins than Seam's own transfers.
 
+use seam_types::core::Mono;
+
 use super::baseline::{Baseline, Expected, Size};
-use crate::base::core::Mono;
-use crate::cores::health::{Handover, Thresholds};
+use crate::health::{Handover, Thresholds};
 
 /// The expected time is widened if fewer than this many handovers of a similar size are known, because the margins
 /// below would be too narrow on their own.

@@ -18,15 +18,15 @@
 //! windows persist. *Eased* windows are milder than the current state; `persistence_to_escalate` of them in a row lower
 //! it by one stage. The required clean windows are multiplied by the flap count.
 
+use seam_types::core::Mono;
+use seam_types::model::PathState;
 use serde::{Deserialize, Serialize};
 
 use super::flaps::Flaps;
 use super::window::FreshStats;
-use crate::base::core::Mono;
-use crate::base::model::PathState;
-use crate::cores::health::Thresholds;
-use crate::cores::health::score::gfs;
-use crate::cores::health::state::Band;
+use crate::health::Thresholds;
+use crate::health::score::gfs;
+use crate::health::state::Band;
 
 /// The latency state machine of one path, with its counters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,13 +1,14 @@
 //! Judges a successful transfer or bulk probe, and adds it to the track for its size.
 
+use seam_types::core::Mono;
+use seam_types::model::PathState;
+
 use super::baseline::Baseline;
 use super::timing::{self, Timing};
 use super::{LONG_WIRE_MS, MeshTrack, PROOF_SAMPLES, Proven, Reference};
-use crate::base::core::Mono;
-use crate::base::model::PathState;
-use crate::cores::health::validation::ValidSample;
-use crate::cores::health::window::Point;
-use crate::cores::health::{Sample, SampleKind, Settings};
+use crate::health::validation::ValidSample;
+use crate::health::window::Point;
+use crate::health::{Sample, SampleKind, Settings};
 
 /// A test probe counts against the test budgets for this many milliseconds.
 const TEST_PERIOD_MS: u64 = 10_000;
@@ -82,29 +83,29 @@ impl MeshTrack {
 
     /// Takes the pending request for a test probe, and returns the delay that caused it, in milliseconds. A path whose
     /// only fault is latency is still tested, because a bandwidth collapse first shows up as delayed small transfers.
-    pub(in crate::cores::health) fn take_test_request(&mut self, now: Mono) -> Option<f64> {
+    pub(in crate::health) fn take_test_request(&mut self, now: Mono) -> Option<f64> {
         let delay_ms = self.suspect_delay_ms.take()?;
         let mut states = self.speed_tracks().map(|track| track.state()).chain([self.transfers.state()]);
         let is_open = states.all(|state| state == PathState::Healthy) && self.recent_tests(now) < MAX_TESTS;
         if is_open { Some(delay_ms) } else { None }
     }
 
-    pub(in crate::cores::health) fn record_test(&mut self, now: Mono) {
+    pub(in crate::health) fn record_test(&mut self, now: Mono) {
         self.tests.truncate(MAX_TESTS - 1);
         self.tests.push_front(now);
     }
 
-    pub(in crate::cores::health) fn recent_tests(&self, now: Mono) -> usize {
+    pub(in crate::health) fn recent_tests(&self, now: Mono) -> usize {
         self.tests.iter().filter(|started| now.ms_since(**started) < TEST_PERIOD_MS).count()
     }
 
     /// The size of this path's bulk probes, if it has had one.
-    pub(in crate::cores::health) fn bulk_probe_bytes(&self) -> Option<u64> {
+    pub(in crate::health) fn bulk_probe_bytes(&self) -> Option<u64> {
         self.usual_bulk_probes.newest_bytes()
     }
 
     /// Whether this path has measurements with which a peer's sample of this kind can be compared.
-    pub(in crate::cores::health) fn has_measured(&self, kind: SampleKind) -> bool {
+    pub(in crate::health) fn has_measured(&self, kind: SampleKind) -> bool {
         match kind {
             SampleKind::Probe => self.window.newest().is_some(),
             SampleKind::Transfer | SampleKind::Bulk => self.baseline(kind).newest_bytes().is_some(),

@@ -6,10 +6,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::cores::health::Thresholds;
-use crate::cores::health::score::gfs;
-use crate::cores::health::state::RESTRICTED_ABOVE;
-use crate::cores::health::window::{WINDOW_SAMPLES, WindowStats};
+use crate::health::Thresholds;
+use crate::health::score::gfs;
+use crate::health::state::RESTRICTED_ABOVE;
+use crate::health::window::{WINDOW_SAMPLES, WindowStats};
 
 /// This many initial probes always update the estimate, because there is no history to compare them with.
 const FIRST_PROBES: u32 = 4;
@@ -29,7 +29,7 @@ const QUIET_JITTER_MS: f64 = 2.0;
 
 /// The mean and the variance of a path's usual probes, as moving averages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Noise {
+pub struct Noise {
     probes: u32,
     mean_ms: f64,
     variance: f64,
@@ -85,13 +85,12 @@ impl Noise {
     }
 
     /// The mean latency, in milliseconds.
-    #[cfg(feature = "agent")]
-    pub(crate) fn mean_ms(&self) -> f64 {
+    pub fn mean_ms(&self) -> f64 {
         self.mean_ms
     }
 
     /// The standard deviation of the latency, in milliseconds.
-    pub(crate) fn jitter_ms(&self) -> f64 {
+    pub fn jitter_ms(&self) -> f64 {
         libm::sqrt(self.variance)
     }
 

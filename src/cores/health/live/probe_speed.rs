@@ -6,11 +6,11 @@
 
 use std::collections::VecDeque;
 
+use seam_types::core::Mono;
+use seam_types::model::PathState;
 use serde::{Deserialize, Serialize};
 
 use super::{BandwidthTrack, MIN_BULK_WIRE_MS, PROVEN_FOR_MS};
-use crate::base::core::Mono;
-use crate::base::model::PathState;
 
 /// The number of probes whose median is the baseline.
 const BASELINE_SIZE: usize = 8;

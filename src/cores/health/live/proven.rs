@@ -1,9 +1,8 @@
 //! The best bandwidth that any path of a rail has achieved recently. The declared bandwidth is the NIC's limit. A
 //! backend may never come close to that limit, even on a healthy path.
 
+use seam_types::core::Mono;
 use serde::{Deserialize, Serialize};
-
-use crate::base::core::Mono;
 
 /// A measured baseline is kept for between one and two periods of this many milliseconds (one hour). It expires so that
 /// expectations adapt to a rail that has become permanently slower.
@@ -19,13 +18,13 @@ pub struct Proven {
 
 impl Proven {
     /// Records that a path of the rail achieved this fraction.
-    pub(in crate::cores::health) fn record(&mut self, now: Mono, share: f64) {
+    pub(in crate::health) fn record(&mut self, now: Mono, share: f64) {
         self.rotate(now);
         self.best = self.best.max(share);
     }
 
     /// Returns the best fraction at `now`, if there is one.
-    pub(in crate::cores::health) fn share(mut self, now: Mono) -> Option<f64> {
+    pub(in crate::health) fn share(mut self, now: Mono) -> Option<f64> {
         self.rotate(now);
         let share = self.best.max(self.before);
         (share > 0.0).then_some(share)

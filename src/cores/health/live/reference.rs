@@ -1,15 +1,16 @@
 //! The reference by which one sample is judged: what its path and that path's peers have measured before.
 
+use seam_types::core::Mono;
+
 use super::MeshTrack;
 use super::baseline::{Baseline, Expected, Size};
 use super::noise::Noise;
 use super::{handovers, timing};
-use crate::base::core::Mono;
-use crate::cores::health::{Handover, Sample, SampleKind, Thresholds};
+use crate::health::{Handover, Sample, SampleKind, Thresholds};
 
 /// The reference by which a sample is judged.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(in crate::cores::health) struct Reference {
+pub(in crate::health) struct Reference {
     /// For a transfer or a bulk probe, the time that healthy paths need for its size.
     pub(super) expected: Option<Expected>,
     /// For a small probe, the noise that all paths share.
@@ -20,7 +21,7 @@ pub(in crate::cores::health) struct Reference {
 
 impl Reference {
     /// Builds the reference for a sample. `tracks` holds the sample's own path and that path's peers.
-    pub(in crate::cores::health) fn for_sample(
+    pub(in crate::health) fn for_sample(
         thresholds: &Thresholds,
         now: Mono,
         sample: &Sample,
@@ -36,19 +37,19 @@ impl Reference {
     }
 
     /// Builds the reference for a handover. `tracks` holds the handover's own path and that path's peers.
-    pub(in crate::cores::health) fn for_handover(now: Mono, handover: &Handover, tracks: &[&MeshTrack]) -> Self {
+    pub(in crate::health) fn for_handover(now: Mono, handover: &Handover, tracks: &[&MeshTrack]) -> Self {
         let baselines: Vec<&Baseline> = tracks.iter().map(|track| &track.usual_handovers).collect();
         Self { expected: Expected::of(&baselines, now, handovers::size_of(handover)), ..Self::default() }
     }
 
     /// Builds the reference for a bulk probe. `tracks` holds the probe's own path and that path's peers.
-    pub(in crate::cores::health) fn for_bulk_probe(now: Mono, bytes: u64, tracks: &[&MeshTrack]) -> Self {
+    pub(in crate::health) fn for_bulk_probe(now: Mono, bytes: u64, tracks: &[&MeshTrack]) -> Self {
         let baselines: Vec<&Baseline> = tracks.iter().map(|track| &track.usual_bulk_probes).collect();
         Self { expected: Expected::of(&baselines, now, Size::new(bytes, 0)), ..Self::default() }
     }
 
     /// The time that healthy paths usually take, in milliseconds; 0 if it is not known.
-    pub(in crate::cores::health) fn usual_ms(&self) -> f64 {
+    pub(in crate::health) fn usual_ms(&self) -> f64 {
         self.expected.map_or(0.0, |expected| expected.usual_ms)
     }
 }

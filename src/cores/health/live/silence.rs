@@ -2,11 +2,11 @@
 
 use std::collections::VecDeque;
 
+use seam_types::core::Mono;
 use serde::{Deserialize, Serialize};
 
 use super::window::FreshWindow;
-use crate::base::core::Mono;
-use crate::cores::health::{Sample, SampleOutcome, Thresholds};
+use crate::health::{Sample, SampleOutcome, Thresholds};
 
 /// A path is silent once its small probes have gone unanswered for this many milliseconds, excluding this host's own
 /// stalls. A stalling host misses shorter deadlines through its own fault.

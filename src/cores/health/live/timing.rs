@@ -2,7 +2,7 @@
 
 use super::MIN_BULK_WIRE_MS;
 use super::baseline::{Expected, Size};
-use crate::cores::health::Sample;
+use crate::health::Sample;
 
 /// A transfer is an outlier if its allowed time divided by its actual time is below this value.
 const OUTLIER_BELOW: f64 = 0.6;

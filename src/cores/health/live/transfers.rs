@@ -17,12 +17,12 @@
 //! and a failure is ignored if a transfer of that size has succeeded since. A canary that arrives counts even if its
 //! timing is unreliable, because a busy host stalls during nearly every large probe.
 
+use seam_types::core::Mono;
+use seam_types::model::PathState;
 use serde::{Deserialize, Serialize};
 
 use super::flaps::Flaps;
-use crate::base::core::Mono;
-use crate::base::model::PathState;
-use crate::cores::health::Settings;
+use crate::health::Settings;
 
 /// The state of the circuit breaker.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,15 +2,15 @@
 
 use std::collections::VecDeque;
 
+use seam_types::core::Mono;
 use serde::{Deserialize, Serialize};
 
 use super::Noise;
 use super::flaps::ceil_ms;
-use crate::base::core::Mono;
-use crate::cores::health::Thresholds;
-use crate::cores::health::score::gfs;
-use crate::cores::health::state::Band;
-use crate::cores::health::window::{Point, WINDOW_SAMPLES, WindowStats};
+use crate::health::Thresholds;
+use crate::health::score::gfs;
+use crate::health::state::Band;
+use crate::health::window::{Point, WINDOW_SAMPLES, WindowStats};
 
 /// One sample and when it was taken.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]

@@ -1,6 +1,6 @@
 //! A token bucket for probes or their bytes.
 
-use crate::base::core::Mono;
+use seam_types::core::Mono;
 
 #[derive(Debug)]
 pub(super) struct Budget {

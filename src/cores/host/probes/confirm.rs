@@ -10,12 +10,13 @@ mod tests;
 use std::collections::VecDeque;
 use std::f64::consts::FRAC_1_SQRT_2;
 
-use crate::base::core::Mono;
-use crate::base::model::Profile;
-use crate::cores::health::live::LATENESS_FACTOR;
-use crate::cores::health::state::RELEASE_BELOW;
-use crate::cores::health::{RAIL_QUEUE_BYTES, SampleKind, Settings};
-use crate::cores::host::transfers::{Ended, Measured};
+use seam_types::core::Mono;
+use seam_types::model::Profile;
+
+use crate::health::live::LATENESS_FACTOR;
+use crate::health::state::RELEASE_BELOW;
+use crate::health::{RAIL_QUEUE_BYTES, SampleKind, Settings};
+use crate::host::transfers::{Ended, Measured};
 
 /// A delay is confirmed once this many of the path's last 32 small probes were slow.
 const SLOW_TO_CONFIRM: u32 = 4;
@@ -60,18 +61,18 @@ impl Limits {
 
 /// Causes of delay other than the network and this host's own stalls.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(crate) struct Interference {
+pub struct Interference {
     /// The responder's stall time during the probe, in milliseconds.
-    pub(crate) responder_late_ms: f64,
+    pub responder_late_ms: f64,
     /// Whether another bulk probe was in flight at either end.
-    pub(crate) has_bulk_probe: bool,
+    pub has_bulk_probe: bool,
     /// Whether the responder was receiving KV caches, from any host.
-    pub(crate) is_receiving: bool,
+    pub is_receiving: bool,
 }
 
 /// A probe's expected duration.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct Expected {
+pub struct Expected {
     usual_ms: f64,
     margin_ms: f64,
     limits: Limits,
@@ -80,7 +81,7 @@ pub(crate) struct Expected {
 impl Expected {
     /// Whether the verdict on a probe depends on [`Interference`], in which case the responder should be asked about
     /// it.
-    pub(crate) fn needs_explanation(&self, kind: SampleKind, measured: &Measured) -> bool {
+    pub fn needs_explanation(&self, kind: SampleKind, measured: &Measured) -> bool {
         let measured = &self.without_minor_stalls(kind, *measured);
         match measured.ended {
             Ended::Landed => self.is_exceeded_by(measured.elapsed_ms) && !self.is_late(measured),

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::core::Mono;
-use crate::base::model::PathId;
-use crate::cores::health::Canary;
+use seam_types::core::Mono;
+use seam_types::model::PathId;
+
+use crate::health::Canary;
 
 /// The time for which a path counts as in use after it was chosen or moved data, in milliseconds.
 const IN_USE_MS: u64 = 60_000;

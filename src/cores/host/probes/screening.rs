@@ -6,14 +6,15 @@
 
 use std::collections::VecDeque;
 
+use seam_types::core::Mono;
+use seam_types::stats::quantile;
+
 use super::budget::Budget;
 use super::{Probe, ProbedPath, Prober, Rates, Verdict, jittered};
-use crate::base::core::Mono;
-use crate::base::stats::quantile;
-use crate::cores::health::SampleKind;
-use crate::cores::health::live::is_far_slower;
-use crate::cores::health::pace::{MAX_DEADLINE_MS, SCREENING_BYTES};
-use crate::cores::host::transfers::{Ended, Measured};
+use crate::health::SampleKind;
+use crate::health::live::is_far_slower;
+use crate::health::pace::{MAX_DEADLINE_MS, SCREENING_BYTES};
+use crate::host::transfers::{Ended, Measured};
 
 /// A path gets up to this many screening probes in each interval of its bulk probes.
 const PER_BULK_INTERVAL: u64 = 8;

@@ -1,7 +1,7 @@
 //! Tests of the probe schedule and its budgets.
 
 use super::*;
-use crate::cores::health::Canary;
+use crate::health::Canary;
 
 fn rates() -> Rates {
     Rates {

@@ -1,12 +1,13 @@
 //! Handles a finished probe: reports a sample, or sends another probe to [confirm](super::confirm) it.
 
+use seam_types::core::Mono;
+use seam_types::model::BackendKind;
+
 use super::confirm::{Interference, Limits, Reading, Step, wire_ms};
 use super::{EARLY_BULK_PROBES, Probe, Probed, Prober};
-use crate::base::core::Mono;
-use crate::base::model::BackendKind;
-use crate::cores::health::live::{MIN_BULK_WIRE_MS, is_far_slower};
-use crate::cores::health::{self, Canary, SampleKind};
-use crate::cores::host::transfers::{Ended, Measured};
+use crate::health::live::{MIN_BULK_WIRE_MS, is_far_slower};
+use crate::health::{self, Canary, SampleKind};
+use crate::host::transfers::{Ended, Measured};
 
 /// The pause between the response to a small probe and the next probe of the same confirmation round, in milliseconds.
 /// It spans several time slices of the OS scheduler.
@@ -22,7 +23,7 @@ const FOLLOW_UPS: usize = 3;
 
 /// The action after a probe has ended.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Verdict {
+pub enum Verdict {
     /// Record the result, and send its sample to the health core.
     Report(Probed),
     /// Send `probe` at the time `at`.
@@ -43,7 +44,7 @@ impl Probe {
 impl Prober {
     /// Makes [`conclude`](Self::conclude) confirm any probe that is slow enough to degrade a path under `settings`.
     /// Under the mesh profile, this also starts the screening and the early bulk probes.
-    pub(crate) fn confirm_for(&mut self, settings: &health::Settings) {
+    pub fn confirm_for(&mut self, settings: &health::Settings) {
         let limits = Limits::of(settings);
         if self.limits.is_none() && limits.is_some() {
             self.early_bulk_probes = EARLY_BULK_PROBES;
@@ -52,7 +53,7 @@ impl Prober {
     }
 
     /// As [`ended`](Self::ended), but a slow answer is confirmed first. `remote` is what the responder reported.
-    pub(crate) fn conclude(&mut self, probe: &Probe, measured: Measured, remote: Interference) -> Verdict {
+    pub fn conclude(&mut self, probe: &Probe, measured: Measured, remote: Interference) -> Verdict {
         if probe.is_screening {
             return self.conclude_screening(probe, measured);
         }

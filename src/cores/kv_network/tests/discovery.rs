@@ -4,7 +4,7 @@ use super::super::carrier::{Carrier, Channel, Detector};
 use super::super::ports::{Basis, Clues, RailDistance, choose, pair};
 use super::super::report::HostView;
 use super::*;
-use crate::cores::nics::Nic;
+use crate::nics::Nic;
 
 /// Feeds the same reading `times` times. It gives the megabytes that the engine reports, and those received over RDMA
 /// and over TCP.

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
+use seam_types::sweep::sweep;
 
 use super::*;
-use crate::base::sweep::sweep;
 
 #[derive(Clone, Debug)]
 enum Op {

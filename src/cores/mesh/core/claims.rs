@@ -5,11 +5,12 @@
 
 use std::collections::BTreeMap;
 
+use seam_types::core::{Mono, Now};
+use seam_types::model::NodeName;
+
 use super::super::membership::{Effects, Suspicion};
 use super::super::{MAX_AHEAD_MS, MAX_MEMBERS, Member, Output, Refusal};
 use super::{MeshCore, refuse};
-use crate::base::core::{Mono, Now};
-use crate::base::model::NodeName;
 
 /// Minimum interval between rejoins after others declare this node down, in milliseconds.
 const REJOIN_INTERVAL_MS: u64 = 5_000;
@@ -185,12 +186,13 @@ impl MeshCore {
 
 #[cfg(test)]
 mod tests {
+    use seam_types::codec::{self, Blob};
+    use seam_types::core::Core as _;
+
     use super::super::super::membership::Membership;
     use super::super::super::wire::SyncAsk;
     use super::super::super::{Input, MeshEvent, MeshSize, Settings};
     use super::*;
-    use crate::base::codec::{self, Blob};
-    use crate::base::core::Core as _;
     use foca::{Header, Message, State};
 
     const WALL_MS: u64 = 1_800_000_000_000;

@@ -9,10 +9,11 @@
 
 use std::collections::BTreeMap;
 
+use seam_types::core::{Mono, Now};
+use seam_types::model::NodeName;
+
 use super::super::{Member, MemberState, Output};
 use super::MeshCore;
-use crate::base::core::{Mono, Now};
-use crate::base::model::NodeName;
 
 /// The SWIM incarnation number that marks a farewell. A member never reaches it by refuting suspicions.
 const LEFT: foca::Incarnation = foca::Incarnation::MAX;

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use seam_types::codec::{Blob, Wire};
+use seam_types::core::{Mono, Now};
+use seam_types::model::{Generation, HostRecord, LoadRecord, NodeRecord, PathsRecord};
+
 use super::super::identity::split_certificate;
 use super::super::wire::{Envelope, MAX_RECORD, MAX_RUMOUR, RecordKind, first};
 use super::super::{MAX_CHUNKS, Output, Refusal};
 use super::MeshCore;
-use crate::base::codec::{Blob, Wire};
-use crate::base::core::{Mono, Now};
-use crate::base::model::{Generation, HostRecord, LoadRecord, NodeRecord, PathsRecord};
 
 /// TTL of a node or host record, in milliseconds.
 const NODE_TTL_MS: u32 = 300_000;
@@ -209,10 +210,11 @@ fn ttl_ms(kind: RecordKind) -> u32 {
 
 #[cfg(test)]
 mod tests {
+    use seam_types::core::Core;
+    use seam_types::model::{NodeName, ObservedPath, PathHealth};
+
     use super::super::super::{Input, MeshSize, Settings};
     use super::*;
-    use crate::base::core::Core;
-    use crate::base::model::{NodeName, ObservedPath, PathHealth};
 
     fn chunk(chunk: u16, gfs: f64) -> PathsRecord {
         let path = format!("p0>d{chunk}/r0/quic").parse().unwrap();

@@ -13,6 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use rand::RngExt;
+use seam_types::core::{Mono, Now};
+use seam_types::model::NodeName;
 
 use super::super::membership::Effects;
 use super::super::size::Timing;
@@ -20,8 +22,6 @@ use super::super::summary::{BUCKETS, BucketSet, Entry, Summary};
 use super::super::wire::{Aged, Form, MAX_SYNC, SyncAsk, SyncPush, SyncReply};
 use super::super::{MAX_MEMBERS, MAX_ORIGINS, Member, Output, Refusal};
 use super::{MeshCore, departures, refusal_of, refuse};
-use crate::base::core::{Mono, Now};
-use crate::base::model::NodeName;
 
 /// Timeout of a round, in milliseconds.
 const ROUND_TIMEOUT_MS: u64 = 5_000;
@@ -355,9 +355,10 @@ impl MeshCore {
 
 #[cfg(test)]
 mod tests {
+    use seam_types::core::Core;
+
     use super::super::super::{Input, MeshSize, Settings};
     use super::*;
-    use crate::base::core::Core;
 
     #[test]
     fn lone_node_opens_another_round_after_a_timeout() {

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use super::super::wire::{Envelope, Form, MAX_RECORD, MAX_RUMOUR, RecordKind, first};
-use super::super::{MAX_CHUNKS, Refusal};
-use crate::base::codec::{self, CodecError, Wire};
-use crate::base::model::{
+use seam_types::codec::{self, CodecError};
+use seam_types::model::{
     HostRecord, LoadRecord, NodeRecord, ObservedPath, Order, PathHealth, PathId, PathsRecord, RailRecord,
 };
+
+use super::super::wire::{Envelope, Form, MAX_RUMOUR, RecordKind, first};
+use super::super::{MAX_CHUNKS, Refusal};
 
 /// A record's content.
 #[derive(Clone, Debug, PartialEq)]
@@ -16,11 +17,6 @@ pub(crate) enum Body {
     Load(LoadRecord),
     Paths(PathsRecord),
     Host(HostRecord),
-}
-
-impl Wire for HostRecord {
-    const NAME: &'static str = "host record";
-    const LIMIT: usize = MAX_RECORD;
 }
 
 /// Maximum size of a paths record's body, in bytes: the rumour limit less the longest envelope.
@@ -120,8 +116,9 @@ pub fn chunk_paths(paths: &[ObservedPath]) -> Vec<PathsRecord> {
 
 #[cfg(test)]
 mod tests {
+    use seam_types::model::{BackendKind, NodeName, PathId, RailName};
+
     use super::*;
-    use crate::base::model::{BackendKind, NodeName, PathId, RailName};
 
     #[test]
     fn impossible_health_is_malformed() {

@@ -2,13 +2,13 @@
 
 use pki_types::CertificateDer;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, PKCS_ED25519, SanType};
+use seam_types::codec::{self, Blob};
+use seam_types::model::LoadRecord;
 
 use super::super::identity::node_uri;
 use super::super::wire::{SyncAsk, SyncReply, first};
 use super::super::{MAX_MEMBERS, MAX_NAMED_SYNC, Member, RecordSigner, Refusal};
 use super::*;
-use crate::base::codec::{self, Blob};
-use crate::base::model::LoadRecord;
 
 const GENERATION: Generation = 7;
 const ALL: BucketSet = BucketSet(!0);

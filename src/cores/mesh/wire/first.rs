@@ -3,15 +3,15 @@
 //!
 //! When a model type gains a field or variant, do not add it here. The conversions will fail to compile, which forces
 //! you to choose what to send to a 0.1 agent and what to assume about one. Between newer agents, the new data travels
-//! in a [`HostRecord`](crate::base::model::HostRecord).
+//! in a [`HostRecord`](seam_types::model::HostRecord).
 
+use seam_types::codec::Wire;
+use seam_types::model::{
+    self, LeaseId, ModelName, NodeName, PoolName, RailName, RequestId, RiskGroup, shorten_with_hash,
+};
 use serde::{Deserialize, Serialize};
 
 use super::{MAX_RECORD, MAX_RUMOUR};
-use crate::base::codec::Wire;
-use crate::base::model::{
-    self, LeaseId, ModelName, NodeName, PoolName, RailName, RequestId, RiskGroup, shorten_with_hash,
-};
 
 /// Defines a wire type with the same fields as a model type, and the conversions between them.
 macro_rules! mirror {

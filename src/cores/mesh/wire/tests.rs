@@ -1,14 +1,14 @@
 //! Tests of the mesh's wire format, whose bytes they pin.
 
 use proptest::prelude::*;
-use serde_json::json;
-
-use super::*;
-use crate::base::codec::{PacketCodec, PacketReader, append_named, decode, decode_named, encode};
-use crate::base::model::{
+use seam_types::codec::{PacketCodec, PacketReader, append_named, decode, decode_named, encode};
+use seam_types::model::{
     BackendKind, HostEngine, HostRecord, LoadRecord, NodeRecord, ObservedPath, PathHealth, PathState, PathsRecord,
     RailRecord, Role,
 };
+use serde_json::json;
+
+use super::*;
 
 fn name(text: &str) -> NodeName {
     NodeName::new(text).unwrap()

@@ -5,11 +5,11 @@ mod live;
 use std::sync::Arc;
 
 use proptest::prelude::*;
+use seam_types::model::{Capacity, PathHealth, PathState, Profile, Workload, builtin_workloads};
 
 use super::*;
-use crate::base::model::{Capacity, PathHealth, PathState, Profile, Workload, builtin_workloads};
-use crate::cores::health::Thresholds;
-use crate::cores::policy::select::Skipped;
+use crate::health::Thresholds;
+use crate::policy::select::Skipped;
 
 fn workload(name: &str) -> Workload {
     builtin_workloads().into_iter().find(|class| class.name.as_str() == name).unwrap()

@@ -8,17 +8,17 @@ use super::CandidateRecord;
 
 const LABEL: &str = "gateway cost ";
 
-pub(in crate::cores::policy) fn describe(cost_ms: u32) -> Arc<str> {
+pub(in crate::policy) fn describe(cost_ms: u32) -> Arc<str> {
     format!("{LABEL}{cost_ms} ms").into()
 }
 
 /// Describes why a host lost to a cheaper one.
-pub(in crate::cores::policy) fn describe_loss(cost_ms: u32, best_ms: u32) -> String {
+pub(in crate::policy) fn describe_loss(cost_ms: u32, best_ms: u32) -> String {
     format!("{LABEL}{cost_ms} ms > {best_ms} ms")
 }
 
 /// The candidate's cost in milliseconds, if its `detail` holds only the cost. No decision depends on this value.
-pub(in crate::cores::policy) fn recorded_cost_ms(candidate: &CandidateRecord) -> Option<u32> {
+pub(in crate::policy) fn recorded_cost_ms(candidate: &CandidateRecord) -> Option<u32> {
     candidate.detail.as_deref()?.strip_prefix(LABEL)?.strip_suffix(" ms")?.parse().ok()
 }
 

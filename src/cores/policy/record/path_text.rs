@@ -1,10 +1,9 @@
 //! Serialises an optional path id as `source>destination/rail/backend`.
 
+use seam_engines::connector::Connector;
+use seam_types::model::PathId;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-use crate::base::model::PathId;
-use crate::engines::connector::Connector;
 
 #[allow(clippy::ref_option, reason = "the signature that serde calls")]
 pub(super) fn serialize<S: Serializer>(path: &Option<PathId>, serializer: S) -> Result<S::Ok, S::Error> {

@@ -4,13 +4,13 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use seam_types::model::{BackendKind, Blame, NodeName, PathId, PathState, PoolName, Reason};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{CandidateRecord, CapacityRecord, HealthRecord, TopologyRecord, path_text};
-use crate::base::model::{BackendKind, Blame, NodeName, PathId, PathState, PoolName, Reason};
-use crate::cores::policy::decide::Target;
-use crate::cores::policy::round::round4;
-use crate::cores::policy::select::{SelectionPolicy, SelectionVector, Skipped};
+use crate::policy::decide::Target;
+use crate::policy::round::round4;
+use crate::policy::select::{SelectionPolicy, SelectionVector, Skipped};
 
 /// The flattened fields of a [`CandidateRecord`]: borrowed when serialising, owned when deserialising.
 #[derive(Serialize, Deserialize)]

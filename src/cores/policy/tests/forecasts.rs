@@ -1,9 +1,10 @@
 //! An agent decides from a gateway's figures, for a class that only the gateway defines.
 
+use seam_types::model::Workload;
+
 use super::lease_requests::{asks, harness};
 use super::*;
-use crate::base::model::Workload;
-use crate::cores::policy::forecast::{Forecast, PathEstimate, Unavailable};
+use crate::policy::forecast::{Forecast, PathEstimate, Unavailable};
 
 /// d0 is healthy and busy, d1 is jittery, and the gateway finds d2 full.
 fn serve(harness: &mut Harness, transfer_sla_ms: f64, jitter_tolerance: f64) -> Vec<Output> {
@@ -43,7 +44,7 @@ fn the_limits_of_the_class_decide_and_the_record_has_the_true_reason() {
     ] {
         let mut harness = harness(&["d0", "d1", "d2"]);
         harness.load("d0", 1, 2, 6);
-        harness.policy.settings.mover = crate::base::model::Mover::Engine;
+        harness.policy.settings.mover = seam_types::model::Mover::Engine;
         let out = serve(&mut harness, sla_ms, tolerance);
         let record = answer(&harness.grant(&out), 1).unwrap();
         let text = Vec::from_iter(explain::explain(&record).split_whitespace()).join(" ");

@@ -1,9 +1,10 @@
 //! Tests of the rules that avoid delays: stale capacity reports, narrow neighbouring paths, and the second lease
 //! request.
 
+use seam_types::model::{Blame, ObservedPath, PathsRecord};
+
 use super::lease_requests::{asks, harness};
 use super::*;
-use crate::base::model::{Blame, ObservedPath, PathsRecord};
 
 fn serve(harness: &mut Harness, id: &str) -> Vec<Output> {
     harness.step(Input::Serve {

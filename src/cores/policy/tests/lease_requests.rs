@@ -1,9 +1,10 @@
 //! Tests of the mesh profile: concurrent lease requests, backoff, trial transfers, modes and overrides.
 
+use seam_types::model::{Blame, Mode, ObservedPath, OnNoAdmissible, PathsRecord, Workload};
+
 use super::*;
-use crate::base::model::{Blame, Mode, ObservedPath, OnNoAdmissible, PathsRecord, Workload};
-use crate::cores::policy::overrides::{Override, OverrideTarget};
-use crate::cores::policy::select::Skipped;
+use crate::policy::overrides::{Override, OverrideTarget};
+use crate::policy::select::Skipped;
 
 fn mesh() -> Settings {
     Settings { profile: Profile::Mesh, thresholds: Thresholds::of(Profile::Mesh), ..settings() }
@@ -405,7 +406,7 @@ fn less_loaded_engine_wins_between_healthy_paths() {
         ([(5, Some(20.0)), (1, None)], 1),
         ([(2, Some(20.0)), (5, None)], 0),
     ] {
-        let mut harness = Harness::with(Settings { mover: crate::base::model::Mover::Engine, ..mesh() }, &["d0", "d1"]);
+        let mut harness = Harness::with(Settings { mover: seam_types::model::Mover::Engine, ..mesh() }, &["d0", "d1"]);
         ["d0", "d1"].iter().for_each(|host| harness.healthy(host));
         let asked = asks(&harness.route(1, "a", request("interactive")));
         let mut out = Vec::new();

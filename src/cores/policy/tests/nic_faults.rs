@@ -1,9 +1,10 @@
 //! Paths that cross a NIC whose host reports a fault.
 
+use seam_types::model::{Blame, Evidence, ObservedPath, PathHealth, PathsRecord};
+
 use super::lease_requests::{asks, harness};
 use super::*;
-use crate::base::model::{Blame, Evidence, ObservedPath, PathHealth, PathsRecord};
-use crate::cores::nics::{Nic, paths};
+use crate::nics::{Nic, paths};
 
 /// Reports a fault of the NIC of `host`, which leaves this share of its bandwidth.
 fn report_fault(harness: &mut Harness, host: &str, bandwidth_ratio: Option<f64>) {

@@ -1,11 +1,12 @@
 //! What a gateway is told about the hosts that a decision has passed over.
 
+use seam_types::model::DEFAULT_RAIL;
+
 use super::costs::serve;
 use super::lease_requests::{asks, harness};
 use super::*;
-use crate::base::model::DEFAULT_RAIL;
-use crate::cores::policy::objections::{Objection, has_objections, objections};
-use crate::cores::policy::overrides::{Override, OverrideTarget};
+use crate::policy::objections::{Objection, has_objections, objections};
+use crate::policy::overrides::{Override, OverrideTarget};
 
 const COSTS: [(&str, u32); 2] = [("d0", 10), ("d1", 20)];
 

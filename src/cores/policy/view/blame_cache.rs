@@ -3,9 +3,10 @@
 
 use std::sync::OnceLock;
 
-use crate::base::model::{PathHealth, PathId};
-use crate::cores::policy::blame::DegradedPairs;
-use crate::cores::policy::narrow::Narrow;
+use seam_types::model::{PathHealth, PathId};
+
+use crate::policy::blame::DegradedPairs;
+use crate::policy::narrow::Narrow;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct BlameCache(OnceLock<(DegradedPairs, Narrow)>);

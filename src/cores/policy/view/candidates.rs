@@ -2,16 +2,17 @@
 
 use std::sync::Arc;
 
+use seam_types::core::Now;
+use seam_types::model::{Evidence, NodeName, PathHealth, PathId, PathSpec, Role, paths_between};
+
 use super::limits::{Limits, measured};
 use super::peer::{Demand, Peer};
 use super::{View, predicted_ms, target, worst};
-use crate::base::core::Now;
-use crate::base::model::{Evidence, NodeName, PathHealth, PathId, PathSpec, Role, paths_between};
-use crate::cores::policy::decide::{Candidate, Target};
+use crate::policy::decide::{Candidate, Target};
 
 impl View {
     /// The candidates of one request from this node, in order of first appearance.
-    pub(in crate::cores::policy) fn candidates(&self, now: Now, demand: Demand<'_>) -> Vec<Candidate> {
+    pub(in crate::policy) fn candidates(&self, now: Now, demand: Demand<'_>) -> Vec<Candidate> {
         let mut found = Vec::with_capacity(self.rows.len());
         found.extend(self.rows.iter().filter_map(|row| {
             let peer = self.peers.get(&row.spec.id.destination)?;
@@ -23,7 +24,7 @@ impl View {
 
     /// Returns the candidates of another source, from observers' reports; unreported paths are assumed healthy. Returns
     /// `None` if the source is unknown.
-    pub(in crate::cores::policy) fn candidates_of(
+    pub(in crate::policy) fn candidates_of(
         &self,
         now: Now,
         source: &NodeName,

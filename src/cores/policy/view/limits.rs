@@ -5,17 +5,18 @@
 
 use std::collections::BTreeMap;
 
+use seam_types::model::{Blame, NodeName, ObservedPath, PathHealth, PathId, PathState};
+
 use super::Observed;
-use crate::base::model::{Blame, NodeName, ObservedPath, PathHealth, PathId, PathState};
 
 /// Path reports arrive in numbered chunks. In the chunk with this number, a source tells its own policy core about its
 /// worst KV rail to each host. That rail's health caps all paths to the host, because engines choose their own rails,
 /// so picking a path on a good rail would not avoid the bad rail.
-pub(crate) const OTHER_RAILS_CHUNK: u16 = 2;
+pub const OTHER_RAILS_CHUNK: u16 = 2;
 /// The numbers of the chunks in which a source tells its own policy about the paths that a gateway has found gray.
 /// There is one chunk for each part that the gateway can blame. A gateway sees the transfers of all senders, so its
 /// blame takes precedence over this host's blame by majority.
-pub(crate) const BLAME_CHUNKS: [(u16, Blame); 3] = [(3, Blame::Source), (4, Blame::Destination), (5, Blame::Between)];
+pub const BLAME_CHUNKS: [(u16, Blame); 3] = [(3, Blame::Source), (4, Blame::Destination), (5, Blame::Between)];
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Limits {

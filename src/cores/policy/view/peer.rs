@@ -2,15 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use seam_types::api::RouteRequest;
+use seam_types::core::{Mono, Now};
+use seam_types::model::{Capacity, Generation, HostRecord, LoadRecord, ModelName, Mover, NodeName, NodeRecord, Reason};
 use serde::{Deserialize, Serialize};
 
 use super::Own;
-use crate::base::api::RouteRequest;
-use crate::base::core::{Mono, Now};
-use crate::base::model::{
-    Capacity, Generation, HostRecord, LoadRecord, ModelName, Mover, NodeName, NodeRecord, Reason,
-};
-use crate::cores::policy::decide::Verdict;
+use crate::policy::decide::Verdict;
 
 /// Initial backoff after a lease request times out, in milliseconds. It doubles each time, up to the maximum.
 const INITIAL_BACKOFF_MS: u64 = 1_000;
@@ -18,14 +16,14 @@ const MAX_BACKOFF_MS: u64 = 30_000;
 
 /// A request's requirements on a host, whatever the path.
 #[derive(Clone, Debug)]
-pub(in crate::cores::policy) struct Demand<'a> {
-    pub(in crate::cores::policy) kv_bytes: u64,
-    pub(in crate::cores::policy) model: Option<&'a ModelName>,
-    pub(in crate::cores::policy) exclude: BTreeSet<&'a NodeName>,
+pub(in crate::policy) struct Demand<'a> {
+    pub(in crate::policy) kv_bytes: u64,
+    pub(in crate::policy) model: Option<&'a ModelName>,
+    pub(in crate::policy) exclude: BTreeSet<&'a NodeName>,
 }
 
 impl<'a> Demand<'a> {
-    pub(in crate::cores::policy) fn of(request: &'a RouteRequest) -> Self {
+    pub(in crate::policy) fn of(request: &'a RouteRequest) -> Self {
         Self { kv_bytes: request.kv_bytes, model: request.model.as_ref(), exclude: request.exclude.iter().collect() }
     }
 }

@@ -11,11 +11,11 @@ use futures_util::StreamExt as _;
 use quinn::ConnectionError::ConnectionClosed;
 use quinn::TransportErrorCode;
 use quinn::crypto::rustls::HandshakeData;
+use seam_types::model::NodeName;
 use tokio::time::{sleep, timeout};
 
 use super::{CODE_IDENTITY, Connection, Endpoint, HANDSHAKE_TIMEOUT, SERVER_NAME, certificate_of};
-use crate::base::model::NodeName;
-use crate::io::net::NodeIdentity;
+use crate::net::NodeIdentity;
 
 /// The ALPN protocol of a recheck. It tells the peer that this connection is opened only to make a handshake, and that
 /// the peer must not use the connection for anything else.
@@ -113,7 +113,7 @@ impl Endpoint {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::io::net::{NetError, Secrets, Traffic};
+    use crate::net::{NetError, Secrets, Traffic};
 
     struct Node {
         endpoint: Endpoint,

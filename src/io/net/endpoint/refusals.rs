@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::io::net::tls::OTHER_NODE;
+use crate::net::tls::OTHER_NODE;
 
 /// The minimum interval between log lines. The log is rate-limited because a refused agent retries for ever, and anyone
 /// can start a handshake.

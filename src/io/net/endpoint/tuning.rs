@@ -9,7 +9,7 @@ use quinn::congestion::CubicConfig;
 use quinn::{MtuDiscoveryConfig, ServerConfig, TransportConfig, VarInt};
 use socket2::{Domain, Protocol, Socket, Type};
 
-use crate::io::net::device::{self, Binding};
+use crate::net::device::{self, Binding};
 
 const KIB: u32 = 1024;
 const MIB: u32 = 1024 * KIB;

@@ -6,19 +6,19 @@ use std::time::{Duration, SystemTime};
 
 use rcgen::{KeyPair, PKCS_ED25519};
 use rustls::pki_types::CertificateDer;
+use seam_types::model::NodeName;
 
 use super::verify::Trust;
 use super::{NodeIdentity, TlsError, content};
-use crate::base::model::NodeName;
-use crate::io::net::Secrets;
-use crate::io::net::certs::CertsError;
-use crate::io::net::secret::id_in;
+use crate::net::Secrets;
+use crate::net::certs::CertsError;
+use crate::net::secret::id_in;
 
 /// The lifetime of a self-issued certificate. A certificate is renewed after at most [`MAX_RENEWAL_INTERVAL`], so even
 /// a peer whose clock is a day ahead always sees at least half a day of validity left.
 const VALID: Duration = Duration::from_secs(48 * 3600);
 /// The longest time between two renewals, and the default.
-pub(crate) const MAX_RENEWAL_INTERVAL: Duration = Duration::from_secs(12 * 3600);
+pub const MAX_RENEWAL_INTERVAL: Duration = Duration::from_secs(12 * 3600);
 
 /// The state needed for renewal.
 #[derive(Clone)]
@@ -33,7 +33,7 @@ impl NodeIdentity {
     ///
     /// The new identity reuses the key of `previous`, so signed records and open connections stay valid across renewals
     /// and rotations.
-    pub(crate) fn from_secrets(
+    pub fn from_secrets(
         cluster: &str,
         node: &NodeName,
         secrets: &Secrets,
@@ -61,12 +61,12 @@ impl NodeIdentity {
     }
 
     /// The cluster secrets that this identity was issued from, if any.
-    pub(crate) fn secrets(&self) -> Option<&Secrets> {
+    pub fn secrets(&self) -> Option<&Secrets> {
         self.self_issued.as_ref().map(|issued| &issued.secrets)
     }
 
     /// Whether a certificate that was verified earlier is from a secret that this node still accepts.
-    pub(crate) fn accepts_secret_of(&self, certificate: &[u8]) -> bool {
+    pub fn accepts_secret_of(&self, certificate: &[u8]) -> bool {
         let certificate = CertificateDer::from(certificate);
         let (Some(secrets), Ok(parsed)) = (self.secrets(), webpki::EndEntityCert::try_from(&certificate)) else {
             return false;
@@ -77,7 +77,7 @@ impl NodeIdentity {
     /// Returns a renewed identity if the current certificate is self-issued and at least `interval` old. The age is
     /// measured on the wall clock, because peers check validity against theirs. Setting the clock back or suspending
     /// the host can therefore trigger a renewal too.
-    pub(crate) fn renew_if_due(&self, interval: Duration) -> Option<Result<Self, TlsError>> {
+    pub fn renew_if_due(&self, interval: Duration) -> Option<Result<Self, TlsError>> {
         let SelfIssued { secrets, at } = self.self_issued.as_ref()?;
         let is_fresh = at.elapsed().is_ok_and(|age| age < interval);
         (!is_fresh).then(|| Self::from_secrets(self.cluster(), &self.node, secrets, Some(self)))

@@ -7,10 +7,10 @@ use rustls::crypto::{ring as provider, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, TrustAnchor, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, OtherError, SignatureScheme};
+use seam_types::model::NodeName;
 use webpki::{EndEntityCert, KeyUsage};
 
-use crate::base::model::NodeName;
-use crate::io::net::secret::id_in;
+use crate::net::secret::id_in;
 
 /// The text with which a refusal message begins if the peer belongs to the cluster, but is not the expected node.
 pub(crate) const OTHER_NODE: &str = "this is ";

@@ -5,11 +5,11 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 
+use seam_cores::nics::ranks::{self, EngineLayout};
+use seam_types::core::Mono;
 use tempfile::TempDir;
 
 use super::*;
-use crate::base::core::Mono;
-use crate::cores::nics::ranks::{self, EngineLayout};
 
 const COMPUTE: &str = "MT_0000000838";
 const STORAGE: &str = "MT_0000000834";

@@ -4,7 +4,7 @@
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-use crate::io::trace::{Lines, MAX_TOKENS, TraceError};
+use crate::trace::{Lines, MAX_TOKENS, TraceError};
 
 const SCHEMA: &str = "dynamo.request.trace.v1";
 const EVENT_TYPE: &str = "request_end";
@@ -32,35 +32,35 @@ impl<R> Event<R> {
 
 /// A request that has ended. Durations are in milliseconds.
 #[derive(Debug, Default, Deserialize)]
-pub(crate) struct Record {
-    pub(crate) request_id: Option<String>,
-    pub(crate) x_request_id: Option<String>,
+pub struct Record {
+    pub request_id: Option<String>,
+    pub x_request_id: Option<String>,
     input_tokens: Option<u64>,
-    pub(crate) output_tokens: Option<u64>,
-    pub(crate) cached_tokens: Option<u64>,
+    pub output_tokens: Option<u64>,
+    pub cached_tokens: Option<u64>,
     /// The arrival, in Unix time.
-    pub(crate) request_received_ms: Option<f64>,
+    pub request_received_ms: Option<f64>,
     /// The time from the request's arrival to its dispatch.
-    pub(crate) prefill_wait_time_ms: Option<f64>,
+    pub prefill_wait_time_ms: Option<f64>,
     prefill_time_ms: Option<f64>,
     /// The time from the request's arrival to the prefill's result. Despite its name, it excludes the KV transfer.
     ttft_ms: Option<f64>,
     /// The KV transfer time, measured from the prefill's result to the decode worker's first token.
-    pub(crate) kv_transfer_estimated_latency_ms: Option<f64>,
-    pub(crate) total_time_ms: Option<f64>,
-    pub(crate) worker: Option<Workers>,
+    pub kv_transfer_estimated_latency_ms: Option<f64>,
+    pub total_time_ms: Option<f64>,
+    pub worker: Option<Workers>,
     replay: Option<Prompt>,
     /// The time of the event, by which a file is ordered.
     #[serde(skip)]
-    pub(crate) written_ms: f64,
+    pub written_ms: f64,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize)]
-pub(crate) struct Workers {
-    pub(crate) prefill_worker_id: Option<u64>,
-    pub(crate) prefill_dp_rank: Option<u16>,
-    pub(crate) decode_worker_id: Option<u64>,
-    pub(crate) decode_dp_rank: Option<u16>,
+pub struct Workers {
+    pub prefill_worker_id: Option<u64>,
+    pub prefill_dp_rank: Option<u16>,
+    pub decode_worker_id: Option<u64>,
+    pub decode_dp_rank: Option<u16>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -115,12 +115,12 @@ impl Record {
         Ok(())
     }
 
-    pub(crate) fn prompt_tokens(&self) -> Option<u64> {
+    pub fn prompt_tokens(&self) -> Option<u64> {
         self.input_tokens.or(self.replay.as_ref().and_then(|prompt| prompt.input_length))
     }
 
     /// The time from the arrival to the prefill's result.
-    pub(crate) fn prefilled_after_ms(&self) -> Option<f64> {
+    pub fn prefilled_after_ms(&self) -> Option<f64> {
         self.ttft_ms.or_else(|| Some(self.prefill_wait_time_ms? + self.prefill_time_ms?))
     }
 }

@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use super::record::Record;
-use crate::io::trace::{Lines, TraceError, open_lines};
+use crate::trace::{Lines, TraceError, open_lines};
 
 /// The maximum line length. It is higher than for other traces, because a line contains a hash for each block of its
 /// prompt.
@@ -13,11 +13,11 @@ const MAX_LINE_BYTES: u64 = 16 * 1024 * 1024;
 
 /// A summary of the input that was not read as requests.
 #[derive(Debug, Default)]
-pub(crate) struct Remainder {
+pub struct Remainder {
     /// The number of lines with another schema or event type.
-    pub(crate) other_events: u64,
+    pub other_events: u64,
     /// The files that end in the middle of a record, which happens while the frontend is still writing a file.
-    pub(crate) cut_files: Vec<String>,
+    pub cut_files: Vec<String>,
 }
 
 pub(super) struct Segment {

@@ -8,7 +8,7 @@ use std::path::Path;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::io::trace::TraceError;
+use crate::trace::TraceError;
 
 const MAX_FILE_BYTES: u64 = 64 * 1024 * 1024;
 const MAX_NAME_CHARS: usize = 253;
@@ -71,7 +71,7 @@ impl WorkerNames {
         }
     }
 
-    pub(crate) fn name_of(&self, id: u64) -> String {
+    pub fn name_of(&self, id: u64) -> String {
         self.0.get(&id).cloned().unwrap_or_else(|| id.to_string())
     }
 }

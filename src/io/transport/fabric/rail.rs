@@ -6,17 +6,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use seam_types::model::NodeName;
 use tokio_util::task::TaskTracker;
 
 use super::Fabric;
 use super::receive::{self, Session};
 use super::send::{self, Outbound};
-use crate::base::model::NodeName;
-use crate::io::arena::Arena;
-use crate::io::net::{Endpoint, EndpointOptions, NetError, NodeIdentity, Traffic};
-use crate::io::transport::dial::Dialer;
-use crate::io::transport::slots::Slots;
-use crate::io::transport::{Backend, BoxFuture, Landing, PathError, Peer, Write, Written};
+use crate::arena::Arena;
+use crate::net::{Endpoint, EndpointOptions, NetError, NodeIdentity, Traffic};
+use crate::transport::dial::Dialer;
+use crate::transport::slots::Slots;
+use crate::transport::{Backend, BoxFuture, Landing, PathError, Peer, Write, Written};
 
 /// The maximum number of cached links; the least recently used is evicted.
 const MAX_LINKS: usize = 1_024;
@@ -92,7 +92,7 @@ impl FabricRail {
         Ok(Self::on_endpoint(Endpoint::bind_with(bind, identity, Traffic::Fabric, options)?, fabric, arena, landing))
     }
 
-    pub(crate) fn on_endpoint(
+    pub fn on_endpoint(
         endpoint: Endpoint,
         fabric: Arc<dyn Fabric>,
         arena: Arc<Arena>,
@@ -198,7 +198,7 @@ async fn close(fabric: &dyn Fabric, rail: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::io::transport::fabric::{FabricError, Greeting, Welcome};
+    use crate::transport::fabric::{FabricError, Greeting, Welcome};
 
     struct Hangs;
 

@@ -5,18 +5,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use seam_types::codec::{self, Wire};
+use seam_types::model::{LeaseId, NodeName};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::rail::{MAX_PEER_SESSIONS, MAX_SESSIONS, Shared};
 use super::wire::{Done, Outcome, Reply, Request, truncate};
 use super::{Entry, MAX_GREETING, Welcome};
-use crate::base::codec::{self, Wire};
-use crate::base::model::{LeaseId, NodeName};
-use crate::io::arena::{Arena, OutOfArena, Run};
-use crate::io::net::frame::{FrameError, read_frame};
-use crate::io::net::{Connection, Endpoint, ReadError, RecvStream, SendStream};
-use crate::io::transport::stream::{CODE_CANCELLED, CODE_MALFORMED, CODE_RESPONDED, read_message, send_message};
+use crate::arena::{Arena, OutOfArena, Run};
+use crate::net::frame::{FrameError, read_frame};
+use crate::net::{Connection, Endpoint, ReadError, RecvStream, SendStream};
+use crate::transport::stream::{CODE_CANCELLED, CODE_MALFORMED, CODE_RESPONDED, read_message, send_message};
 
 /// The timeout for reading a request or writing a response.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);

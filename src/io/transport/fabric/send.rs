@@ -5,19 +5,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use seam_types::model::{Extent, LeaseId, NodeName};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use super::rail::Shared;
 use super::wire::{Done, Outcome, Reply, Request};
 use super::{FabricError, Greeting, Link, Piece, Put};
-use crate::base::model::{Extent, LeaseId, NodeName};
-use crate::io::arena::{Arena, Run};
-use crate::io::net::RecvStream;
-use crate::io::transport::blocks::{Deadline, Elapsed, Part, Reader};
-use crate::io::transport::dial::{Purpose, millis};
-use crate::io::transport::stream::{CODE_CANCELLED, CODE_UNFINISHED, Outgoing, gone, open, read_message, send_message};
-use crate::io::transport::{PathError, Peer, Write, Written, check_probe};
+use crate::arena::{Arena, Run};
+use crate::net::RecvStream;
+use crate::transport::blocks::{Deadline, Elapsed, Part, Reader};
+use crate::transport::dial::{Purpose, millis};
+use crate::transport::stream::{CODE_CANCELLED, CODE_UNFINISHED, Outgoing, gone, open, read_message, send_message};
+use crate::transport::{PathError, Peer, Write, Written, check_probe};
 
 /// Bytes hashed between yields to the runtime.
 const HASH_CHUNK_BYTES: u64 = 256 * 1024;

@@ -1,11 +1,11 @@
 //! The messages of a fabric rail. Each stream begins with a [`Request`].
 
+use seam_cores::mesh::first::Extent;
+use seam_types::codec::Wire;
+use seam_types::model::LeaseId;
 use serde::{Deserialize, Serialize};
 
 use super::MAX_GREETING;
-use crate::base::codec::Wire;
-use crate::base::model::LeaseId;
-use crate::cores::mesh::first::Extent;
 
 /// The longest refusal message, in characters; longer ones are truncated.
 const MAX_REASON: usize = 256;
@@ -104,9 +104,9 @@ impl Wire for Outcome {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use seam_types::codec::{decode, encode};
 
     use super::*;
-    use crate::base::codec::{decode, encode};
 
     #[test]
     fn the_wire_encoding_is_stable() {
@@ -136,7 +136,7 @@ mod tests {
         encode(&Request::Hello { greeting: long.clone() }).unwrap();
         encode(&Reply::Welcome { session: u64::MAX, welcome: long }).unwrap();
         encode(&Outcome::Refused(truncate(&"𝄞".repeat(10_000)))).unwrap();
-        let extents = vec![Extent { offset: u64::from(u32::MAX), bytes: 65_536 }; crate::cores::ledger::MAX_EXTENTS];
+        let extents = vec![Extent { offset: u64::from(u32::MAX), bytes: 65_536 }; seam_cores::ledger::MAX_EXTENTS];
         encode(&Reply::Place { extents, number: u64::MAX }).unwrap();
     }
 

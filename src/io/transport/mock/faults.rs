@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use rand::Rng;
+use seam_types::fault::{Drawn, FaultPattern, MIN_LATENCY_MS};
+use seam_types::model::{NodeName, coded};
 use serde::{Deserialize, Serialize};
-
-use crate::base::fault::{Drawn, FaultPattern, MIN_LATENCY_MS};
-use crate::base::model::{NodeName, coded};
 
 const MAX_BASE_MS: f64 = 60_000.0;
 const MAX_BANDWIDTH_GBPS: f64 = 10_000.0;

@@ -2,8 +2,9 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use seam_types::model::Extent;
+
 use super::*;
-use crate::base::model::Extent;
 
 const INNER: Duration = Duration::from_micros(50);
 const DEADLINE: Duration = Duration::from_millis(500);

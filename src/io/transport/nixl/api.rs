@@ -5,7 +5,7 @@ use std::path::Path;
 
 use libloading::Library;
 
-use crate::io::transport::loader;
+use crate::transport::loader;
 
 /// An opaque NIXL object.
 pub(super) type Handle = *mut c_void;

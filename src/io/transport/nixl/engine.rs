@@ -4,16 +4,17 @@ use std::ffi::CString;
 use std::rc::Rc;
 use std::time::Duration;
 
+use seam_types::model::NodeName;
+
 use super::NixlConfig;
 use super::fabric::NixlError;
 use super::library::{self, Found};
 use super::objects::{Agent, Registered, Request};
-use crate::base::model::NodeName;
-use crate::io::transport::fabric::FabricError;
-use crate::io::transport::worker::{Announcement, Area, Ends, Engine, Members, Memory, Progress, Span};
+use crate::transport::fabric::FabricError;
+use crate::transport::worker::{Announcement, Area, Ends, Engine, Members, Memory, Progress, Span};
 
 /// A NIXL agent and its registered memory. The field order is the drop order.
-pub(crate) struct NixlEngine {
+pub struct NixlEngine {
     _registered: [Registered; 2],
     agent: Rc<Agent>,
 }

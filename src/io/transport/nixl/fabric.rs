@@ -3,11 +3,12 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use seam_types::model::NodeName;
+
 use super::engine::NixlEngine;
 use super::{LibraryError, NixlConfig, find};
-use crate::base::model::NodeName;
-use crate::io::arena::Arena;
-use crate::io::transport::worker::{Memory, Threaded, Worker};
+use crate::arena::Arena;
+use crate::transport::worker::{Memory, Threaded, Worker};
 
 /// An error starting NIXL on this host.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -9,9 +9,9 @@ use super::api::{
     AgentConfig, Api, DRAM, Handle, IN_PROGRESS, INVALID_PARAM, INVALID_STATE, SUCCESS, Status, VRAM, WRITE, describe,
 };
 use super::fabric::NixlError;
-use crate::io::arena::Segment;
-use crate::io::transport::fabric::FabricError;
-use crate::io::transport::worker::{Ends, Progress, Region, Span};
+use crate::arena::Segment;
+use crate::transport::fabric::FabricError;
+use crate::transport::worker::{Ends, Progress, Region, Span};
 
 /// The sleep between polls of NIXL's progress thread, in microseconds.
 const PROGRESS_DELAY_US: u64 = 100;

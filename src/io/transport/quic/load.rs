@@ -9,15 +9,15 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
+use seam_types::model::NodeName;
 use tokio::time::Instant;
 
 use super::wire::{Reply, Request};
-use crate::base::model::NodeName;
-use crate::io::net::{RecvStream, SendStream};
-use crate::io::transport::Peer;
-use crate::io::transport::blocks::Deadline;
-use crate::io::transport::dial::{Dialer, Purpose, millis};
-use crate::io::transport::stream::{open, read_message, send_message};
+use crate::net::{RecvStream, SendStream};
+use crate::transport::Peer;
+use crate::transport::blocks::Deadline;
+use crate::transport::dial::{Dialer, Purpose, millis};
+use crate::transport::stream::{open, read_message, send_message};
 
 /// The longest period that a responder looks back.
 const MAX_PERIOD: Duration = Duration::from_secs(10);
@@ -30,10 +30,10 @@ type StalledSince = Box<dyn Fn(Instant) -> Duration + Send + Sync>;
 
 /// A responder's load during a period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ResponderLoad {
-    pub(crate) stalled: Duration,
+pub struct ResponderLoad {
+    pub stalled: Duration,
     /// The number of bulk probes that the responder served for hosts other than the one asking.
-    pub(crate) bulk_probes: u32,
+    pub bulk_probes: u32,
 }
 
 impl ResponderLoad {
@@ -139,12 +139,13 @@ fn micros(duration: Duration) -> u32 {
 mod tests {
     use std::sync::Arc;
 
+    use seam_types::model::{Extent, LeaseId};
+
     use super::*;
-    use crate::base::model::{Extent, LeaseId};
-    use crate::io::arena::Arena;
-    use crate::io::net::NodeIdentity;
-    use crate::io::transport::quic::QuicRail;
-    use crate::io::transport::{Backend, BoxFuture, Landing};
+    use crate::arena::Arena;
+    use crate::net::NodeIdentity;
+    use crate::transport::quic::QuicRail;
+    use crate::transport::{Backend, BoxFuture, Landing};
 
     #[test]
     fn the_bytes_of_a_report_are_stable() {

@@ -5,19 +5,19 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use seam_cores::health::pace::SCREENING_BYTES;
+use seam_types::codec;
+use seam_types::model::{Extent, LeaseId, NodeName};
 use tokio::time::timeout;
 use tokio_util::task::TaskTracker;
 
 use super::wire::{MAX_MESSAGE, PART_HEAD, Reply, Request};
 use super::{SMALL_PROBE_BYTES, Shared};
-use crate::base::codec;
-use crate::base::model::{Extent, LeaseId, NodeName};
-use crate::cores::health::pace::SCREENING_BYTES;
-use crate::io::arena::{BadExtents, Run};
-use crate::io::net::frame::{read_frame, write_frame};
-use crate::io::net::{Connection, Endpoint, ReadError, RecvStream, SendStream};
-use crate::io::transport::MAX_PROBE_BYTES;
-use crate::io::transport::stream::{CODE_CANCELLED, CODE_MALFORMED, CODE_RESPONDED};
+use crate::arena::{BadExtents, Run};
+use crate::net::frame::{read_frame, write_frame};
+use crate::net::{Connection, Endpoint, ReadError, RecvStream, SendStream};
+use crate::transport::MAX_PROBE_BYTES;
+use crate::transport::stream::{CODE_CANCELLED, CODE_MALFORMED, CODE_RESPONDED};
 
 /// The timeout for reading a request or writing a response.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -178,8 +178,8 @@ enum LandError {
     Broken(ReadError),
 }
 
-impl From<crate::io::arena::OutOfArena> for LandError {
-    fn from(error: crate::io::arena::OutOfArena) -> Self {
+impl From<crate::arena::OutOfArena> for LandError {
+    fn from(error: crate::arena::OutOfArena) -> Self {
         Self::Extents(error.into())
     }
 }
@@ -303,7 +303,7 @@ async fn send_reply(out: &mut SendStream, reply: &Reply) -> Result<(), ()> {
 }
 
 /// Aborts both directions of a stream, unless the peer has already ended them.
-fn abort(out: &mut SendStream, incoming: &mut RecvStream, code: crate::io::net::VarInt) {
+fn abort(out: &mut SendStream, incoming: &mut RecvStream, code: crate::net::VarInt) {
     let _ = out.reset(code);
     let _ = incoming.stop(code);
 }

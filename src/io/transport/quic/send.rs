@@ -4,17 +4,17 @@ use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use seam_types::model::NodeName;
 use tokio::sync::watch;
 
 use super::SMALL_PROBE_BYTES;
 use super::wire::{Reply, Request};
-use crate::base::model::NodeName;
-use crate::io::arena::{Arena, Run};
-use crate::io::net::{RecvStream, SendStream};
-use crate::io::transport::blocks::{Deadline, Part, Reader};
-use crate::io::transport::dial::{Dialer, Purpose, millis};
-use crate::io::transport::stream::{gone, open, read_error, read_message, send_message, write_error};
-use crate::io::transport::{PathError, Peer, Write, Written, check_probe};
+use crate::arena::{Arena, Run};
+use crate::net::{RecvStream, SendStream};
+use crate::transport::blocks::{Deadline, Part, Reader};
+use crate::transport::dial::{Dialer, Purpose, millis};
+use crate::transport::stream::{gone, open, read_error, read_message, send_message, write_error};
+use crate::transport::{PathError, Peer, Write, Written, check_probe};
 
 /// Bytes that are read, hashed and handed to the connection at a time.
 const CHUNK: usize = 256 * 1024;

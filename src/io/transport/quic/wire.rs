@@ -1,9 +1,8 @@
 //! The messages on a rail's streams.
 
+use seam_types::codec::Wire;
+use seam_types::model::LeaseId;
 use serde::{Deserialize, Serialize};
-
-use crate::base::codec::Wire;
-use crate::base::model::LeaseId;
 
 /// The longest message, in bytes.
 pub(super) const MAX_MESSAGE: usize = 2_048;
@@ -60,9 +59,9 @@ impl Wire for Reply {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use seam_types::codec::{CodecError, decode, encode};
 
     use super::*;
-    use crate::base::codec::{CodecError, decode, encode};
 
     #[test]
     fn the_wire_encoding_is_stable() {

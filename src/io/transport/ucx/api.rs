@@ -8,7 +8,7 @@
 use std::ffi::{CStr, c_char, c_int, c_uint, c_void};
 use std::path::Path;
 
-use crate::io::transport::loader;
+use crate::transport::loader;
 
 /// An opaque UCX object.
 pub(super) type Handle = *mut c_void;

@@ -12,8 +12,8 @@ use super::api::{
 };
 use super::objects::{ANNOUNCES, Request, Ucp};
 use super::transports::{Chosen, printed};
-use crate::io::transport::fabric::FabricError;
-use crate::io::transport::worker::{Announcement, Area, Progress, Span};
+use crate::transport::fabric::FabricError;
+use crate::transport::worker::{Announcement, Area, Progress, Span};
 
 /// The maximum number of transports queried per endpoint.
 const MAX_TRANSPORTS: usize = 32;

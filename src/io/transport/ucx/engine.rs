@@ -5,16 +5,17 @@ use std::os::fd::BorrowedFd;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use seam_types::model::NodeName;
+
 use super::UcxConfig;
 use super::endpoint::{Closed, Closing, Endpoint};
 use super::fabric::{Expected, Keys, UcxError};
 use super::library::are_compatible;
 use super::objects::{Request, Ucp, requested_tls, sys};
 use super::transports::{Host, doubt, listed};
-use crate::base::model::NodeName;
-use crate::io::transport::fabric::FabricError;
-use crate::io::transport::waker::wait;
-use crate::io::transport::worker::{Announcement, Area, Ends, Engine, Members, Memory, Progress, Span};
+use crate::transport::fabric::FabricError;
+use crate::transport::waker::wait;
+use crate::transport::worker::{Announcement, Area, Ends, Engine, Members, Memory, Progress, Span};
 
 /// The timeout for closing all endpoints at shutdown.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -23,7 +24,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 const SETTLE: Duration = Duration::from_millis(50);
 
 /// A UCX worker with mapped memory, and its endpoints. The field order is the drop order.
-pub(crate) struct UcxEngine {
+pub struct UcxEngine {
     endpoints: HashMap<u64, Endpoint>,
     closing: Vec<Closing>,
     next: u64,

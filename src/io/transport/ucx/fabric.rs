@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::engine::UcxEngine;
 use super::{LibraryError, UcxConfig, find};
-use crate::io::arena::Arena;
-use crate::io::transport::worker::{Memory, Threaded, Worker};
+use crate::arena::Arena;
+use crate::transport::worker::{Memory, Threaded, Worker};
 
 /// An error starting UCX on this host.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

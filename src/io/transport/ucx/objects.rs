@@ -16,9 +16,9 @@ use super::api::{
 };
 use super::fabric::UcxError;
 use super::{UcxConfig, library};
-use crate::io::arena::Segment;
-use crate::io::transport::fabric::FabricError;
-use crate::io::transport::worker::{Announcement, Area, Memory, Progress, Region};
+use crate::arena::Segment;
+use crate::transport::fabric::FabricError;
+use crate::transport::worker::{Announcement, Area, Memory, Progress, Region};
 
 /// The id of the active message that announces a completed put.
 pub(super) const ANNOUNCES: u32 = 0x5EA;

@@ -10,7 +10,7 @@ use std::path::Path;
 use libloading::Library;
 use rdma_sys as sys;
 
-use crate::io::transport::loader;
+use crate::transport::loader;
 
 /// The library's file.
 const NAME: &str = "libibverbs.so.1";

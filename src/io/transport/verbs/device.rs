@@ -285,7 +285,7 @@ fn open(api: &Api, name: &str) -> Result<*mut sys::ibv_context, VerbsError> {
 mod tests {
     use super::super::event_loop::fault;
     use super::*;
-    use crate::io::transport::fabric::FabricError;
+    use crate::transport::fabric::FabricError;
 
     #[test]
     fn an_unreachable_peer_is_not_a_local_fault() {

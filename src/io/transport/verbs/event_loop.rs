@@ -15,9 +15,9 @@ use super::plan::Limits;
 use super::queue_pair::{Channel, QueuePair};
 use super::region::Region;
 use super::worker::{Command, Ready, Releases, Shared};
-use crate::io::arena::Arena;
-use crate::io::transport::fabric::{FabricError, Put, scratch};
-use crate::io::transport::waker::wait;
+use crate::arena::Arena;
+use crate::transport::fabric::{FabricError, Put, scratch};
+use crate::transport::waker::wait;
 
 /// The maximum number of commands per iteration, so that completions are not starved.
 const MAX_COMMANDS_PER_ITERATION: usize = 64;

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use seam_types::codec;
+use seam_types::model::NodeName;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
@@ -14,14 +16,10 @@ use super::plan::Plan;
 use super::queue_pair::QueuePair;
 use super::worker::{Ready, Worker};
 use super::{VerbsConfig, VerbsError, event_loop};
-use crate::base::codec;
-use crate::base::model::NodeName;
-use crate::io::arena::Arena;
-use crate::io::transport::fabric::scratch::{self, HALF};
-use crate::io::transport::fabric::{
-    Arrivals, Entry, Fabric, FabricError, Greeting, Link, Opening, Piece, Put, Welcome,
-};
-use crate::io::transport::{BoxFuture, MAX_PROBE_BYTES};
+use crate::arena::Arena;
+use crate::transport::fabric::scratch::{self, HALF};
+use crate::transport::fabric::{Arrivals, Entry, Fabric, FabricError, Greeting, Link, Opening, Piece, Put, Welcome};
+use crate::transport::{BoxFuture, MAX_PROBE_BYTES};
 
 /// A port of a device with an arena registered.
 pub struct Verbs {
@@ -40,7 +38,7 @@ impl Verbs {
     }
 
     /// Like [`start`](Self::start), but uses the GID of `address` if the port has it and no index is configured.
-    pub(crate) fn start_at(
+    pub fn start_at(
         config: &VerbsConfig,
         address: Option<IpAddr>,
         receives: bool,

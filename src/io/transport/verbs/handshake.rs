@@ -1,10 +1,10 @@
 //! The handshake messages of a verbs link, and their validation.
 
+use seam_types::codec::{self, Wire};
 use serde::{Deserialize, Serialize};
 
 use super::sysfs::is_ipv4;
-use crate::base::codec::{self, Wire};
-use crate::io::transport::fabric::FabricError;
+use crate::transport::fabric::FabricError;
 
 /// The width of queue pair numbers and packet sequence numbers (PSNs), in bits.
 const NUMBER_BITS: u32 = 24;

@@ -12,7 +12,7 @@ use super::plan::Plan;
 use super::queue_pair::{QueuePair, Request};
 use super::status;
 use super::window::Window;
-use crate::io::transport::fabric::{Arrivals, FabricError, Put};
+use crate::transport::fabric::{Arrivals, FabricError, Put};
 
 /// The time for an aborted put's last writes to drain before the queue pair is stopped.
 const DRAIN: Duration = Duration::from_secs(3);

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use crate::io::transport::fabric::Piece;
+use crate::transport::fabric::Piece;
 
 /// The limits on one work request.
 #[derive(Clone, Copy, Debug)]

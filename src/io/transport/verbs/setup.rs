@@ -12,7 +12,7 @@ use super::handshake::{self, End};
 use super::queue_pair::{Channel, QueuePair, RetrySettings, Slot};
 use super::resolver::Resolver;
 use super::window::MAX_WRITES;
-use crate::io::transport::fabric::FabricError;
+use crate::transport::fabric::FabricError;
 
 /// The maximum number of queue pairs open at once, including those that are not connected yet; further ones are
 /// refused.

@@ -1,6 +1,6 @@
 //! Maps work completion statuses to errors.
 
-use crate::io::transport::fabric::FabricError;
+use crate::transport::fabric::FabricError;
 
 /// `IBV_WC_SUCCESS`.
 #[cfg(feature = "verbs")]

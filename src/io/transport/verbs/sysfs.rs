@@ -249,7 +249,7 @@ impl Port {
     }
 
     /// Whether the port has reliable-connection queue pairs. AWS's EFA, whose link layer is unknown, has none.
-    pub(crate) fn has_connections(&self) -> bool {
+    pub fn has_connections(&self) -> bool {
         self.layer != "Unknown"
     }
 
@@ -373,7 +373,7 @@ pub(crate) fn is_representor(folder: &Path) -> bool {
 }
 
 /// If `config` names neither a device nor a port, fills in the port that has `address`.
-pub(crate) fn at_address(root: &Path, config: VerbsConfig, address: IpAddr) -> VerbsConfig {
+pub fn at_address(root: &Path, config: VerbsConfig, address: IpAddr) -> VerbsConfig {
     if config.device.is_some() || config.port.is_some() {
         return config;
     }
@@ -411,7 +411,7 @@ pub fn choose(root: &Path, config: &VerbsConfig) -> Result<Chosen, NoPort> {
 }
 
 /// Like [`choose`], but prefers the GID of `address` unless an index is configured.
-pub(crate) fn choose_for(root: &Path, config: &VerbsConfig, address: Option<IpAddr>) -> Result<Chosen, NoPort> {
+pub fn choose_for(root: &Path, config: &VerbsConfig, address: Option<IpAddr>) -> Result<Chosen, NoPort> {
     let all = ports(root);
     if all.is_empty() {
         return Err(NoPort::NoDevice);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::device::{Device, VerbsError};
 use super::sysfs;
-use crate::io::transport::waker::{Waker, wait};
+use crate::transport::waker::{Waker, wait};
 
 /// The polling interval, in addition to the device's own events.
 const INTERVAL: Duration = Duration::from_secs(1);

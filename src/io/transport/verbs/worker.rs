@@ -17,10 +17,10 @@ use super::queue_pair::Channel;
 use super::setup::Setup;
 use super::watch::PortWatch;
 use super::{VerbsConfig, VerbsError};
-use crate::io::arena::Arena;
-use crate::io::transport::fabric::{FabricError, Put};
-use crate::io::transport::starting;
-use crate::io::transport::waker::Waker;
+use crate::arena::Arena;
+use crate::transport::fabric::{FabricError, Put};
+use crate::transport::starting;
+use crate::transport::waker::Waker;
 
 /// The capacity of the command queue; further commands are refused.
 const MAX_COMMANDS: usize = 1_024;

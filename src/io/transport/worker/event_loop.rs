@@ -9,13 +9,13 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, TryRecvError};
 use std::time::{Duration, Instant};
 
+use seam_types::model::NodeName;
 use tokio::sync::oneshot;
 
 use super::put::{AbortTimeouts, Step, Transfer};
 use super::{Command, Engine, MAX_COMMANDS, Members, Memory, Progress};
-use crate::base::model::NodeName;
-use crate::io::transport::fabric::{FabricError, Put};
-use crate::io::transport::waker::Waker;
+use crate::transport::fabric::{FabricError, Put};
+use crate::transport::waker::Waker;
 
 /// The maximum number of puts in flight; further ones are refused.
 const MAX_TRANSFERS: usize = 4_096;

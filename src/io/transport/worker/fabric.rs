@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
+use seam_types::codec::{self, Wire};
+use seam_types::model::NodeName;
 use serde::{Deserialize, Serialize};
 
 use super::link::{Target, WorkerEntry, WorkerLink};
 use super::{Engine, Worker};
-use crate::base::codec::{self, Wire};
-use crate::base::model::NodeName;
-use crate::io::transport::BoxFuture;
-use crate::io::transport::fabric::{Fabric, FabricError, Greeting, Link, MAX_GREETING, Opening, Welcome};
+use crate::transport::BoxFuture;
+use crate::transport::fabric::{Fabric, FabricError, Greeting, Link, MAX_GREETING, Opening, Welcome};
 
 /// The welcome message: the data that a peer needs to write into this arena.
 #[derive(Serialize, Deserialize)]
@@ -25,7 +25,7 @@ impl<E: Engine> Wire for WelcomeMessage<E> {
 }
 
 /// A library owned by a worker thread. Implementing this provides `Fabric`.
-pub(in crate::io::transport) trait Threaded: Send + Sync + 'static {
+pub(in crate::transport) trait Threaded: Send + Sync + 'static {
     type Engine: Engine;
 
     fn worker(&self) -> &Arc<Worker<Self::Engine>>;
@@ -82,7 +82,7 @@ impl<E: Engine> Opening for WorkerOpening<E> {
 mod tests {
     use super::super::event_loop::tests::Scripted;
     use super::*;
-    use crate::io::arena::Arena;
+    use crate::arena::Arena;
 
     struct Library(Arc<Worker<Scripted>>);
 

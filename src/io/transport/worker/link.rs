@@ -3,17 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use seam_types::model::NodeName;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
 use super::fabric::WelcomeMessage;
 use super::members::Token;
 use super::{Announcement, Area, Engine, Job, Remote, Worker};
-use crate::base::model::NodeName;
-use crate::io::arena::Segment;
-use crate::io::transport::fabric::scratch::HALF;
-use crate::io::transport::fabric::{Arrivals, Entry, FabricError, Link, Piece, Put};
-use crate::io::transport::{BoxFuture, MAX_PROBE_BYTES};
+use crate::arena::Segment;
+use crate::transport::fabric::scratch::HALF;
+use crate::transport::fabric::{Arrivals, Entry, FabricError, Link, Piece, Put};
+use crate::transport::{BoxFuture, MAX_PROBE_BYTES};
 
 /// The library-independent part of a welcome: the addresses to write to, and the token for announcements.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

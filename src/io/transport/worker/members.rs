@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use serde::{Deserialize, Serialize};
 
-use crate::io::transport::fabric::{Arrivals, FabricError};
+use crate::transport::fabric::{Arrivals, FabricError};
 
 /// A random token issued to one peer, so that no peer can announce for another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -9,8 +9,8 @@ use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use super::{Announcement, Area, Ends, Engine, Memory, Progress, Span};
-use crate::io::arena::Segment;
-use crate::io::transport::fabric::{FabricError, Piece, Put};
+use crate::arena::Segment;
+use crate::transport::fabric::{FabricError, Piece, Put};
 
 /// The maximum size of a chunk, in bytes. It is small enough that copying a chunk on this thread blocks other puts for
 /// only a few milliseconds.

@@ -17,7 +17,7 @@ pub(crate) const AXIS: Face = Face { size: 12.0, bold: false, ink: Ink::Muted };
 /// A text style.
 #[derive(Clone, Copy)]
 pub(crate) struct Face {
-    pub(crate) size: f64,
+    pub size: f64,
     pub(crate) bold: bool,
     pub(crate) ink: Ink,
 }

@@ -1,12 +1,12 @@
 //! Experiment: Seam against baseline policies, over 90 trials of one request each.
 
+use seam_sim::baselines::Policy;
+use seam_types::model::PathState;
 use serde::ser::{Serialize, SerializeMap, Serializer};
 
 use super::stats::{Share, mean, rounded};
 use super::trials::Trials;
-use crate::base::model::PathState;
-use crate::lab::baselines::Policy;
-use crate::lab::eval::episode::{BadEpisode, Played, Routed};
+use crate::eval::episode::{BadEpisode, Played, Routed};
 
 /// The number of seeds for a random policy. Such a policy runs all trials once per seed, and the results are pooled.
 const SEEDS: u64 = 20;

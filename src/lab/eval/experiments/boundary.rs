@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use seam_types::model::PathState;
 use serde::Serialize;
 
 use super::stats::{Share, dominant, mean, rounded};
 use super::trials::Trials;
-use crate::base::model::PathState;
-use crate::lab::eval::episode::{BadEpisode, Played, Routed};
+use crate::eval::episode::{BadEpisode, Played, Routed};
 
 /// The number of trials per severity.
 const TRIALS: usize = 18;

@@ -1,9 +1,10 @@
 //! The experiments as charts.
 
+use seam_sim::baselines::Policy;
+use seam_types::model::{PathState, Profile};
+
 use super::{BoundaryPoint, Report, ScarcityPoint, Stability, TradeoffPoint};
-use crate::base::model::{PathState, Profile};
-use crate::lab::baselines::Policy;
-use crate::lab::eval::chart::{Axis, BarChart, BarSeries, ChartError, LineChart, Series};
+use crate::eval::chart::{Axis, BarChart, BarSeries, ChartError, LineChart, Series};
 
 /// The footnote of every chart, naming the data's source.
 const SOURCE: &str = "Episodes of the published prototype; continuity with it, no benchmark of a network.";

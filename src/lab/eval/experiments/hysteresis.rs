@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use seam_types::model::PathState;
 use serde::Serialize;
 
 use super::trials::Trials;
-use crate::base::model::PathState;
-use crate::lab::eval::episode::BadEpisode;
+use crate::eval::episode::BadEpisode;
 
 /// The number of samples whose states are listed in `first_24_states`.
 const LISTED: usize = 24;

@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::stats::{Share, mean, rounded};
 use super::trials::Trials;
-use crate::lab::eval::episode::{BadEpisode, Routed};
+use crate::eval::episode::{BadEpisode, Routed};
 
 /// The index of the degraded path among the candidates of every trial.
 const PRIMARY: usize = 0;

@@ -1,8 +1,9 @@
 //! The experiments as tables.
 
+use seam_types::model::{PathState, Profile};
+
 use super::{Report, Stability};
-use crate::base::model::{PathState, Profile};
-use crate::lab::eval::sheet::{Column, Sheet, pct};
+use crate::eval::sheet::{Column, Sheet, pct};
 
 /// One table per experiment, in the published order, with rows grouped by profile.
 #[must_use]

@@ -1,6 +1,6 @@
 //! Percentages, means and modes, rounded as in the published aggregates.
 
-use crate::base::model::PathState;
+use seam_types::model::PathState;
 
 /// A ratio: `met` out of `total`.
 #[derive(Clone, Copy, Default)]

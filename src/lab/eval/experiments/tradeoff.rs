@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use seam_types::model::Outcome;
 use serde::Serialize;
 
 use super::stats::Share;
 use super::trials::Trials;
-use crate::base::model::Outcome;
-use crate::lab::eval::episode::{BadEpisode, Routed};
+use crate::eval::episode::{BadEpisode, Routed};
 
 /// The healthy pool, whose occupancy the experiment raises step by step.
 const HEALTHY: &str = "pool-healthy-tight";

@@ -1,8 +1,9 @@
 //! Runs an experiment's episodes under one policy.
 
-use crate::base::model::Profile;
-use crate::lab::baselines::Policy;
-use crate::lab::eval::episode::{BadEpisode, Chooser, Episode, Played};
+use seam_sim::baselines::Policy;
+use seam_types::model::Profile;
+
+use crate::eval::episode::{BadEpisode, Chooser, Episode, Played};
 
 /// The episodes, and the profile to run them under.
 pub(super) struct Trials {

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use seam_types::model::{PathState, PoolName, Profile, WorkloadName};
 use serde::Serialize;
 
 use super::{Ask, Scenario, ScenarioName, Summary, published, run};
-use crate::base::model::{PathState, PoolName, Profile, WorkloadName};
-use crate::lab::eval::artifacts::PROFILES;
+use crate::eval::artifacts::PROFILES;
 
 /// The seeds over which path states and placements are counted.
 pub const TALLY_SEEDS: Range<u64> = 0..200;

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use seam_types::fault::FaultPattern::{self, Clean, Degraded, Drops, Jitter};
+use seam_types::model::{Capacity, NodeName, PoolName, builtin_workloads};
+
 use super::Binding::{self, May, Must};
 use super::{Ask, Expected, PoolSetup, Scenario, ScenarioName};
-use crate::base::fault::FaultPattern::{self, Clean, Degraded, Drops, Jitter};
-use crate::base::model::{Capacity, NodeName, PoolName, builtin_workloads};
 
 /// Every pool's capacity, in sessions.
 const MAX_CAPACITY: u32 = 8;

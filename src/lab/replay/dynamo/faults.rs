@@ -3,9 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use seam_router::recorded::{RecordedPaths, Route};
+use seam_types::model::PathState;
+
 use super::report::Finding;
-use crate::base::model::PathState;
-use crate::cores::routing::recorded::{RecordedPaths, Route};
 
 const MAX_FINDINGS: usize = 1_024;
 

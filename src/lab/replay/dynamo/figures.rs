@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use seam_findings::series::Histogram;
+use seam_router::recorded::{RecordedPaths, Route};
+
 use super::report::{PairFigures, StageFigures, Verdict};
 use super::requests::Request;
-use crate::cores::console::series::Histogram;
-use crate::cores::routing::recorded::{RecordedPaths, Route};
 
 const MAX_PAIRS: usize = 65_536;
 /// The minimum prompt length for computing a time per token. For shorter prompts, fixed overhead dominates the time.

@@ -3,9 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use seam_router::recorded::RecordedPaths;
+
 use super::figures::Figures;
 use super::report::{Counts, Report};
-use crate::cores::routing::recorded::RecordedPaths;
 
 /// The maximum number of workers or files that are named in each kind of note.
 const MAX_NAMED: usize = 5;

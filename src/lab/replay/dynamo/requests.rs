@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::cores::routing::recorded::{Rank, RecordedPaths};
-use crate::io::trace::dynamo::{Record, WorkerNames};
+use seam_io::trace::dynamo::{Record, WorkerNames};
+use seam_router::recorded::{Rank, RecordedPaths};
 
 /// The maximum number of distinct ranks in a trace. A worker's ranks count as new ones after each restart.
 const MAX_RANKS: usize = 16_384;

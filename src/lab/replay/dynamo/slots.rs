@@ -10,9 +10,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use seam_findings::series::Histogram;
+use seam_router::recorded::Rank;
+
 use super::requests::Request;
-use crate::cores::console::series::Histogram;
-use crate::cores::routing::recorded::Rank;
 
 /// When one request frees a slot for another, the frontend may see the old request's end up to this many milliseconds
 /// after the new request's first token.

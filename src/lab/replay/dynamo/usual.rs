@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use seam_types::stats::quantile;
+
 use super::requests::{Request, Workers};
-use crate::base::stats::quantile;
 
 /// The number of recent on-time handovers that are kept for comparison. Without them, a fault that slows down all paths
 /// would come to look normal.

@@ -1,9 +1,10 @@
 //! Decides what one handover says about its path.
 
+use seam_router::recorded::Measured;
+
 use super::report::Verdict;
 use super::requests::{Handover, Request};
 use super::slots::SlotSince;
-use crate::cores::routing::recorded::Measured;
 
 /// A handover is late if it takes longer than `LATE_FACTOR` times the usual time, plus `SLACK_MS`. The slack allows for
 /// the decode worker's steps and the frontend's own delays, which the trace does not show.

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use crate::base::core::{Mono, Now};
-use crate::io::journal::Header;
+use seam_journal::Header;
+use seam_types::core::{Mono, Now};
 
 const NS_PER_MS: u64 = 1_000_000;
 

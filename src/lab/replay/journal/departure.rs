@@ -3,13 +3,13 @@
 
 use std::iter::zip;
 
+use seam_journal::Said;
+use seam_types::codec::append_named;
 use serde_json::Value;
 
 use super::difference::fields;
 use super::json::from_named;
 use super::outputs::short;
-use crate::base::codec::append_named;
-use crate::io::journal::Said;
 
 /// Describes how `replayed` differs from `recorded`, as two phrases: what was recorded, and what the replay produced.
 /// Returns `None` if they agree. The recorded values come from another build, and have only the fields that that build

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 
+use seam_journal::{Part, Said};
 use serde::Serialize;
 use serde_json::Value;
 
 use super::axis::utc;
 use super::json::to_json;
 use super::outputs::name;
-use crate::io::journal::{Part, Said};
 
 /// The maximum number of fields listed for one difference; the rest are counted.
 pub const MAX_FIELDS: usize = 40;

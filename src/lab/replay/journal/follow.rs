@@ -4,6 +4,14 @@ use std::cell::Cell;
 use std::io::{BufWriter, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use seam_cores::health::HealthCore;
+use seam_cores::ledger::Ledger;
+use seam_cores::mesh::MeshCore;
+use seam_cores::policy::{CostedInput, CostedPolicy, Costs};
+use seam_journal::{Header, Input, Said, Snapshot, Taped, Turn, digest};
+use seam_types::codec::{self, Blob};
+use seam_types::core::{Core, Mono};
+use seam_types::model::coded;
 use serde::{Deserialize, Serialize};
 
 use super::axis::Axis;
@@ -12,14 +20,6 @@ use super::difference::{Difference, Wrong, fields};
 use super::outputs::{kinds, short};
 use super::reader::Place;
 use super::report::CoreReport;
-use crate::base::codec::{self, Blob};
-use crate::base::core::{Core, Mono};
-use crate::base::model::coded;
-use crate::cores::health::HealthCore;
-use crate::cores::ledger::Ledger;
-use crate::cores::mesh::MeshCore;
-use crate::cores::policy::{CostedInput, CostedPolicy, Costs};
-use crate::io::journal::{Header, Input, Said, Snapshot, Taped, Turn, digest};
 
 coded!(
     /// The reason why a core's state is unknown, so that a step cannot be verified.

@@ -6,11 +6,12 @@ use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use seam_journal::{Header, JournalError, Reader};
+use seam_types::model::{Generation, NodeName};
+
 use super::axis::Axis;
 use super::merge::Merged;
 use super::reader::LifeReader;
-use crate::base::model::{Generation, NodeName};
-use crate::io::journal::{self, Header, JournalError, Reader};
 
 /// The maximum number of segment files in one history.
 const MAX_SEGMENTS: usize = 1_000_000;
@@ -228,7 +229,7 @@ fn in_folder(dir: &Path) -> io::Result<Vec<PathBuf>> {
         for entry in folder.read_dir()? {
             found.push(entry?.path());
         }
-        found.retain(|path| path.extension().is_some_and(|extension| extension == journal::EXTENSION));
+        found.retain(|path| path.extension().is_some_and(|extension| extension == seam_journal::EXTENSION));
         found.sort();
         files.extend(found);
     }
@@ -240,7 +241,7 @@ type Placed = ((NodeName, Generation), SegmentFile);
 /// Assigns a file to its incarnation, by its header or else by its name.
 fn head(path: &Path) -> Result<Result<Placed, Stray>, HistoryError> {
     let io = |source| HistoryError::Io { path: path.to_owned(), source };
-    let named = journal::named(path.to_owned());
+    let named = seam_journal::named(path.to_owned());
     let opened = File::open(path).and_then(|file| Ok((file.metadata()?.len(), file)));
     let (bytes, read) = match opened {
         Ok((bytes, file)) => (bytes, Reader::open(BufReader::new(file))),

@@ -2,12 +2,11 @@
 
 use std::{fmt, iter};
 
+use seam_types::codec::{self, CodecError};
 use serde::de::{MapAccess, SeqAccess, Visitor};
 use serde::ser::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Error, Value};
-
-use crate::base::codec::{self, CodecError};
 
 /// Converts a value to JSON. A map whose keys are neither strings nor numbers becomes a list of pairs, and a non-finite
 /// number becomes null.
@@ -81,9 +80,10 @@ impl<'de> Visitor<'de> for Any {
 
 #[cfg(test)]
 mod tests {
+    use seam_journal::{Gap, Part};
+    use seam_types::codec::Blob;
+
     use super::*;
-    use crate::base::codec::Blob;
-    use crate::io::journal::{Gap, Part};
     use std::collections::BTreeMap;
     use std::net::SocketAddr;
 
@@ -96,7 +96,7 @@ mod tests {
             Tuple(i64, Option<f64>),
             Named { map: BTreeMap<u64, char>, list: Vec<()>, bytes: Blob, at: SocketAddr },
         }
-        let now = crate::base::core::Now::default();
+        let now = seam_types::core::Now::default();
         let gap = Gap { part: Part::Mesh, lost: 3, since: now, until: now };
         assert_eq!(to_json(&gap).unwrap(), serde_json::to_value(&gap).unwrap());
         let map = BTreeMap::from([(7, 'x')]);

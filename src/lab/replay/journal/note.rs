@@ -3,13 +3,13 @@
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
+use seam_journal::{Entry, Part, Skipped, Unknown};
+use seam_types::model::{Generation, NodeName, coded};
 use serde::{Deserialize, Serialize};
 
 use super::outputs::short;
 use super::reader::{Item, Place, What};
 use super::tally::Tally;
-use crate::base::model::{Generation, NodeName, coded};
-use crate::io::journal::{Entry, Part, Skipped, Unknown};
 
 /// The maximum number of notes kept for one incarnation; the rest are counted.
 pub const MAX_NOTES: usize = 100;
@@ -152,8 +152,8 @@ pub fn not_understood(skipped: &Skipped) -> String {
     )
 }
 
-fn short_input(input: &crate::io::journal::Input) -> String {
-    use crate::io::journal::Input;
+fn short_input(input: &seam_journal::Input) -> String {
+    use seam_journal::Input;
     match input {
         Input::Health(input) => short(input),
         Input::Policy(input) => short(input),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug, Write as _};
 
-use crate::io::journal::Said;
+use seam_journal::Said;
 
 /// The maximum number of characters in an abbreviated value.
 const SHORT: usize = 88;

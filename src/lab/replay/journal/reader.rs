@@ -8,10 +8,11 @@ use std::path::Path;
 use std::slice;
 use std::sync::Arc;
 
+use seam_cores::policy::Costs;
+use seam_journal::{Damage, Entry, FORMAT, Header, JournalError, Reader, Skipped};
+use seam_types::codec::Blob;
+
 use super::history::SegmentFile;
-use crate::base::codec::Blob;
-use crate::cores::policy::Costs;
-use crate::io::journal::{Damage, Entry, FORMAT, Header, JournalError, Reader, Skipped};
 
 /// The read buffer's size in bytes.
 const BUFFER: usize = 256 * 1024;
@@ -26,7 +27,7 @@ pub struct Item {
     /// The step's recorded outputs, still encoded, if another build wrote it.
     pub(super) outputs: Vec<Blob>,
     /// The gateway's per-host cost estimates, if this is a policy step that was given any.
-    pub(crate) costs: Costs,
+    pub costs: Costs,
 }
 
 impl Item {

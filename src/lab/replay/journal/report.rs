@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::path::PathBuf;
 
+use seam_journal::Part;
 use serde::Serialize;
 
 use super::difference::Difference;
@@ -12,7 +13,6 @@ use super::history::{History, Life};
 use super::note::Overview;
 use super::reader::Item;
 use super::verify::Verifier;
-use crate::io::journal::Part;
 
 /// The verification result for one core.
 #[derive(Clone, Debug, Serialize)]
@@ -136,7 +136,7 @@ impl Report {
     /// Whether this build wrote every segment.
     #[must_use]
     pub fn is_of_this_build(&self) -> bool {
-        self.lives.iter().flat_map(|life| &life.overview.tally.builds).all(|build| build == crate::BUILD)
+        self.lives.iter().flat_map(|life| &life.overview.tally.builds).all(|build| build == seam_journal::BUILD)
     }
 
     /// Segments of a format that this version does not read.

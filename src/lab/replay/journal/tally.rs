@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use seam_journal::{Entry, Header, Part, Said, Skipped, Unknown};
+use seam_types::model::Outcome;
 use serde::Serialize;
 
 use super::axis::Axis;
 use super::reader::{Item, What};
-use crate::base::model::Outcome;
-use crate::io::journal::{Entry, Header, Part, Said, Skipped, Unknown};
 
 /// The maximum number of classes counted by name; the rest are counted as `other`.
 const MAX_CLASSES: usize = 1_024;

@@ -1,16 +1,17 @@
 //! Verifies one incarnation's journal by replaying its four cores.
 
+use seam_cores::health::HealthCore;
+use seam_cores::ledger::Ledger;
+use seam_cores::mesh::MeshCore;
+use seam_cores::policy::CostedPolicy;
+use seam_journal::{Entry, Header, Input, Part, Snapshot};
+use seam_types::model::{Generation, NodeName};
+
 use super::axis::Axis;
 use super::follow::{Lost, Track};
 use super::note::{Noted, Overview};
 use super::reader::{Item, Place, What};
 use super::report::LifeReport;
-use crate::base::model::{Generation, NodeName};
-use crate::cores::health::HealthCore;
-use crate::cores::ledger::Ledger;
-use crate::cores::mesh::MeshCore;
-use crate::cores::policy::CostedPolicy;
-use crate::io::journal::{Entry, Header, Input, Part, Snapshot};
 
 /// Replays the recorded inputs of one incarnation's cores and compares every step with the recording.
 ///

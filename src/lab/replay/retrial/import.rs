@@ -3,19 +3,18 @@
 use std::iter::Peekable;
 use std::path::PathBuf;
 
+use seam_cores::policy;
+use seam_io::trace::{Arrival, TraceError, TraceReader, Traffic};
+use seam_types::api::RouteRequest;
+use seam_types::core::{Mono, Now};
+use seam_types::model::RequestId;
 use serde::Serialize;
-
-use crate::base::api::RouteRequest;
-use crate::base::core::{Mono, Now};
-use crate::base::model::RequestId;
-use crate::cores::policy;
-use crate::io::trace::{Arrival, TraceError, TraceReader, Traffic};
 
 /// A trace to import. The whole trace is replayed once for each incarnation that routes requests. The replay starts as
 /// soon as the incarnation has a health report for at least one path and knows the load of at least one host.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Import {
-    /// The trace file, in any [`TraceFormat`](crate::io::trace::TraceFormat). The format is detected from the content.
+    /// The trace file, in any [`TraceFormat`](seam_io::trace::TraceFormat). The format is detected from the content.
     pub trace: PathBuf,
     /// The mapping from trace lines to requests.
     pub traffic: Traffic,

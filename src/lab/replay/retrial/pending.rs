@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use seam_cores::policy::record::DecisionRecord;
+use seam_cores::policy::select::Skipped;
+use seam_types::core::Now;
+use seam_types::model::{PathId, Reason, RequestId, WorkloadName};
 use serde::Serialize;
 
 use super::Chooser;
-use crate::base::core::Now;
-use crate::base::model::{PathId, Reason, RequestId, WorkloadName};
-use crate::cores::policy::record::DecisionRecord;
-use crate::cores::policy::select::Skipped;
 
 /// How long a request waits for its recorded decision and its probes, in milliseconds. This is longer than a decision
 /// takes with all its lease requests, and longer than any practical probe interval.
@@ -234,19 +234,20 @@ impl PendingRequest {
 
 #[cfg(test)]
 mod tests {
+    use seam_cores::policy::decide::{Terms, decide};
+    use seam_cores::policy::record::Context;
+    use seam_types::core::Mono;
+    use seam_types::model::{Profile, builtin_workloads};
+
     use super::*;
-    use crate::base::core::Mono;
-    use crate::base::model::{Profile, builtin_workloads};
-    use crate::cores::policy::decide::{Terms, decide};
-    use crate::cores::policy::record::Context;
 
     fn record(chosen: Option<&PathId>) -> Arc<DecisionRecord> {
         let workload = Arc::new(builtin_workloads().remove(0));
-        let thresholds = crate::cores::health::Thresholds::of(Profile::Mesh);
+        let thresholds = seam_cores::health::Thresholds::of(Profile::Mesh);
         let decision = decide(&Terms::new(Profile::Mesh, &thresholds, &workload), &[]);
         let context = Context::offline("p0.1.1".parse().unwrap(), workload, Profile::Mesh);
         let mut record = DecisionRecord::new(context, &[], &decision);
-        record.chosen = chosen.map(|path| crate::cores::policy::record::Chosen {
+        record.chosen = chosen.map(|path| seam_cores::policy::record::Chosen {
             pool: "pool".parse().unwrap(),
             node: Some(path.destination.clone()),
             path: Some(path.clone()),

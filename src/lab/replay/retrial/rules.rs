@@ -2,12 +2,11 @@
 
 use std::sync::Arc;
 
+use seam_cores::health::Thresholds;
+use seam_cores::health::score::ThresholdField;
+use seam_cores::{health, policy};
+use seam_types::model::{Profile, Workload};
 use serde::Serialize;
-
-use crate::base::model::{Profile, Workload};
-use crate::cores::health::Thresholds;
-use crate::cores::health::score::ThresholdField;
-use crate::cores::{health, policy};
 
 /// One threshold that is changed.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use seam_cores::policy::explain::explain_candidate;
+use seam_cores::policy::record::DecisionRecord;
+use seam_types::model::{PathId, PathState, Workload, WorkloadName};
 use serde::Serialize;
 
 use super::histogram::Histogram;
 use super::pending::{Change, Observed, PendingRequest, Rule};
 use super::{Chooser, Imported, MAX_CHANGES, Report, ThresholdChange, chosen_path};
-use crate::base::model::{PathId, PathState, Workload, WorkloadName};
-use crate::cores::policy::explain::explain_candidate;
-use crate::cores::policy::record::DecisionRecord;
-use crate::lab::replay::summary::percent;
+use crate::replay::summary::percent;
 
 /// The results of one chooser. Path states are always judged by the recorded rules, whichever chooser the row is for.
 #[derive(Clone, Debug, PartialEq, Serialize)]

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use seam_cores::health::{self, HealthCore};
+use seam_cores::policy::record::DecisionRecord;
+use seam_cores::policy::{self, Costs, Policy, RouteProblem};
+use seam_journal::{Part, Snapshot};
+use seam_types::core::{Core, Mono, Now};
+
 use super::Rules;
-use crate::base::core::{Core, Mono, Now};
-use crate::cores::health::{self, HealthCore};
-use crate::cores::policy::record::DecisionRecord;
-use crate::cores::policy::{self, Costs, Policy, RouteProblem};
-use crate::io::journal::{Part, Snapshot};
-use crate::lab::replay::class_changes::ClassChanges;
+use crate::replay::class_changes::ClassChanges;
 
 /// A decision, or the reason why the request is invalid.
 pub(super) type RouteResult = Result<Arc<DecisionRecord>, RouteProblem>;

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use seam_journal::routing::RoutingEntry;
+use seam_router::{Decision, EndpointName, Input};
 use serde::Serialize;
 
 use super::logs::{FileReport, RoutingLogs};
 use super::rule_changes::RuleChanges;
 use super::shadow::Shadow;
-use crate::cores::routing::{Decision, EndpointName, Input};
-use crate::io::journal::routing::RoutingEntry;
 
 /// The maximum number of changed requests that are listed for one set of rules.
 const MAX_CHANGES: usize = 10_000;

@@ -3,12 +3,13 @@
 
 use std::collections::BTreeMap;
 
+use seam_cores::policy::decide::Load;
+use seam_router::{EndpointId, Fleet, OfferedEndpoint, engine_path};
+use seam_sim::baselines::{Ask, Choosable, Policy, Rival, Sight};
+use seam_types::model::PathHealth;
+
 use super::playback::{RankPath, Request};
 use super::tally::verdict;
-use crate::base::model::PathHealth;
-use crate::cores::policy::decide::Load;
-use crate::cores::routing::{EndpointId, Fleet, OfferedEndpoint, engine_path};
-use crate::lab::baselines::{Ask, Choosable, Policy, Rival, Sight};
 
 /// The maximum number of instances of one policy. At this limit, all instances are discarded and start with fresh
 /// state.

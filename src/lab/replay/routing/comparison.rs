@@ -7,6 +7,11 @@
 
 use std::collections::BTreeMap;
 
+use seam_cores::policy::record::DecisionRecord;
+use seam_router::{Class, Fleet, Input, NotSplit, Router, Trace};
+use seam_sim::baselines::{Choosable, Policy};
+use seam_types::core::Now;
+use seam_types::model::{RequestId, WorkloadName};
 use serde::Serialize;
 
 use super::baseline::Baseline;
@@ -14,13 +19,8 @@ use super::playback::{Event, Playback, RankPath, Request};
 use super::shadow::dry_run;
 use super::tally::{ChosenPath, PathRow, Tallies};
 use super::{ClassChanges, FileReport, RoutingEntry, RoutingLogs};
-use crate::base::core::Now;
-use crate::base::model::{RequestId, WorkloadName};
-use crate::cores::policy::record::DecisionRecord;
-use crate::cores::routing::{Class, Fleet, Input, NotSplit, Router, Trace};
-use crate::lab::baselines::{Choosable, Policy};
-use crate::lab::replay::request_names::is_request;
-use crate::lab::replay::retrial::Chooser;
+use crate::replay::request_names::is_request;
+use crate::replay::retrial::Chooser;
 
 /// The baselines that can be replayed on a routing log. The other baselines learn from the results of their own
 /// choices, which the log does not have.

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use seam_journal::routing::RoutingEntry;
+use seam_router::{Input, RequestProfile};
 use serde::Serialize;
 
 use super::logs::{FileReport, RoutingLogs};
-use crate::cores::routing::{Input, RequestProfile};
-use crate::io::journal::routing::RoutingEntry;
 
 /// The number of tokens in a prompt block. Each entry of a row's `hash_ids` identifies one block.
 const BLOCK_TOKENS: u64 = 512;

@@ -4,12 +4,12 @@ use std::fs::File;
 use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
 
+use seam_journal::routing::{self, ROUTING_EXTENSION, RoutingEntry};
+use seam_journal::{Damage, Header, JournalError, Reader};
+use seam_types::model::{Generation, NodeName};
 use serde::Serialize;
 
 use super::snapshot::{self, Snapshot};
-use crate::base::model::{Generation, NodeName};
-use crate::io::journal::routing::{self, ROUTING_EXTENSION, RoutingEntry};
-use crate::io::journal::{Damage, Header, JournalError, Reader};
 
 /// The routing logs of any number of gateways, sorted by node, incarnation and number.
 #[derive(Debug, Default)]

@@ -6,15 +6,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{LogFile, RoutingEntry, Snapshot};
-use crate::base::core::{Core as _, Now};
-use crate::base::model::{DecisionId, Mode, OnNoAdmissible, PathHealth, PathId, Workload, WorkloadName};
-use crate::cores::policy::limits::Limits;
-use crate::cores::policy::record::DecisionRecord;
-use crate::cores::routing::{
+use seam_cores::policy::limits::Limits;
+use seam_cores::policy::record::DecisionRecord;
+use seam_engines::connector::Connector;
+use seam_router::{
     Decision, EndpointId, Fleet, Input, Output, RequestProfile, Router, Step, Target, Trace, engine_path,
 };
-use crate::engines::connector::Connector;
+use seam_types::core::{Core as _, Now};
+use seam_types::model::{DecisionId, Mode, OnNoAdmissible, PathHealth, PathId, Workload, WorkloadName};
+
+use super::{LogFile, RoutingEntry, Snapshot};
 
 /// A KV path between two ranks.
 #[derive(Clone, Debug, PartialEq, Eq)]

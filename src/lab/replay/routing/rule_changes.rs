@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use crate::cores::health::Thresholds;
-use crate::cores::routing::Rules;
-use crate::io::config::ConfigSource;
+use seam_config::ConfigSource;
+use seam_cores::health::Thresholds;
+use seam_router::Rules;
 
 /// A function that copies the value of one configuration key from its second argument to its first.
 type CopyKey = fn(&mut Rules, &Rules);
@@ -89,8 +89,9 @@ impl RuleChanges {
 
 #[cfg(test)]
 mod tests {
+    use seam_router::Policy;
+
     use super::*;
-    use crate::cores::routing::Policy;
 
     fn changes(settings: &[&str]) -> Result<Option<RuleChanges>, String> {
         RuleChanges::new(None, &settings.iter().map(ToString::to_string).collect::<Vec<_>>())

@@ -6,12 +6,13 @@
 
 use std::collections::BTreeMap;
 
-use super::playback::RankPath;
-use super::rule_changes::RuleChanges;
-use crate::base::core::{Core as _, Now};
-use crate::cores::routing::{
+use seam_router::{
     Decision, Input, NoPlacement, Output, Placement, PlacementQuery, Router, Step, StepResult, Trace, Usage,
 };
+use seam_types::core::{Core as _, Now};
+
+use super::playback::RankPath;
+use super::rule_changes::RuleChanges;
 
 pub(super) struct Shadow<'a> {
     router: Box<Router>,

@@ -2,14 +2,14 @@
 
 use std::io::Read;
 
+use seam_cores::health::Thresholds;
+use seam_journal::routing::RoutingEntry;
+use seam_journal::{Damage, Reader};
+use seam_router::{Router, Rules};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::cores::health::Thresholds;
-use crate::cores::routing::{Router, Rules};
-use crate::io::journal::routing::RoutingEntry;
-use crate::io::journal::{Damage, Reader};
-use crate::lab::replay::journal::{Json, to_json};
+use crate::replay::journal::{Json, to_json};
 
 /// JSON pointers to the configuration within a router snapshot written by Seam 0.3.
 const RULES_OF_0_3: &str = "/rules";

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use seam_cores::policy::decide::Verdict;
+use seam_cores::policy::limits::Limits;
+use seam_router::Fleet;
+use seam_types::model::{PathHealth, WorkloadName};
 use serde::Serialize;
 
 use super::playback::{RankPath, Request};
-use crate::base::model::{PathHealth, WorkloadName};
-use crate::cores::policy::decide::Verdict;
-use crate::cores::policy::limits::Limits;
-use crate::cores::routing::Fleet;
-use crate::lab::replay::retrial::Chooser;
-use crate::lab::replay::summary::percent;
+use crate::replay::retrial::Chooser;
+use crate::replay::summary::percent;
 
 /// The maximum number of rows. Classes beyond this limit are counted only in the totals.
 const MAX_ROWS: usize = 16_384;

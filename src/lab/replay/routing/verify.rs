@@ -2,14 +2,14 @@
 
 use std::path::PathBuf;
 
+use seam_journal::routing::RoutingEntry;
+use seam_router::{Decision, Input, Output, Router};
+use seam_types::core::Core as _;
+use seam_types::model::{Generation, NodeName};
 use serde::Serialize;
 
 use super::logs::{FileReport, LogFile, RoutingLogs};
 use super::snapshot::Snapshot;
-use crate::base::core::Core as _;
-use crate::base::model::{Generation, NodeName};
-use crate::cores::routing::{Decision, Input, Output, Router};
-use crate::io::journal::routing::RoutingEntry;
 
 /// The result of [`verify`].
 #[derive(Clone, Debug, Serialize)]
@@ -67,7 +67,7 @@ impl Verification {
     /// because that build may have different rules.
     #[must_use]
     pub fn errors(&self) -> usize {
-        self.gateways.iter().filter(|it| it.build == crate::BUILD).map(|it| it.differences.len()).sum()
+        self.gateways.iter().filter(|it| it.build == seam_journal::BUILD).map(|it| it.differences.len()).sum()
     }
 }
 

@@ -2,10 +2,10 @@
 
 use std::fmt::Write as _;
 
-use crate::lab::replay::journal::utc;
-use crate::lab::timeline::facts::{Ended, Facts, Lane, MAX_CHANGES, MAX_EVENTS, Window};
-use crate::lab::timeline::fold::{Folded, Group, Shown};
-use crate::lab::timeline::time::{clock, length};
+use crate::replay::journal::utc;
+use crate::timeline::facts::{Ended, Facts, Lane, MAX_CHANGES, MAX_EVENTS, Window};
+use crate::timeline::fold::{Folded, Group, Shown};
+use crate::timeline::time::{clock, length};
 
 /// The maximum number of nodes named in the title.
 const NODES: usize = 8;

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::model::{NodeName, PathState, RequestId};
-use crate::lab::replay::journal::utc;
-use crate::lab::timeline::facts::{Decision, Facts};
-use crate::lab::timeline::fold::{Folded, Group};
-use crate::lab::timeline::picture::Example;
+use seam_types::model::{NodeName, PathState, RequestId};
+
+use crate::replay::journal::utc;
+use crate::timeline::facts::{Decision, Facts};
+use crate::timeline::fold::{Folded, Group};
+use crate::timeline::picture::Example;
 
 /// Picks the first decision that a node made while one of its paths was not healthy. Falls back to the first decision
 /// after any path had trouble, and then to the first decision overall.

@@ -1,10 +1,11 @@
 //! Title, legend and notes.
 
+use seam_types::model::{PathState, STRICT_FROM};
+
 use super::processes::{LegendExtras, draw_frozen, draw_hole};
 use super::sheet::{Shape, Sheet};
-use crate::base::model::{PathState, STRICT_FROM};
-use crate::lab::eval::chart::ink::Ink;
-use crate::lab::eval::chart::svg::{AXIS, Face, LABEL, PAD, TITLE, tenth};
+use crate::eval::chart::ink::Ink;
+use crate::eval::chart::svg::{AXIS, Face, LABEL, PAD, TITLE, tenth};
 
 const LINE: f64 = 18.0;
 /// Width of a sample in the legend.

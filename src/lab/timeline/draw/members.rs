@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use seam_types::model::NodeName;
+
 use super::sheet::{Mark, Shape, Sheet};
-use crate::base::model::NodeName;
-use crate::lab::eval::chart::ink::{self, Ink};
-use crate::lab::timeline::facts::{Facts, Member, MemberEvent, MemberEventKind, Window};
-use crate::lab::timeline::time::{clock, length};
+use crate::eval::chart::ink::{self, Ink};
+use crate::timeline::facts::{Facts, Member, MemberEvent, MemberEventKind, Window};
+use crate::timeline::time::{clock, length};
 
 /// The maximum number of members that get a lane.
 const MAX_MEMBERS: usize = 60;

@@ -4,13 +4,13 @@ use std::fmt::Write as _;
 
 use super::captions::plural;
 use super::sheet::{Mark, Shape, Sheet};
-use crate::lab::eval::chart::ink::Ink;
-use crate::lab::eval::chart::svg::tenth;
-use crate::lab::eval::chart::text;
-use crate::lab::timeline::facts::{Decision, Ended, Facts, Lane, Transfer};
-use crate::lab::timeline::fold::{Folded, Group, MAX_LANES, Shown};
-use crate::lab::timeline::spans::{COLUMN, Column, Drawn, columns, legible};
-use crate::lab::timeline::time::{clock, length};
+use crate::eval::chart::ink::Ink;
+use crate::eval::chart::svg::tenth;
+use crate::eval::chart::text;
+use crate::timeline::facts::{Decision, Ended, Facts, Lane, Transfer};
+use crate::timeline::fold::{Folded, Group, MAX_LANES, Shown};
+use crate::timeline::spans::{COLUMN, Column, Drawn, columns, legible};
+use crate::timeline::time::{clock, length};
 
 const HEIGHT: f64 = 42.0;
 /// The distance from the top of a lane to the line that separates the ticks of strict and tolerant requests.
@@ -125,7 +125,7 @@ fn together(sheet: &mut Sheet, class: &str, name: &str, lanes: &[&Lane]) {
     if class == "folded" {
         let floor = top + DIVIDE + TICK + 6.0;
         let scale = sheet.scale;
-        sheet.state((scale.left, scale.right), floor, Some(crate::base::model::PathState::Healthy), "");
+        sheet.state((scale.left, scale.right), floor, Some(seam_types::model::PathState::Healthy), "");
     }
     decisions_only(sheet, class, name, decisions, "decision");
 }

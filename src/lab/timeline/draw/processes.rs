@@ -5,11 +5,12 @@
 
 use std::collections::BTreeMap;
 
+use seam_types::model::NodeName;
+
 use super::sheet::{Mark, Shape, Sheet};
-use crate::base::model::NodeName;
-use crate::lab::eval::chart::ink::{self, Ink};
-use crate::lab::timeline::facts::{End, Facts, Incarnation, Window};
-use crate::lab::timeline::time::{clock, length};
+use crate::eval::chart::ink::{self, Ink};
+use crate::timeline::facts::{End, Facts, Incarnation, Window};
+use crate::timeline::time::{clock, length};
 
 /// If there are more processes than this, only those with notable events are drawn.
 const ALL_UP_TO: usize = 8;

@@ -2,12 +2,13 @@
 
 use std::fmt::Write as _;
 
-use crate::base::model::PathState;
-use crate::lab::eval::chart::ink::{self, Ink};
-use crate::lab::eval::chart::svg::{self, AXIS, Anchor, Face, LABEL, PAD, tenth};
-use crate::lab::eval::chart::text;
-use crate::lab::timeline::scale::Scale;
-use crate::lab::timeline::time;
+use seam_types::model::PathState;
+
+use crate::eval::chart::ink::{self, Ink};
+use crate::eval::chart::svg::{self, AXIS, Anchor, Face, LABEL, PAD, tenth};
+use crate::eval::chart::text;
+use crate::timeline::scale::Scale;
+use crate::timeline::time;
 
 /// The maximum number of elements with their own tooltip title, to keep the file small.
 const MAX_DETAILS: usize = 4_000;

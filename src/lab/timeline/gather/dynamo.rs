@@ -2,15 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::core::{Mono, Now};
-use crate::base::model::{BackendKind, NodeName, PathId, RailName};
-use crate::cores::routing::recorded::Rank;
-use crate::io::journal::Header;
-use crate::io::trace::TraceError;
-use crate::io::trace::dynamo::{DynamoTrace, WorkerNames};
-use crate::lab::replay::dynamo::{Handover, Judged, Report, replay_into};
-use crate::lab::timeline::Timeline;
-use crate::lab::timeline::facts::{Ended, Facts, Transfer};
+use seam_io::trace::TraceError;
+use seam_io::trace::dynamo::{DynamoTrace, WorkerNames};
+use seam_journal::Header;
+use seam_router::recorded::Rank;
+use seam_types::core::{Mono, Now};
+use seam_types::model::{BackendKind, NodeName, PathId, RailName};
+
+use crate::replay::dynamo::{Handover, Judged, Report, replay_into};
+use crate::timeline::Timeline;
+use crate::timeline::facts::{Ended, Facts, Transfer};
 
 /// The name under which the frontends appear as the observer of all paths.
 const OBSERVER: &str = "dynamo";

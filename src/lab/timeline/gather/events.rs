@@ -1,9 +1,10 @@
 //! Collects decisions, transfers, membership changes and overrides.
 
-use crate::base::model::{Generation, LeaseId, NodeName, Outcome};
-use crate::cores::policy::overrides::{Override, OverrideTarget};
-use crate::cores::policy::record::DecisionRecord;
-use crate::lab::timeline::facts::{Decision, Ended, Facts, Leased, MemberEvent, MemberEventKind, Overridden, Transfer};
+use seam_cores::policy::overrides::{Override, OverrideTarget};
+use seam_cores::policy::record::DecisionRecord;
+use seam_types::model::{Generation, LeaseId, NodeName, Outcome};
+
+use crate::timeline::facts::{Decision, Ended, Facts, Leased, MemberEvent, MemberEventKind, Overridden, Transfer};
 
 /// The maximum number of characters kept of a free-form text.
 const MAX_TEXT_CHARS: usize = 200;

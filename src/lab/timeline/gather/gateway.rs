@@ -2,14 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::core::Now;
-use crate::base::model::{NodeName, Outcome};
-use crate::cores::policy::record::DecisionRecord;
-use crate::cores::routing::{Fleet, Input, Router, Trace};
-use crate::lab::replay::routing::playback::{Event, FirstPath, Playback, RankPath, Request};
-use crate::lab::replay::routing::{FileReport, RoutingEntry, RoutingLogs};
-use crate::lab::timeline::Timeline;
-use crate::lab::timeline::facts::{Decision, Ended, Facts, Transfer};
+use seam_cores::policy::record::DecisionRecord;
+use seam_router::{Fleet, Input, Router, Trace};
+use seam_types::core::Now;
+use seam_types::model::{NodeName, Outcome};
+
+use crate::replay::routing::playback::{Event, FirstPath, Playback, RankPath, Request};
+use crate::replay::routing::{FileReport, RoutingEntry, RoutingLogs};
+use crate::timeline::Timeline;
+use crate::timeline::facts::{Decision, Ended, Facts, Transfer};
 
 /// Adds routing logs to a timeline. Call this after all journals have been added. Returns a report on each file, and
 /// the number of requests that are left out because this build's router diverged from the recorded decisions.

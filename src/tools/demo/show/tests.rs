@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::tools::demo::report::{AgentReport, Interesting, MachineReport, OtherPath, Transfers};
+use crate::demo::report::{AgentReport, Interesting, MachineReport, OtherPath, Transfers};
 
 fn report() -> Report {
     let state = |at_ms, state: &str| StateAt { at_ms, state: state.into() };

@@ -150,7 +150,7 @@ fn round_robin_is_compared_on_the_strict_requests_during_the_fault() {
     let requests = [(1.0, on(GRAY)), (101.0, on(GRAY)), (102.0, on(CLEAN)), (103.0, None), (104.0, on(CLEAN))];
     let mut observations = requests.map(|(at_ms, chosen)| observation(Class::Release, at_ms, chosen, true)).to_vec();
     observations.push(observation(Class::Batch, 105.0, on(GRAY), true));
-    let text = crate::tools::demo::story::round_robin(&observations, &fault(), Some(2.0), &["d0", "d1"]);
+    let text = crate::demo::story::round_robin(&observations, &fault(), Some(2.0), &["d0", "d1"]);
     let expected =
         "2 of p0's 4 strict requests over the gray path. Seam sent 1 (1 before the detection), and refused 1.";
     assert!(text.ends_with(expected), "{text}");

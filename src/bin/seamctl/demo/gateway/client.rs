@@ -10,7 +10,7 @@ use hyper::header::CONTENT_TYPE;
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
-use seam::unstable::sse;
+use seam_types::sse;
 use serde_json::Value;
 use tokio::time::Instant;
 

@@ -5,11 +5,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
-use seam::agent::Agent;
-use seam::client::Client;
-use seam::unstable::engines::State;
-use seam::unstable::routing::{EngineRole, EngineView};
-use seam::unstable::{ConfigSource, first_statuses, mock, start};
+use seam_config::source::ConfigSource;
+use seam_daemon::Agent;
+use seam_daemon::launch::{first_statuses, start};
+use seam_engines::State;
+use seam_router::{EngineRole, EngineView};
+use seam_tools::client::Client;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
@@ -29,7 +30,7 @@ pub(super) struct Deployment {
     pub(super) api_url: String,
     pub(super) api: Client,
     agent: Agent,
-    engines: Vec<mock::Engine>,
+    engines: Vec<seam_mock::Engine>,
     chat: ChatClient,
     /// Requests of the current phase that have ended.
     finished: Arc<AtomicUsize>,
@@ -57,7 +58,8 @@ impl Deployment {
         for number in 1..=ENGINES {
             let name = Some(format!("engine-{number}"));
             let models = vec![MODEL.to_owned()];
-            let engine = mock::Engine::start(mock::Options { name, models, ..mock::Options::default() })?;
+            let engine =
+                seam_mock::Engine::start(seam_mock::Options { name, models, ..seam_mock::Options::default() })?;
             let url = engine.url().parse().map_err(|error| anyhow!("{}: {error}", engine.url()))?;
             source.add_engine(&url, EngineRole::Both, Some(engine.name()), None);
             engines.push(engine);
@@ -121,7 +123,7 @@ impl Deployment {
     }
 
     pub(super) fn engine_url(&self, name: &str) -> Option<String> {
-        self.engines.iter().find(|engine| engine.name() == name).map(mock::Engine::url)
+        self.engines.iter().find(|engine| engine.name() == name).map(seam_mock::Engine::url)
     }
 
     pub(super) async fn shutdown(self) {
@@ -131,7 +133,7 @@ impl Deployment {
     }
 
     fn prompt_and_cached_tokens(&self) -> (u64, u64) {
-        let ranks = self.engines.iter().flat_map(mock::Engine::counters);
+        let ranks = self.engines.iter().flat_map(seam_mock::Engine::counters);
         ranks.fold((0, 0), |(prompt, cached), rank| (prompt + rank.prompt_tokens, cached + rank.cached_tokens))
     }
 }

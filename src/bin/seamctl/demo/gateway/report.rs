@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use seam::unstable::quantile;
+use seam_types::stats::quantile;
 use serde::Serialize;
 
 use super::client::Response;

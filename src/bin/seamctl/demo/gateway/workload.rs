@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use seam::unstable::mock::expected_text;
+use seam_mock::expected_text;
 use serde::Serialize;
 use serde_json::json;
 

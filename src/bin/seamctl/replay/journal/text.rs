@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use seam::journal::Part;
-use seam::model::{NodeName, Outcome};
-use seam::replay::journal::{CoreReport, LifeReport, Note, Noted, Overview, Report, StrayReport, utc};
+use seam_journal::Part;
+use seam_lab::replay::journal::{CoreReport, LifeReport, Note, Noted, Overview, Report, StrayReport, utc};
+use seam_types::model::{NodeName, Outcome};
 
 use crate::table::{count, grid, numbers};
 

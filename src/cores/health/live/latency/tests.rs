@@ -3,8 +3,8 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::cores::health::state::BAD_ABOVE;
-use crate::cores::health::window::WindowStats;
+use crate::health::state::BAD_ABOVE;
+use crate::health::window::WindowStats;
 use PathState::{DegradedRestricted, DegradedUsable, Healthy, QuarantineCandidate, Quarantined, Restored};
 
 const SEVERE: f64 = 0.7;

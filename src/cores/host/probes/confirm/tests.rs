@@ -1,11 +1,12 @@
 //! Tests of probe confirmation: a prober and a health core run in virtual time, with scripted responses.
 
+use seam_types::core::{Core, Now};
+use seam_types::model::{PathSpec, PathState};
+
 use super::super::{Probe, Prober, Rates, Verdict};
 use super::*;
-use crate::base::core::{Core, Now};
-use crate::base::model::{PathSpec, PathState};
-use crate::cores::health::{Canary, HealthCore, Input, Output, SampleOutcome};
-use crate::cores::host::probes::Hints;
+use crate::health::{Canary, HealthCore, Input, Output, SampleOutcome};
+use crate::host::probes::Hints;
 
 const SMALL_MS: f64 = 0.4;
 

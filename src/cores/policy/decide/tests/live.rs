@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use proptest::prelude::*;
+use seam_types::model::{Capacity, Mode, OnNoAdmissible, PathHealth, PathState, Profile, Workload};
 
 use super::super::*;
 use super::workload;
-use crate::base::model::{Capacity, Mode, OnNoAdmissible, PathHealth, PathState, Profile, Workload};
-use crate::cores::health::Thresholds;
-use crate::cores::policy::select::Skipped;
+use crate::health::Thresholds;
+use crate::policy::select::Skipped;
 
 use PathState::{DegradedRestricted, DegradedUsable, Healthy, QuarantineCandidate, Quarantined, Restored};
 

@@ -5,10 +5,10 @@ use std::cell::RefCell;
 use tokio_util::sync::CancellationToken;
 
 use super::*;
-use crate::io::arena::{Arena, Segment};
-use crate::io::transport::fabric::{Piece, scratch};
-use crate::io::transport::worker::put::{Caller, Job};
-use crate::io::transport::worker::{Announcement, Area, Ends, Span};
+use crate::arena::{Arena, Segment};
+use crate::transport::fabric::{Piece, scratch};
+use crate::transport::worker::put::{Caller, Job};
+use crate::transport::worker::{Announcement, Area, Ends, Span};
 
 /// Timeouts that are short, but leave time for a few steps of the event loop on a busy machine. The tests keep stepping
 /// the loop until the timeouts have passed.
@@ -20,7 +20,7 @@ const AMPLE: Duration = Duration::from_secs(600);
 type Script = Rc<RefCell<HashMap<u32, Option<bool>>>>;
 
 #[derive(Default)]
-pub(in crate::io::transport::worker) struct Scripted {
+pub(in crate::transport::worker) struct Scripted {
     ends: Script,
     aborted: Rc<RefCell<Vec<u32>>>,
 }

@@ -1,7 +1,7 @@
 //! A strict parser for the charts' SVG, with layout assertions for tests.
 
 use super::WIDTH;
-use crate::lab::eval::chart::text;
+use crate::eval::chart::text;
 
 /// One text on the page.
 #[derive(Debug)]

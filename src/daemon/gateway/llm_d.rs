@@ -1,0 +1,132 @@
+//! The headers with which clients of llm-d's endpoint picker name a request's objective and its time to live.
+//!
+//! A value that the gateway cannot use never fails a request. It is ignored, and shown as a finding.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use axum::http::{HeaderMap, HeaderValue};
+use seam_types::diagnosis::{Diagnosis, Topic};
+use tokio::time::Instant;
+
+/// The current and the deprecated name of the objective header. The first one present is used.
+const OBJECTIVE: [&str; 2] = ["x-llm-d-inference-objective", "x-gateway-inference-objective"];
+const TTL: &str = "x-llm-d-inference-ttl";
+/// The units of Go's durations, in milliseconds.
+const UNITS: [(&str, f64); 7] =
+    [("ns", 1e-6), ("us", 1e-3), ("µs", 1e-3), ("ms", 1.0), ("s", 1e3), ("m", 60e3), ("h", 3_600e3)];
+/// How long an ignored value is shown as a finding, counted from the last request with an unusable value.
+const SHOWN_FOR: Duration = Duration::from_secs(3_600);
+const MAX_SHOWN_CHARS: usize = 64;
+
+/// The name of the request's objective.
+pub(super) fn objective(headers: &HeaderMap) -> Option<&[u8]> {
+    OBJECTIVE.iter().filter_map(|name| headers.get(*name)).map(HeaderValue::as_bytes).find(|value| !value.is_empty())
+}
+
+/// The request's time to live in the queue, in milliseconds. Zero sets no limit.
+pub(super) fn ttl_ms(headers: &HeaderMap, ignored: &IgnoredHeaders) -> Option<u64> {
+    let value = headers.get(TTL)?.as_bytes();
+    let Some(ms) = str::from_utf8(value).ok().and_then(parse_go_duration_ms) else {
+        ignored.ttl.record(value);
+        return None;
+    };
+    if ms > 0.0 { Some(ms.ceil() as u64) } else { None }
+}
+
+/// Parses a duration such as `1m30s` or `1.5s`, unless it is negative.
+fn parse_go_duration_ms(text: &str) -> Option<f64> {
+    let is_numeric = |letter: char| letter.is_ascii_digit() || letter == '.';
+    let mut rest = text.strip_prefix('+').unwrap_or(text);
+    if rest == "0" {
+        return Some(0.0);
+    }
+    let mut total_ms = 0.0;
+    loop {
+        let (number, tail) = rest.split_at(rest.find(|letter| !is_numeric(letter))?);
+        let (unit, tail) = tail.split_at(tail.find(is_numeric).unwrap_or(tail.len()));
+        let (_, unit_ms) = UNITS.iter().find(|(name, _)| *name == unit)?;
+        total_ms += number.parse::<f64>().ok()? * unit_ms;
+        if tail.is_empty() {
+            return Some(total_ms);
+        }
+        rest = tail;
+    }
+}
+
+/// The values of these headers that the gateway could not use.
+#[derive(Default)]
+pub(super) struct IgnoredHeaders {
+    pub(super) objective: LastIgnored,
+    ttl: LastIgnored,
+}
+
+impl IgnoredHeaders {
+    pub(super) fn diagnoses(&self) -> impl Iterator<Item = Diagnosis> + use<> {
+        let objective = self.objective.diagnosis(
+            "requests name an llm-d objective that is no class",
+            "define a class of that name in policy.workloads",
+        );
+        let ttl = self.ttl.diagnosis(
+            &format!("requests have an invalid {TTL}"),
+            "send a duration with its unit, such as 2s or 1m30s",
+        );
+        objective.into_iter().chain(ttl)
+    }
+}
+
+/// The last ignored value of a header. Earlier values are not kept, because clients can send any number of them.
+#[derive(Default)]
+pub(super) struct LastIgnored(Mutex<Option<Ignored>>);
+
+struct Ignored {
+    value: String,
+    at: Instant,
+    requests: u64,
+}
+
+impl LastIgnored {
+    pub(super) fn record(&self, value: &[u8]) {
+        let value = String::from_utf8_lossy(value).chars().take(MAX_SHOWN_CHARS).collect();
+        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let requests = last.as_ref().map_or(0, |last| last.requests) + 1;
+        *last = Some(Ignored { value, at: Instant::now(), requests });
+    }
+
+    fn diagnosis(&self, line: &str, advice: &str) -> Option<Diagnosis> {
+        let last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let Ignored { value, requests, .. } = last.as_ref().filter(|last| last.at.elapsed() < SHOWN_FOR)?;
+        let evidence = format!("the last value was {value:?}; ignored so far: {requests}");
+        Some(Diagnosis::new(Topic::Hint, line).with_evidence(evidence).with_advice(advice))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ttl_of(text: &str, ignored: &IgnoredHeaders) -> Option<u64> {
+        let value = HeaderValue::from_bytes(text.as_bytes()).unwrap();
+        ttl_ms(&HeaderMap::from_iter([(TTL.parse().unwrap(), value)]), ignored)
+    }
+
+    #[test]
+    fn a_time_to_live_is_a_duration_of_go() {
+        let ignored = IgnoredHeaders::default();
+        for (text, ms) in [("2s", 2_000), ("1.5s", 1_500), ("1h0m30s", 3_630_000), ("+.5m", 30_000), ("250µs", 1)] {
+            assert_eq!(ttl_of(text, &ignored), Some(ms), "{text}");
+        }
+        assert_eq!(["0", "0s"].map(|text| ttl_of(text, &ignored)), [None; 2]);
+        assert_eq!(ignored.diagnoses().count(), 0);
+    }
+
+    #[test]
+    fn an_invalid_time_to_live_is_ignored_and_shown() {
+        let ignored = IgnoredHeaders::default();
+        for text in ["", "2", "s", "-1s", "1d", "1s5", "1..5s", "soon"] {
+            assert_eq!(ttl_of(text, &ignored), None, "{text}");
+        }
+        let shown = Vec::from_iter(ignored.diagnoses().map(|it| it.evidence));
+        assert_eq!(shown, [r#"the last value was "soon"; ignored so far: 8"#]);
+    }
+}

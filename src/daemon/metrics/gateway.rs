@@ -1,0 +1,140 @@
+//! The gateway's per-request metrics.
+
+use std::collections::BTreeMap;
+use std::sync::{OnceLock, PoisonError, RwLock};
+use std::time::Duration;
+
+use metrics::{Counter, Histogram, Label};
+use seam_router::{NotSplit, ServingMode, StageTimes};
+use seam_types::model::WorkloadName;
+
+use super::Metrics;
+
+/// A response's status, serving mode, and reason for not being split.
+type ResponseLabels = (u16, Option<ServingMode>, Option<NotSplit>);
+
+/// The series of one class, each created on first use.
+pub(super) struct Requests {
+    class: Label,
+    responses: RwLock<BTreeMap<ResponseLabels, Counter>>,
+    first_token: OnceLock<Histogram>,
+    stages: [OnceLock<Histogram>; StageTimes::COUNT],
+    duration: OnceLock<Histogram>,
+}
+
+impl Requests {
+    pub(super) fn new(class: Label) -> Self {
+        Self {
+            class,
+            responses: RwLock::default(),
+            first_token: OnceLock::new(),
+            stages: Default::default(),
+            duration: OnceLock::new(),
+        }
+    }
+}
+
+impl Metrics {
+    /// Counts a failed request to the Kubernetes API server.
+    pub(crate) fn discovery_failed(&self, reason: &'static str) {
+        self.registry.counter("seam_discovery_errors_total", vec![Label::new("reason", reason)]).increment(1);
+    }
+
+    /// Counts a response, when its status is known.
+    pub fn gateway_answered(
+        &self,
+        workload: &WorkloadName,
+        code: u16,
+        mode: Option<ServingMode>,
+        not_split: Option<NotSplit>,
+    ) {
+        self.totals.count_response(code);
+        let Requests { class, responses, .. } = &self.workload(workload).requests;
+        if let Some(counter) = responses.read().unwrap_or_else(PoisonError::into_inner).get(&(code, mode, not_split)) {
+            return counter.increment(1);
+        }
+        let labels = vec![
+            class.clone(),
+            Label::new("code", code.to_string()),
+            Label::new("way", mode.map_or("", ServingMode::as_str)),
+            Label::new("why", not_split.map_or("", NotSplit::as_str)),
+        ];
+        let counter = self.registry.counter("seam_gateway_requests_total", labels);
+        counter.increment(1);
+        responses.write().unwrap_or_else(PoisonError::into_inner).insert((code, mode, not_split), counter);
+    }
+
+    /// Records the time from a request's arrival to the first token of its stream.
+    pub fn gateway_first_token(&self, workload: &WorkloadName, elapsed: Duration) {
+        let Requests { class, first_token, .. } = &self.workload(workload).requests;
+        let make = || self.registry.histogram("seam_gateway_first_token_seconds", vec![class.clone()]);
+        first_token.get_or_init(make).record(elapsed.as_secs_f64());
+    }
+
+    /// Records the time to a stream's first token, broken down by stage.
+    pub(crate) fn gateway_stages(&self, workload: &WorkloadName, times: &StageTimes) {
+        let Requests { class, stages, .. } = &self.workload(workload).requests;
+        for ((stage, ms), histogram) in times.all().into_iter().zip(stages) {
+            let Some(ms) = ms else { continue };
+            let labels = || vec![class.clone(), Label::new("stage", stage)];
+            histogram.get_or_init(|| self.registry.histogram("seam_gateway_stage_seconds", labels())).record(ms / 1e3);
+        }
+    }
+
+    /// Records the total duration of a request.
+    pub fn gateway_took(&self, workload: &WorkloadName, elapsed: Duration) {
+        let Requests { class, duration, .. } = &self.workload(workload).requests;
+        let make = || self.registry.histogram("seam_gateway_seconds", vec![class.clone()]);
+        duration.get_or_init(make).record(elapsed.as_secs_f64());
+    }
+
+    /// Counts an attempt that failed at an engine.
+    pub fn gateway_retried(&self, reason: &'static str) {
+        self.totals.retried();
+        self.registry.counter("seam_gateway_retries_total", vec![Label::new("reason", reason)]).increment(1);
+    }
+
+    /// Counts requests that have begun to wait in the gateway's queue.
+    pub(crate) fn gateway_waited(&self, reason: &'static str, count: u64) {
+        self.registry.counter("seam_gateway_waits_total", vec![Label::new("reason", reason)]).increment(count);
+    }
+
+    /// Counts requests with an uncached prompt that had to wait for space in a KV cache.
+    pub(crate) fn gateway_deferred(&self, count: u64) {
+        self.registry.counter("seam_gateway_deferred_total", Vec::new()).increment(count);
+    }
+
+    /// Counts a prompt of the output check.
+    pub(crate) fn gateway_checked(&self, prompt: &'static str, result: &'static str) {
+        let labels = vec![Label::new("prompt", prompt), Label::new("result", result)];
+        self.registry.counter("seam_gateway_checks_total", labels).increment(1);
+    }
+
+    /// Counts the hedged attempts that were started because a KV transfer was overdue.
+    pub(crate) fn gateway_hedged(&self, count: u64) {
+        self.registry.counter("seam_gateway_hedges_total", Vec::new()).increment(count);
+    }
+
+    /// Counts a decode leg (the part of a request that goes to the decode engine) that the gateway had abandoned.
+    /// `result` says how the leg ended.
+    pub(crate) fn gateway_abandoned_leg(&self, result: &'static str) {
+        self.registry.counter("seam_gateway_abandoned_legs_total", vec![Label::new("result", result)]).increment(1);
+    }
+
+    /// Counts a test transfer.
+    pub(crate) fn gateway_tested(&self, result: &'static str) {
+        self.registry.counter("seam_gateway_transfer_tests_total", vec![Label::new("result", result)]).increment(1);
+    }
+
+    /// Counts the outcome of resuming a stream on another endpoint.
+    pub(crate) fn gateway_moved(&self, cause: &'static str, result: &'static str) {
+        let labels = vec![Label::new("cause", cause), Label::new("result", result)];
+        self.registry.counter("seam_gateway_moves_total", labels).increment(1);
+    }
+
+    /// Counts a request that ended without a complete response.
+    pub fn gateway_unfinished(&self, workload: &WorkloadName, reason: &'static str) {
+        let labels = vec![self.workload(workload).requests.class.clone(), Label::new("reason", reason)];
+        self.registry.counter("seam_gateway_unfinished_total", labels).increment(1);
+    }
+}

@@ -1,0 +1,69 @@
+//! The list of an agent's parts. Only the code that wires them up or reports on all of them uses this list: startup,
+//! reload, the service and the gauges. Each part gets only the handles that it needs.
+
+use std::sync::{Arc, OnceLock};
+
+use seam_cores::nics::Nic;
+use seam_findings::found::TimedFound;
+use tokio::sync::watch;
+
+use crate::actors::handles::Cores;
+use crate::actors::ledger::Inbound;
+use crate::console::Console;
+use crate::engine::drain::DrainTimers;
+use crate::engine::{DirectEngines, HostedEngines};
+use crate::gateway::{GatewayHandle, Log};
+use crate::kv_network::state::KvNetwork;
+use crate::metrics::Metrics;
+use crate::store::Store;
+use crate::traffic::state::TrafficState;
+
+pub struct Parts {
+    pub cores: Arc<Cores>,
+    pub store: Arc<Store>,
+    pub(crate) console: Arc<Console>,
+    pub traffic: Arc<TrafficState>,
+    pub(crate) inbound: Arc<Inbound>,
+    /// The engines that this agent reports to the mesh, if it has any.
+    pub(crate) hosted: OnceLock<Arc<HostedEngines>>,
+    /// The engines that the gateway polls itself.
+    pub direct: Arc<DirectEngines>,
+    pub(crate) drain_timers: DrainTimers,
+    /// Set if this agent has a gateway.
+    pub gateway: OnceLock<Arc<GatewayHandle>>,
+    pub(crate) gateway_log: Arc<Log>,
+    /// This host's NICs at their last reading.
+    pub(crate) nics: watch::Sender<Vec<Nic>>,
+    pub kv_network: KvNetwork,
+    pub(crate) pair_reports: watch::Sender<super::pair_reports::Reports>,
+}
+
+impl Parts {
+    /// Creates the state of each part, and starts nothing.
+    pub fn new(metrics: Arc<Metrics>) -> Self {
+        let cores = Arc::new(Cores::new(metrics));
+        let console = Arc::new(Console::new(cores.clone()));
+        Self {
+            store: Arc::default(),
+            traffic: Arc::new(TrafficState::new(cores.clone())),
+            inbound: Arc::default(),
+            hosted: OnceLock::new(),
+            direct: Arc::new(DirectEngines::new(cores.clone(), console.clone())),
+            drain_timers: DrainTimers::default(),
+            gateway: OnceLock::new(),
+            gateway_log: Arc::default(),
+            nics: watch::Sender::default(),
+            kv_network: KvNetwork::default(),
+            pair_reports: watch::Sender::default(),
+            cores,
+            console,
+        }
+    }
+
+    /// Finds this node's request records and decisions, by client request ID or attempt ID.
+    pub(crate) fn find_requests(&self, names: &[String]) -> TimedFound {
+        let requests = self.gateway_log.find(names);
+        let decisions = self.store.named(names);
+        TimedFound { requests, decisions, not_asked: Vec::new() }
+    }
+}

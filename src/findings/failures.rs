@@ -1,0 +1,110 @@
+//! The requests that failed at a gateway in the last minute, and the gateway's findings that an engine produces wrong
+//! output. Such a finding may explain the failures.
+
+use seam_router::{Finding, NotExcluded, Part};
+use seam_types::diagnosis::names;
+use seam_types::diagnosis::{Diagnosis, Topic};
+use seam_types::model::NodeName;
+use serde::{Deserialize, Serialize};
+
+use super::text::counted;
+
+/// One gateway's requests that ended in the last minute.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Failures {
+    pub requests: u64,
+    /// The requests that ended with a 5xx status or a broken response. Client errors and disconnects do not count.
+    pub failed: u64,
+    pub last: Option<LastFailure>,
+}
+
+/// A gateway's most recent failed request.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LastFailure {
+    pub age_ms: u64,
+    pub error: String,
+    /// The request's id; `None` if the request was rejected before it had a record.
+    pub request_id: Option<String>,
+}
+
+/// A finding of a gateway's output check.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct WrongOutput {
+    /// A summary of the problem. Gateways that have found the same problem send the same headline.
+    pub headline: String,
+    /// The headline together with the evidence and the next step. The report's notes repeat this text for older
+    /// consoles.
+    pub text: String,
+    /// The engine that is excluded from routing because of this finding, if any.
+    pub excluded: Option<NodeName>,
+    pub is_drained: bool,
+}
+
+impl From<&Finding> for WrongOutput {
+    fn from(finding: &Finding) -> Self {
+        let is_whole_engine = finding.part == Part::Engine && finding.ranks.is_empty();
+        // Do not suggest listing requests if the gateway only observes, because such a gateway may have no clients.
+        let is_observing = finding.not_excluded == Some(NotExcluded::Observing);
+        let next = if is_observing { "take it out of service" } else { "run seamctl check --requests" };
+        Self {
+            headline: finding.headline(),
+            text: format!("{finding}; {next}"),
+            excluded: (is_whole_engine && finding.not_excluded.is_none()).then(|| finding.engine.clone()),
+            is_drained: finding.not_excluded == Some(NotExcluded::Drained),
+        }
+    }
+}
+
+impl Failures {
+    /// Sums up the gateways' failures. Returns `None` if no request has failed.
+    pub fn diagnose<'a>(gateways: impl IntoIterator<Item = (&'a NodeName, &'a Failures)>) -> Option<Diagnosis> {
+        let failing: Vec<_> = gateways.into_iter().filter(|(_, it)| it.failed > 0).collect();
+        let sum = |of: fn(&Failures) -> u64| failing.iter().map(|(_, it)| of(it)).fold(0, u64::saturating_add);
+        let failed = sum(|it| it.failed);
+        let requests = sum(|it| it.requests);
+        let last = failing.iter().filter_map(|(_, it)| it.last.as_ref()).min_by_key(|last| last.age_ms);
+        let error = last.map(|last| format!("last error: {}", last.error)).unwrap_or_default();
+        let next = match last.map(|last| &last.request_id) {
+            Some(Some(id)) => format!("run seamctl explain {}", shell_argument(id)),
+            Some(None) => "see the gateway's log".to_owned(),
+            None => "run seamctl explain with the x-request-id of a failed request".to_owned(),
+        };
+        let all = counted(requests, "request");
+        let gateways = names(failing.iter().map(|(node, _)| node));
+        if failed == 0 {
+            return None;
+        }
+        let found =
+            Diagnosis::new(Topic::Failures, format!("{failed} of {all} failed in the last minute at {gateways}"));
+        // The alert `SeamGatewayFailures` uses the same threshold.
+        let is_critical = failed >= 3 && failed.saturating_mul(50) > requests;
+        Some(Diagnosis {
+            is_critical,
+            ..found.with_evidence(error).with_advice(next).with_alert("SeamGatewayFailures")
+        })
+    }
+}
+
+/// Quotes a request id for a shell. Clients choose these ids, and operators paste the suggested command.
+fn shell_argument(id: &str) -> String {
+    let separator = if id.starts_with('-') { "-- " } else { "" };
+    if id.chars().all(|c| c.is_ascii_alphanumeric() || "._:-".contains(c)) {
+        return format!("{separator}{id}");
+    }
+    format!("{separator}'{}'", id.replace('\'', r"'\''"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn request_ids_are_safe_to_paste() {
+        assert_eq!(shell_argument("g0.17.g3"), "g0.17.g3");
+        assert_eq!(shell_argument("--agent"), "-- --agent");
+        assert_eq!(shell_argument("a'; $(b)"), r"'a'\''; $(b)'");
+    }
+}

@@ -1,0 +1,135 @@
+//! Estimates each endpoint's time per prompt token from recent prompts, for the cost function.
+//!
+//! A prompt's time also has a fixed part: the call, tokenizing, and the wait for the engine's next step. Short prompts
+//! measure that part, and it is taken off the time of long ones.
+
+use std::collections::VecDeque;
+
+use seam_engines::Prefills;
+use seam_types::core::Mono;
+use serde::{Deserialize, Serialize};
+
+use super::median::lower_median;
+use super::prompts::Run;
+
+/// The time per prompt token before any measurement, in microseconds: 10,000 tokens a second.
+const DEFAULT_US: u64 = 100;
+const MAX_US: f64 = 1e6;
+const MAX_SAMPLES: usize = 16;
+/// Samples expire after this many milliseconds. Without expiry, an endpoint that was once slow would count as slow for
+/// ever, because it gets no requests that could give new samples.
+const SAMPLE_EXPIRY_MS: u64 = 30_000;
+/// The minimum size of a sample, in tokens. The time of a smaller one is mostly the fixed cost of a request.
+const MIN_TOKENS: u64 = 256;
+/// The number of short prompts from which the fixed part is estimated.
+const SHORT_SAMPLES: usize = 5;
+/// Endpoints are compared only by samples of at least this many tokens, in which the fixed cost is small.
+const COMPARABLE_TOKENS: u64 = 2_048;
+/// An endpoint counts as faster or slower than the median only if it differs by more than this factor. Smaller
+/// differences may be due to the prompts alone, because attention makes each token of a long prompt slower.
+const MIN_RATIO: f64 = 1.5;
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Sample {
+    at: Mono,
+    tokens: u64,
+    ms: u64,
+}
+
+impl Sample {
+    /// The sample's time without the fixed part, which is assumed to be at most half of it.
+    fn us(&self, fixed_us: u64) -> f64 {
+        let us = self.ms as f64 * 1e3;
+        (us - fixed_us as f64).max(us / 2.0)
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Pace {
+    /// The recent samples, newest first.
+    samples: VecDeque<Sample>,
+    short_samples: VecDeque<Sample>,
+    /// The time at which the gateway has last timed a prompt itself.
+    timed_at: Option<Mono>,
+    /// The engine's totals in its last report.
+    reported: Option<Prefills>,
+    /// The fixed part of a prompt's time, in microseconds.
+    pub(super) fixed_us: u64,
+    /// The endpoint's time per prompt token, in microseconds.
+    pub(crate) own_us: u64,
+    /// The median of all endpoints with the same model, in microseconds per token.
+    pub(crate) usual_us: u64,
+}
+
+impl Default for Pace {
+    fn default() -> Self {
+        let (samples, short_samples, timed_at, reported) = Default::default();
+        let own_us = DEFAULT_US;
+        let usual_us = DEFAULT_US;
+        Self { samples, short_samples, timed_at, reported, fixed_us: 0, own_us, usual_us }
+    }
+}
+
+impl Pace {
+    /// Records a computed prompt; `run` is set if the gateway could time it.
+    pub fn record(&mut self, now: Mono, run: Option<Run>) {
+        if let Some(Run { since, tokens }) = run.filter(|run| run.since < now) {
+            self.timed_at = Some(now);
+            self.add(Sample { at: now, tokens, ms: now.ms_since(since) });
+        }
+    }
+
+    /// Records the engine's own prefill counters. They are used only if the gateway has not timed a first token
+    /// recently, because the engine counts a step's time once for every prompt in that step.
+    pub(super) fn report(&mut self, now: Mono, totals: Option<Prefills>) {
+        let Some((old, new)) = std::mem::replace(&mut self.reported, totals).zip(totals) else { return };
+        let count = new.prompts.saturating_sub(old.prompts);
+        let mean = |new: u64, old: u64| new.checked_sub(old)?.checked_div(count);
+        if self.timed_at.is_none_or(|at| now.ms_since(at) >= SAMPLE_EXPIRY_MS)
+            && let Some((tokens, ms)) = mean(new.tokens, old.tokens).zip(mean(new.ms, old.ms))
+        {
+            self.add(Sample { at: now, tokens: tokens.min(u32::MAX.into()), ms });
+        }
+    }
+
+    fn add(&mut self, sample: Sample) {
+        let is_short = sample.tokens < MIN_TOKENS;
+        let (samples, max) =
+            if is_short { (&mut self.short_samples, SHORT_SAMPLES) } else { (&mut self.samples, MAX_SAMPLES) };
+        samples.truncate(max - 1);
+        samples.push_front(sample);
+        if is_short {
+            let rest = |it: &Sample| it.ms as f64 * 1e3 - (it.tokens * self.own_us) as f64;
+            self.fixed_us = lower_median(self.short_samples.iter().map(rest).collect()).unwrap_or(0.0) as u64;
+        }
+    }
+
+    /// Updates the endpoint's time per token. The arguments `usual_us` and `current_us` are the medians of the methods
+    /// `mean_us` and `current_us` over all endpoints with the same model. The endpoint gets `usual_us`, which is scaled
+    /// only if the endpoint's current time differs from the median by more than `MIN_RATIO`.
+    pub(super) fn refresh(&mut self, now: Mono, usual_us: Option<f64>, current_us: Option<f64>) {
+        let usual = usual_us.unwrap_or(DEFAULT_US as f64);
+        let ratio = self.current_us(now).zip(current_us).map(|(own, median)| own / median);
+        let ratio = ratio.filter(|ratio| !(1.0 / MIN_RATIO..=MIN_RATIO).contains(ratio)).unwrap_or(1.0);
+        [self.own_us, self.usual_us] = [usual * ratio, usual].map(|us| us.round().clamp(1.0, MAX_US) as u64);
+    }
+
+    fn fresh(&self, now: Mono) -> impl Iterator<Item = &Sample> {
+        self.samples.iter().take_while(move |sample| now.ms_since(sample.at) < SAMPLE_EXPIRY_MS)
+    }
+
+    pub(crate) fn mean_us(&self) -> Option<f64> {
+        let tokens: u64 = self.samples.iter().map(|it| it.tokens).sum();
+        (tokens > 0).then(|| self.samples.iter().map(|it| it.us(self.fixed_us)).sum::<f64>() / tokens as f64)
+    }
+
+    /// The median of the newest three comparable samples. A single sample is unreliable, because its prompt may have
+    /// been wrongly assumed to be cached.
+    pub(super) fn current_us(&self, now: Mono) -> Option<f64> {
+        let long = self.fresh(now).filter(|it| it.tokens >= COMPARABLE_TOKENS);
+        let mut long = long.map(|it| it.us(self.fixed_us) / it.tokens as f64);
+        let first = long.next()?;
+        let second = long.next()?;
+        Some(long.next().unwrap_or(0.0).clamp(first.min(second), first.max(second)))
+    }
+}

@@ -1,0 +1,48 @@
+//! Tracks this gateway's requests on an endpoint that preempts by priority, to tell how many a more urgent request
+//! could displace.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+/// A request's priority inside the engine. The engine preempts the lowest first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct EnginePriority {
+    pub(crate) urgency: u8,
+    /// The request's class has a guaranteed minimum share, which preempting it would violate.
+    pub(crate) is_protected: bool,
+}
+
+/// The priorities of the requests in flight on one endpoint. Empty unless the engine preempts.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Preemption {
+    /// See [`EngineStatus::preemption_threshold`](seam_engines::EngineStatus::preemption_threshold).
+    pub(crate) threshold: Option<u8>,
+    /// Each request's priority, keyed by the sequence number of its routing choice.
+    requests: BTreeMap<u64, EnginePriority>,
+    counts: BTreeMap<EnginePriority, u32>,
+}
+
+impl Preemption {
+    pub(crate) fn add(&mut self, choice: u64, priority: EnginePriority) {
+        if self.threshold.is_some() {
+            self.requests.insert(choice, priority);
+            *self.counts.entry(priority).or_default() += 1;
+        }
+    }
+
+    pub(crate) fn release(&mut self, choice: u64) {
+        if let Some(priority) = self.requests.remove(&choice)
+            && let Some(count @ 2..) = self.counts.remove(&priority)
+        {
+            self.counts.insert(priority, count - 1);
+        }
+    }
+
+    /// The number of requests that a request of this urgency can preempt, including those already preempted.
+    pub(crate) fn outranked_by(&self, urgency: u8) -> u32 {
+        let Some(threshold) = self.threshold else { return 0 };
+        let gives_way = |it: &EnginePriority| !it.is_protected && urgency.saturating_sub(it.urgency) > threshold;
+        self.counts.iter().take_while(|(priority, _)| gives_way(priority)).map(|(_, count)| count).sum()
+    }
+}

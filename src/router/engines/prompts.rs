@@ -1,0 +1,150 @@
+//! The prompts that an endpoint has yet to compute for this gateway. Engines take them in order of arrival.
+
+use std::collections::VecDeque;
+
+use seam_types::core::Mono;
+use serde::{Deserialize, Serialize};
+
+use super::pace::Pace;
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Prompt {
+    /// The sequence number of the choice that sent the prompt to this endpoint.
+    pub id: u64,
+    pub sent_at: Mono,
+    /// The prompt's uncached tokens.
+    pub tokens: u64,
+    /// The gateway will see when the prompt is computed. False for an aggregated request that is not streamed.
+    pub is_observed: bool,
+    /// The use count of the prefix index before the prompt was added.
+    pub(crate) index_uses: u64,
+    /// The number of blocks that the prompt added to the prefix index.
+    pub(crate) new_blocks: u64,
+}
+
+/// An uninterrupted period in which an endpoint computes this many tokens.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Run {
+    pub(super) since: Mono,
+    pub(super) tokens: u64,
+}
+
+/// One endpoint's queue of prompts. Bounded by the requests in flight.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Prompts {
+    /// The queued prompts. Each comes with a `Run`, which holds the start time and the token count that are used to
+    /// measure the prefill speed when the prompt completes.
+    queue: VecDeque<(Prompt, Run)>,
+    tokens: u64,
+    /// The time at which the endpoint began the first prompt.
+    since: Mono,
+    /// Prompts up to this id are not used to measure prefill speed, because the queue was not served in order.
+    last_unmeasured: u64,
+}
+
+impl Prompts {
+    /// Appends a prompt. `other_tokens` are the tokens that other gateways have queued on the endpoint.
+    pub fn push(&mut self, now: Mono, prompt: Prompt, other_tokens: u64) {
+        if self.queue.is_empty() {
+            self.since = now;
+        }
+        self.tokens += prompt.tokens;
+        self.queue.push_back((prompt, Run { since: self.since, tokens: self.tokens + other_tokens }));
+    }
+
+    /// Returns the time at which a queued prompt was sent, and the number of tokens in the queue at that time,
+    /// including the prompt's own.
+    pub(crate) fn start_of(&self, id: u64) -> Option<(Mono, u64)> {
+        self.queue.get(self.position(id)?).map(|(prompt, run)| (prompt.sent_at, run.tokens))
+    }
+
+    /// Removes a computed prompt. Returns its run, if that is a valid sample of the endpoint's prefill speed.
+    pub fn finish(&mut self, now: Mono, id: u64) -> Option<Run> {
+        let at = self.position(id).filter(|at| self.queue.get(*at).is_some_and(|(prompt, _)| prompt.is_observed));
+        let Some(at) = at else { return self.cancel(now, id).and(None) };
+        if at > 0 {
+            // Stop timing the earlier prompts that this one has overtaken. They are waiting for something else, such as
+            // a download, so their times are not valid samples.
+            self.queue.range_mut(..at).for_each(|(prompt, _)| prompt.is_observed = false);
+            self.spoil_runs();
+        }
+        self.since = now;
+        let (_, run) = self.take(at)?;
+        if id > self.last_unmeasured { Some(run) } else { None }
+    }
+
+    /// Removes a prompt that will not be computed. Returns it if it was still queued.
+    pub fn cancel(&mut self, now: Mono, id: u64) -> Option<Prompt> {
+        let at = self.position(id)?;
+        self.spoil_runs();
+        if at == 0 {
+            self.since = now;
+        }
+        self.take(at).map(|(prompt, _)| prompt)
+    }
+
+    /// Lets a prompt expire at its estimated completion time, because nobody will report when it is computed.
+    pub(crate) fn stop_observing(&mut self, id: u64) {
+        if let Some((prompt, _)) = self.position(id).and_then(|at| self.queue.get_mut(at)) {
+            prompt.is_observed = false;
+        }
+    }
+
+    fn position(&self, id: u64) -> Option<usize> {
+        self.queue.binary_search_by_key(&id, |(prompt, _)| prompt.id).ok()
+    }
+
+    /// Keeps the prompts that are queued now from being timed.
+    pub(super) fn spoil_runs(&mut self) {
+        self.last_unmeasured = self.queue.back().map_or(self.last_unmeasured, |(last, _)| last.id);
+    }
+
+    fn take(&mut self, at: usize) -> Option<(Prompt, Run)> {
+        let (prompt, run) = self.queue.remove(at)?;
+        self.tokens -= prompt.tokens;
+        Some((prompt, run))
+    }
+
+    /// Removes the prompts whose completion the gateway cannot observe, once they should be done at `pace_us` per
+    /// token.
+    pub fn expire(&mut self, now: Mono, pace_us: u64) {
+        while let Some(&(Prompt { tokens, is_observed: false, .. }, _)) = self.queue.front() {
+            let done_at = self.since.plus_ms(tokens * pace_us / 1_000);
+            if done_at > now {
+                break;
+            }
+            self.since = done_at;
+            self.take(0);
+        }
+    }
+
+    /// The expected time until all prompts are computed, in microseconds. The estimate grows while they are overdue,
+    /// which reveals a slow endpoint before it has finished anything.
+    #[inline]
+    pub(super) fn remaining_us(&self, now: Mono, pace: &Pace) -> u64 {
+        let Some((first, _)) = self.queue.front() else { return 0 };
+        let all = self.tokens.saturating_mul(pace.own_us);
+        let elapsed = now.ms_since(self.since) * 1_000;
+        let overdue = if first.is_observed { elapsed.saturating_sub(all).saturating_sub(pace.fixed_us) } else { 0 };
+        all.saturating_sub(elapsed) + overdue
+    }
+
+    /// The time for which the first prompt has been awaited, in microseconds.
+    pub(super) fn busy_us(&self, now: Mono) -> u64 {
+        if self.queue.is_empty() { 0 } else { now.ms_since(self.since) * 1_000 }
+    }
+
+    pub(super) fn tokens(&self) -> u64 {
+        self.tokens
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+
+    /// Whether the prefix index entry with the sequence number `index_use` may come from a prompt that has not been
+    /// computed yet.
+    pub fn is_pending(&self, index_use: u64) -> bool {
+        self.queue.front().is_some_and(|(first, _)| index_use > first.index_uses)
+    }
+}

@@ -1,0 +1,137 @@
+//! Handles an agent's response to a placement query.
+//!
+//! The router uses the host that the agent chose, unless the agent rejected a better host without firm evidence. If the
+//! agent found no host, the router chooses among the hosts that are not ruled out by an operator's order or limit.
+
+use seam_cores::policy::objections::Objection;
+use seam_types::model::NodeName;
+
+use super::RequestState;
+use super::split::DecodeChoice;
+use crate::engines::{EndpointId, EngineId, Target};
+use crate::fleet::Fleet;
+use crate::health::EndpointHealth;
+use crate::lifecycle::dispatcher::Dispatcher;
+use crate::lifecycle::step::{NoPlacement, Placement};
+use crate::placement::{DecodeSearch, Exclusions, Explanation, Pick, Scope};
+
+impl RequestState {
+    fn objections(&self) -> &[(NodeName, Objection)] {
+        self.objections.as_deref().unwrap_or_default()
+    }
+
+    /// Drops the objections to full hosts. A host that was full before the prompt was computed may have a free session
+    /// by now. If none has, the request waits in an engine as it would without agents, because a wait in the gateway
+    /// would lose its KV cache.
+    pub(super) fn expire_full_objections(&mut self) {
+        if let Some(objections) = &mut self.objections {
+            objections.retain(|(_, objection)| *objection != Objection::Full);
+        }
+    }
+
+    /// The decode endpoints that the router may not choose for `prefill` without its agent.
+    pub(super) fn forbidden_decodes(&self, fleet: &Fleet, prefill: EngineId) -> Exclusions {
+        let mut excluded = self.excluded_decodes(prefill);
+        fleet.engines.exclude_forbidden(prefill, self.objections(), &mut excluded);
+        excluded
+    }
+
+    /// Whether the agent found hosts at their configured session limits, and the router knows of no other host with a
+    /// free session.
+    pub(super) fn has_met_session_limit(&self, fleet: &Fleet, prefill: EndpointId) -> bool {
+        let excluded = self.forbidden_decodes(fleet, prefill.engine);
+        let best = fleet.placer().best_decode(self.decode_search(prefill, &excluded, Scope::Any));
+        fleet.engines.iter().any(|engine| engine.lacks_capacity(self.objections()))
+            && best.is_none_or(|pick| !pick.has_slot(excluded.admission))
+    }
+
+    /// The decode engines that the router may choose from after an agent chose none, and the reason.
+    pub(super) fn fallback(
+        &self,
+        fleet: &mut Dispatcher<'_>,
+        prefill: &Target,
+        refusal: NoPlacement,
+    ) -> (Scope<'static>, String) {
+        match refusal {
+            NoPlacement::Refused(message) if self.objections.is_some() => (Scope::Any, message),
+            NoPlacement::Refused(message) => (Scope::WithoutAgent, message),
+            NoPlacement::Silent => {
+                fleet.mark_agent_silent(prefill);
+                (Scope::Any, format!("the agent of {} did not respond", prefill.engine.name))
+            }
+        }
+    }
+
+    /// The best endpoint on the host that an agent chose, or a better one elsewhere.
+    pub(super) fn choose_on_host(
+        &self,
+        fleet: &Fleet,
+        prefill: &Target,
+        mut placement: Placement,
+    ) -> Result<DecodeChoice, String> {
+        let excluded = self.unusable_decodes(fleet, prefill.endpoint.engine);
+        let search = self.decode_search(prefill.endpoint, &excluded, Scope::Host(&placement.node));
+        let Some(pick) = fleet.placer().choose_decode(search) else {
+            let context = format!("the agent chose {}, where no engine is up any more", placement.node);
+            return self.choose_decode(fleet, prefill, (Scope::Any, &context));
+        };
+        if let Some((other, reason)) = self.better_decode(fleet, prefill.endpoint, &pick) {
+            let mut why = self.explain(&other);
+            why.text = format!("the agent chose {}, {reason}; {}", placement.node, why.text);
+            return Ok(DecodeChoice { choice: other.choice(&self.demand), why, placement: None });
+        }
+        // With concurrent legs, refuse a failing endpoint if a healthy one is merely full. Nothing has been computed
+        // yet, so the request can wait for the healthy one.
+        let best = || fleet.placer().best_decode(DecodeSearch { scope: Scope::Any, ..search });
+        if pick.verdict.is_failing()
+            && prefill.engine.pairing.connector.is_concurrent()
+            && best().is_some_and(|best| best.is_held && !best.verdict.is_failing())
+        {
+            return Err(format!("the agent chose {}, which has since shown a fault", placement.node));
+        }
+        let outcome = std::mem::take(&mut placement.why);
+        // Add the router's own explanation only if it had several endpoints to choose from, or some KV path has a
+        // fault. The agent's record already covers the other hosts, but only the gateway can describe the faults of
+        // their KV paths.
+        let has_news = pick.has_alternatives() || !fleet.paths.is_all_clear();
+        let mut why = if has_news { self.explain(&pick) } else { Explanation::default() };
+        why.text = if pick.has_alternatives() { format!("{outcome}; {}", why.text) } else { outcome };
+        Ok(DecodeChoice { choice: pick.choice(&self.demand), why, placement: Some(placement) })
+    }
+
+    /// Looks for an endpoint that is so much better than `placed` that the lease should be given up. Returns it with
+    /// the reason.
+    fn better_decode<'a>(
+        &self,
+        fleet: &'a Fleet,
+        prefill: EndpointId,
+        placed: &Pick<'_>,
+    ) -> Option<(Pick<'a>, &'static str)> {
+        let has_failed = placed.verdict.fault().is_some();
+        if !has_failed && !placed.is_held && self.objections().is_empty() {
+            return None;
+        }
+        let mut excluded = self.forbidden_decodes(fleet, prefill.engine);
+        let reason = if has_failed {
+            "which has since shown a fault"
+        } else if placed.is_held {
+            "which has no capacity"
+        } else {
+            fleet.engines.exclude_all_but_passed_over(self.objections(), &mut excluded);
+            "but had no evidence against a cheaper host"
+        };
+        let other = fleet.placer().choose_decode(self.decode_search(prefill, &excluded, Scope::Any))?;
+        if placed.is_held && !has_failed {
+            // The leased host is full, but its lease guarantees the request a session. Give that lease up only for an
+            // endpoint that has a free session now and is no less healthy.
+            let is_better = !placed.is_only_out_of_leases(excluded.admission)
+                && other.has_slot(excluded.admission)
+                && other.verdict <= placed.verdict
+                && other.cost.fault_us() <= placed.cost.fault_us();
+            return if is_better && other.id != placed.id { Some((other, reason)) } else { None };
+        }
+        let rank =
+            |pick: &Pick<'_>| -> (EndpointHealth, bool, u64) { (pick.verdict, pick.is_held, pick.cost.total_us()) };
+        if rank(&other) < rank(placed) { Some((other, reason)) } else { None }
+    }
+}

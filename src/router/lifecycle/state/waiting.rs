@@ -1,0 +1,277 @@
+//! Admission control: decides when a request starts an attempt, waits, or has waited too long.
+//!
+//! A waiting request is never rejected because of an estimate. It fails here only if the queue is full, the gateway
+//! stops, or a time limit set by the operator or the client expires. Retries and copies pass the same admission as
+//! other requests, so they need no budget of their own.
+
+use std::cmp::Reverse;
+
+use seam_types::core::Mono;
+
+use super::{Deferral, NextAttempt, RequestState, Stage};
+use crate::engines::Admission;
+use crate::fleet::Fleet;
+use crate::lifecycle::dispatcher::Dispatcher;
+use crate::lifecycle::outcomes::BACKOFF_MS;
+use crate::lifecycle::step::Step;
+use crate::placement::Pick;
+use crate::queue::{LaneId, WaitReason};
+use crate::report::NotSplit;
+use crate::request::RejectReason;
+
+pub(crate) const QUEUE_FULL: &str = "all engines are at capacity and the queue is full; retry later, or add engines";
+
+impl RequestState {
+    /// Decides whether the request must wait, given the best endpoint for its first leg. Returns `Err` with the reason
+    /// if it must wait, and otherwise the endpoint to use. `Ok(None)` means that there is no endpoint to use or to wait
+    /// for.
+    pub(super) fn admit<'a>(&self, fleet: &'a Fleet, best: Option<Pick<'a>>) -> Result<Option<Pick<'a>>, WaitReason> {
+        let is_reserved = |best: &Pick<'_>| {
+            self.failed_decode.admission != Admission::Exempt
+                && self.leaves > 0.0
+                && fleet.placer().is_reserved(&self.demand, self.leaves, best.is_prefill())
+        };
+        let is_engine_expected = || {
+            self.awaits_model(fleet)
+                || self.awaits_weight_update(fleet)
+                || fleet.engines.expects_engine(fleet.now, &self.demand, &self.failed_decode, self.error_from)
+                || self.failures == 0 && fleet.engines.wanted_polls(self.arrived).is_some()
+        };
+        match best {
+            Some(best) if self.is_copy() && best.verdict.is_failing() => Ok(None),
+            Some(best) if best.is_held || is_reserved(&best) => Err(WaitReason::Capacity),
+            Some(best) => self.find_room(fleet, best).map(Some).ok_or(WaitReason::Cache),
+            None if !self.is_model_missing && self.wait_ms() > 0 && is_engine_expected() => Err(WaitReason::Engine),
+            None => Ok(None),
+        }
+    }
+
+    /// The limit on the request's wait, in milliseconds. The client's time to live applies only until the request is
+    /// first admitted, so that it does not cut short a retry or the move of a stream.
+    pub(super) fn wait_ms(&self) -> u64 {
+        match self.terms.ttl_ms {
+            Some(ttl_ms) if !self.was_admitted => ttl_ms.min(self.rules.wait_ms),
+            _ => self.rules.wait_ms,
+        }
+    }
+
+    /// Whether the operator lets the request wait for an engine with its model to start.
+    pub(super) fn awaits_model(&self, fleet: &Fleet) -> bool {
+        let is_listed = |model: &str| fleet.engines.catalog.configured.contains(model);
+        self.rules.awaits_models
+            && self.demand.model.as_deref().is_some_and(is_listed)
+            && self.failed_decode.endpoints().is_empty()
+            && self.failed_prefill.endpoints().is_empty()
+    }
+
+    /// Starts an attempt, unless the request is over, or others in the queue are ahead of it.
+    pub(super) fn proceed(&mut self, fleet: &mut Dispatcher<'_>, next: NextAttempt) -> Step {
+        self.readmit(fleet, self.readmits_since(fleet.now));
+        self.exclude_unfit_for_continuation(fleet);
+        // The last attempt may have been aggregated only because a decode endpoint had most of the prompt cached. That
+        // endpoint has not served the request, so split this attempt.
+        let next = if self.local_costs.take().is_some() { NextAttempt::Split } else { next };
+        if let Some(rejection) = self.reject_if_poison(fleet).or_else(|| self.reject_if_late(fleet.now)) {
+            return rejection;
+        }
+        match self.may_retry_abort(fleet, &self.demand, &self.failed_decode) {
+            Some(true) => self.aborted = None,
+            Some(false) => {
+                return self.reject(RejectReason::EnginesFailed, "the engines aborted the request".to_owned());
+            }
+            None => return self.pause(fleet, next, fleet.now.plus_ms(BACKOFF_MS)),
+        }
+        self.await_late_poll(fleet);
+        // A suspect's wait for its turn begins only once an engine is back.
+        let awaits_restart =
+            self.wait_ms() > 0 && self.awaits_restart(fleet, [&self.failed_prefill, &self.failed_decode]);
+        if awaits_restart {
+            fleet.trials_mut().remove(self.number);
+        } else if !self.may_run_as_suspect(fleet) {
+            return self.pause(fleet, next, fleet.now.plus_ms(BACKOFF_MS));
+        }
+        if fleet.now < self.not_before {
+            // Wait until `not_before` outside the queue, which would otherwise wake the request whenever capacity is
+            // freed. This wait protects the engines, so neither free capacity nor `gateway.wait` shortens it.
+            self.leave_queue(fleet, false);
+            self.stage = Stage::Waiting(next);
+            return Step::Wait(self.deadline.into_iter().fold(self.not_before, Mono::min));
+        }
+        if self.deferral == Deferral::Waiting && (self.was_admitted || fleet.now >= self.deferral_limit(fleet)) {
+            self.deferral = Deferral::Over;
+        }
+        let lane = (!fleet.queue.is_empty() && !self.history.is_optional).then(|| self.lane(fleet, next));
+        let claim = self.share_claim(fleet);
+        if lane.is_some_and(|lane| fleet.queue.is_behind(lane, self.ticket, claim)) {
+            return self.enqueue(fleet, next, self.waited_for.unwrap_or(WaitReason::Capacity));
+        }
+        if awaits_restart {
+            return self.wait(fleet, next, WaitReason::Engine);
+        }
+        self.claim_share(fleet, lane, claim);
+        if matches!(self.failed_decode.admission, Admission::Normal | Admission::Backlog) {
+            // A retry has a lane of its own, but remains part of the backlog that it came from. Otherwise a backlog
+            // could pass through an engine that fails at once, and pile up on the next one.
+            let was_in_backlog = self.failed_decode.admission == Admission::Backlog;
+            let has_backlog = was_in_backlog || self.ticket.is_some() || lane.is_some_and(|lane| fleet.queue.has(lane));
+            self.failed_decode.admission = if has_backlog { Admission::Backlog } else { Admission::Normal };
+            self.failed_prefill.admission = self.failed_decode.admission;
+        }
+        match next {
+            NextAttempt::Undecided => self.classify(fleet),
+            NextAttempt::Split => self.split(fleet),
+            NextAttempt::Aggregated => self.aggregate(fleet, self.not_split.unwrap_or(NotSplit::NoPath)),
+        }
+    }
+
+    /// Takes the request out of the queue unless `step` is another wait, and returns `step`.
+    pub(super) fn settle(&mut self, fleet: &mut Dispatcher<'_>, step: Step) -> Step {
+        match step {
+            Step::Wait(_) => return step,
+            Step::Reject(_) if self.attempt_count == 0 => fleet.record_rejection(self.demand.model.as_deref()),
+            Step::Reject(_) => {}
+            _ => {
+                self.was_admitted = true;
+                self.sent_at = fleet.now;
+                fleet.start_trial(self.number, &step);
+                self.explain_wait(fleet.now);
+                self.count_in_share(fleet);
+            }
+        }
+        self.leave_queue(fleet, !matches!(step, Step::Reject(_)));
+        step
+    }
+
+    /// Adds the wait that has just ended to the record of the attempt.
+    fn explain_wait(&mut self, now: Mono) {
+        let Some(reason) = self.waited_for.take() else { return };
+        let ms = now.ms_since(self.queued_at);
+        if ms > 0
+            && let Some(attempt) = self.attempts.last_mut()
+        {
+            let why = if attempt.prefill.is_some() { &mut attempt.prefill_why } else { &mut attempt.decode_why };
+            why.push_str(&format!("; after {ms} ms in the gateway's queue, {}", reason.explanation()));
+        }
+    }
+
+    pub(super) fn leave_queue(&mut self, fleet: &mut Dispatcher<'_>, is_served: bool) {
+        let Some(ticket) = self.ticket.take() else { return };
+        if let Some(charge) = fleet.queue_mut().leave(ticket, self.number, is_served) {
+            self.charge = Some(charge);
+        }
+    }
+
+    /// Corrects what the request's client was charged in the queue. Later calls have no effect.
+    pub(crate) fn settle_charge(&mut self, fleet: &mut Dispatcher<'_>, output_tokens: Option<u64>) {
+        if let Some(charge) = self.charge.take() {
+            fleet.queue_mut().settle(charge, output_tokens);
+        }
+    }
+
+    pub(super) fn on_waited(&mut self, fleet: &mut Dispatcher<'_>, next: NextAttempt) -> Step {
+        if self.ticket.is_some_and(|ticket| fleet.queue.was_shed(ticket)) {
+            return self.reject(RejectReason::QueueFull, QUEUE_FULL.to_owned());
+        }
+        self.proceed(fleet, next)
+    }
+
+    fn lane(&self, fleet: &Fleet, next: NextAttempt) -> LaneId {
+        self.lane_of(fleet, next, self.deferral == Deferral::Waiting)
+    }
+
+    pub(super) fn lane_of(&self, fleet: &Fleet, next: NextAttempt, is_deferred: bool) -> LaneId {
+        let failed = (self.failed_prefill.endpoints(), self.failed_decode.endpoints(), &self.failed_pairs);
+        // Deferred prompts get separate lanes by size, so that a large prompt waiting for cache space does not block
+        // small ones.
+        let size = is_deferred.then(|| self.demand.tokens.max(1).ilog(4));
+        let kind = (
+            self.history.is_continuation(),
+            self.is_copy(),
+            self.failed_decode.is_retry,
+            self.demand.route.only_tokenizes(),
+        );
+        let needs = (next, kind, size, fleet.storing_engine(&self.demand), failed);
+        LaneId {
+            urgency: Reverse(self.class.urgency),
+            needs: fleet.engines.fingerprint(&self.demand, needs),
+            is_deferred,
+        }
+    }
+
+    /// Queues a request that has tried to start, and could not.
+    pub(super) fn wait(&mut self, fleet: &mut Dispatcher<'_>, next: NextAttempt, reason: WaitReason) -> Step {
+        match reason {
+            WaitReason::Capacity => {}
+            WaitReason::Cache => self.deferral = Deferral::Waiting,
+            WaitReason::Engine => fleet.request_polls(self.arrived),
+        }
+        let step = self.enqueue(fleet, next, reason);
+        self.ticket.into_iter().for_each(|ticket| fleet.queue_mut().block(ticket));
+        step
+    }
+
+    fn enqueue(&mut self, fleet: &mut Dispatcher<'_>, next: NextAttempt, reason: WaitReason) -> Step {
+        let wake_at = if self.deferral == Deferral::Waiting { self.next_look(fleet) } else { Mono(u64::MAX) };
+        let step = self.wait_within_limits(fleet.now, next, wake_at);
+        if !matches!(step, Step::Wait(_)) {
+            return step;
+        }
+        self.is_accepted |= reason != WaitReason::Engine && !self.is_copy();
+        if self.waited_for.is_none() {
+            self.queued_at = fleet.now;
+        }
+        if self.waited_for < Some(reason) {
+            self.waited_for = Some(reason);
+            fleet.queue_mut().count_wait(reason);
+        }
+        let lane = self.lane(fleet, next);
+        if self.ticket.is_none_or(|ticket| ticket.lane != lane) {
+            self.leave_queue(fleet, false);
+            let priority = match self.deferral {
+                _ if self.was_admitted => None,
+                Deferral::Over => Some(i64::MIN),
+                Deferral::None | Deferral::Waiting => Some(fleet.engines.ascending_priority(&self.demand)),
+            };
+            let claim = self.share_claim(fleet);
+            self.ticket = Some(fleet.queue_mut().enter(lane, self.number, &self.demand, priority, claim));
+        }
+        step
+    }
+
+    /// Waits until a given time, outside the queue, because no capacity would help before that.
+    pub(super) fn pause(&mut self, fleet: &mut Dispatcher<'_>, next: NextAttempt, until: Mono) -> Step {
+        self.leave_queue(fleet, false);
+        self.wait_within_limits(fleet.now, next, until)
+    }
+
+    fn wait_within_limits(&mut self, now: Mono, next: NextAttempt, wake_at: Mono) -> Step {
+        if let Some(rejection) = self.reject_if_late(now) {
+            return rejection;
+        }
+        if self.history.is_optional {
+            return self.reject(RejectReason::WaitTimeout, "no other engine has capacity".to_owned());
+        }
+        let since = *self.waiting_since.get_or_insert(now);
+        let limit = since.plus_ms(self.wait_ms());
+        if limit <= now {
+            let seconds = now.ms_since(since) / 1_000;
+            let reserved = if self.class.leaves > 0.0 {
+                ", not counting the capacity that gateway.reserve keeps for other classes"
+            } else {
+                ""
+            };
+            let message =
+                format!("all engines have been full, paused or failing for {seconds} s{reserved}; retry later");
+            return self.reject(RejectReason::WaitTimeout, message);
+        }
+        self.stage = Stage::Waiting(next);
+        Step::Wait(self.deadline.into_iter().fold(limit.min(wake_at), Mono::min))
+    }
+
+    pub(super) fn reject_if_late(&mut self, now: Mono) -> Option<Step> {
+        let message = "x-seam-deadline-ms: the deadline passed before an engine could start the response";
+        self.deadline
+            .is_some_and(|deadline| deadline <= now)
+            .then(|| self.reject(RejectReason::Deadline, message.to_owned()))
+    }
+}

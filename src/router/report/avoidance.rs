@@ -1,0 +1,113 @@
+//! Determines whether requests really avoid a fault, so that no finding claims a remedy that is not in effect.
+
+use seam_cores::policy::limits::Limits;
+use seam_types::diagnosis::{Diagnosis, Topic};
+use seam_types::model::{NodeName, WorkloadName};
+
+use super::path_findings::PathFinding;
+use crate::engines::Engine;
+use crate::fleet::Fleet;
+use crate::paths::{End, Path, PathCondition};
+use crate::rules::{Policy, Rules};
+
+/// What routing does about a gray part.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Avoidance {
+    /// Classes take other paths if the fault exceeds their limits.
+    ByClass,
+    NoHealthyPath,
+    /// The leg that could avoid the fault is placed by round robin or at random.
+    FixedPolicy,
+    /// The gateway only watches, and another router carries the traffic.
+    OtherRouter,
+}
+
+impl Fleet {
+    /// Says which of the `classes` avoid the paths of `finding`.
+    pub fn effect_on_classes(
+        &self,
+        finding: &PathFinding,
+        rules: &Rules,
+        classes: &[(WorkloadName, Limits)],
+    ) -> String {
+        let mut admitted = Vec::new();
+        let mut refused = Vec::new();
+        for (name, limits) in classes {
+            if self.paths.assess(finding.example, (*limits).into()).is_admissible {
+                admitted.push(name.as_str());
+            } else {
+                refused.push(name.as_str());
+            }
+        }
+        let admitted = admitted.join(", ");
+        let refused = refused.join(", ");
+        match self.avoidance(finding, rules) {
+            Avoidance::OtherRouter => "your router may still use these paths".to_owned(),
+            Avoidance::FixedPolicy => "every class still uses these paths, because of the gateway's policy".to_owned(),
+            Avoidance::ByClass if finding.is_lost || admitted.is_empty() => "avoided by every class".to_owned(),
+            _ if refused.is_empty() => "within the limits of every class".to_owned(),
+            Avoidance::NoHealthyPath => format!("over the limits of {refused}, but no healthy path is left"),
+            Avoidance::ByClass => format!("avoided by {refused}; within the limits of {admitted}"),
+        }
+    }
+
+    fn avoidance(&self, finding: &PathFinding, rules: &Rules) -> Avoidance {
+        if self.coverage().is_watching {
+            return Avoidance::OtherRouter;
+        }
+        let Path { from: sender, model, .. } = finding.example;
+        let pairs = || {
+            self.pairs_up().filter(|(from, to)| {
+                from.is_serving()
+                    && to.is_serving()
+                    && to.model_key() == model
+                    && !self.engines.restrictions.takes_out(from, to)
+            })
+        };
+        let has_healthy_ranks = |(from, to): (&Engine, &Engine)| {
+            self.has_healthy_path(from.end(None), to)
+                && from.ranks_up().any(|(id, _)| self.has_healthy_path(from.end(Some(id.rank)), to))
+        };
+        let policy = if pairs().any(|(from, to)| from.id == sender.engine && self.has_healthy_path(sender, to)) {
+            rules.decode_policy
+        } else if pairs().any(has_healthy_ranks) {
+            rules.prefill_policy
+        } else {
+            return Avoidance::NoHealthyPath;
+        };
+        if policy == Policy::Seam { Avoidance::ByClass } else { Avoidance::FixedPolicy }
+    }
+
+    /// Whether some rank of `to` has a healthy path from `from`. The engine as a whole is tested first, to skip the
+    /// ranks of a gray engine.
+    fn has_healthy_path(&self, from: End, to: &Engine) -> bool {
+        let is_healthy = |rank| self.paths.estimates.condition(to.path_from(from, rank)) != PathCondition::Gray;
+        is_healthy(None) && to.ranks_up().any(|(id, _)| is_healthy(Some(id.rank)))
+    }
+
+    /// A notice that the configured policy ignores costs. It is shown while there is a fault that only cost-based
+    /// routing would avoid.
+    pub fn ignored_faults(&self, gateway: &NodeName, rules: &Rules) -> Option<Diagnosis> {
+        let mut ranks = self.engines.iter().filter(|it| it.is_serving()).flat_map(|it| &it.endpoints);
+        let (key, policy, leg) = match (rules.prefill_policy, rules.decode_policy) {
+            (prefill, decode) if prefill == rules.policy && decode == rules.policy => ("policy", rules.policy, ""),
+            (Policy::Seam, Policy::Seam) => ("policy", rules.policy, "aggregated "),
+            (prefill, Policy::Seam) => ("prefill_policy", prefill, "prefill "),
+            (_, decode) => ("decode_policy", decode, "decode "),
+        };
+        let method = match policy {
+            Policy::Seam => return None,
+            Policy::RoundRobin => "by round robin",
+            Policy::Random => "at random",
+        };
+        let has_fault = !self.paths.estimates.link_faults().is_empty()
+            || self.path_findings().iter().any(|it| self.avoidance(it, rules) == Avoidance::FixedPolicy)
+            || ranks.any(|it| it.speed.if_slow().is_some() || it.nic_is_down == Some(false));
+        if !has_fault || self.coverage().is_watching {
+            return None;
+        }
+        let found = Diagnosis::new(Topic::Hint, format!("{gateway} chooses {leg}engines {method}"))
+            .with_evidence("this policy ignores gray paths and slow engines");
+        Some(found.with_advice(format!("remove --{} or gateway.{key}", key.replace('_', "-"))))
+    }
+}

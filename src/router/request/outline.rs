@@ -1,0 +1,264 @@
+//! Speeds up JSON parsing of bodies. A prompt is a few long strings, and a prefill response has long lists of token
+//! ids. Both are validated here with SIMD, and cut out of the text that the parser sees.
+
+use std::borrow::Cow;
+use std::ops::Range;
+
+use serde::Deserialize;
+use serde_json::value::RawValue;
+use wide::u8x16;
+
+/// A shorter text is parsed directly, because two passes would cost more.
+const MIN_TEXT_BYTES: usize = 1_024;
+/// Shorter strings are not cut. All values that the gateway interprets are shorter.
+const LONG: usize = 64;
+/// The bytes in a SIMD vector.
+const LANES: usize = 16;
+/// Bytes of a string that are checked at a time.
+const STRETCH: usize = 4 * LANES;
+/// Bytes of a list of numbers that are checked at a time.
+const CHUNK: usize = 2 * LANES;
+
+/// A JSON text with its long strings, other than keys, emptied and its long lists of integers shortened. The outline is
+/// valid JSON if and only if the whole text is.
+#[derive(Clone)]
+pub struct Outline<'a> {
+    whole: &'a str,
+    short: Cow<'a, str>,
+    /// The position of each cut in the short text, and the total bytes removed up to and including it.
+    cuts: Vec<(usize, usize)>,
+}
+
+impl<'a> Outline<'a> {
+    pub fn of(whole: &'a str) -> Self {
+        let mut short = String::new();
+        let mut cuts = Vec::new();
+        let mut kept = 0;
+        if whole.len() >= MIN_TEXT_BYTES {
+            short.reserve(MIN_TEXT_BYTES / 2);
+            for cut in bulk(whole.as_bytes()) {
+                short.push_str(whole.get(kept..cut.start).unwrap_or_default());
+                cuts.push((short.len(), cut.end - short.len()));
+                kept = cut.end;
+            }
+        }
+        let rest = whole.get(kept..).unwrap_or_default();
+        Self { whole, short: if cuts.is_empty() { rest.into() } else { (short + rest).into() }, cuts }
+    }
+
+    /// An outline that keeps all numbers: this outline if it has cut only strings, and otherwise the uncut text.
+    pub(crate) fn with_all_numbers(&self) -> Cow<'_, Self> {
+        if self.cuts.iter().all(|(at, _)| self.short.as_bytes().get(*at) == Some(&b'"')) {
+            return Cow::Borrowed(self);
+        }
+        Cow::Owned(Self { whole: self.whole, short: self.whole.into(), cuts: Vec::new() })
+    }
+
+    /// The text after the cuts.
+    pub fn as_bytes(&self) -> &[u8] {
+        self.short.as_bytes()
+    }
+
+    /// Parses the outline. Read any value that may be long as a `&RawValue`, and pass it to
+    /// [`original`](Self::original).
+    ///
+    /// # Errors
+    /// The parser's error for the whole text.
+    pub fn parse<'b, T: Deserialize<'b>>(&'b self) -> serde_json::Result<T> {
+        serde_json::from_str(&self.short).map_err(|error| serde_json::from_str::<T>(self.whole).err().unwrap_or(error))
+    }
+
+    /// The uncut text of a value from [`parse`](Self::parse).
+    pub fn original(&self, value: &RawValue) -> &'a str {
+        let start = value.get().as_ptr().addr().wrapping_sub(self.short.as_ptr().addr());
+        let moved = |at: usize| at + self.removed_by(self.cuts.partition_point(|(cut, _)| *cut < at));
+        self.whole.get(moved(start)..moved(start + value.get().len())).unwrap_or_default()
+    }
+
+    /// The outline's text for a value of the whole text; `None` if the value is from elsewhere.
+    pub(crate) fn shortened(&self, value: &str) -> Option<&str> {
+        let start = value.as_ptr().addr().checked_sub(self.whole.as_ptr().addr())?;
+        let moved = |at: usize| at - self.removed_by(self.cuts.partition_point(|(cut, bytes)| cut + bytes <= at));
+        self.short.get(moved(start)..moved(start + value.len()))
+    }
+
+    /// The content, with its escapes, of a string that the outline has emptied; `None` for any other string.
+    pub(crate) fn cut_from(&self, string: &str) -> Option<&'a str> {
+        let at = string.is_empty().then(|| string.as_ptr().addr().wrapping_sub(self.short.as_ptr().addr()))?;
+        let earlier = self.cuts.binary_search_by_key(&at, |(cut, _)| *cut).ok()?;
+        self.whole.get(at + self.removed_by(earlier)..at + self.removed_by(earlier + 1))
+    }
+
+    /// The bytes that the first `count` cuts remove.
+    fn removed_by(&self, count: usize) -> usize {
+        count.checked_sub(1).and_then(|last| self.cuts.get(last)).map_or(0, |(_, bytes)| *bytes)
+    }
+}
+
+/// The ranges that can be cut, in order, up to the first syntax error.
+fn bulk(text: &[u8]) -> impl Iterator<Item = Range<usize>> {
+    let mut at = 0;
+    std::iter::from_fn(move || {
+        loop {
+            at += text.get(at..)?.iter().position(|byte| matches!(byte, b'"' | b'['))? + 1;
+            let start = at;
+            if text.get(start - 1) == Some(&b'"') {
+                let end = string_end(text, start)?;
+                at = end + 1;
+                if end - start >= LONG && text.get(at..)?.trim_ascii_start().first() != Some(&b':') {
+                    return Some(start..end);
+                }
+            } else if let Some(numbers) = numbers(text, start) {
+                at = numbers.end;
+                return Some(numbers);
+            }
+        }
+    })
+}
+
+/// The position of the closing quote of a string whose content starts at `at`; `None` if it is invalid.
+fn string_end(text: &[u8], mut at: usize) -> Option<usize> {
+    loop {
+        let rest = text.get(at..)?;
+        at += match rest {
+            [b'"', ..] => return Some(at),
+            [b'\\', b'"' | b'\\' | b'/' | b'b' | b'f' | b'n' | b'r' | b't', ..] => 2,
+            [b'\\', b'u', rest @ ..] if rest.get(..4)?.iter().all(u8::is_ascii_hexdigit) => 6,
+            [] | [b'\\' | ..0x20, ..] => return None,
+            [_, ..] => content(rest),
+        };
+    }
+}
+
+/// The number of leading bytes of `text` that are certainly string content. The first byte must need no escape
+/// handling. The count never ends inside an escape sequence.
+#[inline(always)]
+fn content(text: &[u8]) -> usize {
+    let mut last = 0;
+    let mut rest = text;
+    while let Some(stretch) = rest.first_chunk::<{ STRETCH + 1 }>() {
+        let odd = [odd(stretch, 0), odd(stretch, LANES), odd(stretch, 2 * LANES), odd(stretch, 3 * LANES)];
+        if (odd[0] | odd[1] | odd[2] | odd[3]).move_mask() != 0 {
+            let bits = odd.iter().rev().fold(0, |bits, odd| (bits << LANES) | odd.move_mask() as u64);
+            last += bits.trailing_zeros() as usize;
+            break;
+        }
+        last += STRETCH;
+        rest = rest.split_at(STRETCH).1;
+    }
+    last + usize::from(text.get(last) != Some(&b'\\'))
+}
+
+/// Marks the bytes after `at` that need the scalar check: control characters, unescaped quotes and unusual escapes.
+#[inline(always)]
+fn odd(bytes: &[u8], at: usize) -> u8x16 {
+    let is_escaped = is(lanes(bytes, at), b'\\');
+    let bytes = lanes(bytes, at + 1);
+    let is_letter = is(bytes, b'n') | is(bytes, b't') | is(bytes, b'r');
+    at_most(bytes, 0x1f) | (is(bytes, b'"') ^ is_escaped ^ (is_escaped & is_letter))
+}
+
+/// The range to cut from an integer list whose first number begins at `start`. The range begins with a comma, and a
+/// comma follows it.
+fn numbers(text: &[u8], start: usize) -> Option<Range<usize>> {
+    let first = start + text.get(start..)?.iter().position(|byte| !byte.is_ascii_digit())?;
+    if first == start || text.get(first) != Some(&b',') {
+        return None;
+    }
+    let mut end = first;
+    while text.get(end..).and_then(<[u8]>::first_chunk).is_some_and(are_numbers) {
+        end += CHUNK;
+    }
+    let last = memchr::memrchr(b',', text.get(first..end)?)?;
+    (last >= LONG).then_some(first..first + last)
+}
+
+/// Whether the chunk is a valid stretch of an integer list: it has only digits and commas, and a number follows each
+/// comma. The last two bytes are used only as lookahead.
+fn are_numbers(chunk: &[u8; CHUNK + 2]) -> bool {
+    let is_digit = |bytes: u8x16| at_most(bytes - u8x16::splat(b'0'), 9);
+    let valid = |at: usize| {
+        let one = lanes(chunk, at);
+        let two = lanes(chunk, at + 1);
+        let three = lanes(chunk, at + 2);
+        let is_no_number = is(two, b',') | (is(two, b'0') & is_digit(three));
+        is_digit(one) | (is(one, b',') & is(is_no_number, 0))
+    };
+    (valid(0) & valid(LANES)).move_mask() == 0xffff
+}
+
+/// The bytes from `at` on, as a vector.
+#[inline(always)]
+fn lanes(bytes: &[u8], at: usize) -> u8x16 {
+    u8x16::new(bytes.get(at..).and_then(<[u8]>::first_chunk).copied().unwrap_or_default())
+}
+
+/// A mask with all bits set in the lanes that equal `byte`, and none in the others.
+#[inline(always)]
+fn is(bytes: u8x16, byte: u8) -> u8x16 {
+    bytes.cmp_eq(u8x16::splat(byte))
+}
+
+/// A mask with all bits set in the lanes that are at most `byte`, and none in the others.
+#[inline(always)]
+fn at_most(bytes: u8x16, byte: u8) -> u8x16 {
+    bytes.cmp_eq(bytes.min(u8x16::splat(byte)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use proptest::prelude::*;
+    use proptest::sample::select;
+
+    use super::*;
+
+    type Fields<'a> = BTreeMap<String, &'a RawValue>;
+
+    #[test]
+    fn long_strings_and_lists_of_numbers_are_left_out_and_names_are_not() {
+        let name = "n".repeat(100);
+        let words = r#"say \"é\"\n\u00e9\\"#.repeat(100);
+        let ids = "10,0,7,".repeat(100);
+        let text = format!(r#"{{"{name}" : ["{words}", "short"], "ids":[[{ids}9]], "t": 1.5}}"#);
+        let outline = Outline::of(&text);
+        assert!(outline.short.starts_with(&format!(r#"{{"{name}" : ["", "short"], "ids":[[10,"#)), "{}", outline.short);
+        assert!(outline.short.len() < 200, "{}", outline.short);
+        let fields: Fields<'_> = outline.parse().unwrap();
+        let whole = |name: &str| outline.original(fields[name]);
+        assert_eq!((whole(&name), whole("t")), (format!(r#"["{words}", "short"]"#).as_str(), "1.5"));
+        assert_eq!(whole("ids"), format!("[[{ids}9]]"));
+    }
+
+    /// Runs of valid pieces, with an occasional invalid one.
+    fn pieces(valid: &'static [&'static str], invalid: &'static [&'static str]) -> impl Strategy<Value = String> {
+        let piece = prop_oneof![
+            40 => (select(valid), 1..24_usize).prop_map(|(piece, times)| piece.repeat(times)),
+            1 => select(invalid).prop_map(str::to_owned),
+        ];
+        prop::collection::vec(piece, 0..12).prop_map(|pieces| pieces.concat())
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(4096))]
+
+        #[test]
+        fn parsing_an_outline_matches_parsing_the_whole_text(
+            words in pieces(
+                &["a", "né", "\\\"", "\\n", "\\\\", "\\/", "\\u00e9", "[1,2", ":"],
+                &["\"", "\\", "\n", "\\x", "\\u12", "\",\"k\":\"", "\":\""],
+            ),
+            ids in pieces(&["1,", "0,", "23456,", "100,"], &[",", "01,", "-1,", "1.5,", " ", "]", "[", "\"", "2]"]),
+        ) {
+            let pad = " ".repeat(MIN_TEXT_BYTES);
+            let text = format!(r#"{{"a":"{words}","b":[{ids}1],"c":{{"{words}":["{words}",[{ids}0]]}}}}{pad}"#);
+            let outline = Outline::of(&text);
+            let found = outline.parse::<Fields<'_>>().map_err(|error| error.to_string());
+            let found = found.map(|fields| Vec::from_iter(fields.into_iter().map(|(name, it)| (name, outline.original(it)))));
+            let right = serde_json::from_str::<Fields<'_>>(&text).map_err(|error| error.to_string());
+            let right = right.map(|fields| Vec::from_iter(fields.into_iter().map(|(name, it)| (name, it.get()))));
+            prop_assert_eq!(found, right);
+        }
+    }
+}
