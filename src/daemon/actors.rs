@@ -2,6 +2,7 @@
 //! core's `step`, and is never restarted.
 
 pub(crate) mod drain;
+pub(crate) mod fatal;
 pub(crate) mod handles;
 pub mod journal;
 pub(crate) mod ledger;

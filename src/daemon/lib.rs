@@ -219,14 +219,16 @@ impl Agent {
         supervise(&supervisor, "probe", probe::starter(parts.traffic.clone(), prober))?;
         tasks.spawn(supervisor::vital("gauges", gauges::run(parts.clone(), node.clone())));
         if config.has_role(Role::Prefill) {
-            let reports = pair_reports::apply(parts.clone(), executor.clone(), current.clone());
+            let probed = parts.kv_network.gray_pairs.subscribe();
+            let reports = parts.pair_reports.clone().apply(probed, executor.clone(), current.clone());
             tasks.spawn(supervisor::vital("pair reports", reports));
         }
         if config.has_role(Role::Prefill) || config.has_role(Role::Decode) {
-            tasks.spawn(supervisor::vital("nics", nics::watch(parts.clone(), executor, current.clone())));
+            let handles = Arc::new(parts.network_handles());
+            tasks.spawn(supervisor::vital("nics", nics::watch(handles.clone(), executor, current.clone())));
             if config.transfer.mover == Mover::Engine {
-                tasks.spawn(supervisor::vital("KV survey", kv_network::survey::run(parts.clone(), current.clone())));
-                let probes = kv_network::prober::run(parts.clone(), current.clone(), random()?);
+                tasks.spawn(supervisor::vital("KV survey", kv_network::survey::run(handles.clone(), current.clone())));
+                let probes = kv_network::prober::run(handles, current.clone(), random()?);
                 tasks.spawn(supervisor::vital("KV probes", probes));
             }
         }
@@ -315,7 +317,7 @@ impl Agent {
                 hosted,
                 node.clone(),
                 has_gateway,
-                parts.direct.common.subscribe(),
+                parts.direct.clone(),
             );
             tasks.spawn(supervisor::vital("hosts", follow));
         }

@@ -15,12 +15,12 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
 use super::effects::steps::Executor;
-use super::parts::Parts;
+use super::kv_network::handles::Handles;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reads the NICs and reports their faults, until this future is dropped.
-pub(super) async fn watch(parts: Arc<Parts>, executor: Arc<Executor>, current: watch::Receiver<Arc<AgentConfig>>) {
+pub(super) async fn watch(handles: Arc<Handles>, executor: Arc<Executor>, current: watch::Receiver<Arc<AgentConfig>>) {
     let mut host = HostNics::default();
     let mut reported = Vec::new();
     let mut unknown = Vec::new();
@@ -32,17 +32,17 @@ pub(super) async fn watch(parts: Arc<Parts>, executor: Arc<Executor>, current: w
         let node = &config.node.name;
         let listed = BTreeSet::from_iter(config.hosted_engines().into_iter().flat_map(|engine| engine.entry.nics));
         let listed = Vec::from_iter(listed.into_iter().filter(|name| !config.nics.ignore.contains(name)));
-        let of_rails = config.rails.iter().filter_map(|rail| parts.traffic.rails.get()?.get(&rail.name)?.nic.clone());
+        let of_rails = config.rails.iter().filter_map(|rail| handles.traffic.rails.get()?.get(&rail.name)?.nic.clone());
         let selection = Selection {
             ignored: config.nics.ignore.clone(),
             listed: listed.iter().chain(&config.nics.kv).chain(&own_functions).cloned().chain(of_rails).collect(),
         };
-        let time = parts.cores.clock.now();
+        let time = handles.cores.clock.now();
         let required = [&listed[..], &config.nics.kv].concat();
         let update = move || (host.update(time, &sysfs, &selection, &required), host);
         let mut now: Vec<Nic>;
         (now, host) = spawn_blocking(update).await.unwrap_or_default();
-        parts.kv_network.annotate(&mut now);
+        handles.kv_network.annotate(&mut now);
 
         let lacks_counters = |nic: &&Nic| nic.rdma_layer.is_some() && nic.is_up && nic.retransmissions_per_s.is_none();
         if !has_warned && let Some(nic) = now.iter().find(lacks_counters) {
@@ -54,22 +54,22 @@ pub(super) async fn watch(parts: Arc<Parts>, executor: Arc<Executor>, current: w
             };
             tracing::warn!(nic = nic.name, "the retransmissions of this RDMA port are not measured: {cause}");
         }
-        unknown = warn_of_unknown_ports(&parts, node, (listed, &now), &unknown);
-        announce(&parts, node, &parts.nics.send_replace(now.clone()), &now);
-        let paths = faulty_paths(&parts, &config, &now).unwrap_or_default();
+        unknown = warn_of_unknown_ports(&handles, node, (listed, &now), &unknown);
+        announce(&handles, node, &handles.nics.send_replace(now.clone()), &now);
+        let paths = faulty_paths(&handles, &config, &now).unwrap_or_default();
         if paths != reported {
             reported.clone_from(&paths);
             executor.report_nic_paths(node.clone(), paths);
         }
         let faults = now.into_iter().map(|nic| (vec![nic.name], u8::from(nic.fault.is_some()).into()));
-        parts.cores.metrics.replace("seam_nic_fault", faults);
+        handles.cores.metrics.replace("seam_nic_fault", faults);
         tokio::time::sleep(INTERVAL).await;
     }
 }
 
 /// Logs the faults that have begun or ended, and adds them to the console's history.
-fn announce(parts: &Parts, node: &NodeName, before: &[Nic], now: &[Nic]) {
-    let history = &parts.console.history;
+fn announce(handles: &Handles, node: &NodeName, before: &[Nic], now: &[Nic]) {
+    let history = &handles.console.history;
     for Nic { name, fault, .. } in now {
         match (fault, before.iter().any(|nic| nic.name == *name && nic.fault.is_some())) {
             (Some(fault), false) => {
@@ -88,7 +88,7 @@ fn announce(parts: &Parts, node: &NodeName, before: &[Nic], now: &[Nic]) {
 /// Returns the ports that engines list but this agent has never seen. Logs a warning for each one that is not in
 /// `warned`.
 fn warn_of_unknown_ports(
-    parts: &Parts,
+    handles: &Handles,
     node: &NodeName,
     (mut listed, nics): (Vec<String>, &[Nic]),
     warned: &[String],
@@ -98,21 +98,21 @@ fn warn_of_unknown_ports(
     for name in listed.iter().filter(|name| !warned.contains(name)) {
         let text = format!("engines.nics lists {name:?}, but {node} has only the ports {known:?}");
         tracing::warn!("{text}");
-        parts.console.history.record(node, Kind::Other, text);
+        handles.console.history.record(node, Kind::Other, text);
     }
     listed
 }
 
 /// The paths over this host's rails whose NIC has a fault.
-fn faulty_paths(parts: &Parts, config: &AgentConfig, nics: &[Nic]) -> Option<Vec<ObservedPath>> {
-    let rails = parts.traffic.rails.get()?;
+fn faulty_paths(handles: &Handles, config: &AgentConfig, nics: &[Nic]) -> Option<Vec<ObservedPath>> {
+    let rails = handles.traffic.rails.get()?;
     let faulty = config.rails.iter().filter_map(|rail| {
         let name = rails.get(&rail.name)?.nic.as_ref()?;
         Some((&rail.name, nics.iter().find(|nic| nic.name == *name && nic.fault.is_some())?))
     });
     let faulty = Some(Vec::from_iter(faulty)).filter(|faulty| !faulty.is_empty())?;
-    let own = parts.cores.own_record()?;
-    Some(parts.cores.read_directory(|directory| {
+    let own = handles.cores.own_record()?;
+    Some(handles.cores.read_directory(|directory| {
         let peers = directory.peers().values().map(|peer| &*peer.record);
         paths::reports(&own, peers, &faulty, &config.policy.thresholds)
     }))

@@ -2,8 +2,6 @@
 //! own probes of the KV network. A verdict caps the health of the affected paths, because good probes on a rail do not
 //! disprove it.
 
-mod report;
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,75 +11,92 @@ use seam_types::model::{Blame, NodeName, ObservedPath, PathHealth, Profile};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use super::effects::steps::Executor;
-use super::parts::Parts;
-pub(crate) use report::{GrayPair, Reports};
+use crate::actors::handles::Cores;
+use crate::effects::steps::Executor;
+use crate::rpc::gray_pair::GrayPair;
 
 /// How often a gateway repeats its report. A gateway that has sent no report for `EXPIRY` is assumed to be gone.
 pub(super) const REPEAT_INTERVAL: Duration = Duration::from_secs(2);
 const EXPIRY: Duration = Duration::from_secs(10);
 const MAX_GATEWAYS: usize = 256;
 
-pub(super) fn receive(parts: &Parts, gateway: NodeName, mut pairs: Vec<GrayPair>) {
-    pairs.retain(GrayPair::is_valid);
-    parts.pair_reports.send_modify(|reports| {
-        if pairs.is_empty() {
-            reports.remove(&gateway);
-        } else if reports.len() < MAX_GATEWAYS || reports.contains_key(&gateway) {
-            reports.insert(gateway, (Instant::now(), pairs));
-        } else {
-            parts.cores.metrics.dropped("pair_reports");
-        }
-    });
+pub(crate) struct PairReports {
+    cores: Arc<Cores>,
+    /// The latest report of each gateway that has gray pairs.
+    reports: watch::Sender<BTreeMap<NodeName, (Instant, Vec<GrayPair>)>>,
 }
 
-/// The worst health that any gateway reports for the transfers to each decode host.
-pub(super) fn by_destination(parts: &Parts, config: &AgentConfig) -> BTreeMap<NodeName, PathHealth> {
-    let mut all = BTreeMap::new();
-    if config.policy.profile == Profile::Mesh {
-        for pair in parts.pair_reports.borrow().values().flat_map(|(_, pairs)| pairs) {
-            let worst = all.entry(pair.to.clone()).or_insert(pair.health);
-            *worst = worst.shown_with(&pair.health);
-        }
+impl PairReports {
+    pub(super) fn new(cores: Arc<Cores>) -> Self {
+        Self { cores, reports: watch::Sender::default() }
     }
-    all
-}
 
-/// Applies the verdicts to this host's paths as they change, until this future is dropped.
-pub(super) async fn apply(parts: Arc<Parts>, executor: Arc<Executor>, config: watch::Receiver<Arc<AgentConfig>>) {
-    let mut changes = parts.pair_reports.subscribe();
-    let mut applied = Vec::new();
-    let mut probed = parts.kv_network.gray_pairs.subscribe();
-    loop {
-        tokio::select! {
-            _ = timeout(REPEAT_INTERVAL, changes.changed()) => {}
-            Ok(()) = probed.changed() => {}
-        }
-        parts.pair_reports.send_if_modified(|reports| {
-            reports.retain(|_, (at, _)| at.elapsed() < EXPIRY);
-            false
+    pub(super) fn receive(&self, gateway: NodeName, mut pairs: Vec<GrayPair>) {
+        pairs.retain(GrayPair::is_valid);
+        self.reports.send_modify(|reports| {
+            if pairs.is_empty() {
+                reports.remove(&gateway);
+            } else if reports.len() < MAX_GATEWAYS || reports.contains_key(&gateway) {
+                reports.insert(gateway, (Instant::now(), pairs));
+            } else {
+                self.cores.metrics.dropped("pair_reports");
+            }
         });
-        let config = config.borrow().clone();
-        let mut verdicts = probed.borrow_and_update().clone();
-        verdicts.extend(changes.borrow_and_update().values().flat_map(|(_, pairs)| pairs).cloned());
-        let paths = match config.policy.profile {
-            Profile::Mesh => limited_paths(&parts, &verdicts),
-            Profile::Reference => Vec::new(),
-        };
-        if paths != applied {
-            applied.clone_from(&paths);
-            executor.report_gray_pairs(config.node.name.clone(), paths);
+    }
+
+    /// The worst health that any gateway reports for the transfers to each decode host.
+    pub(super) fn by_destination(&self, config: &AgentConfig) -> BTreeMap<NodeName, PathHealth> {
+        let mut all = BTreeMap::new();
+        if config.policy.profile == Profile::Mesh {
+            for pair in self.reports.borrow().values().flat_map(|(_, pairs)| pairs) {
+                let worst = all.entry(pair.to.clone()).or_insert(pair.health);
+                *worst = worst.shown_with(&pair.health);
+            }
+        }
+        all
+    }
+
+    /// Applies the verdicts to this host's paths as they change, until this future is dropped. `probed` has the verdicts
+    /// of this host's own probes.
+    pub(super) async fn apply(
+        self: Arc<Self>,
+        mut probed: watch::Receiver<Vec<GrayPair>>,
+        executor: Arc<Executor>,
+        config: watch::Receiver<Arc<AgentConfig>>,
+    ) {
+        let mut changes = self.reports.subscribe();
+        let mut applied = Vec::new();
+        loop {
+            tokio::select! {
+                _ = timeout(REPEAT_INTERVAL, changes.changed()) => {}
+                Ok(()) = probed.changed() => {}
+            }
+            self.reports.send_if_modified(|reports| {
+                reports.retain(|_, (at, _)| at.elapsed() < EXPIRY);
+                false
+            });
+            let config = config.borrow().clone();
+            let mut verdicts = probed.borrow_and_update().clone();
+            verdicts.extend(changes.borrow_and_update().values().flat_map(|(_, pairs)| pairs).cloned());
+            let paths = match config.policy.profile {
+                Profile::Mesh => limited_paths(&self.cores, &verdicts),
+                Profile::Reference => Vec::new(),
+            };
+            if paths != applied {
+                applied.clone_from(&paths);
+                executor.report_gray_pairs(config.node.name.clone(), paths);
+            }
         }
     }
 }
 
 /// The paths whose health the verdicts cap. Engines choose their own rail, so a verdict applies to every path to its
 /// decode host. If several verdicts apply, the worst one wins.
-fn limited_paths(parts: &Parts, verdicts: &[GrayPair]) -> Vec<(ObservedPath, Option<Blame>)> {
+fn limited_paths(cores: &Cores, verdicts: &[GrayPair]) -> Vec<(ObservedPath, Option<Blame>)> {
     if verdicts.is_empty() {
         return Vec::new();
     }
-    parts.cores.read_directory(|directory| {
+    cores.read_directory(|directory| {
         let limited = directory.paths().filter_map(|path| {
             let of_path = verdicts.iter().filter(|it| it.to == path.id.destination);
             let worst = of_path.clone().map(|it| it.health).reduce(|worst, limit| worst.shown_with(&limit))?;

@@ -13,8 +13,10 @@ use crate::console::Console;
 use crate::engine::drain::DrainTimers;
 use crate::engine::{DirectEngines, HostedEngines};
 use crate::gateway::{GatewayHandle, Log};
+use crate::kv_network::handles::Handles;
 use crate::kv_network::state::KvNetwork;
 use crate::metrics::Metrics;
+use crate::pair_reports::PairReports;
 use crate::store::Store;
 use crate::traffic::state::TrafficState;
 
@@ -34,8 +36,8 @@ pub struct Parts {
     pub(crate) gateway_log: Arc<Log>,
     /// This host's NICs at their last reading.
     pub(crate) nics: watch::Sender<Vec<Nic>>,
-    pub kv_network: KvNetwork,
-    pub(crate) pair_reports: watch::Sender<super::pair_reports::Reports>,
+    pub(crate) kv_network: Arc<KvNetwork>,
+    pub(crate) pair_reports: Arc<PairReports>,
 }
 
 impl Parts {
@@ -53,10 +55,22 @@ impl Parts {
             gateway: OnceLock::new(),
             gateway_log: Arc::default(),
             nics: watch::Sender::default(),
-            kv_network: KvNetwork::default(),
-            pair_reports: watch::Sender::default(),
+            kv_network: Arc::default(),
+            pair_reports: Arc::new(PairReports::new(cores.clone())),
             cores,
             console,
+        }
+    }
+
+    /// The handles for the tasks that watch the network. The hosted engines must have been set by now.
+    pub(crate) fn network_handles(&self) -> Handles {
+        Handles {
+            cores: self.cores.clone(),
+            console: self.console.clone(),
+            traffic: self.traffic.clone(),
+            hosted: self.hosted.get().cloned(),
+            nics: self.nics.clone(),
+            kv_network: self.kv_network.clone(),
         }
     }
 

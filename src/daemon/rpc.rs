@@ -2,6 +2,8 @@
 //! fields take defaults, and an unknown RPC gets no response.
 
 pub(crate) mod client;
+pub(crate) mod gray_pair;
+pub(crate) mod kv_ports;
 
 use std::ops::Not;
 use std::sync::Arc;
@@ -20,8 +22,8 @@ use seam_types::model::{
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
-use super::kv_network::messages::{ConnectRequest, PortsRequest};
-use super::pair_reports::GrayPair;
+use self::gray_pair::GrayPair;
+use self::kv_ports::{ConnectRequest, PortsRequest};
 use crate::store::DecisionFilter;
 
 /// The heartbeat interval. A receiver treats five seconds of silence as a broken stream.
@@ -49,10 +51,10 @@ pub(crate) enum Rpc {
     /// Reports all pairs of this prefill host that a gateway considers gray: [`Ack`]. Agents of 0.5 do not know this
     /// RPC.
     GrayPairs { gateway: NodeName, pairs: Vec<GrayPair> },
-    /// This decode host's KV ports: [`PortsResponse`](super::kv_network::messages::PortsResponse). Agents of 0.5 know
+    /// This decode host's KV ports: [`PortsResponse`](kv_ports::PortsResponse). Agents of 0.5 know
     /// neither this RPC nor the next.
     KvPorts(PortsRequest),
-    /// A queue pair for RDMA probes: [`ConnectResponse`](super::kv_network::messages::ConnectResponse).
+    /// A queue pair for RDMA probes: [`ConnectResponse`](kv_ports::ConnectResponse).
     KvConnect(ConnectRequest),
     /// Reports samples of the KV fetches that a decode engine has made from this prefill host. `step_ms` is the
     /// duration of that engine's scheduler step. The response has a [`SampleVerdict`](seam_types::api::SampleVerdict)

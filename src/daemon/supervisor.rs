@@ -10,17 +10,11 @@ use ractor::{Actor, ActorCell, ActorId, ActorProcessingErr, ActorRef, SpawnErr, 
 use seam_io::transport::BoxFuture;
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::actors::fatal::{CORE_FAILED, core_failed, end_process};
 use crate::actors::handles::Cores;
-use crate::actors::journal;
-use crate::exit::exit;
 
-/// The exit status of a process whose core has failed.
-const CORE_FAILED: i32 = 70;
 /// The exit status when an older process with the same node name is a mesh member.
 const DUPLICATE_NODE: i32 = 1;
-
-/// Timeout for flushing the journal before a fatal exit.
-const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Delay before a restart, so that a crash loop does not saturate a CPU.
 const RESTART_PAUSE: Duration = Duration::from_millis(100);
@@ -77,7 +71,7 @@ impl Actor for Supervisor {
                 }
                 None => {
                     tracing::error!(actor = name, %error, "I/O actor failed to start; exiting");
-                    end_process();
+                    end_process(CORE_FAILED);
                 }
             },
         }
@@ -122,8 +116,7 @@ pub(crate) async fn watch(supervisor: JoinHandle<()>, cores: Arc<Cores>) {
         () = mesh.ended() => match mesh.fault() {
             Some(reason) => {
                 tracing::error!(%reason, "mesh failed; exiting");
-                journal::flush_all(FLUSH_TIMEOUT);
-                exit(DUPLICATE_NODE);
+                end_process(DUPLICATE_NODE);
             }
             None => core_failed("the mesh ended"),
         },
@@ -152,18 +145,6 @@ pub(crate) async fn restarting<F: Future<Output = ()> + Send + 'static>(name: &'
         tracing::error!(task = name, %error, "task failed; restarting it");
         tokio::time::sleep(RESTART_PAUSE).await;
     }
-}
-
-/// Exits the process.
-pub(crate) fn core_failed(reason: &str) -> ! {
-    tracing::error!(%reason, "a core failed; exiting because its state cannot be trusted");
-    end_process();
-}
-
-/// Flushes the journal and exits.
-fn end_process() -> ! {
-    journal::flush_all(FLUSH_TIMEOUT);
-    exit(CORE_FAILED);
 }
 
 /// The backoff after this many failed starts, or `None` if no attempts are left.

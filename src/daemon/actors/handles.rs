@@ -23,7 +23,6 @@ use super::owner::{Owned, Owner};
 use super::responses::{LedgerResponse, PolicyResponse};
 use super::router::RouterHandle;
 use crate::clock::Clock;
-use crate::engine::shared::SharedPolls;
 use crate::metrics::Metrics;
 
 /// The handle to a core's actor, set once the actor has started.
@@ -48,7 +47,6 @@ pub struct Cores {
     pub ledger: OwnerSlot<Ledger, LedgerResponse>,
     /// Empty unless this agent has a gateway or the role `router`.
     pub router: RouterHandle,
-    pub(crate) shared_polls: SharedPolls,
     pub drain: DrainState,
     pub mesh: OnceLock<MeshHandle>,
     /// The other members that are alive, and the paths to them.
@@ -71,7 +69,6 @@ impl Cores {
             health: OnceLock::new(),
             policy: OnceLock::new(),
             ledger: OnceLock::new(),
-            shared_polls: SharedPolls::default(),
             drain: DrainState::default(),
             mesh: OnceLock::new(),
             directory: OnceLock::new(),

@@ -11,7 +11,7 @@ use seam_engines::{Credentials, EngineKind, EngineStatus, Version};
 use seam_router::Route;
 use serde_json::{Value, json};
 
-use super::MAX_RESPONSE_BYTES;
+use super::limits::MAX_RESPONSE_BYTES;
 use crate::http::{self, EngineClient};
 
 const TIMEOUT: Duration = Duration::from_secs(15);

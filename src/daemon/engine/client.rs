@@ -9,7 +9,7 @@ use hyper::{Method, StatusCode};
 use seam_engines::adapter::Responses;
 use seam_engines::{Credentials, Health, info_routes};
 
-use super::MAX_RESPONSE_BYTES;
+use super::limits::MAX_RESPONSE_BYTES;
 use crate::http::{self, EngineClient, NoResponse};
 
 /// One engine's address and credentials, and the connections to use.

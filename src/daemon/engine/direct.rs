@@ -20,9 +20,12 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use self::registration::Registration;
+use super::address::{resolve, unresolved};
+use super::credentials;
 use super::discovery::{Discovery, PodEngine, Settings};
+use super::poller::Poller;
 use super::poller::initial_status;
-use super::{Poller, credentials, resolve, unresolved};
+use super::shared::SharedPolls;
 use crate::actors::handles::Cores;
 use crate::console::Console;
 use crate::server::ApiError;
@@ -38,6 +41,7 @@ pub struct DirectEngines {
     /// The contents of `[engine_tls]`, which also apply to the engines that agents report.
     pub common: watch::Sender<Credentials>,
     pub discovery: Discovery,
+    pub(crate) shared_polls: SharedPolls,
     /// Until this is set, an engine's first status is not logged, because the program is about to print it.
     pub(crate) logs_first_status: AtomicBool,
 }
@@ -133,6 +137,7 @@ impl DirectEngines {
             added: AtomicU64::new(0),
             common: watch::Sender::default(),
             discovery: Discovery::default(),
+            shared_polls: SharedPolls::default(),
             logs_first_status: AtomicBool::new(false),
         }
     }

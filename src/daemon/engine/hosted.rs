@@ -16,8 +16,11 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior};
 
+use super::limits::POLL_INTERVAL;
+use super::poller::Poller;
 use super::poller::{Polled, initial_status, session_limit};
-use super::{POLL_INTERVAL, Poller, credentials, is_worth_logging, log_status, pool};
+use super::status_log::{is_worth_logging, log_status};
+use super::{credentials, pool};
 use crate::actors::handles::Cores;
 use crate::console::History;
 use crate::server::ApiError;

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::POLL_INTERVAL;
+use super::limits::POLL_INTERVAL;
 
 /// The share of a CPU that polls may use on an engine with one rank. Each further rank adds `FURTHER_SHARE`.
 const FIRST_SHARE: f64 = 0.01;

@@ -15,7 +15,7 @@ use seam_engines::copy_prompt::{CopyPrompt, PromptKind, REQUEST_ID_PREFIX};
 use seam_engines::{Credentials, EngineKind};
 use seam_router::Route;
 
-use super::MAX_RESPONSE_BYTES;
+use super::limits::MAX_RESPONSE_BYTES;
 use crate::http::{self, EngineClient, NoResponse};
 
 /// The interval between trials. It is well below the time for which a measured time per token stays valid, so that the

@@ -18,8 +18,9 @@ use super::dropped_secrets::LastRecords;
 use super::{orphans, peers};
 use crate::actors::handles::Cores;
 use crate::console::Console;
+use crate::engine::address::{RESOLVE_INTERVAL, resolve};
 use crate::engine::credentials::with_common;
-use crate::engine::{EngineReport, HostedEngines, RESOLVE_INTERVAL, resolve};
+use crate::engine::{DirectEngines, EngineReport, HostedEngines};
 use crate::rpc::Rpc;
 use crate::supervisor::{restarting, vital};
 
@@ -35,15 +36,16 @@ const MAX_BACKOFF_WITH_ENGINE: Duration = Duration::from_secs(5);
 /// After this many failed subscriptions in a row, an agent counts as gone.
 const MAX_FAILURES: u32 = 3;
 
-/// Keeps the router's view of the mesh current; never returns. `common` has the contents of `[engine_tls]`.
+/// Keeps the router's view of the mesh current; never returns.
 pub(crate) async fn follow(
     cores: Arc<Cores>,
     console: Arc<Console>,
     hosted: Option<Arc<HostedEngines>>,
     node: NodeName,
     has_gateway: bool,
-    common: watch::Receiver<Credentials>,
+    direct: Arc<DirectEngines>,
 ) {
+    let common = direct.common.subscribe();
     let mut tasks = JoinSet::new();
     let mut engine_hosts = Subscriptions::default();
     let mut gateways = Subscriptions::default();
@@ -116,7 +118,8 @@ pub(crate) async fn follow(
             gateways.add_missing(members, |member| {
                 let cores = cores.clone();
                 let node = node.clone();
-                let subscribe = move || peers::subscribe(cores.clone(), node.clone(), member.clone());
+                let direct = direct.clone();
+                let subscribe = move || peers::subscribe(cores.clone(), direct.clone(), node.clone(), member.clone());
                 tasks.spawn(restarting("gateway subscription", subscribe))
             });
         }

@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::state::Gateway;
 use crate::actors::handles::Cores;
+use crate::engine::DirectEngines;
 use crate::rpc::client::call_one;
 use crate::rpc::{HEARTBEAT, Rpc, respond};
 
@@ -75,7 +76,7 @@ fn take_all<T: Clone>(channel: &mut broadcast::Receiver<T>, taken: &mut Vec<T>) 
 }
 
 /// Subscribes to a member's gateway updates. Returns only if the member responds that it has no gateway.
-pub(super) async fn subscribe(cores: Arc<Cores>, own: NodeName, member: NodeName) {
+pub(super) async fn subscribe(cores: Arc<Cores>, direct: Arc<DirectEngines>, own: NodeName, member: NodeName) {
     let rpc = Rpc::News { hash_version: PREFIX_HASH_VERSION };
     let (Ok(rpc), Some(mesh)) = (serde_json::to_vec(&rpc), cores.mesh.get()) else { return };
     let mut backoff = FIRST_BACKOFF;
@@ -97,7 +98,7 @@ pub(super) async fn subscribe(cores: Arc<Cores>, own: NodeName, member: NodeName
             tokio::select! {
                 () = rest => {}
                 () = inherit_prefixes(&cores, &own, &member), if has_same_hashes => {}
-                () = cores.shared_polls.subscribe(&cores, &member), if member < own => {}
+                () = direct.shared_polls.subscribe(&cores, &member), if member < own => {}
             }
         }
         sleep(backoff).await;

@@ -15,8 +15,9 @@ use twox_hash::XxHash64;
 use super::checks::exchange::{Exchange, NoOutput, Timed};
 use super::kv::KV_EXPIRY;
 use super::state::Gateway;
-use crate::pair_reports::{GrayPair, REPEAT_INTERVAL};
+use crate::pair_reports::REPEAT_INTERVAL;
 use crate::rpc::client::call_one;
+use crate::rpc::gray_pair::GrayPair;
 use crate::rpc::{Ack, Rpc};
 
 /// How often the router is asked which test transfers are due, while all pairs are healthy.

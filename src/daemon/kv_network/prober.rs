@@ -16,13 +16,13 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
-use super::messages::{ConnectRequest, PortsRequest, PortsResponse};
+use super::handles::Handles;
 use super::rdma::Write;
 use super::state::State;
 use super::verdicts::Verdicts;
-use crate::parts::Parts;
 use crate::rpc::Rpc;
 use crate::rpc::client::call_one;
+use crate::rpc::kv_ports::{ConnectRequest, PortsRequest, PortsResponse};
 
 /// How often each peer is asked for its KV ports, in milliseconds, as (minimum, time per peer). The interval is the
 /// time per peer multiplied by the number of peers, but at least the minimum. A peer without links is asked twice as
@@ -56,7 +56,7 @@ struct Peer {
 }
 
 struct Prober {
-    parts: Arc<Parts>,
+    handles: Arc<Handles>,
     config: Arc<AgentConfig>,
     peers: BTreeMap<NodeName, Peer>,
     /// The RDMA connection of each link whose last write succeeded, and the addresses that it was made for.
@@ -67,11 +67,11 @@ struct Prober {
 }
 
 /// Probes the links to the decode hosts, until this future is dropped.
-pub(crate) async fn run(parts: Arc<Parts>, current: watch::Receiver<Arc<AgentConfig>>, seed: u64) {
-    parts.kv_network.lock().links = Links::new(seed);
+pub(crate) async fn run(handles: Arc<Handles>, current: watch::Receiver<Arc<AgentConfig>>, seed: u64) {
+    handles.kv_network.lock().links = Links::new(seed);
     let config = current.borrow().clone();
     let mut prober = Prober {
-        parts,
+        handles,
         config,
         peers: BTreeMap::new(),
         connections: BTreeMap::new(),
@@ -84,7 +84,7 @@ pub(crate) async fn run(parts: Arc<Parts>, current: watch::Receiver<Arc<AgentCon
         if began >= review_at {
             review_at = began + Duration::from_millis(TRAIN_INTERVAL_MS);
             prober.config = current.borrow().clone();
-            prober.verdicts.read_paths(&prober.parts).await;
+            prober.verdicts.read_paths(&prober.handles).await;
             prober.review();
         }
         let next = began + prober.take_turn();
@@ -104,9 +104,9 @@ impl Prober {
 
     /// Probes one link, and returns the time until the next turn.
     fn take_turn(&mut self) -> Duration {
-        let parts = self.parts.clone();
-        let now = self.parts.cores.clock.now().mono;
-        let State { links, ports, .. } = &mut *parts.kv_network.lock();
+        let handles = self.handles.clone();
+        let now = self.handles.cores.clock.now().mono;
+        let State { links, ports, .. } = &mut *handles.kv_network.lock();
         let pause = Duration::from_millis(links.turn_interval_ms(self.config.nics.probes_per_s));
         let Some(Turn { link: id, train, writes }) = links.next_turn(now) else { return pause };
         let Some(link) = links.get(id) else { return pause };
@@ -123,7 +123,7 @@ impl Prober {
                 Some((made_for, connection)) if made_for == addresses => Some(connection),
                 _ => None,
             };
-            let write = Write { cores: parts.cores.clone(), fabric, peer: link.peer.clone(), request, connection };
+            let write = Write { cores: handles.cores.clone(), fabric, peer: link.peer.clone(), request, connection };
             self.spawn(Box::pin(async move { Event::Written { link: id, addresses, result: write.run().await } }));
         } else if writes {
             links.record_write(id, Written::NotSent);
@@ -138,10 +138,10 @@ impl Prober {
 
     /// Judges the links, publishes the verdicts, and sends the requests that are due.
     fn review(&mut self) {
-        let parts = self.parts.clone();
-        let now = self.parts.cores.clock.now().mono;
-        let mut members = parts.cores.hosts(|record| record.has_role(Role::Decode));
-        let state = &mut *parts.kv_network.lock();
+        let handles = self.handles.clone();
+        let now = self.handles.cores.clock.now().mono;
+        let mut members = handles.cores.hosts(|record| record.has_role(Role::Decode));
+        let state = &mut *handles.kv_network.lock();
         if !state.is_enabled || !self.config.has_role(Role::Prefill) {
             members.clear();
         }
@@ -153,7 +153,7 @@ impl Prober {
         let unconfirmed = state.links.settle(now);
         let unlinked = self.peers.iter().filter(|(_, peer)| peer.vain_requests >= MAX_VAIN_REQUESTS);
         state.unlinked = unlinked.map(|(name, _)| name.clone()).collect();
-        self.verdicts.publish(&parts, &self.config, state);
+        self.verdicts.publish(&handles, &self.config, state);
 
         let faulty = Vec::from_iter(state.links.iter().filter(|link| link.kv_fault().is_some()).map(|link| &link.peer));
         let interval_ms = REQUEST_INTERVAL_MS.0.max(REQUEST_INTERVAL_MS.1 * members.len() as u64);
@@ -177,7 +177,7 @@ impl Prober {
             }
             peer.is_awaited = true;
             peer.last_request = Some((now, request.clone()));
-            let cores = parts.cores.clone();
+            let cores = handles.cores.clone();
             self.spawn(Box::pin(async move {
                 let response = call_one(&cores, &request.from.clone(), &name, &Rpc::KvPorts(request)).await;
                 Event::Ports { peer: name, asked_at: now, response }
@@ -186,7 +186,7 @@ impl Prober {
     }
 
     fn handle(&mut self, event: Event) {
-        let network = &self.parts.kv_network;
+        let network = &self.handles.kv_network;
         let state = &mut *network.lock();
         match event {
             Event::Written { link, addresses, result: Ok((connection, took)) } => {
@@ -202,7 +202,7 @@ impl Prober {
                 let Some(peer) = self.peers.get_mut(&name) else { return };
                 peer.is_awaited = false;
                 peer.vain_requests = peer.vain_requests.saturating_add(1);
-                let now = self.parts.cores.clock.now().mono;
+                let now = self.handles.cores.clock.now().mono;
                 let Some(PortsResponse { mut ports }) = response else {
                     if now.ms_since(*peer.silent_since.get_or_insert(asked_at)) >= SILENCE_MS {
                         state
@@ -226,7 +226,7 @@ impl Prober {
                 }
                 let omitted = state.links.update_peer(now, asked_at, &name, pairs);
                 if omitted > 0 {
-                    self.parts.cores.metrics.dropped_many("kv_network", omitted as u64);
+                    self.handles.cores.metrics.dropped_many("kv_network", omitted as u64);
                 }
                 let known = state.peers.get(&name).into_iter().flatten();
                 if !known.map(Port::address).eq(ports.iter().map(Port::address)) {

@@ -10,10 +10,10 @@ use seam_io::transport::fabric::{Fabric, FabricError, Link};
 use seam_io::transport::verbs::VerbsConfig;
 use seam_types::model::NodeName;
 
-use super::messages::{ConnectRequest, ConnectResponse};
 use crate::actors::handles::Cores;
 use crate::rpc::Rpc;
 use crate::rpc::client::call_one;
+use crate::rpc::kv_ports::{ConnectRequest, ConnectResponse};
 
 /// The size of a probe write: four packets of the largest RDMA MTU.
 const WRITE_BYTES: u32 = 16 << 10;

@@ -16,9 +16,9 @@ use seam_types::diagnosis::names;
 use seam_types::model::NodeName;
 use tokio::sync::{Notify, watch};
 
-use super::messages::{ConnectRequest, ConnectResponse, PortFault, PortsRequest, PortsResponse};
 use super::port::OpenPort;
-use crate::pair_reports::GrayPair;
+use crate::rpc::gray_pair::GrayPair;
+use crate::rpc::kv_ports::{ConnectRequest, ConnectResponse, PortFault, PortsRequest, PortsResponse};
 
 /// The maximum number of addresses that are kept for one caller.
 pub(super) const MAX_ADDRESSES: usize = 256;

@@ -18,11 +18,11 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout_at};
 
+use super::handles::Handles;
 use super::port::Duties;
 use super::rdma;
 use super::state::{MAX_ADDRESSES, Route, State};
 use super::usage::Usage;
-use crate::parts::Parts;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 const VERBS_RETRY: Duration = Duration::from_secs(30);
@@ -32,25 +32,25 @@ const MAX_RDMA_FRAME_BYTES: u32 = 4_180;
 const MAX_FRAME_BYTES: u32 = 9_216;
 
 /// Surveys this host's ports periodically and on request, until this future is dropped.
-pub(crate) async fn run(parts: Arc<Parts>, config: watch::Receiver<Arc<AgentConfig>>) {
+pub(crate) async fn run(handles: Arc<Handles>, config: watch::Receiver<Arc<AgentConfig>>) {
     // Wait for the first reading of the NICs. Before it, the host would seem to have no RDMA port.
-    _ = parts.nics.subscribe().changed().await;
+    _ = handles.nics.subscribe().changed().await;
     let mut survey = Survey::default();
     let mut due = Instant::now();
     loop {
-        let is_due = timeout_at(due, parts.kv_network.needs_survey.notified()).await.is_err();
+        let is_due = timeout_at(due, handles.kv_network.needs_survey.notified()).await.is_err();
         if is_due {
             due = Instant::now() + INTERVAL;
         }
-        let parts = parts.clone();
+        let handles = handles.clone();
         let config = config.borrow().clone();
         if !config.probes_kv_network() {
-            let mut state = parts.kv_network.lock();
+            let mut state = handles.kv_network.lock();
             *state = State { links: std::mem::take(&mut state.links), ..State::default() };
             continue;
         }
         let round = move || {
-            survey.update(&parts, &config, is_due);
+            survey.update(&handles, &config, is_due);
             survey
         };
         survey = spawn_blocking(round).await.unwrap_or_default();
@@ -70,13 +70,13 @@ struct Survey {
 }
 
 impl Survey {
-    fn update(&mut self, parts: &Parts, config: &AgentConfig, reads_usage: bool) {
-        self.read_devices(parts, config);
+    fn update(&mut self, handles: &Handles, config: &AgentConfig, reads_usage: bool) {
+        self.read_devices(handles, config);
         if reads_usage {
-            self.usage.read(parts, config, &self.interfaces, &self.nics);
+            self.usage.read(handles, config, &self.interfaces, &self.nics);
         }
-        let members = parts.cores.hosts(|_| true);
-        let mut state = parts.kv_network.lock();
+        let members = handles.cores.hosts(|_| true);
+        let mut state = handles.kv_network.lock();
         state.is_enabled = true;
         state.callers.retain(|caller, _| members.contains_key(caller));
         state.expire_faults(Instant::now().into_std(), members.len());
@@ -84,19 +84,19 @@ impl Survey {
         state.addresses = routable.take(MAX_ADDRESSES).collect();
         self.choose_ports(&mut state, config);
         self.find_routes(&mut state);
-        self.open_ports(&mut state, parts, config);
+        self.open_ports(&mut state, handles, config);
         drop(state);
-        self.open_devices(parts, config);
+        self.open_devices(handles, config);
     }
 
-    fn read_devices(&mut self, parts: &Parts, config: &AgentConfig) {
+    fn read_devices(&mut self, handles: &Handles, config: &AgentConfig) {
         self.interfaces = device::interfaces();
         let preferred = by_preference(&self.interfaces, config);
         if preferred != self.preferred {
             self.rdma.clear();
         }
         self.preferred = preferred;
-        self.nics.clone_from(&parts.nics.borrow());
+        self.nics.clone_from(&handles.nics.borrow());
         self.rdma.retain(|name, (was_up, _)| self.nics.iter().any(|nic| nic.name == *name && nic.is_up == *was_up));
         for nic in self.nics.iter().filter(|nic| nic.rdma_layer.is_some()) {
             let look_up = || (nic.is_up, rdma_device(&config.nics.sysfs, &nic.name, &self.preferred));
@@ -192,7 +192,7 @@ impl Survey {
         }
     }
 
-    fn open_ports(&self, state: &mut State, parts: &Parts, config: &AgentConfig) {
+    fn open_ports(&self, state: &mut State, handles: &Handles, config: &AgentConfig) {
         let is_bypassed = state.are_ports_bypassed();
         let State { ports, chosen, routes, carrier, links, .. } = state;
         let mut wanted = Vec::from_iter(chosen.iter().chain(routes.values().map(|route| &route.interface)));
@@ -216,7 +216,7 @@ impl Survey {
             open.port.name.clone_from(name);
             open.port.is_rdma |= self.rdma.contains_key(name);
             open.port.is_bypassed = is_bypassed;
-            open.port.spares_ranks = self.spares_ranks(name, parts, config);
+            open.port.spares_ranks = self.spares_ranks(name, handles, config);
             let Some(egress) = self.egress(name, &used_addresses, config) else { continue };
             let limit = if open.port.is_rdma { MAX_RDMA_FRAME_BYTES } else { MAX_FRAME_BYTES };
             open.port.frame_bytes =
@@ -248,8 +248,8 @@ impl Survey {
         Some(Egress { interface, is_pinned, is_rdma: false, traffic_class: config.nics.traffic_class.unwrap_or(0) })
     }
 
-    fn spares_ranks(&self, name: &str, parts: &Parts, config: &AgentConfig) -> bool {
-        let Some((nic, hosted)) = self.nics.iter().find(|nic| nic.name == name).zip(parts.hosted.get()) else {
+    fn spares_ranks(&self, name: &str, handles: &Handles, config: &AgentConfig) -> bool {
+        let Some((nic, hosted)) = self.nics.iter().find(|nic| nic.name == name).zip(handles.hosted.as_ref()) else {
             return false;
         };
         let specs = config.hosted_engines();
@@ -268,13 +268,13 @@ impl Survey {
     }
 
     /// Opens the RDMA devices. This is slow, so the lock is not held meanwhile.
-    fn open_devices(&self, parts: &Parts, config: &AgentConfig) {
+    fn open_devices(&self, handles: &Handles, config: &AgentConfig) {
         for (name, (is_up, device)) in &self.rdma {
             let Some(mut verbs) = device.as_ref().map(|it| it.verbs.clone()) else { continue };
             verbs.traffic_class = config.nics.traffic_class.or(verbs.traffic_class);
-            let address = parts.kv_network.lock().ports.get(name).and_then(|open| open.port.address());
+            let address = handles.kv_network.lock().ports.get(name).and_then(|open| open.port.address());
             let settings = rdma::Settings { verbs, address };
-            let is_due = parts.kv_network.lock().ports.get(name).is_some_and(|open| {
+            let is_due = handles.kv_network.lock().ports.get(name).is_some_and(|open| {
                 open.verbs_attempt.as_ref().is_none_or(|(tried, at)| {
                     *tried != settings || open.fabric.is_none() && at.elapsed() >= VERBS_RETRY
                 })
@@ -283,7 +283,7 @@ impl Survey {
                 continue;
             }
             let opened = rdma::open(&settings, config.has_role(Role::Decode));
-            let mut state = parts.kv_network.lock();
+            let mut state = handles.kv_network.lock();
             let Some(open) = state.ports.get_mut(name) else { continue };
             if open.verbs_attempt.is_none()
                 && let Err(cause) = &opened

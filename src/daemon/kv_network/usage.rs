@@ -14,9 +14,9 @@ use seam_io::net::device::Interface;
 use seam_io::net::tcp_sockets;
 use seam_types::model::{NodeName, Role};
 
+use super::handles::Handles;
 use super::state::{Route, State};
 use crate::engine::EngineReport;
-use crate::parts::Parts;
 
 /// A connection that sends this many segments between two readings is assumed to carry KV caches, and so shows their
 /// route.
@@ -35,22 +35,22 @@ pub(super) struct Usage {
 
 impl Usage {
     /// Takes one reading. This blocks while the kernel lists its connections.
-    pub(super) fn read(&mut self, parts: &Parts, config: &AgentConfig, interfaces: &[Interface], nics: &[Nic]) {
-        if let Some(hosted) = parts.hosted.get() {
-            self.follow_restarts(&hosted.report(), config, nics, &mut parts.kv_network.lock());
+    pub(super) fn read(&mut self, handles: &Handles, config: &AgentConfig, interfaces: &[Interface], nics: &[Nic]) {
+        if let Some(hosted) = handles.hosted.as_ref() {
+            self.follow_restarts(&hosted.report(), config, nics, &mut handles.kv_network.lock());
         }
-        let owners = peers_by_address(&parts.kv_network.lock());
+        let owners = peers_by_address(&handles.kv_network.lock());
         if owners.is_empty() {
             return;
         }
         let mut http_ports = Vec::from_iter(config.hosted_engines().iter().map(|engine| engine.entry.url.port()));
         http_ports.extend(config.gateway.as_ref().map(|gateway| gateway.bind.port()));
         let read = tcp_sockets::read(&|it| owners.contains_key(&it.remote.ip()) && it.may_carry_kv(&http_ports));
-        let mut state = parts.kv_network.lock();
+        let mut state = handles.kv_network.lock();
         state.socket_error = read.as_ref().err().map(ToString::to_string);
         let mut connections = read.unwrap_or_default();
         if connections.len() == tcp_sockets::MAX_CONNECTIONS {
-            parts.cores.metrics.dropped("kv_network");
+            handles.cores.metrics.dropped("kv_network");
         }
         self.meter.subtract_previous(&mut connections);
         state.links.record_connections(&connections);
@@ -72,7 +72,7 @@ impl Usage {
             }
         }
         if config.has_role(Role::Decode)
-            && let Some(hosted) = parts.hosted.get()
+            && let Some(hosted) = handles.hosted.as_ref()
         {
             let over_tcp = connections.iter().filter_map(|it| {
                 let peer = owners.get(&it.remote.ip())?.clone();

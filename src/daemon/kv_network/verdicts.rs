@@ -21,10 +21,10 @@ use seam_types::diagnosis::{Diagnosis, Topic};
 use seam_types::model::{DEFAULT_RAIL, NodeName, NodeRecord, ObservedPath, PathHealth, PathSpec, PathsRecord, Role};
 use tokio::time::Instant;
 
-use super::messages::PortFault;
+use super::handles::Handles;
 use super::state::State;
-use crate::pair_reports::GrayPair;
-use crate::parts::Parts;
+use crate::rpc::gray_pair::GrayPair;
+use crate::rpc::kv_ports::PortFault;
 use crate::traffic::state::KvRoundTrip;
 
 const READ_INTERVAL: Duration = Duration::from_secs(1);
@@ -61,26 +61,26 @@ impl Verdicts {
         self.paths.iter().any(|(path, _)| is_default(path) && address_of(path) == link.theirs.address())
     }
 
-    pub(super) async fn read_paths(&mut self, parts: &Parts) {
+    pub(super) async fn read_paths(&mut self, handles: &Handles) {
         if self.read_at.is_some_and(|at| at.elapsed() < READ_INTERVAL) {
             return;
         }
         self.read_at = Some(Instant::now());
-        self.senders = parts.cores.hosts(NodeRecord::sends).into_keys().collect();
-        let Some(health) = parts.cores.health.get() else { return };
+        self.senders = handles.cores.hosts(NodeRecord::sends).into_keys().collect();
+        let Some(health) = handles.cores.health.get() else { return };
         let read = health.read(|core, _| {
             let degraded = core.paths().filter(|(_, health)| health.state.is_degraded());
             BTreeMap::from_iter(degraded.map(|(path, health)| (path.clone(), health)))
         });
         if let Ok(Some(degraded)) = read.await {
             let with_health = |path: &PathSpec| (path.clone(), degraded.get(&path.id).copied());
-            self.paths = parts.cores.read_directory(|directory| directory.paths().map(with_health).collect());
+            self.paths = handles.cores.read_directory(|directory| directory.paths().map(with_health).collect());
         }
     }
 
-    pub(super) fn publish(&mut self, parts: &Parts, config: &AgentConfig, state: &mut State) {
+    pub(super) fn publish(&mut self, handles: &Handles, config: &AgentConfig, state: &mut State) {
         let node = &config.node.name;
-        state.links.drained = parts.console.orders.drained_hosts();
+        state.links.drained = handles.console.orders.drained_hosts();
         let bad_rails = self.bad_rails(config, state);
         let under_bad_rails = BTreeSet::from_iter(bad_rails.iter().filter_map(|(.., link)| link.map(Link::key)));
         let has_bad_rail = |link: &Link| under_bad_rails.contains(&link.key());
@@ -120,16 +120,16 @@ impl Verdicts {
             Some(ObservedPath { path: path.id.clone(), health: *of_rails.get(&path.id.destination)? })
         };
         let rail_limits = Vec::from_iter(self.paths.iter().filter_map(limit));
-        publish_pairs(parts, &of_pairs);
+        publish_pairs(handles, &of_pairs);
         if rail_limits != self.rail_limits {
             let record = PathsRecord { chunk: OTHER_RAILS_CHUNK, paths: rail_limits.clone() };
-            parts.cores.send_to_policy(policy::Input::Paths { observer: node.clone(), record });
+            handles.cores.send_to_policy(policy::Input::Paths { observer: node.clone(), record });
         }
         self.rail_limits = rail_limits;
         self.remote_faults = remote_faults;
         state.own_faults = own_faults;
-        self.replace_mesh_probes(parts, config, state);
-        self.announce(parts, node, state);
+        self.replace_mesh_probes(handles, config, state);
+        self.announce(handles, node, state);
     }
 
     /// Returns the degraded paths whose rail is configured and may carry KV caches. Each path comes with its health,
@@ -158,7 +158,7 @@ impl Verdicts {
 
     /// If the KV caches use a different network than the default rail, replaces that rail's probes with the round-trip
     /// times of the KV links.
-    fn replace_mesh_probes(&mut self, parts: &Parts, config: &AgentConfig, state: &State) {
+    fn replace_mesh_probes(&mut self, handles: &Handles, config: &AgentConfig, state: &State) {
         let mut round_trips = BTreeMap::new();
         self.probed_hosts.clear();
         for (path, degraded) in &self.paths {
@@ -177,12 +177,12 @@ impl Verdicts {
         let probes_here = |sender| state.callers.get(sender).is_none_or(|caller| caller.request.probes_rails);
         let is_probed = config.has_role(Role::Decode) && self.senders.iter().any(probes_here);
         let has_peers = !round_trips.is_empty() || !state.callers.is_empty();
-        parts.traffic.lateness.set_idle(has_peers && self.probed_hosts.is_empty() && !is_probed);
-        parts.traffic.kv_round_trips.send_replace(round_trips);
+        handles.traffic.lateness.set_idle(has_peers && self.probed_hosts.is_empty() && !is_probed);
+        handles.traffic.kv_round_trips.send_replace(round_trips);
     }
 
     /// Logs the faults that have begun or ended, and adds them to the console's history.
-    fn announce(&mut self, parts: &Parts, node: &NodeName, state: &State) {
+    fn announce(&mut self, handles: &Handles, node: &NodeName, state: &State) {
         if self.announced.is_empty() && state.links.iter().all(|link| link.fault().is_none()) {
             return;
         }
@@ -195,7 +195,7 @@ impl Verdicts {
             .filter(|new| !self.announced.iter().any(|old| old.parts == new.parts && old.advice == new.advice))
         {
             tracing::warn!("{new}");
-            parts.console.history.record(node, Kind::Other, new.line.clone());
+            handles.console.history.record(node, Kind::Other, new.line.clone());
         }
         for old in self.announced.iter().filter(|old| !current.iter().any(|new| overlap(old, new))) {
             let mut links = state.links.iter().filter(|link| old.parts.get(1).is_none_or(|peer| link.peer == *peer));
@@ -208,22 +208,22 @@ impl Verdicts {
             };
             let text = format!("{outcome}: {}", old.line);
             tracing::info!("{text}");
-            parts.console.history.record(node, Kind::Other, text);
+            handles.console.history.record(node, Kind::Other, text);
         }
         self.announced = current;
     }
 }
 
-fn publish_pairs(parts: &Parts, faults: &BTreeMap<&NodeName, Fault>) {
+fn publish_pairs(handles: &Handles, faults: &BTreeMap<&NodeName, Fault>) {
     let pairs = Vec::from_iter(faults.iter().map(|(to, fault)| GrayPair {
         to: (*to).clone(),
         health: fault.health(),
         blame: None,
     }));
-    if *parts.kv_network.gray_pairs.borrow() != pairs {
-        parts.kv_network.gray_pairs.send_replace(pairs);
+    if *handles.kv_network.gray_pairs.borrow() != pairs {
+        handles.kv_network.gray_pairs.send_replace(pairs);
     }
-    if let Some(hosted) = parts.hosted.get() {
+    if let Some(hosted) = handles.hosted.as_ref() {
         let faults = faults.iter().map(|(to, it)| LinkFault {
             to: (*to).clone(),
             text: it.to_string(),

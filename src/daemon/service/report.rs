@@ -15,7 +15,6 @@ use serde::{Deserialize, Serialize};
 
 use super::overrides::override_line;
 use super::{DecisionFilter, Service, ServiceError, ServiceInner, overloaded};
-use crate::pair_reports;
 
 /// For this many milliseconds, a refused request is reported as an ongoing problem even if later decisions were made.
 /// If no later decision was made, it counts as ongoing for a full minute.
@@ -174,7 +173,7 @@ impl Service {
 
 impl ServiceInner {
     pub(super) fn reported_transfers(&self) -> BTreeMap<NodeName, PathHealth> {
-        pair_reports::by_destination(&self.parts, &self.config.borrow())
+        self.parts.pair_reports.by_destination(&self.config.borrow())
     }
 
     /// What this host's own probes have measured on the paths whose transfers a gateway reports as gray.

@@ -78,7 +78,7 @@ async fn serve(inner: Arc<ServiceInner>, rpc: &[u8], responses: mpsc::Sender<Vec
             let _ = respond(&responses, &Ack::default()).await;
         }
         Rpc::GrayPairs { gateway, pairs } => {
-            crate::pair_reports::receive(parts, gateway, pairs);
+            parts.pair_reports.receive(gateway, pairs);
             let _ = respond(&responses, &Ack::default()).await;
         }
         Rpc::KvPorts(request) => {
@@ -94,7 +94,7 @@ async fn serve(inner: Arc<ServiceInner>, rpc: &[u8], responses: mpsc::Sender<Vec
         }
         Rpc::News { hash_version } if has_gateway => gateway::stream_updates(cores, hash_version, responses).await,
         Rpc::News { .. } => _ = respond(&responses, &()).await,
-        Rpc::Polls => cores.shared_polls.serve(cores, responses).await,
+        Rpc::Polls => parts.direct.shared_polls.serve(cores, responses).await,
         Rpc::CachedOnRank { node, rank, hash_version: PREFIX_HASH_VERSION } => {
             _ = respond(&responses, &cores.router.prefixes(&node, rank)).await;
         }

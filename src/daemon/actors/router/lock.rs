@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
 
+use crate::actors::fatal::core_failed;
 use crate::metrics::LockTimes;
-use crate::supervisor::core_failed;
 
 /// How long a reading of the thread's CPU time is reused. Readings are reused because each costs a system call. As a
 /// result, the CPU time that is measured while the lock is held can be too high by up to this much.

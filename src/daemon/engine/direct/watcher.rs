@@ -11,10 +11,13 @@ use seam_types::core::Mono;
 use seam_types::model::NodeName;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::super::address::RESOLVE_INTERVAL;
 use super::super::discovery::Guard;
+use super::super::limits::POLL_INTERVAL;
+use super::super::poller::Poller;
 use super::super::poller::initial_status;
 use super::super::shared::{Channel, Key, News};
-use super::super::{POLL_INTERVAL, Poller, RESOLVE_INTERVAL, is_worth_logging, log_status};
+use super::super::status_log::{is_worth_logging, log_status};
 use super::{DirectEngine, DirectEngines};
 
 /// With more engines than this, idle ones are polled less often. An engine with eight ranks returns half a megabyte of
@@ -47,7 +50,7 @@ pub(super) async fn run(direct: Arc<DirectEngines>, engine: Arc<DirectEngine>) {
         engine: &engine,
         poller: Poller::new(spec),
         guard: engine.pod().map(|pod| Guard::new(pod.clone(), spec)),
-        channel: direct.cores.shared_polls.join(key()),
+        channel: direct.shared_polls.join(key()),
         last: initial_status(spec).into(),
     };
     let mut resolve_at = Instant::now();
@@ -56,7 +59,7 @@ pub(super) async fn run(direct: Arc<DirectEngines>, engine: Arc<DirectEngine>) {
             direct.resolve(&engine).await;
             resolve_at = Instant::now() + RESOLVE_INTERVAL;
             if watcher.channel.key != key() {
-                watcher.channel = direct.cores.shared_polls.join(key());
+                watcher.channel = direct.shared_polls.join(key());
             }
         }
         if !watcher.follow_agent().await {

@@ -1,10 +1,7 @@
 //! What a gateway tells a prefill host's agent about its pairs.
 
-use std::collections::BTreeMap;
-
 use seam_types::model::{Blame, NodeName, PathHealth};
 use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
 
 /// A decode host to which the transfers are gray.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -17,13 +14,10 @@ pub(crate) struct GrayPair {
 }
 
 impl GrayPair {
-    pub(super) fn is_valid(&self) -> bool {
+    pub(crate) fn is_valid(&self) -> bool {
         self.health.is_valid()
     }
 }
-
-/// The latest report of each gateway that has gray pairs.
-pub(crate) type Reports = BTreeMap<NodeName, (Instant, Vec<GrayPair>)>;
 
 #[cfg(test)]
 mod tests {

@@ -9,49 +9,49 @@ use serde::{Deserialize, Serialize};
 /// Asks a decode host for its [`PortsResponse`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct PortsRequest {
-    pub(super) from: NodeName,
+    pub(crate) from: NodeName,
     /// The caller's addresses, by which the decode host recognises the connections between their engines.
-    pub(super) addresses: Vec<IpAddr>,
+    pub(crate) addresses: Vec<IpAddr>,
     /// The faults that the caller attributes to individual ports of the decode host.
-    pub(super) faults: Vec<PortFault>,
+    pub(crate) faults: Vec<PortFault>,
     /// Some link to the decode host is faulty, so requests avoid it.
-    pub(super) has_faulty_link: bool,
+    pub(crate) has_faulty_link: bool,
     /// Whether the caller probes the decode host's rails. If so, the caller may ask that host whether it has stalled.
-    pub(super) probes_rails: bool,
+    pub(crate) probes_rails: bool,
     /// A counter that increases whenever one of the caller's engines restarts.
     #[serde(default)]
-    pub(super) restarts: u64,
+    pub(crate) restarts: u64,
 }
 
 /// A decode host's KV ports. Before it responds, the host acknowledges all probe packets that have reached these ports.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct PortsResponse {
-    pub(super) ports: Vec<Port>,
+    pub(crate) ports: Vec<Port>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct PortFault {
-    pub(super) port: String,
+pub(crate) struct PortFault {
+    pub(crate) port: String,
     /// A description of the fault, worded so that it can follow the port's name.
-    pub(super) text: String,
-    pub(super) is_severe: bool,
+    pub(crate) text: String,
+    pub(crate) is_severe: bool,
 }
 
 /// Asks a decode host for a queue pair that receives probes. The new queue pair replaces any earlier one between the
 /// same ports.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ConnectRequest {
-    pub(super) from: NodeName,
-    pub(super) from_port: String,
-    pub(super) to_port: String,
-    pub(super) greeting: Vec<u8>,
+    pub(crate) from: NodeName,
+    pub(crate) from_port: String,
+    pub(crate) to_port: String,
+    pub(crate) greeting: Vec<u8>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct ConnectResponse {
-    pub(super) welcome: Option<Vec<u8>>,
+    pub(crate) welcome: Option<Vec<u8>>,
     /// Whether `welcome` is missing because the decode host's port cannot reach the caller's port.
-    pub(super) is_unreachable: bool,
+    pub(crate) is_unreachable: bool,
 }
