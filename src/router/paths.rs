@@ -11,9 +11,10 @@
 //! assessments into costs, and `report/path_choice.rs` writes them into the decision record.
 //!
 //! All health state is in `estimates/`. The component reads the list of engines, but changes nothing outside itself.
-//! Anything that other components need to know is returned as a [`SignOfLife`].
+//! Other components ask it through `queries.rs`, and what they must act on is returned as a [`SignOfLife`].
 
 mod assessment;
+mod charges;
 mod ends;
 mod estimates;
 mod events;
@@ -21,6 +22,7 @@ mod exchange;
 mod fault_site;
 mod observation;
 mod part;
+mod queries;
 mod released;
 mod remedies;
 mod scales;
@@ -55,9 +57,9 @@ pub(super) use transfers::{Connection, Context, Ending, Owner, PairRecord, Repor
 /// Everything that a gateway knows about its KV paths.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Paths {
-    pub transfers: Transfers,
-    pub estimates: Estimates,
-    pub remedies: Remedies,
+    transfers: Transfers,
+    estimates: Estimates,
+    remedies: Remedies,
     exchange: Exchange,
     signs_of_life: Vec<SignOfLife>,
     refreshed_at: Mono,

@@ -123,9 +123,9 @@ impl RecordedPaths {
         self.transfers += 1;
         let transfer = TransferId { gateway: 0, number: self.transfers };
         let path = self.path(route);
-        self.paths.estimates.observe(Observation { transfer, path, began, outcome: measured.outcome() });
+        self.paths.add_recorded(Observation { transfer, path, began, outcome: measured.outcome() });
         self.credit = (self.credit + 1).min(MAX_CREDIT);
-        if self.credit < self.cost || !self.paths.estimates.needs_judging(self.now) {
+        if self.credit < self.cost || !self.paths.needs_judging(self.now) {
             return false;
         }
         self.credit -= self.cost;
@@ -134,8 +134,7 @@ impl RecordedPaths {
     }
 
     pub fn judge(&mut self) {
-        self.paths.estimates.judge(self.now);
-        self.cost = self.paths.estimates.late_after(Mono(0)).count() as u64;
+        self.cost = self.paths.judge_recorded(self.now) as u64;
     }
 
     pub fn faults(&self) -> Vec<Fault> {
@@ -157,7 +156,7 @@ impl RecordedPaths {
     }
 
     pub fn state(&self, route: Route) -> PathState {
-        match self.paths.estimates.worst(self.path(route)) {
+        match self.paths.worst(self.path(route)) {
             Some(worst) if worst.condition == PathCondition::Gray => worst.suspect.health(worst.condition).state,
             Some(_) | None => PathState::Healthy,
         }

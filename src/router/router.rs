@@ -285,7 +285,7 @@ impl Router {
         self.fleet.weights = rules.weights;
         self.fleet.checks.mode = rules.output_check;
         self.fleet.checks.may_aggregate = rules.local;
-        self.fleet.paths.remedies.are_tests_off = rules.transfer_tests == TestMode::Off;
+        self.fleet.paths.are_tests_off = rules.transfer_tests == TestMode::Off;
         self.fleet.health.thresholds = thresholds;
     }
 
@@ -361,7 +361,7 @@ impl Router {
     fn end(&mut self, request: u64, is_cancelled: bool) -> Option<Output> {
         let mut state = self.requests.remove(&request)?;
         self.fleet.end_handover(request, Ending::Cancelled);
-        self.fleet.paths.transfers.end_response(request);
+        self.fleet.paths.end_response(request);
         if is_cancelled {
             state.cancel(&mut self.fleet.dispatcher(None));
         } else {

@@ -16,9 +16,7 @@ const IDLE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Runs until the gateway is dropped.
 pub(super) async fn measure(gateway: Weak<Gateway>) {
-    while let Some(is_timing) =
-        gateway.upgrade().map(|it| it.cores.router.read(|fleet, _| fleet.paths.transfers.is_timing()))
-    {
+    while let Some(is_timing) = gateway.upgrade().map(|it| it.cores.router.read(|fleet, _| fleet.paths.is_timing())) {
         let began = Instant::now();
         sleep(if is_timing { PERIOD } else { IDLE_PERIOD }).await;
         let pause = began.elapsed().saturating_sub(PERIOD);

@@ -115,7 +115,7 @@ pub(super) async fn report(gateway: Weak<Gateway>) {
         sleep(REPORT_INTERVAL).await;
         let Some(gateway) = gateway.upgrade() else { return };
         let views = gateway.cores.router.read(|fleet, _| {
-            if fleet.paths.estimates.has_gray() && fleet.engines.agent_hosts().next().is_some() {
+            if fleet.paths.has_gray() && fleet.engines.agent_hosts().next().is_some() {
                 fleet.gray_pair_views()
             } else {
                 Vec::new()

@@ -20,7 +20,7 @@ pub(super) fn update(parts: &Parts, previous: &mut Previous) {
     let cores = &parts.cores;
     let history = &parts.console.history;
     let (views, findings, hedges) =
-        cores.router.read(|fleet, _| (fleet.pair_views(), fleet.path_findings(), fleet.paths.remedies.hedges.count));
+        cores.router.read(|fleet, _| (fleet.pair_views(), fleet.path_findings(), fleet.paths.hedge_count()));
     cores.metrics.gateway_hedged(hedges - std::mem::replace(&mut previous.hedges, hedges));
     // Export only the pairs without agents. The other pairs are exported by the prefill host's agent.
     let without_agents = Vec::from_iter(views.into_iter().filter(|view| view.hosts.is_none()));

@@ -47,9 +47,9 @@ impl Fleet {
         let prs_limit = self.health.thresholds.prs_reject_threshold;
         self.update_paths(|paths, cx| paths.refresh(cx, prs_limit));
         let untestable = self.planner(self.now).untestable_parts();
-        self.paths.remedies.offer_permits(self.now, &self.paths.estimates, &untestable);
-        for model in self.paths.transfers.models() {
-            let token_us = self.paths.transfers.usual_token_us(model).unwrap_or(0);
+        self.paths.offer_permits(self.now, &untestable);
+        for model in self.paths.models() {
+            let token_us = self.paths.usual_token_us(model).unwrap_or(0);
             let handshake_us = self.planner(self.now).handshake_cost_us(model);
             for engine in self.engines.iter_mut().filter(|it| !it.status.aggregated_only && it.model_key() == model) {
                 let includes_prefill = engine.status.pairing.connector.protocol().prefill_awaits_transfer;
@@ -73,7 +73,7 @@ impl Fleet {
     /// The send queue that a request's handover must use; `None` if the gateway cannot choose it.
     #[must_use]
     pub fn send_queue_of_request(&self, request: u64) -> Option<u8> {
-        self.paths.transfers.in_flight(Owner::Request(request))?.send_queue()
+        self.paths.transfer_of(request)?.send_queue()
     }
 
     /// The send queue that a transfer without a client must use. `test` is the transfer's number if it is timed.
@@ -96,26 +96,26 @@ impl Fleet {
     /// The time at which a request's handover becomes overdue; `None` if the gateway cannot tell from its own clock.
     #[must_use]
     pub fn handover_due(&self, request: u64) -> Option<Mono> {
-        let transfer = self.paths.transfers.in_flight(Owner::Request(request))?;
+        let transfer = self.paths.transfer_of(request)?;
         if transfer.is_timed() || transfer.reported != Reported::Nothing { Some(transfer.due()) } else { None }
     }
 
     /// A request's handover, if it is late and still in flight.
     pub(crate) fn overdue_handover(&self, request: u64) -> Option<&Transfer> {
-        self.paths.transfers.in_flight(Owner::Request(request)).filter(|it| it.late().is_some())
+        self.paths.transfer_of(request).filter(|it| it.late().is_some())
     }
 
     /// Whether a request has waited a long time on a path whose transfers are known to hang or fail. This check is
     /// needed because a handover that may be queued in a full engine never counts as overdue.
     pub(crate) fn waits_on_failing_path(&self, request: u64) -> bool {
-        self.paths.transfers.in_flight(Owner::Request(request)).is_some_and(|it| {
-            it.reported != Reported::Failed && it.hangs_like_others(self.now) && self.paths.estimates.is_losing(it.path)
+        self.paths.transfer_of(request).is_some_and(|it| {
+            it.reported != Reported::Failed && it.hangs_like_others(self.now) && self.paths.is_losing(it.path)
         })
     }
 
     /// Assesses the path between two ranks against the tightest limits. Returns `None` if the path is clear.
     pub fn troubled_path(&self, from: EndpointId, to: EndpointId) -> Option<Assessment<'_>> {
-        if self.paths.estimates.is_all_clear() {
+        if !self.paths.has_trouble() {
             return None;
         }
         Some(self.paths.inspect(self.engines.path(from, to)?)).filter(|it| it.condition != PathCondition::Clear)
@@ -124,7 +124,7 @@ impl Fleet {
     /// Whether the path is suspect or gray, or its pair has recently had a late transfer. A transfer that began during
     /// that trouble may still be hanging.
     pub fn has_had_trouble(&self, from: EndpointId, to: EndpointId) -> bool {
-        let late_at = self.paths.estimates.last_late((from.engine, to.engine));
+        let late_at = self.paths.last_late((from.engine, to.engine));
         self.troubled_path(from, to).is_some() || late_at.is_some_and(|at| self.now.ms_since(at) < RECENT_MS)
     }
 

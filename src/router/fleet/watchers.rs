@@ -23,7 +23,7 @@ impl Fleet {
         engine.choices_at_status = self.placement.choices;
         let changes = engine.accept_status(now, status, age_ms, credentials);
         if changes.has_woken {
-            self.paths.transfers.forget_connections(id);
+            self.paths.forget_connections(id);
         }
         if changes.has_restarted {
             self.paths.record_restart(id);
@@ -80,7 +80,7 @@ impl Fleet {
         let is_busy = |rank: &Endpoint| rank.work().responses > 0 || rank.work().prefills > 0;
         self.engines.named(name).is_some_and(|it| {
             it.endpoints.iter().any(|rank| rank.last_chosen > it.choices_at_status || is_busy(rank))
-                || self.paths.transfers.awaits_poll(it.id)
+                || self.paths.awaits_poll(it.id)
         })
     }
 
@@ -91,9 +91,10 @@ impl Fleet {
         let is_untried =
             |rank: &Endpoint| rank.load.is_read && rank.queue.has_unknown_capacity(rank.silence.unanswered());
         self.health.has_recent_aborts()
-            || self.engines.named(name).is_some_and(|it| {
-                it.endpoints.iter().any(is_untried) || self.paths.transfers.needs_poll(self.now, it.id)
-            })
+            || self
+                .engines
+                .named(name)
+                .is_some_and(|it| it.endpoints.iter().any(is_untried) || self.paths.needs_poll(self.now, it.id))
     }
 
     /// Whether no agent reports the engine that was configured with this name, and it is not ejected.

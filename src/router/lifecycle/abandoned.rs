@@ -19,7 +19,7 @@ impl Dispatcher<'_> {
         if let Some(rank) = self.fleet.engines.endpoint_mut(leg.decode.endpoint) {
             rank.responses += 1;
         }
-        self.fleet.paths.transfers.change_owner(Owner::Request(request), Owner::Abandoned(id));
+        self.fleet.paths.abandon_transfer(request, id);
         self.fleet.abandoned.insert(id, leg);
     }
 

@@ -21,12 +21,7 @@ impl Dispatcher<'_> {
             self.fleet.placement.homes.record_prompt(engine, &demand.blocks);
         }
         if source.is_none() {
-            self.fleet.paths.transfers.delay_by_prompt(
-                now,
-                &self.fleet.engines,
-                target.endpoint,
-                target.uncached_tokens,
-            );
+            self.fleet.paths.delay_by_prompt(now, &self.fleet.engines, target.endpoint, target.uncached_tokens);
         }
         let Some(endpoint) = self.fleet.engines.endpoint_mut(target.endpoint) else { return };
         *if *purpose == Purpose::Prefill { &mut endpoint.prefills } else { &mut endpoint.responses } += 1;

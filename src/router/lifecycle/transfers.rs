@@ -15,21 +15,18 @@ impl Dispatcher<'_> {
     /// half-open circuit breaker, the permit lets the request try a gray part of a KV path. Returns that part.
     pub(crate) fn take_permit(&mut self, prefill: &Target, limits: Limits) -> Option<Part> {
         let Fleet { now, engines, paths, .. } = &mut *self.fleet;
-        if paths.estimates.is_all_clear() {
+        if !paths.has_trouble() {
             return None;
         }
         let engine = engines.by_id(prefill.endpoint.engine)?;
         let sender = (engine.model_key(), engine.end(Some(prefill.endpoint.rank)));
-        paths.remedies.take_permit(*now, &paths.estimates, sender, limits)
+        paths.take_permit(*now, sender, limits)
     }
 
     /// Records that a class is in use, even if its requests avoid all transfers.
     #[inline]
     pub(crate) fn record_class(&mut self, limits: Limits) {
-        let Fleet { now, paths, .. } = &mut *self.fleet;
-        if paths.transfers.is_timing() {
-            paths.remedies.classes.record(*now, limits);
-        }
+        self.fleet.paths.record_class(self.fleet.now, limits);
     }
 
     /// Begins to time the handover of a request, whose decode leg is already counted on its endpoint.
@@ -42,26 +39,20 @@ impl Dispatcher<'_> {
     ) {
         self.fleet.update_paths(|paths, cx| paths.begin_handover(cx, request, demand, legs));
         if let Some(part) = permit {
-            self.fleet.paths.remedies.return_permit(part);
+            self.fleet.paths.return_permit(part);
         }
     }
 
     /// Charges the hedge budget for a request whose prompt is computed a second time to avoid this path.
     pub(crate) fn charge_repeat(&mut self, path: Path) {
-        let paths = &mut self.fleet.paths;
-        paths.remedies.hedges.charge(paths.estimates.condition(path));
+        self.fleet.paths.charge_repeat(path);
     }
 
     pub(crate) fn count_hedge(&mut self) {
-        self.fleet.paths.remedies.hedges.count += 1;
+        self.fleet.paths.count_hedge();
     }
 
     pub(crate) fn charge_stall(&mut self, stall: StallCost) {
-        let budget = self.fleet.paths.remedies.budget_mut(stall.model);
-        // Charge the stall only while some budget is left. A stall beyond the budget is an unavoidable cost of the
-        // fault, and charging it would leave a debt that outlasts the fault.
-        if budget.allows_stall() {
-            budget.charge_stall(stall.mean_s);
-        }
+        self.fleet.paths.charge_stall(stall.model, stall.mean_s);
     }
 }

@@ -13,7 +13,7 @@ use super::part::Path;
 use super::remedies::TestReason;
 use super::transfers::{Context, Ending, Owner, Reported, TransferOutput};
 use super::{Paths, SignOfLife};
-use crate::engines::{EndpointId, EngineId, Target};
+use crate::engines::{EndpointId, EngineId, Engines, Target};
 use crate::health::CheckTarget;
 use crate::request::RequestProfile;
 
@@ -42,6 +42,37 @@ pub enum TestEvent {
 }
 
 impl Paths {
+    /// Keeps timing the transfer of a request that no longer waits for it, under the number of its abandoned legs.
+    pub(crate) fn abandon_transfer(&mut self, request: u64, abandoned: u64) {
+        self.transfers.change_owner(Owner::Request(request), Owner::Abandoned(abandoned));
+    }
+
+    /// Extends the limits of the transfers that a new prompt on this endpoint delays.
+    pub(crate) fn delay_by_prompt(&mut self, now: Mono, engines: &Engines, id: EndpointId, tokens: u64) {
+        self.transfers.delay_by_prompt(now, engines, id, tokens);
+    }
+
+    /// Records that a request's response has ended, so the engine can no longer report a time for its transfer.
+    pub(crate) fn end_response(&mut self, request: u64) {
+        self.transfers.end_response(request);
+    }
+
+    /// Adds a transfer that another router has recorded. It starts no remedy, and is not shared.
+    pub(crate) fn add_recorded(&mut self, observation: Observation) {
+        self.estimates.observe(observation);
+    }
+
+    /// Judges the paths by the recorded transfers. Returns how many of those were late.
+    pub(crate) fn judge_recorded(&mut self, now: Mono) -> usize {
+        self.estimates.judge(now);
+        self.estimates.late_after(Mono(0)).count()
+    }
+
+    /// Forgets an engine's connections, because its ranks repeat their handshakes after they wake up or restart.
+    pub(crate) fn forget_connections(&mut self, id: EngineId) {
+        self.transfers.forget_connections(id);
+    }
+
     /// Begins to time the handover of a request, whose decode leg is already counted on its endpoint.
     pub(crate) fn begin_handover(
         &mut self,

@@ -81,7 +81,7 @@ impl<'a> Placer<'a> {
             }
             // Apply the agents' blame only if the gateway's own path estimates show nothing. The agents may have
             // derived the blame from the same evidence, which must not count twice.
-            let has_slow_path = engine.is_blamed && path_us == 0 && !self.paths.estimates.has_gray_from(engine.id)
+            let has_slow_path = engine.is_blamed && path_us == 0 && !self.paths.has_gray_from(engine.id)
                 || all_partners(&|it| of_pair(it).is_failing());
             let verdict = if has_slow_path && has_bad_pairs {
                 engines.partners(engine, demand, context).map(of_pair).min().map_or(verdict, |it| it.max(verdict))

@@ -113,8 +113,7 @@ impl<'a> Placer<'a> {
 
     /// The health of a path, and the time of a transfer of this many tokens on it.
     pub(super) fn figures(self, prefill: EndpointId, (engine, id): (&Engine, EndpointId), tokens: u64) -> PathEstimate {
-        let usual_us =
-            tokens * (engine.usual_transfer_us() + self.paths.transfers.extra_us((prefill.engine, engine.id)));
+        let usual_us = tokens * (engine.usual_transfer_us() + self.paths.extra_us((prefill.engine, engine.id)));
         let path = if self.paths.is_all_clear() { None } else { self.engines.path(prefill, id) };
         let Some(assessment) = path.map(|path| self.paths.inspect(path)) else {
             return PathEstimate { predicted_ms: millis(usual_us).max(1), ..PathEstimate::default() };

@@ -43,7 +43,7 @@ impl Placer<'_> {
         let all =
             self.decode_candidates(search).into_iter().flatten().map(|it| it.engine).filter(|it| it.id != engine.id);
         let mut shown = Vec::new();
-        if self.paths.estimates.has_gray() {
+        if self.paths.has_gray() {
             let gray = all.clone().filter(|it| self.state_between(search.prefill, it) == PathCondition::Gray);
             shown.extend(gray.take(MAX_OPTIONS / 2));
         }
@@ -114,7 +114,7 @@ impl Placer<'_> {
 
     /// Each gray part, with the ends of its latest late transfer.
     fn gray_examples(self) -> impl Iterator<Item = (Part, Ends)> {
-        let last_paths = self.paths.estimates.gray_parts().filter_map(|(part, it)| Some((part, it.paths.last()?)));
+        let last_paths = self.paths.gray_parts().filter_map(|(part, it)| Some((part, it.paths.last()?)));
         last_paths.map(|(part, path)| (part, (path.from.endpoint(), path.to.endpoint())))
     }
 
@@ -155,7 +155,7 @@ impl Placer<'_> {
             from: name(prefill, from),
             to: name(decode, to),
             estimate,
-            samples: self.paths.transfers.pair((from.engine, to.engine)).map_or(0, |it| it.timely_samples(self.now)),
+            samples: self.paths.pair((from.engine, to.engine)).map_or(0, |it| it.timely_samples(self.now)),
             blame,
             capacity: decode.sessions(),
             alternates: (alternates.total, alternates.available),

@@ -86,14 +86,14 @@ impl<'a> Placer<'a> {
     }
 
     pub(super) fn state_between(self, prefill: EndpointId, decode: &Engine) -> PathCondition {
-        self.path_between(prefill, decode).map_or(PathCondition::Clear, |path| self.paths.estimates.condition(path))
+        self.path_between(prefill, decode).map_or(PathCondition::Clear, |path| self.paths.condition(path))
     }
 
     #[inline]
     pub(super) fn penalty_between(self, prefill: EndpointId, decode: &Engine, needs: Needs) -> Penalty {
         match self.path_between(prefill, decode) {
             Some(path) => self.paths.assess(path, needs).penalty,
-            None => Penalty { token_us: self.paths.transfers.extra_us((prefill.engine, decode.id)), fixed_us: 0 },
+            None => Penalty { token_us: self.paths.extra_us((prefill.engine, decode.id)), fixed_us: 0 },
         }
     }
 
@@ -108,18 +108,20 @@ impl<'a> Placer<'a> {
     ) -> u64 {
         let Some(engine) = self.engines.by_id(id.engine) else { return 0 };
         let handshake_us = if needs.limits.is_strict() { engine.handshake_us } else { 0 };
-        let transfers = &self.paths.transfers;
         let end = engine.end(Some(id.rank));
         let (path, wait_us) = match purpose {
             Purpose::Aggregated => return 0,
             Purpose::Prefill => {
                 let queued_us = rank.queued_tokens().saturating_mul(self.paths.queued_token_us(end)).min(MAX_QUEUE_US);
-                (None, queued_us + if handshake_us == 0 || transfers.has_sent_kv(id) { 0 } else { handshake_us })
+                (None, queued_us + if handshake_us == 0 || self.paths.has_sent_kv(id) { 0 } else { handshake_us })
             }
             Purpose::Decode { .. } if handshake_us == 0 && !end.has_siblings => return 0,
             Purpose::Decode { prefill } => {
                 let Some(path) = self.engines.path(prefill, id) else { return 0 };
-                (Some(path), if handshake_us == 0 || transfers.is_connected(self.now, path) { 0 } else { handshake_us })
+                (
+                    Some(path),
+                    if handshake_us == 0 || self.paths.is_connected(self.now, path) { 0 } else { handshake_us },
+                )
             }
         };
         // Add the penalty of the rank's NIC only if the engine has several ranks. With a single rank, the engine's path

@@ -228,13 +228,13 @@ impl Pick<'_> {
             _ => paths.penalty_of_end(Side::Prefill, engine.end(None), needs).total_us(tokens),
         };
         let has_refused_link = || {
-            let mut links = paths.estimates.link_faults().iter();
+            let mut links = paths.link_faults().iter();
             links.any(|((from, _), fault)| *from == engine.id && !link_admits(fault, needs.limits))
         };
         // A pair's penalty includes the extra time that a distant pair needs. Distance is not a fault, so the penalty
         // must exceed that time to count.
         let distance_us = match self.purpose {
-            Purpose::Decode { prefill } => paths.transfers.extra_us((prefill.engine, engine.id)).saturating_mul(tokens),
+            Purpose::Decode { prefill } => paths.extra_us((prefill.engine, engine.id)).saturating_mul(tokens),
             _ => 0,
         };
         penalty_us(engine) > penalty_us(self.engine).max(distance_us) || self.is_prefill() && has_refused_link()

@@ -39,7 +39,7 @@ impl Placer<'_> {
     /// Whether a prompt may cause this stall instead of being transferred between these ranks. Once the stall budget is
     /// used up, this is allowed only if the transfer would cost more than the stall.
     pub(crate) fn may_stall(self, stall: StallCost, ends: (EndpointId, EndpointId), tokens: u64) -> bool {
-        let is_affordable = stall.mean_s == 0.0 || self.paths.remedies.budget(stall.model).allows_stall();
+        let is_affordable = stall.mean_s == 0.0 || self.paths.allows_stall(stall.model);
         is_affordable
             || self
                 .engines

@@ -81,7 +81,7 @@ impl Fleet {
     /// Whether some rank of `to` has a healthy path from `from`. The engine as a whole is tested first, to skip the
     /// ranks of a gray engine.
     fn has_healthy_path(&self, from: End, to: &Engine) -> bool {
-        let is_healthy = |rank| self.paths.estimates.condition(to.path_from(from, rank)) != PathCondition::Gray;
+        let is_healthy = |rank| self.paths.condition(to.path_from(from, rank)) != PathCondition::Gray;
         is_healthy(None) && to.ranks_up().any(|(id, _)| is_healthy(Some(id.rank)))
     }
 
@@ -100,7 +100,7 @@ impl Fleet {
             Policy::RoundRobin => "by round robin",
             Policy::Random => "at random",
         };
-        let has_fault = !self.paths.estimates.link_faults().is_empty()
+        let has_fault = !self.paths.link_faults().is_empty()
             || self.path_findings().iter().any(|it| self.avoidance(it, rules) == Avoidance::FixedPolicy)
             || ranks.any(|it| it.speed.if_slow().is_some() || it.nic_is_down == Some(false));
         if !has_fault || self.coverage().is_watching {

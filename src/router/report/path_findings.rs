@@ -82,9 +82,9 @@ pub(crate) trait PathNames {
     /// The findings for all gray parts, ordered from single NICs to the whole fabric.
     fn findings(&self) -> Vec<PathFinding> {
         let mut findings = Vec::<PathFinding>::new();
-        for (part, suspect) in self.paths().estimates.gray_parts() {
+        for (part, suspect) in self.paths().gray_parts() {
             let Some(new) = self.finding_of_part(part, suspect) else { continue };
-            let is_harmless = self.paths().remedies.is_harmless(part, suspect);
+            let is_harmless = self.paths().is_harmless(part, suspect);
             match findings.iter_mut().find(|known| known.scope == new.scope) {
                 Some(known) => known.is_harmless &= is_harmless,
                 None => findings.push(PathFinding { is_harmless, ..new }),
@@ -96,15 +96,15 @@ pub(crate) trait PathNames {
     /// The finding for one gray part. Many gray pairs are reported as a fault of the fabric, and several bad ranks as a
     /// fault of their engine.
     fn finding_of_part(&self, part: Part, suspect: &Suspect) -> Option<PathFinding> {
-        let estimates = &self.paths().estimates;
+        let paths = self.paths();
         let last = *suspect.paths.last()?;
         match part {
             Part::Pair(_) => {
                 let is_wider = |it: Part| it != part && suspect.paths.iter().all(|path| path.crosses(it));
-                if estimates.gray_parts().any(|(it, _)| is_wider(it)) {
+                if paths.gray_parts().any(|(it, _)| is_wider(it)) {
                     return None;
                 }
-                let pairs = estimates.gray_parts().filter(|(part, _)| matches!(part, Part::Pair(_)));
+                let pairs = paths.gray_parts().filter(|(part, _)| matches!(part, Part::Pair(_)));
                 let is_many =
                     pairs.filter(|(_, it)| it.common(|path| path.model) == Some(last.model)).count() >= MANY_PAIRS;
                 self.finding(if is_many { Part::Fabric { model: last.model } } else { part }, suspect, last)
@@ -116,8 +116,7 @@ pub(crate) trait PathNames {
                     }
                     _ => false,
                 };
-                let siblings =
-                    Vec::from_iter(estimates.gray_parts().filter(|(it, _)| is_of_engine(it)).map(|(_, it)| it));
+                let siblings = Vec::from_iter(paths.gray_parts().filter(|(it, _)| is_of_engine(it)).map(|(_, it)| it));
                 if siblings.len() == 1 && !suspect.is_partial {
                     return self.finding(part, suspect, last);
                 }
@@ -137,9 +136,7 @@ pub(crate) trait PathNames {
 
     /// Names the ranks of an engine whose transfers are gray.
     fn gray_ranks(&self, side: Side, id: EngineId) -> Option<String> {
-        let gray = self.ranks_of(id).into_iter().filter(|(_, end)| {
-            self.paths().estimates.exposures_of_end(side, *end).any(|it| it.condition == PathCondition::Gray)
-        });
+        let gray = self.ranks_of(id).into_iter().filter(|(_, end)| self.paths().is_gray_end(side, *end));
         let numbers = Vec::from_iter(gray.map(|(number, _)| number.to_string()));
         let ranks = if numbers.len() == 1 { "rank" } else { "ranks" };
         Some(format!("{ranks} {} of {}", numbers.join(", "), self.engine_name(id)?))
@@ -211,7 +208,7 @@ impl Fleet {
     /// unknown sender.
     pub(crate) fn path_notices(&self, gateway: &NodeName) -> Vec<Diagnosis> {
         let mut all = Vec::new();
-        if let Some(share) = self.paths.transfers.starved_share() {
+        if let Some(share) = self.paths.starved_share() {
             let percent = 100.0 * share;
             let found = Diagnosis::new(Topic::Agent, format!("the gateway {gateway} is short of CPU time"))
                 .with_evidence(format!(
@@ -219,10 +216,10 @@ impl Fleet {
                 ));
             all.push(found.with_advice("raise its CPU limit, or move other work off its host"));
         }
-        let ids = BTreeSet::from_iter(self.paths.transfers.inquiries.unattributed().map(|rank| rank.engine));
+        let ids = BTreeSet::from_iter(self.paths.ranks_with_unattributed_failures().map(|rank| rank.engine));
         for engine in ids.into_iter().filter_map(|id| self.engines.by_id(id)) {
             let name = &engine.contact.name;
-            if !self.paths.estimates.has_losing_path_to(engine.model_key(), engine.id) {
+            if !self.paths.has_losing_path_to(engine.model_key(), engine.id) {
                 let found =
                     Diagnosis::new(Topic::Paths, format!("{name} fails to fetch KV caches from an unknown sender"))
                         .with_evidence(

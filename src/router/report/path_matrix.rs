@@ -43,7 +43,7 @@ impl Fleet {
     /// Returns at most `limit` cells, and the number of cells that were omitted. Cells with faults are omitted last.
     pub fn engine_matrix(&self, limit: usize) -> (Vec<MatrixCell>, usize) {
         let mut gray_ranks = BTreeMap::<(Side, EngineId), BTreeSet<u16>>::new();
-        for (part, suspect) in self.paths.estimates.gray_parts() {
+        for (part, suspect) in self.paths.gray_parts() {
             let Some(side) = part.side() else { continue };
             if matches!(part, Part::Engine(..)) && !suspect.is_partial {
                 continue;
@@ -83,7 +83,7 @@ impl Fleet {
         let mut by_state = BTreeMap::<PathCondition, Vec<Path>>::new();
         let mut count = 0_usize;
         for path in paths {
-            let alike = by_state.entry(self.paths.estimates.condition(path)).or_default();
+            let alike = by_state.entry(self.paths.condition(path)).or_default();
             if alike.len() < limit {
                 alike.push(path);
             }
@@ -115,7 +115,7 @@ impl Fleet {
             hosts: prefill.live_agent().cloned().zip(decode.live_agent().cloned()),
             connector: prefill.status.pairing.connector,
             measured_at: self.measured_at(path).filter(|at| self.now.since(*at) < MEMORY),
-            samples: self.paths.transfers.pair(path.pair()).map_or(0, |it| it.timely_samples(self.now)),
+            samples: self.paths.pair(path.pair()).map_or(0, |it| it.timely_samples(self.now)),
             fault: cause.zip(assessment.health()).map(|((since, evidence), health)| CellFault {
                 health,
                 since,
@@ -126,7 +126,7 @@ impl Fleet {
     }
 
     fn measured_at(&self, path: Path) -> Option<Mono> {
-        let record = self.paths.transfers.pair(path.pair())?;
+        let record = self.paths.pair(path.pair())?;
         let timely_at = record.timely_at?;
         if [path.from, path.to].iter().all(|end| end.rank.is_none() || !end.has_siblings) {
             return Some(timely_at);

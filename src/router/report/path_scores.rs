@@ -38,14 +38,14 @@ impl Fleet {
     /// The health to publish for a part. A gray part that is within the limits of all classes in use is scored as a
     /// suspect, so that it raises no alert.
     fn score_of(&self, part: Part, suspect: &Suspect, condition: PathCondition) -> PathHealth {
-        let is_harmless = condition == PathCondition::Gray && self.paths.remedies.is_harmless(part, suspect);
+        let is_harmless = condition == PathCondition::Gray && self.paths.is_harmless(part, suspect);
         suspect.health(if is_harmless { PathCondition::Suspect } else { condition })
     }
 
     /// For each engine and side (prefill or decode) that has a suspect part, the health of its worst such part.
     fn health_of_ends(&self) -> BTreeMap<(Side, EngineId), PathHealth> {
         let mut ends = BTreeMap::new();
-        for (part, suspect) in self.paths.estimates.suspects() {
+        for (part, suspect) in self.paths.suspects() {
             if let Some((side, path)) = part.side().zip(suspect.paths.last()) {
                 let known = ends.entry((side, path.end(side).engine)).or_insert(PathHealth::UNKNOWN);
                 *known = worse(*known, self.score_of(*part, suspect, suspect.condition));
@@ -57,20 +57,19 @@ impl Fleet {
     /// The pairs about which something is known.
     #[must_use]
     pub fn pair_views(&self) -> Vec<PairView> {
-        self.views_of(self.paths.transfers.pairs())
+        self.views_of(self.paths.pairs())
     }
 
     /// The pairs that are gray, for reporting to the agents. This visits all pairs only if a fault lies between many
     /// engines.
     #[must_use]
     pub fn gray_pair_views(&self) -> Vec<PairView> {
-        let transfers = &self.paths.transfers;
         let mut pairs = BTreeSet::new();
         let mut is_wide = false;
-        for (part, _) in self.paths.estimates.gray_parts() {
+        for (part, _) in self.paths.gray_parts() {
             match part {
                 Part::Nic(Side::Prefill, EndpointId { engine, .. }) | Part::Engine(Side::Prefill, engine) => {
-                    pairs.extend(transfers.pairs_of_sender(engine).map(|(pair, _)| *pair));
+                    pairs.extend(self.paths.pairs_of_sender(engine).map(|(pair, _)| *pair));
                 }
                 Part::Nic(Side::Decode, EndpointId { engine, .. }) | Part::Engine(Side::Decode, engine) => {
                     pairs.extend(self.engines.iter().map(|prefill| (prefill.id, engine)));
@@ -79,7 +78,7 @@ impl Fleet {
                 Part::Uplink { .. } | Part::Racks(..) | Part::Fabric { .. } => is_wide = true,
             }
         }
-        let known = pairs.iter().filter_map(|pair| Some((pair, transfers.pair(*pair)?)));
+        let known = pairs.iter().filter_map(|pair| Some((pair, self.paths.pair(*pair)?)));
         let mut views = if is_wide { self.pair_views() } else { self.views_of(known) };
         views.retain(|view| view.health.state.is_degraded());
         views
@@ -92,7 +91,7 @@ impl Fleet {
             let prefill = self.engines.by_id(from)?;
             let decode = self.engines.by_id(to)?;
             let path = decode.path_from(prefill.end(None), None);
-            let exposures = self.paths.estimates.exposures(path);
+            let exposures = self.paths.exposures(path);
             let shared = exposures
                 .map(|it| {
                     let score = || self.score_of(it.part, it.suspect, it.condition);
@@ -121,7 +120,7 @@ impl Fleet {
 
     /// The figures of the path between two ranks. It has no samples if it was not measured.
     pub fn path_health(&self, from: EndpointId, to: EndpointId) -> PathHealth {
-        let record = self.paths.transfers.pair((from.engine, to.engine));
+        let record = self.paths.pair((from.engine, to.engine));
         let measured =
             PathHealth { sample_count: record.map_or(0, |it| it.timely_samples(self.now)), ..PathHealth::UNKNOWN };
         self.troubled_path(from, to).and_then(|it| it.health()).unwrap_or(measured)
@@ -131,7 +130,7 @@ impl Fleet {
     /// an engine without an agent, the engine's name is used as the host.
     pub fn engine_scores(&self) -> Vec<(NodeName, NodeName, f64)> {
         let ends = self.health_of_ends();
-        let measured = self.paths.transfers.pairs().filter(|(_, record)| self.is_measured(record));
+        let measured = self.paths.pairs().filter(|(_, record)| self.is_measured(record));
         let known =
             BTreeSet::from_iter(measured.flat_map(|(&(from, to), _)| [from, to]).chain(ends.keys().map(|(_, id)| *id)));
         let score = |id| {

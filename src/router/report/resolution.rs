@@ -13,11 +13,11 @@ impl Fleet {
     /// The timing resolution of each base model. Models with too few recent handovers are left out.
     pub fn resolutions(&self) -> BTreeMap<String, Resolution> {
         let of_model = |model: u64| {
-            let resolution = self.paths.transfers.resolution(model)?;
+            let resolution = self.paths.resolution(model)?;
             let engine = self.engines.iter().find(|it| it.model_key() == model)?;
             Some((engine.base_model()?.to_owned(), resolution))
         };
-        self.paths.transfers.models().filter_map(of_model).collect()
+        self.paths.models().filter_map(of_model).collect()
     }
 
     /// Returns a hint that lists the classes in use whose limits the gateway cannot verify, because a stall that is too
@@ -25,9 +25,8 @@ impl Fleet {
     pub fn unseen_limits(&self, classes: &[(WorkloadName, Limits)]) -> Option<Diagnosis> {
         let (model, resolution) = self.resolutions().into_iter().max_by_key(|(_, it)| it.least_stall_ms)?;
         let Resolution { usual_ms, least_stall_ms } = resolution;
-        let is_finer = |limits: Limits| {
-            self.paths.remedies.classes.contains(limits) && limits.least_harmful_stall_ms() < least_stall_ms as f64
-        };
+        let is_finer =
+            |limits: Limits| self.paths.is_in_use(limits) && limits.least_harmful_stall_ms() < least_stall_ms as f64;
         let names = Vec::from_iter(classes.iter().filter(|(_, it)| is_finer(*it)).map(|(name, _)| name.as_str()));
         if names.is_empty() {
             return None;

@@ -90,7 +90,7 @@ impl RequestState {
     /// best prefill endpoint. Returns `None` to keep splitting. Otherwise returns the costs of serving unsplit and
     /// split, in milliseconds, and the stall that the unsplit prompt would cause for other streams.
     pub(super) fn avoids_gray_unsplit(&self, fleet: &Fleet, prefill: &Pick<'_>) -> Option<((u64, u64), StallCost)> {
-        if !fleet.paths.estimates.has_gray() || !fleet.placer().has_cut_off_prefill(&self.demand, &self.failed_decode) {
+        if !fleet.paths.has_gray() || !fleet.placer().has_cut_off_prefill(&self.demand, &self.failed_decode) {
             return None;
         }
         // Keep splitting a request that can tolerate a slow path, unless its prefill endpoint has a large fault cost.
@@ -133,8 +133,8 @@ impl RequestState {
     /// because it then needs only the decode slot that it would have taken anyway.
     fn detour(&self, fleet: &Fleet, ends: (EndpointId, EndpointId), excluded: &Exclusions) -> Option<Detour> {
         let path = fleet.engines.path(ends.0, ends.1)?;
-        let condition = fleet.paths.estimates.condition(path);
-        if !self.is_routed_by_cost() || !fleet.paths.remedies.hedges.allows(condition) {
+        let condition = fleet.paths.condition(path);
+        if !self.is_routed_by_cost() || !fleet.paths.allows_repeat(condition) {
             return None;
         }
         let placer = fleet.placer();
@@ -233,7 +233,7 @@ impl RequestState {
         // Do not hedge if the delay is brief or a handshake may explain it, unless the path is known to be gray. A busy
         // engine or the handshake is then a more likely cause than the path.
         let may_be_healthy = overdue.handshake.is_some() || overdue.is_brief(fleet.now);
-        if may_be_healthy && fleet.paths.estimates.condition(overdue.path) != PathCondition::Gray {
+        if may_be_healthy && fleet.paths.condition(overdue.path) != PathCondition::Gray {
             return None;
         }
         let detour = self.detour(fleet, (prefill.endpoint, decode.endpoint), &self.failed_prefill)?;
@@ -252,7 +252,7 @@ impl RequestState {
         let best = || fleet.placer().choose_prefill(&self.demand, Policy::Seam, &self.failed_prefill);
         fleet
             .overdue_handover(self.number)
-            .is_some_and(|overdue| fleet.paths.estimates.condition(overdue.path) == PathCondition::Gray)
+            .is_some_and(|overdue| fleet.paths.condition(overdue.path) == PathCondition::Gray)
             && !self.rules.allows_aggregated(fleet, &self.demand)
             && best().is_none_or(|pick| pick.cost.fault_us() >= SUSPICION_US)
     }

@@ -292,11 +292,10 @@ impl RequestState {
         }
         // For a copy, exclude each prefill engine whose paths are all known to hang or fail. A copy gets only one
         // attempt, so it is better to wait for another prefill engine, even a full one.
-        if self.is_copy() && fleet.paths.estimates.has_gray() {
+        if self.is_copy() && fleet.paths.has_gray() {
             let context = fleet.engines.needed_context(&self.demand);
             for prefill in fleet.engines.iter().filter(|it| it.can_prefill(&self.demand, context)) {
-                let is_losing =
-                    |decode: &Engine| fleet.paths.estimates.is_losing(decode.path_from(prefill.end(None), None));
+                let is_losing = |decode: &Engine| fleet.paths.is_losing(decode.path_from(prefill.end(None), None));
                 if fleet.engines.partners(prefill, &self.demand, context).all(is_losing) {
                     excluded.add_engine(prefill.id);
                 }

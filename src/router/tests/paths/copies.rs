@@ -32,7 +32,7 @@ fn an_overdue_strict_request_gets_one_copy_that_avoids_its_pair() {
     let copy = hedge(&mut lab, request).unwrap();
     let step = lab.proceed(copy);
     assert!(step.starts_with("decode") && step != "decode d0 from p0", "{step}");
-    assert_eq!((hedge(&mut lab, request), lab.gateway.fleet().paths.remedies.hedges.count), (None, 1));
+    assert_eq!((hedge(&mut lab, request), lab.gateway.fleet().paths.hedge_count()), (None, 1));
 }
 
 #[test]

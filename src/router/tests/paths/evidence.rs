@@ -86,7 +86,7 @@ fn a_leg_whose_slot_another_gateway_has_taken_is_not_overdue() {
         let update = serde_json::from_value(json!({"work": {"d0": {"answering": 1}}})).unwrap();
         lab.gateway.send(Input::Peer(name("g1"), update));
         lab.run(SLOW_MS);
-        lab.gateway.fleet().paths.estimates.has_evidence()
+        lab.gateway.fleet().paths.has_evidence()
     };
     assert!(is_overdue(2), "the engine has a slot for each gateway, so the leg must be waiting for its transfer");
     assert!(!is_overdue(1));
@@ -196,7 +196,7 @@ fn an_sglang_pair_that_hangs_turns_gray_although_no_test_has_left_its_prompt_cac
     lab.set("p0>d0", HANGS);
     lab.begin_over(("p0", "d0"), Class::FIRST, true);
     lab.run(8_000);
-    assert!(lab.gateway.fleet().paths.estimates.has_gray(), "{:?}", lab.tests);
+    assert!(lab.gateway.fleet().paths.has_gray(), "{:?}", lab.tests);
 }
 
 #[test]

@@ -134,7 +134,7 @@ fn one_failure_counts_once_among_repeated_tests() {
     cluster.run(18, P0_TO_D0_FAILS);
     assert_eq!(cluster.run(6, HEALTHY), ["KV transfers from p0 to d0 are failing"]);
     let since = cluster.lab.gateway.now.minus_ms(3_000);
-    let failures = |cluster: &Cluster| cluster.lab.gateway.fleet().paths.estimates.late_after(since).count();
+    let failures = |cluster: &Cluster| cluster.lab.gateway.fleet().paths.late_count_after(since);
     let before = failures(&cluster);
     cluster.totals.get_mut("d0").unwrap().failed += 1;
     cluster.run(3, HEALTHY);

@@ -47,7 +47,7 @@ fn slow_down(lab: &mut Lab, decode: &str) -> u8 {
 fn has_been_late(lab: &Lab, decode: &str) -> bool {
     let fleet = lab.gateway.fleet();
     let pair = (fleet.engines.id_of(&name("p0")).unwrap(), fleet.engines.id_of(&name(decode)).unwrap());
-    fleet.paths.estimates.last_late(pair).is_some()
+    fleet.paths.last_late(pair).is_some()
 }
 
 #[test]
