@@ -11,10 +11,15 @@ from pathlib import Path
 class BuildScriptTest(unittest.TestCase):
     def setUp(self) -> None:
         self.root = Path(self.enterContext(tempfile.TemporaryDirectory()))
-        (self.root / "src").mkdir()
-        shutil.copy(Path(__file__).resolve().parents[1] / "src/journal/build.rs", self.root / "src")
-        (self.root / "Cargo.toml").write_text('[package]\nname = "scratch"\nedition = "2024"\nbuild = "src/journal/build.rs"\n')
-        (self.root / "src/main.rs").write_text('fn main() { print!(env!("SEAM_COMMIT")) }')
+        for folder in ("types", "engines", "cores", "router", "journal"):
+            (self.root / "src" / folder).mkdir(parents=True)
+            (self.root / "src" / folder / "empty.rs").touch()
+        journal = self.root / "src/journal"
+        shutil.copy(Path(__file__).resolve().parents[1] / "src/journal/build.rs", journal)
+        (self.root / "Cargo.toml").write_text('[workspace]\nmembers = ["src/journal"]\nresolver = "3"\n')
+        manifest = '[package]\nname = "scratch"\nedition = "2024"\n[[bin]]\nname = "scratch"\npath = "main.rs"\n'
+        (journal / "Cargo.toml").write_text(manifest)
+        (journal / "main.rs").write_text('fn main() { print!(env!("SEAM_COMMIT")) }')
         self.output("cargo generate-lockfile --offline")
         self.output("git init")
         self.output("git add .")
@@ -32,16 +37,14 @@ class BuildScriptTest(unittest.TestCase):
         name = self.output("cargo run --quiet")
         self.commit()
         self.assertNotIn("Compiling", self.output("cargo build"))
-        (self.root / "src/main.rs").write_text('fn main() { print!(env!("SEAM_COMMIT")); }')
+        (self.root / "src/router/empty.rs").write_text("// A change.")
         self.assertNotEqual(self.output("cargo run --quiet"), name)
 
-    def test_an_edit_to_a_program_does_not_recompile_the_library(self) -> None:
-        (self.root / "src/lib.rs").touch()
-        (self.root / "src/bin").mkdir()
-        (self.root / "src/bin/other.rs").write_text("fn main() {}")
+    def test_an_edit_to_the_daemon_does_not_recompile_the_journal(self) -> None:
         self.output("cargo build")
-        (self.root / "src/bin/other.rs").write_text("fn main() { println!() }")
-        self.assertNotIn("Compiling", self.output("cargo build --lib"))
+        (self.root / "src/daemon").mkdir()
+        (self.root / "src/daemon/lib.rs").touch()
+        self.assertNotIn("Compiling", self.output("cargo build"))
 
     def test_a_release_build_names_its_commit_unless_the_sources_differ(self) -> None:
         for _ in range(2):

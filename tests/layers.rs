@@ -1,4 +1,5 @@
-//! The imports between the library's files follow the layers of docs/design/architecture.md, and form no large cycle.
+//! The imports within each crate form no large cycle, and follow the layers of docs/design/architecture.md. The
+//! compiler enforces the layers between the crates.
 //!
 //! The check reads the sources as text. Tests, comments and `mod` lines are left out, and an item that is imported
 //! through a re-export counts for the file that defines it.
@@ -7,22 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-/// Each folder of `src/`, and the others that it may import.
-const LAYERS: [(&str, &[&str]); 8] = [
-    ("base", &[]),
-    ("engines", &["base"]),
-    ("cores", &["base", "engines"]),
-    ("io", &["base", "engines", "cores"]),
-    ("agent", &["base", "engines", "cores", "io"]),
-    ("lab", &["base", "engines", "cores", "io"]),
-    ("tools", &["base", "engines", "cores", "io", "agent", "lab"]),
-    ("compat", &["base", "engines", "cores", "io", "agent", "lab", "tools"]),
-];
-/// The one allowed upward import: the released configuration has a field of a released type, which lives in `compat`.
-const EXCEPTION: (&str, &str) = ("io::config::engine", "compat::engine");
 const MAX_CYCLE: usize = 5;
 
-/// The imports of one source file. Paths are relative to the crate's root, as in `cores::routing::Router`.
+/// The imports of one source file. Paths are relative to the crate's root, as in `fleet::Fleet`.
 #[derive(Default)]
 struct Module {
     /// The paths that its code uses.
@@ -36,7 +24,7 @@ type Graph = BTreeMap<String, BTreeSet<String>>;
 fn read_sources(folder: &Path, prefix: &str, sources: &mut BTreeMap<String, String>) {
     for path in folder.read_dir().unwrap().map(|entry| entry.unwrap().path()) {
         let name = format!("{prefix}{}", path.file_stem().unwrap().to_str().unwrap());
-        if name.ends_with("tests") || ["bin", "build", "lib"].contains(&name.as_str()) {
+        if name.ends_with("tests") || name == "build" {
             continue;
         }
         if path.is_dir() {
@@ -73,7 +61,8 @@ fn absolute(module: &str, path: &str, sources: &BTreeMap<String, String>) -> Opt
     match first {
         "crate" => Some(rest.to_owned()),
         "super" if rest.starts_with("super::") => absolute(parent?, rest, sources),
-        "super" => Some(format!("{}::{rest}", parent?)),
+        "super" => Some(parent.map_or(rest.to_owned(), |parent| format!("{parent}::{rest}"))),
+        _ if module == "lib" => sources.contains_key(first).then(|| path.to_owned()),
         _ => sources.contains_key(&format!("{module}::{first}")).then(|| format!("{module}::{path}")),
     }
 }
@@ -115,16 +104,16 @@ fn definition<'a>(path: &str, modules: &'a BTreeMap<String, Module>) -> Option<&
     while !modules.contains_key(owner) {
         match owner.rsplit_once("::") {
             Some(split) => (owner, item) = split,
-            None => return definition(modules["compat::paths"].names.get(owner)?, modules),
+            None => return definition(modules["lib"].names.get(owner)?, modules),
         }
     }
     let (name, module) = modules.get_key_value(owner)?;
     module.names.get(item).map_or(Some(name), |original| definition(original, modules))
 }
 
-fn imports() -> Graph {
+fn imports(folder: &str) -> Graph {
     let mut sources = BTreeMap::new();
-    read_sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), "", &mut sources);
+    read_sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src").join(folder), "", &mut sources);
     let modules: BTreeMap<_, _> = sources.keys().map(|name| (name.clone(), parse(name, &sources))).collect();
     let targets = |module: &Module| module.uses.iter().filter_map(|path| definition(path, &modules)).cloned().collect();
     modules.iter().map(|(name, module)| (name.clone(), targets(module))).collect()
@@ -138,42 +127,54 @@ fn reachable<'a>(from: &'a String, graph: &'a Graph) -> BTreeSet<&'a String> {
     seen
 }
 
-#[test]
-fn imports_follow_the_layers() {
-    let layer = |module: &str| module.split("::").next().unwrap().to_owned();
-    let (allowed, graph) = (BTreeMap::from(LAYERS), imports());
-    let mut forbidden = Vec::new();
-    for (from, targets) in &graph {
-        let below = allowed.get(layer(from).as_str()).unwrap_or_else(|| panic!("{from} is in none of the layers"));
-        let upward = targets.iter().filter(|to| layer(to) != layer(from) && !below.contains(&layer(to).as_str()));
-        forbidden.extend(upward.map(|to| (from.as_str(), to.as_str())));
+/// The groups of nodes that can each reach all the others.
+fn cycles(graph: &Graph) -> BTreeSet<BTreeSet<&String>> {
+    let reach: BTreeMap<_, _> = graph.keys().map(|node| (node, reachable(node, graph))).collect();
+    let mut cycles = BTreeSet::new();
+    for (node, targets) in &reach {
+        let cycle: BTreeSet<_> = targets.iter().copied().filter(|target| reach[target].contains(node)).collect();
+        if cycle.len() > 1 {
+            cycles.insert(cycle);
+        }
     }
-    assert_eq!(forbidden, [EXCEPTION]);
+    cycles
+}
+
+fn top_module(module: &str) -> &str {
+    module.split("::").next().unwrap()
 }
 
 #[test]
 fn no_import_cycle_has_more_than_five_files() {
-    let graph = imports();
-    let reach: BTreeMap<_, _> = graph.keys().map(|module| (module, reachable(module, &graph))).collect();
-    let cycle_of = |(module, targets): (&&String, &BTreeSet<&String>)| -> Vec<String> {
-        targets.iter().filter(|target| reach[**target].contains(*module)).map(|target| (*target).clone()).collect()
-    };
-    let large: BTreeSet<_> = reach.iter().map(cycle_of).filter(|cycle| cycle.len() > MAX_CYCLE).collect();
-    assert!(large.is_empty(), "move what these files share into a file that imports none of them: {large:#?}");
+    for entry in Path::new(env!("CARGO_MANIFEST_DIR")).join("src").read_dir().unwrap().map(Result::unwrap) {
+        if entry.path().join("lib.rs").exists() {
+            let graph = imports(entry.file_name().to_str().unwrap());
+            let large = Vec::from_iter(cycles(&graph).into_iter().filter(|cycle| cycle.len() > MAX_CYCLE));
+            assert!(large.is_empty(), "move what these files share into a file that imports none of them: {large:#?}");
+        }
+    }
 }
 
 #[test]
-fn the_components_of_the_routing_core_know_nothing_of_what_wires_them() {
+fn the_top_modules_of_the_daemon_import_each_other_in_one_direction() {
+    let mut graph = Graph::new();
+    for (from, targets) in imports("daemon") {
+        let of_module = graph.entry(top_module(&from).to_owned()).or_default();
+        of_module.extend(targets.iter().map(|target| top_module(target).to_owned()));
+    }
+    assert!(graph["gateway"].contains("actors"), "{graph:?}");
+    assert_eq!(cycles(&graph), BTreeSet::new());
+}
+
+#[test]
+fn the_components_of_the_router_know_nothing_of_what_wires_them() {
     const COMPONENTS: [&str; 8] = ["request", "response", "engines", "health", "paths", "cache", "placement", "queue"];
     const WIRING: [&str; 3] = ["fleet", "lifecycle", "router"];
-    let is_in = |module: &str, folders: &[&str]| {
-        let folder = module.strip_prefix("cores::routing::").and_then(|rest| rest.split("::").next());
-        folder.is_some_and(|folder| folders.contains(&folder))
-    };
-    let graph = imports();
+    let graph = imports("router");
+    assert!(graph["router"].contains("fleet"), "{graph:?}");
     let mut forbidden = Vec::new();
-    for (from, targets) in graph.iter().filter(|(from, _)| is_in(from, &COMPONENTS)) {
-        forbidden.extend(targets.iter().filter(|to| is_in(to, &WIRING)).map(|to| (from, to)));
+    for (from, targets) in graph.iter().filter(|(from, _)| COMPONENTS.contains(&top_module(from))) {
+        forbidden.extend(targets.iter().filter(|to| WIRING.contains(&top_module(to))).map(|to| (from, to)));
     }
     assert_eq!(forbidden, []);
 }

@@ -90,7 +90,7 @@ jobs:
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - name: The tag names the version in Cargo.toml
         if: github.ref_type == 'tag'
-        run: test "$GITHUB_REF_NAME" = "v$(cargo pkgid | sed 's/.*[#@]//')"
+        run: test "$GITHUB_REF_NAME" = "v$(cargo pkgid seam-orchestrator | sed 's/.*[#@]//')"
       - run: sudo apt-get update && sudo apt-get install --yes dpkg-dev python3-venv libibverbs-dev librdmacm-dev libclang-14-dev ibverbs-providers
       - run: testbed/packages/portable
       - name: Pack the programs, and test them through the launcher

@@ -18,14 +18,16 @@
 //! | --- | --- |
 //! | this file, `start`, `reload`, `launch`, `survey` | wiring, startup, reload and shutdown |
 //! | `api` | the routes of the control API |
-//! | `service`, `gauges`, `kv_network` | the API's operations, the RPC handler, gauges, and the KV network's probes |
+//! | `service`, `gauges` | the API's operations, the RPC handler, and the gauges |
 //! | `parts` | the list of all parts |
-//! | `gateway`, `effects` | the data plane; the outputs of the cores |
+//! | `gateway`, `nics` | the data plane; the watch on this host's NICs |
+//! | `kv_network`, `pair_reports` | the KV network's probes; the verdicts on this host's transfers |
+//! | `effects` | the outputs of the cores |
 //! | `engine`, `traffic` | engine polling and discovery; probes and transfers |
 //! | `console` | the event history, and operators' orders |
 //! | `rpc`, `supervisor`, `errors` | RPCs between agents; restarts; error types |
 //! | `actors` | the owners of the cores, the mesh and the journal |
-//! | `server`, `http` and the small modules | the HTTP server and client, the clock, the decision store |
+//! | `server`, `http` and the small modules | the HTTP server and client, the clock, the metrics, the decision store |
 
 mod actors;
 pub mod addresses;

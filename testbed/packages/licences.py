@@ -45,7 +45,7 @@ class Component:
 
 
 def linked_packages(metadata: dict[str, Any]) -> list[Package]:
-    """The root's transitive dependencies, without those that only run during the build or in tests."""
+    """The root's transitive dependencies, without Seam's crates and those that run only in builds or tests."""
     packages = {package["id"]: package for package in metadata["packages"]}
     dependencies = {node["id"]: node["deps"] for node in metadata["resolve"]["nodes"]}
     linked: dict[str, Package] = {}
@@ -58,7 +58,9 @@ def linked_packages(metadata: dict[str, Any]) -> list[Package]:
             if is_normal and not is_macro and package["id"] not in linked:
                 linked[package["id"]] = package
                 pending.append(package["id"])
-    return sorted(linked.values(), key=lambda package: (package["name"], package["version"]))
+    # Seam's own crates have no source other than their path.
+    foreign = [package for package in linked.values() if package["source"] is not None]
+    return sorted(foreign, key=lambda package: (package["name"], package["version"]))
 
 
 def read(path: Path) -> str:

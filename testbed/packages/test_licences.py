@@ -48,15 +48,17 @@ class Licences(unittest.TestCase):
 
     def test_only_linked_crates_are_listed(self) -> None:
         edges: dict[str, dict[str, str | None]] = {
-            "root": {"direct": None, "macro": None, "tool": "build", "test": "dev"},
+            "root": {"own": None, "macro": None, "tool": "build", "test": "dev"},
+            "own": {"direct": None},
             "direct": {"indirect": None},
             "macro": {"parser": None},
         }
-        names = ["root", "direct", "indirect", "macro", "parser", "tool", "test"]
+        names = ["root", "own", "direct", "indirect", "macro", "parser", "tool", "test"]
 
         def package(name: str) -> dict[str, Any]:
             kind = "proc-macro" if name == "macro" else "lib"
-            return {"id": name, "name": name, "version": "1", "targets": [{"kind": [kind]}]}
+            source = None if name == "own" else "registry"
+            return {"id": name, "name": name, "version": "1", "source": source, "targets": [{"kind": [kind]}]}
 
         def node(name: str) -> dict[str, Any]:
             deps = [{"pkg": to, "dep_kinds": [{"kind": kind}]} for to, kind in edges.get(name, {}).items()]

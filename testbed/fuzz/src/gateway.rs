@@ -1,35 +1,30 @@
 //! Fuzzes client requests to a gateway, and engines' status pages and streams.
-#![allow(deprecated, reason = "the released functions are the public way to the parsers")]
 
 use std::collections::BTreeMap;
 
-use seam_router::{Ask, Fleet, Join, Route, Span};
-use seam_engines::EngineKind;
-use seam_router::{Additions, Cut, Leg, Request, Search, Transcript};
-
-use seam::engine::{sglang, vllm};
+use seam_engines::adapter::{Responses, Settings};
+use seam_engines::connector::LegFields;
+use seam_engines::{Connector, EngineKind, parse_models};
+use seam_router::{Additions, Cut, Input, Leg, Request, ResponseMerger, Route, Router, Search, Span, Transcript};
+use seam_types::core::{Core, Mono, Now};
 use serde_json::value::RawValue;
+
+const SPLIT_ROUTES: [Route; 4] = [Route::Chat, Route::Completions, Route::Responses, Route::Messages];
+const ROOM: &str = r#""bootstrap_room":7"#;
 
 /// An accepted body yields legs that are valid JSON, and never lets a client refer to another client's KV.
 pub fn run(data: &[u8]) {
     let Some((&choice, rest)) = data.split_first() else { return };
     match choice {
-        0 => _ = vllm::figures(&String::from_utf8_lossy(rest)),
-        1 => _ = vllm::models(rest, 0),
-        6 => {
-            let text = String::from_utf8_lossy(rest);
-            _ = (vllm::facts(&text), vllm::version(rest), vllm::ranks(rest), Span::begin(Some(&text), (1, 1)));
-            _ = (sglang::settings(rest), sglang::figures(rest, &text));
+        0 | 6 => read_status(rest),
+        1 => _ = parse_models(rest, 0),
+        7 => {
+            joined(rest, false);
+            joined(rest, true);
         }
-        7 => [false, true].into_iter().for_each(|is_stream| joined(rest, is_stream)),
-        8 => {
-            let (mut fleet, node) = (Fleet::default(), "p".parse().expect("a name"));
-            fleet.member(&node, &[]);
-            fleet.hear(&node, &serde_json::from_slice(rest).unwrap_or_default());
-            fleet.inherit(&node, &serde_json::from_slice::<Vec<_>>(rest).unwrap_or_default());
-        }
+        8 => hear_peer(rest),
         9 => {
-            for route in [seam_router::Route::Generate, seam_router::Route::GenerateTokens] {
+            for route in [Route::Generate, Route::GenerateTokens] {
                 let Ok(request) = Request::parse(route, rest.to_vec().into()) else { continue };
                 for leg in [Leg::Prefill, Leg::Aggregated] {
                     let body = request.body(
@@ -42,32 +37,67 @@ pub fn run(data: &[u8]) {
                 }
             }
         }
-        10 => resumed(seam_router::Route::Chat, rest),
-        11 => resumed(seam_router::Route::Completions, rest),
-        choice => {
-            let route = Route::SPLIT[usize::from(choice) % Route::SPLIT.len()];
-            let Ok(ask) = Ask::read(route, rest.to_vec().into()) else { return };
-            // Parse only the top-level fields: the nesting below may exceed the depth limit of a JSON value.
-            let object = |leg: &[u8]| {
-                serde_json::from_slice::<BTreeMap<String, Box<RawValue>>>(leg).expect("a leg is a JSON object")
-            };
-            assert!(!object(&ask.alone()).contains_key("kv_transfer_params"));
-            assert_eq!(object(&ask.room_leg("h", 1, 7))["bootstrap_room"].get(), "7");
-            _ = ask.too_long(1);
-            if let Some(Ok(part)) = ask.parts().map(|parts| parts.part(parts.count() - 1)) {
-                assert!(part.whole.is_none() && !object(&part.alone()).contains_key("kv_transfer_params"));
-            }
-            for leg in [ask.prefill_leg(), ask.decode_leg("{\"x\":1}", None), ask.last_leg("{\"x\":1}", Some("[1]"))] {
-                assert!(object(&leg).contains_key("kv_transfer_params"));
-            }
-            assert_eq!(object(&ask.decode_leg("{\"x\":1}", None))["kv_transfer_params"].get(), "{\"x\":1}");
-        }
+        10 => resumed(Route::Chat, rest),
+        11 => resumed(Route::Completions, rest),
+        choice => split(SPLIT_ROUTES[usize::from(choice) % SPLIT_ROUTES.len()], rest),
     }
+}
+
+/// Gives every adapter the same page on all its routes.
+fn read_status(page: &[u8]) {
+    for kind in EngineKind::ALL {
+        let adapter = kind.adapter();
+        let mut responses = Responses::default();
+        for route in [adapter.detect_routes, adapter.settings_routes, adapter.load_routes].concat() {
+            responses.by_route.push((route, Ok(page.to_vec().into())));
+        }
+        let mut settings = Settings::default();
+        _ = (adapter.detect)(&responses);
+        _ = (adapter.read_settings)(&responses, &mut settings);
+        _ = (adapter.read_load)(&responses, &mut settings);
+    }
+    if let Some(directory) = Connector::Mooncake.protocol().rank_directory {
+        _ = (directory.parse)(page);
+    }
+    _ = Span::begin(Some(&String::from_utf8_lossy(page)), (1, 1));
+}
+
+fn hear_peer(message: &[u8]) {
+    let mut router = Router::new(1);
+    let now = Now { mono: Mono(0), wall_ms: 0 };
+    let name = "p".parse().expect("a name");
+    let update = serde_json::from_slice(message).unwrap_or_default();
+    let prefixes = serde_json::from_slice(message).unwrap_or_default();
+    router.step(now, Input::Peer("g".parse().expect("a name"), update), &mut Vec::new());
+    router.step(now, Input::PeerPrefixes(name, 0, prefixes), &mut Vec::new());
+}
+
+/// The top-level fields of a leg's body. The nesting below them may exceed the depth limit of a JSON value.
+fn fields_of(request: &Request, leg: Leg<'_>) -> BTreeMap<String, Box<RawValue>> {
+    serde_json::from_slice(&request.body(leg, Additions::default()).joined()).expect("a leg is a JSON object")
+}
+
+fn split(route: Route, body: &[u8]) {
+    const TRANSFER: &str = "kv_transfer_params";
+    let Ok(request) = Request::parse(route, body.to_vec().into()) else { return };
+    assert!(!fields_of(&request, Leg::Aggregated).contains_key(TRANSFER));
+    let room = LegFields::Unlimited(ROOM.to_owned());
+    assert_eq!(fields_of(&request, Leg::Concurrent(&room))["bootstrap_room"].get(), "7");
+    _ = request.reject_if_longer_than(1);
+    if let Some(parts) = request.parts()
+        && let Ok(part) = parts.part(parts.count() - 1)
+    {
+        assert!(!fields_of(&part, Leg::Aggregated).contains_key(TRANSFER));
+    }
+    let parameters = "{\"x\":1}";
+    assert!(fields_of(&request, Leg::Prefill).contains_key(TRANSFER));
+    assert!(fields_of(&request, Leg::Discard { parameters, tokens: Some(&"[1]".into()) }).contains_key(TRANSFER));
+    assert_eq!(fields_of(&request, Leg::Decode { parameters, tokens: None })[TRANSFER].get(), parameters);
 }
 
 /// Merging accepted complete responses yields valid JSON.
 fn joined(answer: &[u8], is_stream: bool) {
-    let mut join = Join::new(2, is_stream);
+    let mut join = ResponseMerger::new(2, is_stream);
     if (0..2).all(|index| answer.chunks(7).all(|bytes| join.more(index, bytes).is_ok()) && join.end(index).is_ok()) {
         let all = join.finish();
         assert!(is_stream || serde_json::from_str::<&RawValue>(&all).is_ok());
@@ -76,7 +106,7 @@ fn joined(answer: &[u8], is_stream: bool) {
 
 /// A stream that moves any number of times yields continuations that are valid JSON. `data` has parts that end with a
 /// zero byte: the client's body, and then for each engine its stream and the text of its last tokens.
-fn resumed(route: seam_router::Route, data: &[u8]) {
+fn resumed(route: Route, data: &[u8]) {
     let mut parts = data.split(|byte| *byte == 0);
     let Ok(request) = Request::parse(route, parts.next().unwrap_or_default().to_vec().into()) else { return };
     let Ok(plan) = request.resume_plan() else { return };

@@ -16,11 +16,6 @@ pub mod replay;
 pub mod trace;
 pub mod whatif;
 
-// `rail` includes a source file of Seam, which imports these names from here.
-mod base {
-    pub(crate) use seam_types::{codec, model};
-}
-
 /// A fuzz target.
 pub struct Target {
     /// The name of the target and of its program.
