@@ -66,6 +66,7 @@ mod socket_frames;
 mod stall;
 mod stalled_stop;
 mod state;
+mod stored_responses;
 mod stream_start;
 mod token_counts;
 mod tokenizer;

@@ -258,6 +258,12 @@ impl RouterHandle {
         output
     }
 
+    /// Whether the router has had [`Input::Stored`] with this hash.
+    pub(crate) fn knows_response(&self, hash: u64) -> bool {
+        let hash = self.key.get().map_or(hash, |key| key.apply(hash));
+        self.read(|fleet, _| fleet.knows_response(hash))
+    }
+
     pub(crate) fn configure(&self, config: &AgentConfig) {
         self.step(Input::Configure(config.rules(), Box::new(config.policy.thresholds.clone())));
         self.step(Input::ConfiguredModels(config.gateway_options.models.iter().cloned().collect()));

@@ -25,7 +25,7 @@ use super::handshake::EngineSocket;
 use super::stall::Stall;
 use super::state::{FromEngine, Gateway};
 use super::stream_start::is_error_event;
-use super::{anthropic_errors, handshake, headers, identity};
+use super::{anthropic_errors, handshake, headers, identity, stored_responses};
 use crate::agent::http::{NewConnection, Reach, ResponseBody};
 use crate::base::sse;
 use crate::cores::routing::{Additions, Cause, Extras, Failure, Input, Leg, Pieces, Remedy, Request, Route, Target};
@@ -327,6 +327,10 @@ impl<'a> Call<'a> {
         // A generic server may reject the salt.
         let epoch = if engine.kind == Some(EngineKind::FALLBACK) { 0 } else { engine.cache_epoch };
         let resalted = self.request.in_cache_epoch(epoch);
+        let response_id = stored_responses::signed_id(self.gateway, self.caller, engine);
+        if let Some(id) = &response_id {
+            additions.request_id = Some((stored_responses::REQUEST_ID, id));
+        }
         let mut request = request
             .body(Full::new(resalted.as_ref().unwrap_or(self.request).body(leg, additions)))
             .map_err(|error| CallError::in_gateway(route, error))?;

@@ -13,7 +13,7 @@ use crate::agent::server::trace_context::traceparent;
 use crate::base::core::{Mono, Now};
 use crate::base::model::{Workload, WorkloadName};
 use crate::cores::policy::limits::Limits;
-use crate::cores::routing::{Class, QueueTerms};
+use crate::cores::routing::{Class, ClientSalt, QueueTerms};
 
 /// The client of a request, and its priority.
 #[derive(Clone)]
@@ -41,6 +41,8 @@ pub(super) struct Caller {
     pub(super) deadline: Option<Mono>,
     /// The gateway has given the request its client's cache salt.
     pub(super) has_salt: bool,
+    /// The client to which the response belongs, if the engine may store it and the gateway tells clients apart.
+    pub(super) response_owner: Option<Arc<ClientSalt>>,
     /// The request's calls in flight to engines. Set only if the client gets keep-alive comments.
     pub(super) calls: Option<EngineCalls>,
     /// Set for a request that is served in parts. Notified when a part has finished its prefill and starts generating.

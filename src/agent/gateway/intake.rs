@@ -18,7 +18,7 @@ use super::keys::Owner;
 use super::request_line::RequestLine;
 use super::shares::Claim;
 use super::state::Gateway;
-use super::{body, broadcast, choices, forms, headers, llm_d, respond, salts, traces};
+use super::{body, broadcast, choices, forms, headers, llm_d, respond, salts, stored_responses, traces};
 use crate::base::model::Workload;
 use crate::cores::routing::{Class, ClientSalt, QueueTerms, Request, RequestProfile, Route, loggable_id};
 use crate::io::config::GatewayOptions;
@@ -68,7 +68,8 @@ pub(super) async fn serve(
     let interval = gateway.option(GatewayOptions::keep_alive);
     let has_keep_alive = request.demand.is_streamed && !interval.is_zero();
     let keep_alive = has_keep_alive.then(|| KeepAlive::new(route, interval, &caller.headers));
-    if parts.is_some() || has_keep_alive || request.needs_prompt_logprobs || gateway.resumes(&request.demand) {
+    let is_parsed = parts.is_some() || request.needs_prompt_logprobs || caller.response_owner.is_some();
+    if is_parsed || has_keep_alive || gateway.resumes(&request.demand) {
         // Ask the engine for an uncompressed response. Either the gateway will parse the response, or it may send the
         // client its own headers before the engine's headers have arrived.
         caller.headers.remove(ACCEPT_ENCODING);
@@ -134,11 +135,13 @@ async fn accept(
     };
     let _place = Arc::new(take_place(gateway, client)?);
     let (body, permit) = body::read(gateway, client, &mut headers, body).await?;
-    let salt = salts::of_client(gateway, owner, &headers);
-    let request = match &line {
-        Some(line) => auxiliary(route, line, &headers, body, salt.as_ref())?,
-        None => Request::parse_for(route, body, salt.as_ref())?,
+    let identity = salts::of_client(gateway, owner, &headers);
+    let salt = if gateway.option(|options| options.share_cache) { None } else { identity.as_ref() };
+    let mut request = match &line {
+        Some(line) => auxiliary(route, line, &headers, body, salt)?,
+        None => Request::parse_for(route, body, salt)?,
     };
+    stored_responses::admit(gateway, identity.as_ref(), line.as_deref(), &mut request)?;
     if salt.is_some() && label.is_some() && route.is_auxiliary() {
         salts::check_route(gateway, &request.demand)?;
     }
@@ -164,6 +167,7 @@ async fn accept(
             arrived,
             deadline,
             has_salt: salt.is_some() && request.is_json() && route.fills_cache(),
+            response_owner: if route == Route::Responses { identity.map(Arc::new) } else { None },
             calls: None,
             prefilled: None,
             _place,

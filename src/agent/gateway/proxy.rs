@@ -416,7 +416,12 @@ impl Proxy {
 
     fn record_response_id(&mut self, start: &[u8]) {
         let is_stored = self.route == Route::Responses;
-        if is_stored && let Some(key) = response_key(start) {
+        let key = match &self.caller.response_owner {
+            Some(owner) => response_id(start).map(|id| owner.response_key(id)),
+            None if is_stored => response_key(start),
+            None => None,
+        };
+        if let Some(key) = key {
             self.gateway.cores.router.step(Input::Stored(self.id, key));
         }
         let id = response_id(start).and_then(|id| str::from_utf8(id).ok());

@@ -12,13 +12,10 @@ use super::keys::{Owner, sent_in};
 use super::state::Gateway;
 use crate::cores::routing::{ClientSalt, RequestProfile};
 
-/// The salt of a request's client; `None` if clients share the cache, or if the gateway cannot tell them apart.
+/// The salt of a request's client; `None` if the gateway cannot tell clients apart.
 pub(super) fn of_client(gateway: &Gateway, owner: Option<&Owner>, headers: &HeaderMap) -> Option<ClientSalt> {
     let config = gateway.config.borrow().clone();
     let options = &config.gateway_options;
-    if options.share_cache {
-        return None;
-    }
     let tenant = options.tenant_header.as_deref().and_then(|name| headers.get(name));
     let tenant = tenant.map(|value| value.as_bytes().trim_ascii()).unwrap_or_default();
     if let Some(owner) = owner {

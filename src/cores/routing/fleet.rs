@@ -101,6 +101,11 @@ impl Fleet {
         problems.join(", ")
     }
 
+    /// Whether this gateway has relayed the stored response with this key.
+    pub(crate) fn knows_response(&self, key: u64) -> bool {
+        self.placement.affinity.knows_response(key)
+    }
+
     /// The engine that stores the previous response that this request continues, if known.
     pub(super) fn storing_engine(&self, demand: &RequestProfile) -> Option<EngineId> {
         self.placement.affinity.storing_engine(demand)

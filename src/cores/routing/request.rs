@@ -315,6 +315,11 @@ impl Request {
         self.body.len() + self.chat_token_ids.as_ref().map_or(0, Bytes::len)
     }
 
+    /// The content of a top-level field that is not null.
+    pub(crate) fn string_field(&self, name: &str) -> Option<String> {
+        self.text(name).filter(|json| *json != "null").map(|json| string(json).into_owned())
+    }
+
     /// A top-level field as JSON text. Engines take the last of repeated fields.
     fn value(&self, name: &str) -> Option<&Bytes> {
         self.fields.iter().rev().find(|field| &*field.name == name).map(|field| &field.value)

@@ -107,6 +107,7 @@ impl<'a> Exchange<'a> {
             arrived: gateway.cores.clock.now(),
             deadline: None,
             has_salt: false,
+            response_owner: None,
             calls: None,
             prefilled: None,
             _place: Arc::new(gateway.in_flight.claim(0)),

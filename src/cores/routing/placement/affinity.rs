@@ -79,6 +79,10 @@ impl Affinity {
         self.responses.get(demand.previous_response?)
     }
 
+    pub(crate) fn knows_response(&self, key: u64) -> bool {
+        self.responses.get(key).is_some()
+    }
+
     /// Whether a prefix is hot: its requests have together waited as long as computing it on another endpoint would
     /// take. This is the ski-rental rule: whatever requests follow, the total cost is at most twice the optimum.
     pub(super) fn is_hot(&self, last_block: u64, compute_us: u64) -> bool {

@@ -1,16 +1,18 @@
 //! Keeps the prefix caches of clients apart. A cache hit shows in a response's usage and in its latency, so a shared
-//! cache would let one client confirm another's prompt.
+//! cache would let one client confirm another's prompt. The same secret signs the ids of a client's stored responses.
 
 use std::fmt::Write as _;
 
 use ring::hmac;
 
-use super::Request;
+use super::{Request, key_of};
 
 /// The field with which vLLM and SGLang divide their prefix caches.
 pub(crate) const CACHE_SALT: &str = "cache_salt";
 /// The length of a salt, in bytes before they are written as hexadecimal digits.
 const SALT_BYTES: usize = 16;
+/// The start of each signed id. Engines require the part `resp_`.
+const SIGNED_ID_PREFIX: &str = "resp_seam";
 
 /// Derives the salts of one client. Every gateway derives the same ones from the same secret and tenant.
 pub(crate) struct ClientSalt(hmac::Key);
@@ -25,12 +27,39 @@ impl ClientSalt {
     /// The salt as a JSON string. It depends on `own`, the salt that the client has sent, so a client can divide its
     /// cache further. No value of `own` leads to another client's salt.
     pub(super) fn to_json(&self, own: &str) -> String {
-        let mut json = String::from('"');
-        for byte in hmac::sign(&self.0, own.as_bytes()).as_ref().iter().take(SALT_BYTES) {
+        format!("\"{}\"", self.signature(own))
+    }
+
+    /// An id for a stored response, which is valid only for this client. `nonce` must be unique.
+    pub(crate) fn signed_id(&self, nonce: u64) -> String {
+        let start = format!("{SIGNED_ID_PREFIX}{nonce:016x}");
+        format!("{start}{}", self.signature(&start))
+    }
+
+    /// Whether an id has the form of a [`signed_id`](Self::signed_id) of any client.
+    pub(crate) fn is_signed_id(id: &str) -> bool {
+        id.starts_with(SIGNED_ID_PREFIX)
+    }
+
+    /// Whether an id is a [`signed_id`](Self::signed_id) of this client. The comparison need not take constant time,
+    /// because a client could learn only its own signatures from it.
+    pub(crate) fn has_signed(&self, id: &str) -> bool {
+        let parts = id.split_at_checked(id.len().saturating_sub(2 * SALT_BYTES));
+        Self::is_signed_id(id) && parts.is_some_and(|(start, signature)| self.signature(start) == signature)
+    }
+
+    /// The key under which the router remembers this client's response. It differs for each client.
+    pub(crate) fn response_key(&self, id: &[u8]) -> u64 {
+        key_of(hmac::sign(&self.0, id).as_ref())
+    }
+
+    fn signature(&self, text: &str) -> String {
+        let mut digits = String::new();
+        for byte in hmac::sign(&self.0, text.as_bytes()).as_ref().iter().take(SALT_BYTES) {
             // Writing to a string cannot fail.
-            let _ = write!(json, "{byte:02x}");
+            let _ = write!(digits, "{byte:02x}");
         }
-        json + "\""
+        digits
     }
 }
 
