@@ -110,6 +110,25 @@ async fn only_the_gateways_own_user_sees_the_engines_and_their_load() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn local_worker_changes_are_open_only_to_the_gateways_own_user() {
+    let engine = Engine::start(aggregated()).unwrap();
+    let gateway = Host::pool_with(&[], &["gateway.allow_local_worker_changes=true"]).await;
+    let address = gateway.agent.gateway_addr().unwrap();
+    let add = format!("POST /add_worker?url={}", engine.url());
+    let mut clients = vec![(None, "x-forwarded-for: 192.0.2.1\r\n"), (None, "origin: http://other.example\r\n")];
+    if can_be_another_user() {
+        clients.push((Some(ANOTHER_USER), ""));
+    }
+    for (user, headers) in clients {
+        for line in [&add, "POST /workers", "DELETE /workers/any", "POST /flush_cache", "GET /engine_metrics"] {
+            assert_eq!(call(address, user, line, headers).0, 403, "{line} {headers}");
+        }
+    }
+    assert_eq!(call(address, None, &add, "").0, 200);
+    gateway.ends().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_clients_key_does_not_list_the_engines() {
     let dir = tempfile::tempdir().unwrap();
     let gateway = Host::pool_with(&[], &[&file_setting("gateway.token_file", &dir, &format!("app {KEY}"))]).await;

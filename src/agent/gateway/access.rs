@@ -11,6 +11,28 @@ use super::state::Gateway;
 use crate::agent::server::{is_from_own_user, refuse_foreign_pages};
 use crate::engines::Secret;
 
+/// How far the caller of the worker API is trusted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Trust {
+    /// The request has the API's token.
+    Operator,
+    /// The gateway's own Unix user or root has sent the request from this host.
+    LocalUser,
+    Client,
+}
+
+impl Trust {
+    pub(super) fn of(gateway: &Gateway, is_operator: bool, request: &Request) -> Self {
+        if is_operator {
+            return Self::Operator;
+        }
+        // A proxy on this host may run as root. A request with a client's key or a proxy's header is therefore a
+        // client's, even if it comes from a trusted user.
+        let is_client = gateway.handle.access().keys.is_some() || headers::is_proxied(request.headers());
+        if !is_client && is_from_own_user(request) { Self::LocalUser } else { Self::Client }
+    }
+}
+
 /// Checks the client's API key, and returns its owner in `gateway.token_file`. Such a key is removed from the request,
 /// so that it never reaches an engine. Without that file, the client must send the key of `--api-key`, if there is one.
 pub(super) fn authenticate(gateway: &Gateway, request: &mut Request) -> Result<Option<Owner>, GatewayError> {
@@ -45,13 +67,9 @@ fn unauthorized(has_key: bool) -> GatewayError {
 /// the API's token.
 pub(super) fn authorize_listing(gateway: &Gateway, is_operator: bool, request: &Request) -> Result<(), GatewayError> {
     refuse_foreign_pages(request.headers(), is_operator).map_err(forbidden)?;
-    if is_operator || gateway.option(|options| options.allow_worker_changes) {
-        return Ok(());
-    }
-    // A proxy on this host may run as root. A request with a client's key or a proxy's header is therefore a client's,
-    // even if it comes from a trusted user.
-    let is_client = gateway.handle.access().keys.is_some() || headers::is_proxied(request.headers());
-    if !is_client && is_from_own_user(request) {
+    if gateway.option(|options| options.allow_worker_changes)
+        || Trust::of(gateway, is_operator, request) != Trust::Client
+    {
         return Ok(());
     }
     Err(forbidden(

@@ -12,7 +12,7 @@ use axum::http::header::{
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Version};
 use axum::response::{IntoResponse, Response};
 
-use super::access::{authenticate, authorize_listing};
+use super::access::{Trust, authenticate, authorize_listing};
 use super::error::{self, GatewayError, json};
 use super::pass_through::{PassThrough, no_engine};
 use super::request_line::without_trailing_slash;
@@ -140,6 +140,11 @@ pub(super) async fn handle(gateway: Arc<Gateway>, mut request: Request) -> Resul
     let origin = if is_cors { request.headers().get(ORIGIN).cloned() } else { None };
     let is_operator =
         resource.is_some_and(Resource::is_for_operators) && gateway.handle.access().api.has_token_in(request.headers());
+    let trust = if resource.is_some_and(Resource::is_for_operators) {
+        Trust::of(&gateway, is_operator, &request)
+    } else {
+        Trust::Client
+    };
     let client = authenticate(&gateway, &mut request).or_else(|error| if is_operator { Ok(None) } else { Err(error) });
     let response = match (&method, resource, client) {
         _ if headers::has_passed(request.headers(), &gateway.node) => {
@@ -171,18 +176,18 @@ pub(super) async fn handle(gateway: Arc<Gateway>, mut request: Request) -> Resul
             Box::pin(info).await.into_response()
         }
         (&Method::POST, Some(Resource::FlushCache), _) => {
-            Box::pin(flush::flush_all(&gateway, is_operator, request.headers())).await.into_response()
+            Box::pin(flush::flush_all(&gateway, trust, request.headers())).await.into_response()
         }
         (&Method::GET, Some(Resource::EngineMetrics), _) => {
-            Box::pin(engine_metrics::get(&gateway, is_operator, request.headers())).await.into_response()
+            Box::pin(engine_metrics::get(&gateway, trust, request.headers())).await.into_response()
         }
         // This gateway reserves no capacity for a session, so finishing one has nothing to release.
         (&Method::POST, Some(Resource::FinishSession), _) => ok(),
         (&Method::POST, Some(Resource::AddWorker), _) => {
-            Box::pin(workers::add_by_query(&gateway, is_operator, request.headers(), &uri)).await.into_response()
+            Box::pin(workers::add_by_query(&gateway, trust, request.headers(), &uri)).await.into_response()
         }
         (&Method::POST, Some(Resource::RemoveWorker), _) => {
-            workers::remove_by_query(&gateway, is_operator, request.headers(), &uri).into_response()
+            workers::remove_by_query(&gateway, trust, request.headers(), &uri).into_response()
         }
         (&Method::GET, Some(Resource::WorkerUrls), _) => {
             authorize_listing(&gateway, is_operator, &request).map(|()| workers::urls(&gateway)).into_response()
@@ -197,10 +202,10 @@ pub(super) async fn handle(gateway: Arc<Gateway>, mut request: Request) -> Resul
             .and_then(|()| workers::get(&gateway, &decode(id)))
             .into_response(),
         (&Method::POST, Some(Resource::Workers), _) => {
-            Box::pin(workers::add(&gateway, is_operator, request)).await.into_response()
+            Box::pin(workers::add(&gateway, trust, request)).await.into_response()
         }
         (&Method::DELETE, Some(Resource::Worker(id)), _) => {
-            workers::remove(&gateway, is_operator, request.headers(), &decode(id)).into_response()
+            workers::remove(&gateway, trust, request.headers(), &decode(id)).into_response()
         }
         (_, Some(resource), Ok(client)) => {
             let message = format!("{path}: found {method}, allowed {}", resource.methods());

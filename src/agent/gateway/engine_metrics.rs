@@ -6,6 +6,7 @@ use std::time::Duration;
 use axum::http::{HeaderMap, Method, StatusCode};
 use futures_util::future::join_all;
 
+use super::access::Trust;
 use super::error::GatewayError;
 use super::pass_through::PassThrough;
 use super::state::Gateway;
@@ -16,8 +17,8 @@ const MAX_CONCURRENT_SCRAPES: usize = 32;
 const MAX_PAGE_BYTES: usize = 256 << 20;
 
 /// Scrapes the engines that are up, and leaves out those that return no metrics.
-pub(super) async fn get(gateway: &Gateway, is_operator: bool, headers: &HeaderMap) -> Result<String, GatewayError> {
-    workers::authorize(gateway, is_operator, headers)?;
+pub(super) async fn get(gateway: &Gateway, trust: Trust, headers: &HeaderMap) -> Result<String, GatewayError> {
+    workers::authorize(gateway, trust, headers)?;
     let engines: Vec<_> =
         gateway.cores.router.read(|fleet, _| fleet.engines.engines_up().map(|(_, it)| it.clone()).collect());
     let headers = &HeaderMap::new();

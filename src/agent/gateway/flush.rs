@@ -7,6 +7,7 @@ use axum::response::Response;
 use futures_util::future::join_all;
 use serde_json::json;
 
+use super::access::Trust;
 use super::error::{GatewayError, json};
 use super::pass_through::{PassThrough, no_engine};
 use super::state::Gateway;
@@ -24,12 +25,8 @@ enum Flush {
 
 /// Flushes the caches of all engines. Succeeds if at least one engine has flushed its cache, and no engine that
 /// supports flushing has failed.
-pub(super) async fn flush_all(
-    gateway: &Gateway,
-    is_operator: bool,
-    headers: &HeaderMap,
-) -> Result<Response, GatewayError> {
-    workers::authorize(gateway, is_operator, headers)?;
+pub(super) async fn flush_all(gateway: &Gateway, trust: Trust, headers: &HeaderMap) -> Result<Response, GatewayError> {
+    workers::authorize(gateway, trust, headers)?;
     let router = &gateway.cores.router;
     let engines: Vec<_> = router.read(|fleet, _| fleet.engines.engines_up().map(|(id, it)| (id, it.clone())).collect());
     if engines.is_empty() {
@@ -37,7 +34,7 @@ pub(super) async fn flush_all(
     }
     // The operator's token must not reach the engines.
     let no_headers = HeaderMap::new();
-    let is_authenticated = is_operator || gateway.handle.access().keys.is_some();
+    let is_authenticated = trust == Trust::Operator || gateway.handle.access().keys.is_some();
     let headers = if is_authenticated { &no_headers } else { headers };
     let request = PassThrough { gateway, method: Method::POST, headers, is_authenticated, timeout: TIMEOUT };
     let results = join_all(engines.iter().map(|(_, engine)| flush(&request, engine))).await;

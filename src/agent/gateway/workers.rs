@@ -11,7 +11,7 @@ use axum::response::Response;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::access::forbidden;
+use super::access::{Trust, forbidden};
 use super::error::{GatewayError, json};
 use super::state::Gateway;
 use crate::agent::engine::admin::NewEngine;
@@ -114,8 +114,8 @@ pub(super) fn get(gateway: &Gateway, id: &str) -> Result<Response, GatewayError>
     Ok(json(StatusCode::OK, &worker(gateway, &engine)))
 }
 
-pub(super) async fn add(gateway: &Gateway, is_operator: bool, request: Request) -> Result<Response, GatewayError> {
-    authorize(gateway, is_operator, request.headers())?;
+pub(super) async fn add(gateway: &Gateway, trust: Trust, request: Request) -> Result<Response, GatewayError> {
+    authorize(gateway, trust, request.headers())?;
     let body = tokio::time::timeout(BODY_TIMEOUT, axum::body::to_bytes(request.into_body(), MAX_BODY)).await;
     let body = body.map_err(|_| invalid("reading the body timed out".to_owned()))?;
     let body = body.map_err(|error| invalid(format!("reading the body failed: {error}")))?;
@@ -131,11 +131,11 @@ pub(super) async fn add(gateway: &Gateway, is_operator: bool, request: Request) 
 /// Handles `POST /add_worker?url=URL`. Its callers send requests as soon as it returns, so it waits for the first poll.
 pub(super) async fn add_by_query(
     gateway: &Gateway,
-    is_operator: bool,
+    trust: Trust,
     headers: &HeaderMap,
     uri: &Uri,
 ) -> Result<String, GatewayError> {
-    authorize(gateway, is_operator, headers)?;
+    authorize(gateway, trust, headers)?;
     let EngineView { name, url, .. } = register(gateway, parse_query(uri)?).await?;
     let polled = async {
         while gateway.cores.router.read(|fleet, _| fleet.engines.state(&name)) == State::Unknown {
@@ -150,11 +150,11 @@ pub(super) async fn add_by_query(
 /// Handles `POST /remove_worker?url=URL`.
 pub(super) fn remove_by_query(
     gateway: &Gateway,
-    is_operator: bool,
+    trust: Trust,
     headers: &HeaderMap,
     uri: &Uri,
 ) -> Result<String, GatewayError> {
-    authorize(gateway, is_operator, headers)?;
+    authorize(gateway, trust, headers)?;
     let url = parse_query(uri)?.url;
     gateway.engines.remove(&url).map_err(error)?;
     Ok(format!("Successfully removed worker: {url}"))
@@ -178,21 +178,21 @@ async fn register(gateway: &Gateway, new: NewWorker) -> Result<EngineView, Gatew
     gateway.engines.add(NewEngine { url, role, bootstrap_port, api_key, rack: None }).await.map_err(error)
 }
 
-pub(super) fn remove(
-    gateway: &Gateway,
-    is_operator: bool,
-    headers: &HeaderMap,
-    id: &str,
-) -> Result<Response, GatewayError> {
-    authorize(gateway, is_operator, headers)?;
+pub(super) fn remove(gateway: &Gateway, trust: Trust, headers: &HeaderMap, id: &str) -> Result<Response, GatewayError> {
+    authorize(gateway, trust, headers)?;
     let name = gateway.engines.remove(id).map_err(error)?;
     Ok(json(StatusCode::ACCEPTED, &json!({"status": "accepted", "worker_id": name})))
 }
 
-/// Checks that the caller may change workers. `is_operator` means that the request has the API's token.
-pub(super) fn authorize(gateway: &Gateway, is_operator: bool, headers: &HeaderMap) -> Result<(), GatewayError> {
-    refuse_foreign_pages(headers, is_operator).map_err(forbidden)?;
-    if is_operator || gateway.config.borrow().gateway_options.allow_worker_changes {
+/// Checks that the caller may change workers.
+pub(super) fn authorize(gateway: &Gateway, trust: Trust, headers: &HeaderMap) -> Result<(), GatewayError> {
+    refuse_foreign_pages(headers, trust == Trust::Operator).map_err(forbidden)?;
+    let is_allowed = gateway.option(|options| match trust {
+        Trust::Operator => true,
+        Trust::LocalUser => options.allow_worker_changes || options.allow_local_worker_changes,
+        Trust::Client => options.allow_worker_changes,
+    });
+    if is_allowed {
         return Ok(());
     }
     Err(forbidden(

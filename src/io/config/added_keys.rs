@@ -1,7 +1,7 @@
 //! The list of keys that were added after `Config` was released. They are parsed separately, into `AgentConfig`.
 
 /// The keys that [`Config`](super::Config) does not have.
-pub(super) const ADDED_KEYS: [&str; 37] = [
+pub(super) const ADDED_KEYS: [&str; 38] = [
     "engine.rack",
     "engines",
     "engine_tls",
@@ -16,6 +16,7 @@ pub(super) const ADDED_KEYS: [&str; 37] = [
     "gateway.output_check",
     "gateway.queue",
     "gateway.allow_worker_changes",
+    "gateway.allow_local_worker_changes",
     "gateway.models",
     "gateway.forward",
     "gateway.tenant_header",

@@ -93,6 +93,9 @@ pub(crate) struct GatewayOptions {
     /// Whether every client may list, add and remove engines, without the API's token.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) allow_worker_changes: bool,
+    /// Whether the gateway's own Unix user and root may do so from this host.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) allow_local_worker_changes: bool,
     /// Models that are treated as known even while no engine lists them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) models: Vec<String>,

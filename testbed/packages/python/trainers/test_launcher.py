@@ -88,6 +88,16 @@ class Launcher(unittest.TestCase):
                 with closing(send(url, "POST", "/workers", worker, key)) as sent:
                     self.assertEqual(sent.getresponse().status, expected)
 
+    def test_only_a_key_or_the_flag_lets_other_hosts_add_workers(self) -> None:
+        for flags, is_open in (
+            ([], False),
+            (["--api-key=sesame"], True),
+            (["--allow-worker-changes"], True),
+        ):
+            config = check(*flags).stdout
+            self.assertIn("allow_local_worker_changes = true", config)
+            self.assertEqual("allow_worker_changes = true" in config, is_open, flags)
+
     def test_a_killed_launcher_leaves_no_gateway(self) -> None:
         with launched(VLLM()) as (url, process):
             self.assertEqual(health(url), 200)

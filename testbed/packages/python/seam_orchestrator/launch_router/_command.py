@@ -11,9 +11,8 @@ from typing import Any
 from .._errors import Error
 
 _SETTINGS = (
-    # A trainer starts the router first, and then registers its engines. With an
-    # `api_key`, it must send that key, like every other client.
-    "gateway.allow_worker_changes=true",
+    # A trainer starts the router first, and then registers its engines.
+    "gateway.allow_local_worker_changes=true",
     "gateway.healthy_when_empty=true",
     # It aborts on the engines, and expects every rollout back as it was then.
     "gateway.queue=engine",
@@ -43,6 +42,9 @@ def command(*flags: str) -> tuple[list[str], dict[str, str]]:
     """The command line and its environment. `flags` override the launcher's settings."""
     settings = [f"--set={setting}" for setting in _SETTINGS]
     others, key = _take_api_key(flags)
+    if key or os.environ.get("SEAM_API_KEY"):
+        # The key identifies the trainer, so it may register engines from any host.
+        settings.append("--set=gateway.allow_worker_changes=true")
     # Every user of the host can read a command line, but not an environment.
     environment = dict(os.environ) | ({"SEAM_API_KEY": key} if key else {})
     return [_program(), "--port=30000", *settings, *others], environment
