@@ -262,6 +262,11 @@ impl Engines {
     /// Removes from the exclusions the serving engines that have come up after `since`, so that they can be tried
     /// again.
     pub(crate) fn readmit_restarted(&self, since: Mono, from: &mut Exclusions) {
-        from.failed.retain(|(id, _)| !self.by_id(*id).is_some_and(|it| it.is_serving() && it.up_since > since));
+        from.failed.retain(|(id, _)| !self.has_restarted_since(since, *id));
+    }
+
+    /// Whether an engine serves, and has come up after this time.
+    pub(crate) fn has_restarted_since(&self, since: Mono, id: EngineId) -> bool {
+        self.by_id(id).is_some_and(|it| it.is_serving() && it.up_since > since)
     }
 }

@@ -161,5 +161,6 @@ fn the_error_of_the_last_decode_engine_is_final_if_requests_must_be_split() {
     let mut gateway = Gateway::with_agents([("p0", prefill()), ("d0", decode())]).with_rules(always_split());
     let request = gateway.begin(&long('a'), "prefill p0");
     gateway.next(request, prefilled_for("d0"));
-    assert_eq!(gateway.next(request, server_error(1)), "502 engines_failed");
+    assert_eq!(gateway.next(request, server_error(1)), "wait");
+    assert_eq!(gateway.after(750).next(request, StepResult::Waited), "502 engines_failed");
 }

@@ -63,7 +63,8 @@ fn a_failing_decode_engine_is_tried_once_with_each_prefill_engine() {
     assert_eq!(gateway.next(request, failed(Cause::ServerError)), "place p1");
     assert_eq!(gateway.query(request).unwrap().exclude, []);
     assert_eq!(gateway.next(request, placed("d0")), "concurrent p1 and d0");
-    assert_eq!(gateway.next(request, failed(Cause::ServerError)), "502 engines_failed");
+    assert_eq!(gateway.next(request, failed(Cause::ServerError)), "wait");
+    assert_eq!(gateway.after(750).next(request, StepResult::Waited), "502 engines_failed");
 }
 
 #[test]

@@ -91,6 +91,39 @@ fn a_pair_waits_for_its_only_decode_engine() {
     assert_eq!(gateway.next(request, StepResult::Waited), "concurrent p0 and d0");
 }
 
+/// A request whose only decode engine has just returned 500, for each kind of connector.
+fn failed_on_the_only_decode_engine() -> Vec<(Gateway, u64, &'static str)> {
+    let mut gateway = Gateway::direct([("p0", prefill()), ("d0", decode())]).with_rules(always_split());
+    let request = gateway.begin(&long('a'), "prefill p0");
+    assert_eq!(gateway.next(request, prefilled()), "decode d0 from p0");
+    let mut all = vec![(gateway, request, "prefill p0")];
+    let mut gateway = Gateway::direct([("p0", sglang(prefill())), ("d0", sglang(decode()))]);
+    let request = gateway.begin(&long('a'), "concurrent p0 and d0");
+    all.push((gateway, request, "concurrent p0 and d0"));
+    for (gateway, request, _) in &mut all {
+        assert_eq!(gateway.next(*request, server_error(1)), "wait");
+    }
+    all
+}
+
+#[test]
+fn a_pair_waits_for_a_decode_engine_that_stops_with_an_error() {
+    for (mut gateway, request, retry) in failed_on_the_only_decode_engine() {
+        gateway.after(500).change("d0", |status| status.state = State::Dead);
+        assert_eq!(gateway.after(250).next(request, StepResult::Waited), "wait");
+        assert_eq!(gateway.after(60_000).next(request, StepResult::Waited), "wait");
+        gateway.change("d0", |status| status.state = State::Up);
+        assert_eq!(gateway.next(request, StepResult::Waited), retry);
+    }
+}
+
+#[test]
+fn a_pair_waits_only_one_poll_for_a_decode_engine_that_stays_up() {
+    for (mut gateway, request, _) in failed_on_the_only_decode_engine() {
+        assert_eq!(gateway.after(750).next(request, StepResult::Waited), "502 engines_failed");
+    }
+}
+
 #[test]
 fn refused_connections_use_no_retries() {
     let mut gateway = Gateway::direct(["w0", "w1", "w2", "w3", "w4"].map(|engine| (engine, pooled())));

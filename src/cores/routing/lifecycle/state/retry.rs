@@ -203,10 +203,20 @@ impl RequestState {
             }
         }
         self.failures += u32::from(is_retry);
+        // The last decode engine is not tried again, but its next poll may show that it is restarting.
+        let may_be_stopping = failure.cause == Cause::ServerError
+            && !self.is_copy()
+            && source.is_some_and(|prefill| !self.has_other_pair(fleet, prefill))
+            && !self.can_aggregate(fleet);
+        if may_be_stopping {
+            self.is_accepted = true;
+            self.not_before = fleet.now.plus_ms(NEXT_POLL_MS);
+        }
         // The time spent on the engine does not count toward the wait limit.
         self.waiting_since = self.waiting_since.map(|since| since.plus_ms(fleet.now.ms_since(self.sent_at)));
         let is_last_decode = || {
-            !self.rules.allows_aggregated(fleet, &self.demand)
+            !may_be_stopping
+                && !self.rules.allows_aggregated(fleet, &self.demand)
                 && !self.awaits_restart(fleet, [&self.failed_prefill, &self.failed_decode])
                 && !fleet.engines.has_decode(&self.demand, &self.failed_decode)
         };
@@ -235,6 +245,9 @@ impl RequestState {
     pub(super) fn readmit(&mut self, fleet: &Fleet, since: Mono) {
         fleet.engines.readmit_restarted(since, &mut self.failed_prefill);
         fleet.engines.readmit_restarted(since, &mut self.failed_decode);
+        // A pair may have failed because of its path, so it is tried again only after a restart since the failure.
+        let failed_at = self.failed_at;
+        self.failed_pairs.retain(|(_, decode)| !fleet.engines.has_restarted_since(failed_at, *decode));
     }
 
     /// Notes whether the last failure suggests that its engine has gone away.
@@ -250,11 +263,30 @@ impl RequestState {
         let demand = &self.demand;
         let any = Policy::RoundRobin;
         let can_split = self.not_split.is_none() && placer.choose_prefill(demand, any, &self.failed_prefill).is_some();
-        let can_aggregate = self.rules.allows_aggregated(fleet, demand)
-            && placer.choose_aggregated(demand, any, &self.failed_decode).is_some();
         can_split
-            || can_aggregate
+            || self.can_aggregate(fleet)
             || fleet.engines.expects_engine(fleet.now, demand, &self.failed_decode, self.error_from)
+    }
+
+    fn can_aggregate(&self, fleet: &Fleet) -> bool {
+        self.rules.allows_aggregated(fleet, &self.demand)
+            && fleet.placer().choose_aggregated(&self.demand, Policy::RoundRobin, &self.failed_decode).is_some()
+    }
+
+    /// Whether the request must be split, and every decode endpoint that is left has failed it.
+    pub(super) fn has_failed_on_all_decodes(&self, fleet: &Fleet) -> bool {
+        !self.failed_decode.endpoints().is_empty()
+            && !self.rules.allows_aggregated(fleet, &self.demand)
+            && !fleet.engines.has_decode(&self.demand, &self.failed_decode)
+    }
+
+    /// Whether a decode endpoint is left after a decode leg from `prefill` has failed, with that prefill engine or
+    /// another.
+    fn has_other_pair(&self, fleet: &Fleet, prefill: &Target) -> bool {
+        if !prefill.engine.pairing.connector.is_concurrent() {
+            return fleet.engines.has_decode(&self.demand, &self.failed_decode);
+        }
+        fleet.placer().choose_prefill(&self.demand, Policy::RoundRobin, &self.excluded_prefills(fleet)).is_some()
     }
 
     /// Excludes the failed endpoints or pair from later attempts.

@@ -108,6 +108,9 @@ impl RequestState {
         if awaits_restart {
             return self.wait(fleet, next, WaitReason::Engine);
         }
+        if self.error_from.is_some() && self.failures > 0 && self.has_failed_on_all_decodes(fleet) {
+            return self.reject_aggregated(fleet, NotSplit::NoPath);
+        }
         self.claim_share(fleet, lane, claim);
         if matches!(self.failed_decode.admission, Admission::Normal | Admission::Backlog) {
             // A retry has a lane of its own, but remains part of the backlog that it came from. Otherwise a backlog
