@@ -57,6 +57,7 @@ mod store;
 mod supervisor;
 pub(crate) mod survey;
 mod traffic;
+mod wrong_output;
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

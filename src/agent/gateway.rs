@@ -74,6 +74,7 @@ mod traces;
 mod transfers;
 mod uploads;
 mod upstream;
+mod verdicts;
 mod websocket;
 mod workers;
 
@@ -197,11 +198,12 @@ fn start_shared(
         spans,
         probes,
     });
-    let [for_tests, for_reports, for_checks, for_pauses] = [(); 4].map(|()| Arc::downgrade(&shared));
+    let [for_tests, for_reports, for_checks, for_pauses, for_verdicts] = [(); 5].map(|()| Arc::downgrade(&shared));
     tokio::spawn(restarting("test transfers", move || transfers::test(for_tests.clone())));
     tokio::spawn(restarting("reports of gray pairs", move || transfers::report(for_reports.clone())));
     tokio::spawn(restarting("measurement of pauses", move || pauses::measure(for_pauses.clone())));
     tokio::spawn(restarting("output checks", move || checks::run(for_checks.clone())));
+    tokio::spawn(restarting("reports of wrong output", move || verdicts::report(for_verdicts.clone())));
     tokio::spawn(vital("trace export", traces::export(Arc::downgrade(&shared), unsent)));
     shared
 }

@@ -19,8 +19,8 @@ pub(crate) use report::{GrayPair, Reports};
 
 /// How often a gateway repeats its report. A gateway that has sent no report for `EXPIRY` is assumed to be gone.
 pub(super) const REPEAT_INTERVAL: Duration = Duration::from_secs(2);
-const EXPIRY: Duration = Duration::from_secs(10);
-const MAX_GATEWAYS: usize = 256;
+pub(super) const EXPIRY: Duration = Duration::from_secs(10);
+pub(super) const MAX_GATEWAYS: usize = 256;
 
 pub(super) fn receive(parts: &Parts, gateway: NodeName, mut pairs: Vec<GrayPair>) {
     pairs.retain(GrayPair::is_valid);

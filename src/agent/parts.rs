@@ -36,6 +36,7 @@ pub(crate) struct Parts {
     pub(crate) nics: watch::Sender<Vec<Nic>>,
     pub(crate) kv_network: KvNetwork,
     pub(crate) pair_reports: watch::Sender<super::pair_reports::Reports>,
+    pub(crate) wrong_output: super::wrong_output::WrongOutput,
 }
 
 impl Parts {
@@ -55,6 +56,7 @@ impl Parts {
             nics: watch::Sender::default(),
             kv_network: KvNetwork::default(),
             pair_reports: watch::Sender::default(),
+            wrong_output: Default::default(),
             cores,
             console,
         }

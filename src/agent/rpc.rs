@@ -49,6 +49,8 @@ pub(crate) enum Rpc {
     /// Reports all pairs of this prefill host that a gateway considers gray: [`Ack`]. Agents of 0.5 do not know this
     /// RPC.
     GrayPairs { gateway: NodeName, pairs: Vec<GrayPair> },
+    /// Reports all decode hosts on which a request from this host may get wrong output: [`Ack`].
+    WrongOutput { gateway: NodeName, hosts: Vec<NodeName> },
     /// This decode host's KV ports: [`PortsResponse`](super::kv_network::messages::PortsResponse). Agents of 0.5 know
     /// neither this RPC nor the next.
     KvPorts(PortsRequest),
@@ -116,6 +118,7 @@ impl Rpc {
             | Self::Handovers { .. } => true,
             Self::Engine
             | Self::GrayPairs { .. }
+            | Self::WrongOutput { .. }
             | Self::KvPorts(_)
             | Self::KvConnect(_)
             | Self::Pulls { .. }

@@ -127,7 +127,7 @@ impl Service {
     /// regardless of the class's mode.
     pub(crate) async fn decide_here(
         &self,
-        request: RouteRequest,
+        mut request: RouteRequest,
         traceparent: Option<Arc<str>>,
         in_any_case: bool,
         costs: Costs,
@@ -141,6 +141,7 @@ impl Service {
             Some(id) => id.clone(),
             None => inner.generate_id()?,
         };
+        request.exclude.extend(inner.parts.wrong_output.hosts());
         let make_input = move |key| {
             let input = if in_any_case {
                 policy::Input::Serve { key, request_id, request, traceparent }

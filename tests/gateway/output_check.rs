@@ -220,6 +220,30 @@ async fn a_verdict_reaches_the_other_gateways_and_the_agents_choice() {
     end(gateways.into_iter().chain([p0, d0, d1])).await;
 }
 
+/// The decode host that an agent advises if the caller excludes `other`.
+async fn advice(agent: &Host, other: &str) -> Value {
+    let request = json!({"workload": "batch", "kv_bytes": 1_024, "exclude": [other], "dry_run": true});
+    agent.client.post::<Value>("/v1/route", &request).await.unwrap()["chosen"]["node"].clone()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn another_router_is_not_advised_to_use_a_host_with_wrong_output_until_it_recovers() {
+    let mut mesh = Mesh::new();
+    let (p0, d0, d1) =
+        (mesh.host("p0", "prefill").await, mesh.host("d0", "decode").await, mesh.host("d1", "decode").await);
+    let gateway = mesh.gateway().await;
+    gateway.knows(3).await;
+    until("d0 is advised", async || advice(&p0, "d1").await == "d0").await;
+    d0.engine().set_faults(|faults| faults.garble = true);
+    let _: Value = gateway.client.post("/v1/checks", &json!({"is_quick": true})).await.unwrap();
+    gateway.finds(&["d0 gives wrong output".to_owned()]).await;
+    until("d0 is not advised", async || advice(&p0, "d1").await.is_null()).await;
+    until("d1 is advised", async || advice(&p0, "d0").await == "d1").await;
+    d0.engine().clear_faults();
+    until("d0 is advised again", async || advice(&p0, "d1").await == "d0").await;
+    end([gateway, p0, d0, d1]).await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_status_says_what_an_engine_is_doing_that_has_not_failed() {
     let mut loading = aggregated();

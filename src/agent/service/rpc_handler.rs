@@ -81,6 +81,12 @@ async fn serve(inner: Arc<ServiceInner>, rpc: &[u8], responses: mpsc::Sender<Vec
             crate::agent::pair_reports::receive(parts, gateway, pairs);
             let _ = respond(&responses, &Ack::default()).await;
         }
+        Rpc::WrongOutput { gateway, hosts } => {
+            if !parts.wrong_output.receive(gateway, hosts.into_iter().collect()) {
+                parts.cores.metrics.dropped("pair_reports");
+            }
+            let _ = respond(&responses, &Ack::default()).await;
+        }
         Rpc::KvPorts(request) => {
             let response =
                 parts.kv_network.serve_ports(request, &|node| cores.read_directory(|it| it.peers().contains_key(node)));

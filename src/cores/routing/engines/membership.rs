@@ -248,6 +248,10 @@ impl Engines {
         self.drop_engines(now, Engine::is_finished);
     }
 
+    pub(crate) fn decode_hosts(&self) -> &BTreeSet<NodeName> {
+        &self.decode_hosts
+    }
+
     pub(crate) fn set_decode_hosts(&mut self, hosts: BTreeSet<NodeName>) {
         self.decode_hosts = hosts;
         self.find_unreported_hosts();

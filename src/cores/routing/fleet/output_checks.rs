@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::Fleet;
-use crate::cores::routing::engines::{EndpointId, Engine};
+use crate::base::model::NodeName;
+use crate::cores::routing::engines::{EndpointId, Engine, EngineId};
 use crate::cores::routing::health::{CheckResult, Checker, Checks, Culprit, Grade};
 
 impl Fleet {
@@ -40,6 +41,29 @@ impl Fleet {
         if !matches!(result.grade, Grade::Failed | Grade::Rejected) {
             subject.endpoints().for_each(|id| self.record_trial(self.now, *id, result.grade != Grade::Timeout));
         }
+    }
+
+    /// The decode hosts to which a prefill host must send no request, because the output may be wrong. A host counts if
+    /// any of its ranks does, since advice to another router names no rank.
+    pub(crate) fn wrong_destinations(&self, source: &NodeName) -> BTreeSet<NodeName> {
+        let mut hosts = BTreeSet::new();
+        for culprit in &self.checks.verdicts.excluded {
+            match *culprit {
+                Culprit::Endpoint(id) | Culprit::Sender(id) if self.host_of(id.engine) == Some(source) => {
+                    hosts.extend(self.engines.decode_hosts().iter().cloned());
+                }
+                Culprit::Endpoint(id) | Culprit::Receiver(id) => hosts.extend(self.host_of(id.engine).cloned()),
+                Culprit::Pair(from, to) if self.host_of(from) == Some(source) => {
+                    hosts.extend(self.host_of(to).cloned())
+                }
+                Culprit::Sender(_) | Culprit::Pair(..) => {}
+            }
+        }
+        &hosts & self.engines.decode_hosts()
+    }
+
+    fn host_of(&self, engine: EngineId) -> Option<&NodeName> {
+        Some(&self.engines.by_id(engine)?.agent.as_ref()?.host)
     }
 
     /// Abandons the caches that the faulty endpoint or pair may have corrupted, with their sessions.
