@@ -35,7 +35,8 @@ mod rules;
 pub use cache::Blocks;
 pub(crate) use cache::PREFIX_HASH_VERSION;
 pub use engines::{
-    Address, Contact, EndpointId, EndpointName, EngineId, EngineRole, Proof, Restrictions, StatusUpdate, Target,
+    Address, Contact, EndpointId, EndpointName, EngineId, EngineNotes, EngineRole, Proof, Restrictions, StatusUpdate,
+    Target,
 };
 pub use fleet::{Fleet, PeerUpdate};
 pub use health::{

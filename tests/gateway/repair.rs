@@ -184,6 +184,40 @@ async fn polling_gateway(mesh: &Mesh, name: &str, engines: &[Arc<Engine>; 2]) ->
     Host { agent, engine: None, client }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_hosts_drain_outlasts_its_agent_on_a_restarted_gateway_and_on_a_new_one() {
+    let mut mesh = Mesh::new();
+    let engines = [(); 2].map(|()| mesh.engines.start(aggregated()));
+    let gateway = polling_gateway(&mesh, "g0", &engines).await;
+    mesh.seed = gateway.agent.mesh_addr();
+    let host = mesh.beside("gpu0", "decode", engines[0].clone(), "").await;
+    until("the agent has taken over", async || gateway.engines().await.iter().any(|it| it.agent.is_some())).await;
+    seamctl(&gateway, "drain gpu0 --for 1h").await;
+    let file = mesh.dir.path().join("g0/orders.json");
+    until("the host's engine is stored", async || std::fs::read_to_string(&file).is_ok_and(|it| it.contains("\"a\"")))
+        .await;
+    end([host, gateway]).await;
+
+    mesh.seed = None;
+    let restarted = polling_gateway(&mesh, "g0", &engines).await;
+    mesh.seed = restarted.agent.mesh_addr();
+    let new = polling_gateway(&mesh, "g1", &engines).await;
+    for gateway in [&restarted, &new] {
+        await_ready(gateway).await;
+        for number in 0..4 {
+            assert_serves(&gateway.url(), number).await;
+        }
+        assert_eq!(requests(&engines[0]), 0, "{}", gateway.agent.node());
+    }
+    let host = mesh.beside("gpu0", "decode", engines[0].clone(), "").await;
+    until("the agent is back", async || restarted.engines().await.iter().any(|it| it.agent.is_some())).await;
+    seamctl(&restarted, "undrain gpu0").await;
+    for gateway in [&restarted, &new] {
+        until("the drain has ended", async || gateway.engines().await.iter().all(|it| !it.draining)).await;
+    }
+    end([host, restarted, new]).await;
+}
+
 /// The gateway g0 of release 0.8 stored a drain of d1, and an order that takes the path from p0 to d0 out of service.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_gateway_starts_from_the_data_dir_of_0_8_and_obeys_its_orders() {

@@ -1,4 +1,4 @@
-//! Keeps the orders on disk, so that they outlive a restart of every member.
+//! Keeps the orders and the notes about engines on disk, so that they outlive a restart of every member.
 
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
@@ -10,6 +10,7 @@ use super::orders::Orders;
 use crate::agent::clock::wall_ms;
 use crate::agent::folder::{Folder, FolderError};
 use crate::base::model::{NodeName, Order};
+use crate::cores::routing::EngineNotes;
 
 const FILE: &str = "orders.json";
 /// What errors call the directory of a gateway without `node.data_dir`.
@@ -18,6 +19,8 @@ const STATE_DIR: &str = "the state directory";
 #[derive(Serialize, Deserialize)]
 struct Contents {
     orders: Vec<StoredOrder>,
+    #[serde(default, skip_serializing_if = "EngineNotes::is_empty")]
+    engines: EngineNotes,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -71,7 +74,9 @@ impl OrderFile {
         let new_holder = if locked.is_none() { self.holder.clone() } else { None };
         let now_ms = wall_ms();
         let stored = |(order, left_ms)| StoredOrder { order, until_ms: now_ms.saturating_add(left_ms) };
-        let json = serde_json::to_vec(&Contents { orders: orders.shared().into_iter().map(stored).collect() })?;
+        let engines = orders.engine_notes().clone();
+        let json =
+            serde_json::to_vec(&Contents { orders: orders.shared().into_iter().map(stored).collect(), engines })?;
         let written = tokio::task::spawn_blocking(move || {
             let folder = new_holder.map(|node| Folder::hold(STATE_DIR, &dir, &node));
             let folder = folder.transpose().map_err(io::Error::other)?;
@@ -97,6 +102,7 @@ fn load(dir: &Path, orders: &Orders) -> bool {
     for StoredOrder { order, until_ms } in contents.orders {
         orders.insert(&order, until_ms.saturating_sub(now_ms));
     }
+    orders.restore_engine_notes(contents.engines);
     true
 }
 

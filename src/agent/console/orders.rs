@@ -17,7 +17,7 @@ use crate::cores::console::local_drains::LocalDrains;
 use crate::cores::console::{Book, Kind, OrderLine, Taken};
 use crate::cores::policy;
 use crate::cores::policy::overrides::Override;
-use crate::cores::routing::{Input, Restrictions};
+use crate::cores::routing::{EngineNotes, Input, Restrictions};
 use crate::io::config::AgentConfig;
 
 /// The changes that orders have made on this host.
@@ -37,9 +37,11 @@ pub(crate) struct Orders {
     history: Arc<History>,
     book: Mutex<Book>,
     local_drains: Mutex<LocalDrains>,
+    /// The router's latest notes about engines, which are stored with the orders.
+    engine_notes: Mutex<EngineNotes>,
     /// Notified when a new order arrives.
     pub(super) arrived: Notify,
-    /// Notified when the orders differ from those on disk.
+    /// Notified when the orders or the notes differ from those on disk.
     pub(super) unsaved: Notify,
     /// Notified when a member's record arrives.
     pub(super) peer_seen: Notify,
@@ -54,6 +56,7 @@ impl Orders {
             history,
             book: Mutex::default(),
             local_drains: Mutex::default(),
+            engine_notes: Mutex::default(),
             arrived: Notify::new(),
             unsaved: Notify::new(),
             peer_seen: Notify::new(),
@@ -122,6 +125,23 @@ impl Orders {
         let current = Restrictions { with_open_rails: &taken_out - &closed, taken_out, tags, drained };
         if cores.router.read(|fleet, _| fleet.engines.restrictions != current) {
             cores.router.report(Input::Restrictions(current));
+        }
+        let notes = cores.router.read(|fleet, _| fleet.engines.notes());
+        let mut known = self.engine_notes();
+        if *known != notes {
+            *known = notes;
+            self.unsaved.notify_one();
+        }
+    }
+
+    pub(super) fn engine_notes(&self) -> MutexGuard<'_, EngineNotes> {
+        self.engine_notes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn restore_engine_notes(&self, notes: EngineNotes) {
+        if !notes.is_empty() {
+            self.engine_notes().clone_from(&notes);
+            self.cores.router.report(Input::StoredNotes(notes));
         }
     }
 

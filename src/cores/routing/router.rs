@@ -10,7 +10,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::copy_on_write::CopyOnWrite;
-use super::engines::{Contact, EndpointId, EngineId, Proof, Restrictions, StatusUpdate, Target};
+use super::engines::{Contact, EndpointId, EngineId, EngineNotes, Proof, Restrictions, StatusUpdate, Target};
 use super::fleet::{Fleet, PeerUpdate};
 use super::health::{CheckResult, CheckTarget};
 use super::lifecycle::{LegEnd, Progress, Remedy, RequestState, Step, StepResult, Trace, Verdict};
@@ -51,6 +51,8 @@ pub enum Input {
     SlowAgent(NodeName),
     /// The pairs of hosts that operators have ruled out.
     Restrictions(Restrictions),
+    /// The notes about engines that the gateway stored before its restart.
+    StoredNotes(EngineNotes),
     /// The reasons why an agent has passed over decode hosts for a request. This input is sent before the result that
     /// carries the agent's response. Agents before Seam 0.6 give no reasons, so a refusal from one of them rules out
     /// all hosts.
@@ -407,6 +409,7 @@ impl Core for Router {
             Input::AgentLeft(host) => fleet.mark_agent_left(now, &host),
             Input::SlowAgent(host) => fleet.engines.pause_agent(fleet.now, &host),
             Input::Restrictions(restrictions) => fleet.engines.set_restrictions(restrictions),
+            Input::StoredNotes(notes) => fleet.engines.set_stored_notes(notes),
             Input::Objections(request, objections) => {
                 if let Some(state) = self.requests.get_mut(&request) {
                     state.objections = Some(objections);

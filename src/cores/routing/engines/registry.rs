@@ -10,6 +10,7 @@ use super::catalog::Catalog;
 use super::endpoint::Endpoint;
 use super::engine::Engine;
 use super::lockstep::Siblings;
+use super::notes::ReceivedNotes;
 use super::restrictions::Restrictions;
 use super::target::{Contact, EndpointId, EngineId, Target};
 use crate::base::model::NodeName;
@@ -36,6 +37,8 @@ pub(crate) struct Engines {
     /// The part of `decode_hosts` that has reported no engine yet.
     pub(crate) unreported_hosts: BTreeSet<NodeName>,
     pub(crate) restrictions: Restrictions,
+    #[serde(default)]
+    pub(super) received_notes: ReceivedNotes,
     pub(crate) first_status_at: Option<Mono>,
     /// The engines at these addresses count as draining, because their pods are not ready or are terminating.
     pub(super) unready_pods: BTreeSet<SocketAddr>,

@@ -145,10 +145,14 @@ impl Engine {
 
     /// Makes later requests miss everything that the engine has cached so far.
     pub(crate) fn abandon_cache(&mut self) {
+        self.enter_cache_epoch(self.cache_epoch.saturating_add(1));
+    }
+
+    pub(super) fn enter_cache_epoch(&mut self, epoch: u32) {
         self.endpoints.iter_mut().for_each(|rank| rank.forget_prefixes());
         // Both engines of a pair must find a shared cache's blocks under the same salt.
         if self.status.pairing.connector != Connector::SharedCache {
-            self.cache_epoch += 1;
+            self.cache_epoch = epoch;
             self.refresh_contact(self.contact.credentials.clone());
         }
     }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::Fleet;
 use crate::cores::health::Handover;
 use crate::cores::routing::cache::{BLOCKS_PER_SAMPLE, Blocks, PREFIX_HASH_VERSION, samples};
-use crate::cores::routing::engines::{Endpoint, Engines, Work};
+use crate::cores::routing::engines::{Endpoint, EngineNotes, Engines, Work};
 use crate::cores::routing::health::{CheckMode, SharedCheck, SharedVerdict};
 use crate::cores::routing::paths::{SharedMember, SharedPair, SharedSample};
 use crate::cores::routing::placement::RecentPrompts;
@@ -59,6 +59,9 @@ pub struct PeerUpdate {
     /// All current verdicts of wrong output, so that a gateway that joined later learns of them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     verdicts: Vec<SharedVerdict>,
+    /// All that the gateway knows about engines and that their polls do not show.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    notes: EngineNotes,
 }
 
 /// `Eq` is part of the released API. It is sound because the floats come from clocks and from JSON, and so are never
@@ -102,6 +105,7 @@ impl Fleet {
             sent_ranks,
             check_ticket,
             verdicts: self.checker().shared_verdicts(),
+            notes: self.engines.notes(),
             backlogs: self.demand.backlogs.clone(),
             ..PeerUpdate::default()
         };
@@ -135,6 +139,8 @@ impl Fleet {
         }
         self.demand.set_peer_backlogs(gateway, &update.backlogs);
         self.update_checks(|checker| checker.set_peer(gateway, update.check_ticket, &update.verdicts));
+        // An inherited verdict begins a cache epoch. The notes come second, so that this is not one beyond the peer's.
+        self.engines.set_peer_notes(gateway, &update.notes);
         self.update_paths(|paths, cx| paths.adopt(cx, &update.samples, &update.members));
         for (at, (name, blocks)) in update.sent.iter().enumerate() {
             let Some(engine) = self.engines.id_of(name).and_then(|id| self.engines.by_id_mut(id)) else { continue };

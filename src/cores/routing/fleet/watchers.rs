@@ -40,6 +40,7 @@ impl Fleet {
             let started_at = self.engines.first_status_at.unwrap_or(now);
             self.update_checks(|checker| checker.renew(id, started_at));
         }
+        self.engines.adopt_notes(id);
     }
 
     pub(crate) fn record_proof(&mut self, now: Mono, id: EngineId, proof: Proof) {

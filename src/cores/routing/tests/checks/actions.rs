@@ -90,6 +90,36 @@ fn caches_that_a_wrong_transfer_may_have_filled_are_abandoned_until_the_engine_r
     assert_eq!(epochs(&mut lab), only(&["d0"]));
 }
 
+fn cache_epochs(gateway: &Gateway) -> Vec<u32> {
+    Vec::from_iter(gateway.fleet().engines.iter().map(|it| it.contact.cache_epoch))
+}
+
+#[test]
+fn a_gateway_that_starts_after_a_verdict_has_ended_learns_the_cache_epoch() {
+    let mut lab = Lab::healthy(pool_of(2));
+    lab.spoil(|it| it == "w0").run(35_000).spoil(|_| false).run(65_000);
+    let fleet = lab.gateway().fleet();
+    let from_peer = Input::Peer(name("g1"), fleet.peer_update(&mut None).0);
+    for input in [from_peer, Input::StoredNotes(fleet.engines.notes())] {
+        let mut polled_first = pool_of(2);
+        polled_first.send(input.clone());
+        assert_eq!(cache_epochs(&polled_first), [1, 0]);
+
+        let mut told_first = Gateway::empty();
+        told_first.send(input.clone());
+        told_first.poll("w0", pooled());
+        assert_eq!(cache_epochs(&told_first), [1]);
+
+        let mut with_new_process = Gateway::empty();
+        with_new_process.send(input);
+        let mut restarted = pooled();
+        restarted.incarnation.start += 1;
+        with_new_process.poll("w0", restarted);
+        assert_eq!(cache_epochs(&with_new_process), [0]);
+        assert!(with_new_process.fleet().engines.notes().is_empty());
+    }
+}
+
 #[test]
 fn the_only_pair_is_replaced_by_aggregated_requests_if_those_are_allowed() {
     let pair = || Gateway::direct([("p0", prefill()), ("d0", decode())]);
