@@ -182,7 +182,6 @@ fn start_shared(
         log,
         name_key: RandomState::new(),
         node,
-        started: tokio::time::Instant::now(),
         classes: Mutex::default(),
         config,
         pool: EngineClient::new(current.gateway_options.connect_timeout()),

@@ -45,11 +45,15 @@ impl Host {
 
     /// Runs `seamctl`, and returns its status and standard output.
     async fn seamctl(&self, words: &str) -> (i32, String) {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_seamctl"));
-        command.args(words.split(' ')).arg("--agent").arg(format!("http://{}", self.agent.api_addr()));
-        let done = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();
-        (done.status.code().unwrap(), String::from_utf8(done.stdout).unwrap())
+        seamctl_at(self.agent.api_addr(), words).await
     }
+}
+
+async fn seamctl_at(api: std::net::SocketAddr, words: &str) -> (i32, String) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_seamctl"));
+    command.args(words.split(' ')).arg("--agent").arg(format!("http://{api}"));
+    let done = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();
+    (done.status.code().unwrap(), String::from_utf8(done.stdout).unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -261,6 +265,35 @@ async fn the_status_says_what_an_engine_is_doing_that_has_not_failed() {
     assert_eq!((&engines[0]["state"], &engines[0]["down_reason"]), (&json!("dead"), &json!("stopping")));
     engine.kill().await;
     begins("Not serving. 1 engine: 1 dead.").await;
+    gateway.ends().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_status_does_not_say_serving_while_the_gateway_is_drained_or_stopping() {
+    let engine = Engine::start(aggregated()).unwrap();
+    let gateway = Host::direct(&[(&engine, Both)], &["gateway.notice=1h"]).await;
+    gateway.seamctl("drain").await;
+    let (status, text) = gateway.seamctl("status --require-serving").await;
+    assert!(status == 1 && text.starts_with("Not serving: the gateway is drained."), "{text}");
+    let _: Value = gateway.documented("/v1/status", "Status").await;
+    gateway.seamctl("undrain").await;
+    assert_eq!(gateway.seamctl("status --require-serving").await.0, 0);
+
+    let api = gateway.agent.api_addr();
+    let is_shown = async || seamctl_at(api, "status").await.1.starts_with("Not serving: the gateway is stopping.");
+    tokio::select! {
+        _ = gateway.agent.shutdown() => panic!("the notice period has not ended"),
+        () = until("the status shows the stop", is_shown) => {}
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_status_does_not_say_serving_while_no_engine_can_serve_without_a_partner() {
+    let engine = Engine::start(Options { kind: Kind::Sglang, role: Role::Prefill, ..options() }).unwrap();
+    let gateway = Host::direct(&[(&engine, Prefill)], &[]).await;
+    assert_eq!(crate::support::http::get(&gateway.url(), "/readiness").await.unwrap().status, 503);
+    let (status, text) = gateway.seamctl("status --require-serving").await;
+    assert!(status == 1 && text.starts_with("Not serving.") && text.contains("1 up"), "{text}");
     gateway.ends().await;
 }
 

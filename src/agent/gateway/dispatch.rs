@@ -18,7 +18,8 @@ use super::pass_through::{PassThrough, no_engine};
 use super::request_line::without_trailing_slash;
 use super::state::{FromEngine, Gateway};
 use super::{accounting, engine_info, engine_metrics, flush, headers, intake, models, workers};
-use crate::cores::routing::{Route, Router};
+use crate::base::api::Unready;
+use crate::cores::routing::Route;
 use crate::engines::{info_routes, open_routes};
 
 const ANTHROPIC_REQUEST_ID: HeaderName = HeaderName::from_static("request-id");
@@ -258,23 +259,23 @@ fn ok() -> Response {
 }
 
 fn readiness(gateway: &Gateway, may_be_empty: bool) -> Response {
-    if gateway.handle.is_draining() || gateway.cores.drain.is_operator_drained() {
-        let message = "this gateway is draining; send requests to another one";
-        return GatewayError::new(StatusCode::SERVICE_UNAVAILABLE, "draining", message).into_response();
-    }
-    if !gateway.handle.knows_drains() {
-        let message = "this gateway has just started, and waits for its mesh to say which engines are drained";
-        return GatewayError::new(StatusCode::SERVICE_UNAVAILABLE, "starting", message).into_response();
-    }
-    if super::peers::is_joining(gateway) {
-        let message = "this gateway has just started, and waits for the verdicts of the others";
-        return GatewayError::new(StatusCode::SERVICE_UNAVAILABLE, "starting", message).into_response();
-    }
-    let router = &gateway.cores.router;
-    if router.read_router(Router::is_ready) || may_be_empty && router.read(|fleet, now| fleet.views(now).is_empty()) {
-        return ok();
-    }
-    no_engine().into_response()
+    let config = gateway.config.borrow().clone();
+    let (code, message) = match gateway.handle.why_unready(&gateway.cores, &config) {
+        None => return ok(),
+        Some(Unready::NoEngine)
+            if may_be_empty && gateway.cores.router.read(|fleet, now| fleet.views(now).is_empty()) =>
+        {
+            return ok();
+        }
+        Some(Unready::NoEngine) => return no_engine().into_response(),
+        Some(Unready::Stopping | Unready::Drained) => {
+            ("draining", "this gateway is draining; send requests to another one")
+        }
+        Some(Unready::Starting) => {
+            ("starting", "this gateway has just started, and waits for the drains and verdicts of its mesh")
+        }
+    };
+    GatewayError::new(StatusCode::SERVICE_UNAVAILABLE, code, message).into_response()
 }
 
 /// Copies an engine's CORS headers for `origin` onto a response that the gateway generated itself.

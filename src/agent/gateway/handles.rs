@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
+use tokio::time::Instant;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -10,8 +11,10 @@ use tokio_util::task::TaskTracker;
 use super::class_rules;
 use super::keys::Keys;
 use super::llm_d::IgnoredHeaders;
+use crate::agent::actors::handles::Cores;
 use crate::agent::server::{Access, ApiError, Protocols, gateway_acceptor};
-use crate::cores::routing::{Diagnosis, Phase};
+use crate::base::api::Unready;
+use crate::cores::routing::{Diagnosis, Phase, Router};
 use crate::io::config::AgentConfig;
 
 /// The credentials that admit clients to the gateway.
@@ -52,6 +55,7 @@ pub(crate) struct GatewayHandle {
     is_stopping: AtomicBool,
     /// Cancelled once the gateway knows which engines are drained, or has given up waiting for its peers.
     knows_drains: CancellationToken,
+    pub(super) started: Instant,
     pub(super) ignored_headers: IgnoredHeaders,
     /// Tracks the decode legs whose KV caches may be in flight, and the tasks that may still send such a leg.
     pub(super) kv_legs: TaskTracker,
@@ -66,6 +70,7 @@ impl GatewayHandle {
             draining: CancellationToken::new(),
             is_stopping: AtomicBool::new(false),
             knows_drains,
+            started: Instant::now(),
             ignored_headers: IgnoredHeaders::default(),
             kv_legs: TaskTracker::new(),
             phases: Default::default(),
@@ -88,6 +93,21 @@ impl GatewayHandle {
     pub(super) fn protocols(self: &Arc<Self>) -> Protocols {
         let handle = self.clone();
         Protocols { tls: Arc::new(move || handle.access().tls.clone()), http2_until: Some(self.draining.clone()) }
+    }
+
+    /// Why the gateway fails its readiness check, if it does.
+    pub(crate) fn why_unready(&self, cores: &Cores, config: &AgentConfig) -> Option<Unready> {
+        if self.is_draining() {
+            Some(Unready::Stopping)
+        } else if cores.drain.is_operator_drained() {
+            Some(Unready::Drained)
+        } else if !self.knows_drains() || super::peers::is_joining(cores, config, self.started) {
+            Some(Unready::Starting)
+        } else if cores.router.read_router(Router::is_ready) {
+            None
+        } else {
+            Some(Unready::NoEngine)
+        }
     }
 
     /// From now on, fails the readiness check and asks clients to close their connections.

@@ -8,7 +8,6 @@ use tokio::sync::broadcast::error::TryRecvError;
 use tokio::sync::{broadcast, mpsc};
 use tokio::time::{Instant, sleep};
 
-use super::state::Gateway;
 use crate::agent::actors::handles::Cores;
 use crate::agent::rpc::client::call_one;
 use crate::agent::rpc::{HEARTBEAT, Rpc, respond};
@@ -26,13 +25,12 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Whether the gateway has just started, and may still learn from a peer that an engine gives wrong output. This
 /// matters for a gateway that polls engines itself, because such a gateway knows its engines before it has joined the
 /// mesh.
-pub(super) fn is_joining(gateway: &Gateway) -> bool {
-    let polls_in_mesh = |config: &AgentConfig| {
-        !config.base.mesh.seeds.is_empty() && (!config.engines.is_empty() || config.gateway_options.discovery.is_some())
-    };
-    gateway.started.elapsed() < JOIN_TIMEOUT
-        && gateway.cores.router.has_heard_peer.get().is_none()
-        && polls_in_mesh(&gateway.config.borrow())
+pub(super) fn is_joining(cores: &Cores, config: &AgentConfig, started: Instant) -> bool {
+    let polls_engines = !config.engines.is_empty() || config.gateway_options.discovery.is_some();
+    started.elapsed() < JOIN_TIMEOUT
+        && cores.router.has_heard_peer.get().is_none()
+        && !config.base.mesh.seeds.is_empty()
+        && polls_engines
 }
 
 /// Sends updates to another gateway for as long as it listens.

@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
 
 use tokio::sync::{Notify, Semaphore, mpsc, watch};
-use tokio::time::Instant;
 
 use super::decisions::Decisions;
 use super::handles::GatewayHandle;
@@ -30,7 +29,6 @@ pub(super) struct Gateway {
     pub(super) log: Arc<Log>,
     pub(super) decisions: Decisions,
     pub(super) node: NodeName,
-    pub(super) started: Instant,
     /// The random key of the hash (SipHash) that turns the numbers of requests into their names.
     pub(super) name_key: RandomState,
     pub(super) config: watch::Receiver<Arc<AgentConfig>>,

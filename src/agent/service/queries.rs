@@ -51,6 +51,7 @@ impl Service {
             draining: inner.cores.drain.is_draining(),
             recovering: recovering.map_err(|full| super::overloaded("ledger", full))?.unwrap_or(false),
             ready: self.ready(),
+            gateway_unready: inner.parts.gateway.get().and_then(|it| it.why_unready(&inner.cores, &config)),
             mesh_addr: mesh.addr().to_string(),
             arena: config.arena.as_ref().map(|arena| (arena.path.display().to_string(), arena.size)),
             members_alive: count(members.iter().filter(|member| member.state == "alive").count()),

@@ -40,6 +40,9 @@ pub struct Status {
     pub recovering: bool,
     /// Whether this node is ready: it has reached a peer, or has no seeds to contact.
     pub ready: bool,
+    /// Why this node's gateway fails its readiness check. `None` if it passes, or if the node has no gateway.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gateway_unready: Option<Unready>,
     /// The mesh's listen address.
     pub mesh_addr: String,
     /// The arena's file and size in bytes, if there is one.
@@ -60,6 +63,21 @@ pub struct Status {
     /// Warnings, such as engine problems or hosts that no probe reaches.
     #[serde(default)]
     pub notes: Vec<String>,
+}
+
+/// Why a gateway fails its readiness check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Unready {
+    /// It has been told to stop.
+    Stopping,
+    /// An operator has drained it.
+    Drained,
+    /// It has just started, and waits for the drains and verdicts of its mesh.
+    Starting,
+    /// No engine or pair can serve a request.
+    #[serde(other)]
+    NoEngine,
 }
 
 impl Status {

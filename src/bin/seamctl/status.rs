@@ -2,7 +2,7 @@
 
 use anyhow::anyhow;
 use clap::Args;
-use seam::api::Status;
+use seam::api::{Status, Unready};
 use seam::client::Client;
 use seam::console::{Condition, Level};
 use seam::model::Role;
@@ -25,7 +25,7 @@ type Rows = Vec<(&'static str, String)>;
 pub(crate) struct StatusFlags {
     #[command(flatten)]
     scope: Scope,
-    /// Exit with status 1 if this gateway is "Not serving": each engine is down or drained, and none is asleep.
+    /// Exit with status 1 if this gateway is "Not serving": it is unready, and not because an engine is asleep.
     #[arg(long)]
     require_serving: bool,
 }
@@ -37,7 +37,8 @@ impl StatusFlags {
         if all { mesh::status(flags).await } else { show(flags).await }?;
         if self.require_serving {
             let engines: Vec<EngineView> = client.get(engines::PATH).await?;
-            if !engines.iter().any(|engine| takes_requests(engine) || is_asleep(engine)) {
+            let status: Status = client.get("/v1/status").await?;
+            if outage(&engines, status.gateway_unready).is_some() {
                 return Err(Failure::failed(anyhow!("the gateway is not serving")));
             }
         }
@@ -51,6 +52,19 @@ fn takes_requests(engine: &EngineView) -> bool {
 
 fn is_asleep(engine: &EngineView) -> bool {
     engines::condition(engine) == "asleep"
+}
+
+/// The start of the headline of a gateway that neither serves requests nor holds them for a sleeping engine.
+fn outage(engines: &[EngineView], unready: Option<Unready>) -> Option<&'static str> {
+    match unready {
+        Some(Unready::Stopping) => Some("Not serving: the gateway is stopping"),
+        Some(Unready::Drained) => Some("Not serving: the gateway is drained"),
+        Some(Unready::Starting) => Some("Not serving: the gateway is starting"),
+        _ if engines.is_empty() => Some("Not serving: the gateway has no engines"),
+        _ if engines.iter().any(is_asleep) => None,
+        None if engines.iter().any(takes_requests) => None,
+        Some(Unready::NoEngine) | None => Some("Not serving"),
+    }
 }
 
 async fn show(flags: QueryFlags) -> Result<(), Failure> {
@@ -95,7 +109,8 @@ async fn show(flags: QueryFlags) -> Result<(), Failure> {
     problems.extend(status.notes.iter().filter(is_news).map(|note| note_line(note)));
     let is_watching = mesh.is_some_and(|mesh| mesh.is_watching);
     let traffic = if is_watching { "" } else { &traffic };
-    let headline = headline(&engines, checks.as_ref().map_or(&[], |checks| &checks.findings), is_watching, &cause);
+    let findings = checks.as_ref().map_or(&[][..], |checks| &checks.findings);
+    let headline = headline(&engines, status.gateway_unready, findings, is_watching, &cause);
     let next = if engines.is_empty() { "seamctl engines add URL" } else { "seamctl engines, seamctl top" };
     print(&format!("{headline}\n{below}\n{traffic}{problems}{details}\nNext: {next}\n"))
 }
@@ -127,21 +142,29 @@ fn note_line(note: &str) -> String {
 }
 
 /// Formats the headline: whether the gateway can serve, the worst problem, and the states of all engines.
-fn headline(engines: &[EngineView], findings: &[Finding], is_watching: bool, cause: &str) -> String {
-    if engines.is_empty() {
-        return "Not serving: the gateway has no engines.".to_owned();
-    }
+fn headline(
+    engines: &[EngineView],
+    unready: Option<Unready>,
+    findings: &[Finding],
+    is_watching: bool,
+    cause: &str,
+) -> String {
     let reaches_clients =
         |it: &Finding| it.ended_ms.is_none() && it.not_excluded.is_some_and(|why| why != NotExcluded::Drained);
-    let state = if !engines.iter().any(takes_requests) {
-        if engines.iter().any(is_asleep) { "Holding requests until an engine wakes" } else { "Not serving" }
-    } else if is_watching {
+    let state = if is_watching && engines.iter().any(takes_requests) {
         "Watching"
+    } else if let Some(outage) = outage(engines, unready) {
+        outage
+    } else if unready.is_some() || !engines.iter().any(takes_requests) {
+        "Holding requests until an engine wakes"
     } else if findings.iter().any(reaches_clients) {
         "Serving, with wrong answers"
     } else {
         "Serving"
     };
+    if engines.is_empty() {
+        return format!("{state}.");
+    }
     format!("{state}.{cause} {}.", engines::summary(engines))
 }
 
