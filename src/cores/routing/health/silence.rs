@@ -76,8 +76,13 @@ impl Silence {
         self.position(choice).and_then(|at| self.awaited.get(at)).is_some_and(|it| it.due < now)
     }
 
-    /// Keeps a request from being overdue, because it waits for something other than the endpoint.
+    /// Keeps a request from being overdue, because it waits for something other than the endpoint. The time that it has
+    /// already waited no longer counts either, unless that has led to a verdict, which only a check or a response ends.
     pub(crate) fn excuse(&mut self, choice: u64) {
+        if !self.is_silent() && self.oldest().is_some_and(|oldest| oldest.choice == choice) {
+            self.overdue_ms = 0;
+            self.first_overdue = None;
+        }
         if let Some(awaited) = self.position(choice).and_then(|at| self.awaited.get_mut(at)) {
             awaited.due = Mono(u64::MAX);
         }

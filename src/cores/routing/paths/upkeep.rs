@@ -28,24 +28,30 @@ impl Paths {
             self.estimates.retain_paths(|path| cx.engines.has_path(path));
             self.judge(cx.now);
         }
-        self.excuse_waiting_legs();
+        self.excuse_waiting_legs(cx);
         self.remedies.refresh_risks(cx.engines, &self.estimates, prs_limit);
     }
 
     /// Keeps a rank from counting as silent just because one of its legs is waiting on a bad path. The rank is excused
-    /// if it has completed a later transfer, or if the fault is known to lie elsewhere. This also covers transfers that
-    /// are not late yet, because the rank's silence timeout may expire first.
-    fn excuse_waiting_legs(&mut self) {
+    /// if it has completed a later transfer, or if the fault is known to lie elsewhere or in its link. This also covers
+    /// transfers that are not late yet, because the rank's silence timeout may expire first.
+    fn excuse_waiting_legs(&mut self, cx: Context<'_>) {
         for transfer in self.transfers.all_in_flight() {
             if transfer.reported == Reported::Nothing && !self.estimates.is_late(transfer.path) {
                 continue;
             }
             let gray = self.estimates.worst(transfer.path).filter(|it| it.condition == PathCondition::Gray);
+            // A decode engine that hangs also looks like a link that loses transfers. A prefill leg that is still sending
+            // shows that the KV cache has not arrived, so the decode engine cannot have responded.
+            let sender = cx.engines.by_id(transfer.prefill.engine);
+            let is_sending = sender.is_some_and(|it| it.status.pairing.connector.protocol().prefill_awaits_transfer);
+            let awaits_link = gray.is_some_and(|it| is_sending || !it.suspect.harm.is_losing);
             for (side, rank, choice) in [
                 (Side::Prefill, transfer.prefill, transfer.prefill_choice),
                 (Side::Decode, transfer.decode, transfer.decode_choice),
             ] {
-                let is_elsewhere = gray.is_some_and(|it| it.part.side() != Some(side));
+                let is_elsewhere =
+                    gray.is_some_and(|it| it.part.side() != Some(side)) || side == Side::Decode && awaits_link;
                 if is_elsewhere || transfer.is_blocked() || self.transfers.has_overtaken(rank, transfer) {
                     self.signs_of_life.push(SignOfLife::Waits(rank, choice));
                 }

@@ -326,3 +326,27 @@ fn a_pool_of_aggregated_engines_has_no_records() {
     lab.run(1_000);
     assert_eq!((lab.gateway.fleet().pair_views(), lab.tests.len()), (vec![], 0));
 }
+
+#[test]
+fn requests_that_wait_on_a_gray_link_do_not_make_their_decode_engine_silent() {
+    for prefills in [&["p0"][..], &["p0", "p1"]] {
+        let mut engines = Vec::from_iter(prefills.iter().map(|name| (*name, prefill())));
+        engines.extend([("d0", decode()), ("d1", decode())]);
+        for (_, status) in &mut engines {
+            *status = ranked(sglang(unlimited(status.clone())), 0..1);
+            status.ranks[0].load.is_read = true;
+        }
+        let mut lab = Lab::new(Gateway::direct(engines));
+        lab.warm_up();
+        lab.set("d0", 100_000);
+        for prefill in prefills {
+            lab.begin_over((prefill, "d0"), BATCH, true);
+        }
+        lab.run(20_000);
+        assert_eq!(lab.findings().len(), 1);
+        for _ in 0..30 {
+            lab.transfer_over(("p0", "d1"));
+            assert!(lab.gateway.conditions().iter().all(|it| *it == "up"), "{prefills:?}: {:?}", lab.findings());
+        }
+    }
+}
