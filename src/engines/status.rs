@@ -132,6 +132,9 @@ pub struct EngineStatus {
     /// The facts that the polling gateway has from its configuration or from pod labels. An empty value removes a fact.
     #[serde(skip_serializing_if = "super::Facts::is_empty")]
     pub configured_facts: super::Facts,
+    /// The `decode.max_sessions` of the polling gateway, if it is set and the engine decodes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub configured_sessions: Option<u32>,
     /// The engine is healthy, but has no route that lists its models.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lacks_model_list: bool,
@@ -191,6 +194,16 @@ pub struct LinkFault {
 }
 
 impl EngineStatus {
+    /// Sets the engine's session limit, and divides it among its ranks. Each gets at least one, because 0 means no limit.
+    pub(crate) fn set_session_limit(&mut self, max_sessions: u32) {
+        let count = self.ranks.len() as u32;
+        self.load.max_sessions = max_sessions;
+        for (index, rank) in (0..).zip(&mut self.ranks) {
+            let share = max_sessions / count + u32::from(index < max_sessions % count);
+            rank.load.max_sessions = share.max(max_sessions.min(1));
+        }
+    }
+
     /// The worst NIC fault of the rank at this position.
     pub(crate) fn nic_fault(&self, rank: u16) -> Option<&NicFault> {
         self.nic_faults.iter().filter(|fault| fault.ranks.contains(&rank)).min_by_key(|fault| !fault.is_down)

@@ -250,14 +250,10 @@ impl StatusTracker {
         }
     }
 
-    /// Divides the engine's session limit among its ranks. Each gets at least one, because 0 means no limit.
     fn share_limits(&mut self, max_sessions: u32, has_metrics: bool) {
-        let count = self.status.ranks.len() as u32;
-        self.status.load.max_sessions = max_sessions;
+        self.status.set_session_limit(max_sessions);
         self.status.load.is_read = has_metrics;
-        for (index, rank) in (0..).zip(&mut self.status.ranks) {
-            let share = max_sessions / count + u32::from(index < max_sessions % count);
-            rank.load.max_sessions = share.max(max_sessions.min(1));
+        for rank in &mut self.status.ranks {
             rank.load.is_read = has_metrics;
         }
     }

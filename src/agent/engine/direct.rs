@@ -107,6 +107,8 @@ impl DirectEngine {
     fn update(&self, mut status: EngineStatus, poll_began: Mono) -> Input {
         status.has_key = self.credentials.key.is_some();
         status.configured_facts.clone_from(&self.spec.entry.facts);
+        status.configured_sessions =
+            self.spec.max_sessions.filter(|_| self.spec.roles.contains(&crate::base::model::Role::Decode));
         let name = self.spec.name.clone();
         let address = self.address();
         let credentials = self.credentials.clone();

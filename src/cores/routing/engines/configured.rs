@@ -10,18 +10,32 @@ pub(super) struct Configured {
     rack: Option<String>,
     facts: Facts,
     has_key: bool,
+    max_sessions: Option<u32>,
 }
 
 impl Configured {
     /// Takes the settings out of the gateway's own report.
     pub(super) fn take_from(status: &mut EngineStatus) -> Self {
-        Self { rack: status.rack.clone(), facts: std::mem::take(&mut status.configured_facts), has_key: status.has_key }
+        Self {
+            rack: status.rack.clone(),
+            facts: std::mem::take(&mut status.configured_facts),
+            has_key: status.has_key,
+            max_sessions: status.configured_sessions,
+        }
     }
 
     /// Adds the settings that an agent's report lacks.
     pub(super) fn complete(&self, status: &mut EngineStatus) {
         if status.rack.is_none() {
             status.rack.clone_from(&self.rack);
+        }
+        if status.has_default_limit
+            && let Some(limit) = self.max_sessions
+        {
+            // The engine's own limit still applies, if it has one.
+            let reported = status.load.max_sessions;
+            status.set_session_limit(if reported == 0 { limit } else { limit.min(reported) });
+            status.has_default_limit = false;
         }
         let facts = &mut status.pairing.facts;
         if self.facts.contains_key(REVISION) && !status.has_configured_revision {

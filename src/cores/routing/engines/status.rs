@@ -82,6 +82,7 @@ impl Engine {
             // Keep the previous models. A restarting engine lists none yet, but will serve the same ones again.
             status.models = std::mem::take(&mut self.status.models);
         }
+        self.configured.complete(&mut status);
         let ranks = std::mem::take(&mut status.ranks);
         let count = ranks.len().clamp(1, MAX_RANKS);
         if self.endpoints.len() != count {
@@ -116,7 +117,6 @@ impl Engine {
         if !is_same_version {
             self.learned_until = None;
         }
-        self.configured.complete(&mut status);
         let checkpoint = Checkpoint::of(&status);
         if !self.base_checkpoint.matches(checkpoint) {
             self.weights_changed_at = Some(now);

@@ -82,6 +82,16 @@ fn the_facts_from_the_gateways_configuration_outlast_a_takeover() {
 }
 
 #[test]
+fn the_gateways_session_limit_outlasts_a_takeover_unless_the_agent_has_its_own() {
+    for (has_default_limit, expected) in [(true, 2), (false, 8)] {
+        let mut gateway = Gateway::direct([("w0", EngineStatus { configured_sessions: Some(2), ..worker() })]);
+        agent_reports(&mut gateway, ranked(EngineStatus { has_default_limit, ..worker() }, 0..2));
+        let steps = [(); 9].map(|()| gateway.start(&short()));
+        assert_eq!(steps.iter().filter(|step| *step != "wait").count(), expected, "{steps:?}");
+    }
+}
+
+#[test]
 fn the_gateways_own_polls_are_ignored_while_an_agent_watches() {
     let mut gateway = Gateway::direct([("w0", worker())]);
     agent_reports(&mut gateway, worker());
