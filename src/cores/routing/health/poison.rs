@@ -25,6 +25,8 @@ pub(crate) const NEXT_POLL_MS: u64 = 750;
 /// before the crash, plus `NOTICED_WITHIN_MS`. This is safe because a request that crashes engines does so at about the
 /// same point each time.
 const OUTLIVED_FACTOR: u64 = 3;
+/// Two crashes came at the same point of a request if its run times differ by at most this many milliseconds.
+const SAME_POINT_MS: u64 = 250;
 
 /// An attempt of a request that has failed.
 #[derive(Clone, Copy)]
@@ -49,6 +51,13 @@ pub(crate) struct Suspicion {
     pub(super) turn_ms: u64,
     /// A trial that has lasted this many milliseconds has certainly passed it.
     pub(super) outlived_after_ms: u64,
+}
+
+impl Suspicion {
+    /// Whether all crashes came at the same point of the request, which rarely happens to a harmless one.
+    pub(super) fn is_prime(self) -> bool {
+        self.spread_ms <= SAME_POINT_MS
+    }
 }
 
 /// One failure of a request on an engine.

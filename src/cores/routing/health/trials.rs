@@ -3,6 +3,9 @@
 //! The likeliest suspect of a model goes first. The next one starts when the last has finished, or has passed the point
 //! at which its engines crashed before. Usually all suspects are harmless, so their wait has a limit, and then they
 //! start together. A crash proves nothing while another suspect is on the same engine.
+//!
+//! After a restart of all engines, a suspect that will probably crash them again goes last instead. The requests that
+//! have waited for that restart finish first, so that they need not wait for another.
 
 use std::collections::BTreeMap;
 
@@ -59,20 +62,39 @@ impl Suspect {
     }
 }
 
-/// The suspects by request. The limit on requests bounds their number.
+/// The keys are requests, so the limit on requests bounds both tables.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Trials(BTreeMap<u64, Suspect>);
+pub(crate) struct Trials {
+    suspects: BTreeMap<u64, Suspect>,
+    /// The unfinished requests that have waited for a restart, with their pools. They go before a prime suspect.
+    bystanders: BTreeMap<u64, Option<u64>>,
+}
 
 impl Trials {
+    /// Records that a request waits for a restart. A suspect's wait for its turn begins only once an engine is back.
+    pub(crate) fn await_restart(&mut self, request: u64, pool: Option<u64>, suspicion: Option<Suspicion>) {
+        self.end(request);
+        if !suspicion.is_some_and(Suspicion::is_prime) {
+            self.bystanders.insert(request, pool);
+        }
+    }
+
     /// Adds a suspect unless it is known, and returns whether it is its turn.
     pub(crate) fn may_start(&mut self, now: Mono, request: u64, pool: Option<u64>, suspicion: Suspicion) -> bool {
+        if suspicion.is_prime() {
+            self.bystanders.remove(&request);
+            if self.bystanders.values().any(|other| *other == pool) {
+                self.suspects.remove(&request);
+                return false;
+            }
+        }
         let stage = Stage::Waiting { ready_at: now.plus_ms(NEXT_POLL_MS), passed_at: None };
         let is_busy = self.of_pool(pool).any(|(_, other)| other.is_younger_than(now, other.suspicion.turn_ms));
-        let stage = self.0.get(&request).map_or(stage, |known| known.stage);
-        self.0.insert(request, Suspect { pool, suspicion, stage });
+        let stage = self.suspects.get(&request).map_or(stage, |known| known.stage);
+        self.suspects.insert(request, Suspect { pool, suspicion, stage });
         // The likeliest suspect may be unable to start, so the time behind it counts too.
         let is_turn = !is_busy && self.likeliest(pool) == Some(request);
-        let Some(own) = self.0.get_mut(&request) else { return true };
+        let Some(own) = self.suspects.get_mut(&request) else { return true };
         let Stage::Waiting { ready_at, passed_at } = &mut own.stage else { return true };
         if !is_turn {
             passed_at.get_or_insert(now);
@@ -90,7 +112,7 @@ impl Trials {
 
     /// Records that a leg of a request has been sent. It has no effect unless the request is a suspect.
     pub(crate) fn start(&mut self, now: Mono, request: u64, legs: Legs) {
-        let Some(own) = self.0.get_mut(&request) else { return };
+        let Some(own) = self.suspects.get_mut(&request) else { return };
         match &mut own.stage {
             Stage::Waiting { .. } => own.stage = Stage::Running { since: now, legs, has_company: false },
             Stage::Running { legs: known, .. } => *known = legs,
@@ -100,10 +122,12 @@ impl Trials {
     /// Ends the trial of a request that has failed. Returns whether it was on trial, with no other suspect on its
     /// engines.
     pub(crate) fn fail(&mut self, now: Mono, request: u64) -> bool {
-        let Some(own) = self.0.remove(&request) else { return false };
+        // A broken stream stays open while its continuation waits, so it must not be waited for.
+        self.bystanders.remove(&request);
+        let Some(own) = self.suspects.remove(&request) else { return false };
         let Stage::Running { legs: failed, has_company, .. } = own.stage else { return false };
         let mut is_alone = !has_company;
-        for other in self.0.values_mut().filter(|other| other.pool == own.pool) {
+        for other in self.suspects.values_mut().filter(|other| other.pool == own.pool) {
             let may_be_the_cause = other.may_crash(now);
             match &mut other.stage {
                 Stage::Waiting { ready_at, .. } => *ready_at = now.plus_ms(NEXT_POLL_MS),
@@ -120,7 +144,7 @@ impl Trials {
     /// Whether a suspect's trial has lasted longer than its earlier attempts, while another suspect on its engines has
     /// only just started or failed. The other is then the likelier cause of a crash.
     pub(crate) fn has_likelier_company(&self, now: Mono, request: u64) -> bool {
-        let Some(own) = self.0.get(&request) else { return false };
+        let Some(own) = self.suspects.get(&request) else { return false };
         let Stage::Running { legs, has_company, .. } = own.stage else { return false };
         if own.is_younger_than(now, own.suspicion.turn_ms.max(own.suspicion.longest_ms)) {
             return false;
@@ -132,16 +156,22 @@ impl Trials {
             })
     }
 
-    pub(crate) fn remove(&mut self, request: u64) {
-        self.0.remove(&request);
+    /// Records that a request is not a suspect.
+    pub(crate) fn acquit(&mut self, request: u64) {
+        self.suspects.remove(&request);
+    }
+
+    pub(crate) fn end(&mut self, request: u64) {
+        self.suspects.remove(&request);
+        self.bystanders.remove(&request);
     }
 
     pub(crate) fn is_running(&self, request: u64) -> bool {
-        self.0.get(&request).is_some_and(|suspect| !suspect.is_waiting())
+        self.suspects.get(&request).is_some_and(|suspect| !suspect.is_waiting())
     }
 
     fn of_pool(&self, pool: Option<u64>) -> impl Iterator<Item = (&u64, &Suspect)> {
-        self.0.iter().filter(move |(_, suspect)| suspect.pool == pool)
+        self.suspects.iter().filter(move |(_, suspect)| suspect.pool == pool)
     }
 
     fn likeliest(&self, pool: Option<u64>) -> Option<u64> {

@@ -482,7 +482,7 @@ impl RequestState {
         self.leave_queue(fleet, false);
         self.settle_charge(fleet, None);
         self.release_share(fleet);
-        fleet.trials_mut().remove(self.number);
+        fleet.trials_mut().end(self.number);
         fleet.unpin(self.pinned.take(), self.outcome == Outcome::Responding);
         match std::mem::replace(&mut self.stage, Stage::Done) {
             Stage::New | Stage::Waiting(_) | Stage::Done => {}

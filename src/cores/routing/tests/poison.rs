@@ -105,6 +105,33 @@ fn suspects_wait_for_each_other_for_at_most_fifteen_seconds() {
 }
 
 #[test]
+fn after_a_restart_the_waiting_work_finishes_before_a_prime_suspect_runs() {
+    let mut gateway = Gateway::direct([("w0", EngineStatus { is_pooled: true, ..unlimited(worker()) })]);
+    let harmless = gateway.begin(&long('a'), "aggregated w0");
+    let poison = gateway.after(5_000).begin(&long('b'), "aggregated w0");
+    crash(gateway.after(100), &[harmless, poison]);
+    gateway.after(20_000).change("w0", |status| status.state = State::Up);
+    gateway.hand_off();
+    wake(&mut gateway, 0, &[harmless, poison]);
+    crash(gateway.after(100), &[harmless, poison]);
+    let late = gateway.after(1_000).begin(&long('c'), "wait");
+    let requests = [harmless, poison, late];
+    assert_eq!(wake(&mut gateway, 20_000, &requests), NOBODY);
+
+    gateway.change("w0", |status| status.state = State::Up);
+    gateway.hand_off();
+    for ms in [0, 750, 20_000] {
+        wake(&mut gateway, ms, &requests);
+    }
+    assert_eq!(requests.map(|request| describe(gateway.step(request))), ["aggregated w0", "wait", "aggregated w0"]);
+    for request in [harmless, late] {
+        gateway.send(Input::FirstByte(request));
+        gateway.end(request);
+    }
+    assert_eq!([0, 750].map(|ms| wake(&mut gateway, ms, &[poison]).len()), [0, 1]);
+}
+
+#[test]
 fn the_clients_own_retries_count_also_when_the_crash_comes_mid_stream() {
     let mut gateway = pool_of_five();
     for (engine, cause) in [("w0", Cause::Disconnected), ("w1", Cause::ServerError), ("w2", Cause::ServerError)] {

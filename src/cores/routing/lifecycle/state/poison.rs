@@ -58,7 +58,7 @@ impl RequestState {
     /// Whether the request may start an attempt now. A suspect has to wait for its turn.
     pub(super) fn may_run_as_suspect(&self, fleet: &mut Dispatcher<'_>) -> bool {
         let Some(suspicion) = fleet.health.poison.suspicion(self.demand.fingerprint) else {
-            fleet.trials_mut().remove(self.number);
+            fleet.trials_mut().acquit(self.number);
             return true;
         };
         let pool = fleet.engines.pool_of(&self.demand);

@@ -82,11 +82,12 @@ impl RequestState {
             None => return self.pause(fleet, next, fleet.now.plus_ms(BACKOFF_MS)),
         }
         self.await_late_poll(fleet);
-        // A suspect's wait for its turn begins only once an engine is back.
         let awaits_restart =
             self.wait_ms() > 0 && self.awaits_restart(fleet, [&self.failed_prefill, &self.failed_decode]);
         if awaits_restart {
-            fleet.trials_mut().remove(self.number);
+            let pool = fleet.engines.pool_of(&self.demand);
+            let suspicion = fleet.health.poison.suspicion(self.demand.fingerprint);
+            fleet.trials_mut().await_restart(self.number, pool, suspicion);
         } else if !self.may_run_as_suspect(fleet) {
             return self.pause(fleet, next, fleet.now.plus_ms(BACKOFF_MS));
         }
