@@ -66,6 +66,7 @@ mod socket_frames;
 mod stall;
 mod stalled_stop;
 mod state;
+mod stored_responses;
 mod stream_start;
 mod token_counts;
 mod tokenizer;
@@ -73,6 +74,7 @@ mod traces;
 mod transfers;
 mod uploads;
 mod upstream;
+mod verdicts;
 mod websocket;
 mod workers;
 
@@ -180,7 +182,6 @@ fn start_shared(
         log,
         name_key: RandomState::new(),
         node,
-        started: tokio::time::Instant::now(),
         classes: Mutex::default(),
         config,
         pool: EngineClient::new(current.gateway_options.connect_timeout()),
@@ -196,11 +197,12 @@ fn start_shared(
         spans,
         probes,
     });
-    let [for_tests, for_reports, for_checks, for_pauses] = [(); 4].map(|()| Arc::downgrade(&shared));
+    let [for_tests, for_reports, for_checks, for_pauses, for_verdicts] = [(); 5].map(|()| Arc::downgrade(&shared));
     tokio::spawn(restarting("test transfers", move || transfers::test(for_tests.clone())));
     tokio::spawn(restarting("reports of gray pairs", move || transfers::report(for_reports.clone())));
     tokio::spawn(restarting("measurement of pauses", move || pauses::measure(for_pauses.clone())));
     tokio::spawn(restarting("output checks", move || checks::run(for_checks.clone())));
+    tokio::spawn(restarting("reports of wrong output", move || verdicts::report(for_verdicts.clone())));
     tokio::spawn(vital("trace export", traces::export(Arc::downgrade(&shared), unsent)));
     shared
 }

@@ -17,8 +17,8 @@ use crate::rpc::gray_pair::GrayPair;
 
 /// How often a gateway repeats its report. A gateway that has sent no report for `EXPIRY` is assumed to be gone.
 pub(super) const REPEAT_INTERVAL: Duration = Duration::from_secs(2);
-const EXPIRY: Duration = Duration::from_secs(10);
-const MAX_GATEWAYS: usize = 256;
+pub(super) const EXPIRY: Duration = Duration::from_secs(10);
+pub(super) const MAX_GATEWAYS: usize = 256;
 
 pub(crate) struct PairReports {
     cores: Arc<Cores>,

@@ -19,6 +19,7 @@ use crate::metrics::Metrics;
 use crate::pair_reports::PairReports;
 use crate::store::Store;
 use crate::traffic::state::TrafficState;
+use crate::wrong_output::WrongOutput;
 
 pub struct Parts {
     pub cores: Arc<Cores>,
@@ -38,6 +39,7 @@ pub struct Parts {
     pub(crate) nics: watch::Sender<Vec<Nic>>,
     pub(crate) kv_network: Arc<KvNetwork>,
     pub(crate) pair_reports: Arc<PairReports>,
+    pub(crate) wrong_output: WrongOutput,
 }
 
 impl Parts {
@@ -57,6 +59,7 @@ impl Parts {
             nics: watch::Sender::default(),
             kv_network: Arc::default(),
             pair_reports: Arc::new(PairReports::new(cores.clone())),
+            wrong_output: WrongOutput::default(),
             cores,
             console,
         }

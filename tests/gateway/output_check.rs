@@ -45,11 +45,15 @@ impl Host {
 
     /// Runs `seamctl`, and returns its status and standard output.
     async fn seamctl(&self, words: &str) -> (i32, String) {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_seamctl"));
-        command.args(words.split(' ')).arg("--agent").arg(format!("http://{}", self.agent.api_addr()));
-        let done = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();
-        (done.status.code().unwrap(), String::from_utf8(done.stdout).unwrap())
+        seamctl_at(self.agent.api_addr(), words).await
     }
+}
+
+async fn seamctl_at(api: std::net::SocketAddr, words: &str) -> (i32, String) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_seamctl"));
+    command.args(words.split(' ')).arg("--agent").arg(format!("http://{api}"));
+    let done = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();
+    (done.status.code().unwrap(), String::from_utf8(done.stdout).unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -220,6 +224,30 @@ async fn a_verdict_reaches_the_other_gateways_and_the_agents_choice() {
     end(gateways.into_iter().chain([p0, d0, d1])).await;
 }
 
+/// The decode host that an agent advises if the caller excludes `other`.
+async fn advice(agent: &Host, other: &str) -> Value {
+    let request = json!({"workload": "batch", "kv_bytes": 1_024, "exclude": [other], "dry_run": true});
+    agent.client.post::<Value>("/v1/route", &request).await.unwrap()["chosen"]["node"].clone()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn another_router_is_not_advised_to_use_a_host_with_wrong_output_until_it_recovers() {
+    let mut mesh = Mesh::new();
+    let (p0, d0, d1) =
+        (mesh.host("p0", "prefill").await, mesh.host("d0", "decode").await, mesh.host("d1", "decode").await);
+    let gateway = mesh.gateway().await;
+    gateway.knows(3).await;
+    until("d0 is advised", async || advice(&p0, "d1").await == "d0").await;
+    d0.engine().set_faults(|faults| faults.garble = true);
+    let _: Value = gateway.client.post("/v1/checks", &json!({"is_quick": true})).await.unwrap();
+    gateway.finds(&["d0 gives wrong output".to_owned()]).await;
+    until("d0 is not advised", async || advice(&p0, "d1").await.is_null()).await;
+    until("d1 is advised", async || advice(&p0, "d0").await == "d1").await;
+    d0.engine().clear_faults();
+    until("d0 is advised again", async || advice(&p0, "d1").await == "d0").await;
+    end([gateway, p0, d0, d1]).await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_status_says_what_an_engine_is_doing_that_has_not_failed() {
     let mut loading = aggregated();
@@ -237,6 +265,35 @@ async fn the_status_says_what_an_engine_is_doing_that_has_not_failed() {
     assert_eq!((&engines[0]["state"], &engines[0]["down_reason"]), (&json!("dead"), &json!("stopping")));
     engine.kill().await;
     begins("Not serving. 1 engine: 1 dead.").await;
+    gateway.ends().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_status_does_not_say_serving_while_the_gateway_is_drained_or_stopping() {
+    let engine = Engine::start(aggregated()).unwrap();
+    let gateway = Host::direct(&[(&engine, Both)], &["gateway.notice=1h"]).await;
+    gateway.seamctl("drain").await;
+    let (status, text) = gateway.seamctl("status --require-serving").await;
+    assert!(status == 1 && text.starts_with("Not serving: the gateway is drained."), "{text}");
+    let _: Value = gateway.documented("/v1/status", "Status").await;
+    gateway.seamctl("undrain").await;
+    assert_eq!(gateway.seamctl("status --require-serving").await.0, 0);
+
+    let api = gateway.agent.api_addr();
+    let is_shown = async || seamctl_at(api, "status").await.1.starts_with("Not serving: the gateway is stopping.");
+    tokio::select! {
+        _ = gateway.agent.shutdown() => panic!("the notice period has not ended"),
+        () = until("the status shows the stop", is_shown) => {}
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_status_does_not_say_serving_while_no_engine_can_serve_without_a_partner() {
+    let engine = Engine::start(Options { kind: Kind::Sglang, role: Role::Prefill, ..options() }).unwrap();
+    let gateway = Host::direct(&[(&engine, Prefill)], &[]).await;
+    assert_eq!(crate::support::http::get(&gateway.url(), "/readiness").await.unwrap().status, 503);
+    let (status, text) = gateway.seamctl("status --require-serving").await;
+    assert!(status == 1 && text.starts_with("Not serving.") && text.contains("1 up"), "{text}");
     gateway.ends().await;
 }
 

@@ -23,8 +23,7 @@ use self::registration::Registration;
 use super::address::{resolve, unresolved};
 use super::credentials;
 use super::discovery::{Discovery, PodEngine, Settings};
-use super::poller::Poller;
-use super::poller::initial_status;
+use super::poller::{Poller, initial_status};
 use super::shared::SharedPolls;
 use crate::actors::handles::Cores;
 use crate::console::Console;
@@ -111,6 +110,8 @@ impl DirectEngine {
     fn update(&self, mut status: EngineStatus, poll_began: Mono) -> Input {
         status.has_key = self.credentials.key.is_some();
         status.configured_facts.clone_from(&self.spec.entry.facts);
+        status.configured_sessions =
+            self.spec.max_sessions.filter(|_| self.spec.roles.contains(&seam_types::model::Role::Decode));
         let name = self.spec.name.clone();
         let address = self.address();
         let credentials = self.credentials.clone();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::http::HeaderMap;
 use seam_cores::policy::limits::Limits;
-use seam_router::{Class, QueueTerms};
+use seam_router::{Class, ClientSalt, QueueTerms};
 use seam_types::core::{Mono, Now};
 use seam_types::model::{Workload, WorkloadName};
 use tokio::sync::Notify;
@@ -41,6 +41,8 @@ pub(super) struct Caller {
     pub(super) deadline: Option<Mono>,
     /// The gateway has given the request its client's cache salt.
     pub(super) has_salt: bool,
+    /// The client to which the response belongs, if the engine may store it and the gateway tells clients apart.
+    pub(super) response_owner: Option<Arc<ClientSalt>>,
     /// The request's calls in flight to engines. Set only if the client gets keep-alive comments.
     pub(super) calls: Option<EngineCalls>,
     /// Set for a request that is served in parts. Notified when a part has finished its prefill and starts generating.

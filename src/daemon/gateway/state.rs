@@ -9,7 +9,6 @@ use seam_config::{AgentConfig, GatewayConfig, GatewayOptions};
 use seam_router::{EngineId, RequestProfile, ResumeMode, Span, TimedRequest};
 use seam_types::model::{NodeName, Workload, WorkloadName};
 use tokio::sync::{Notify, Semaphore, mpsc, watch};
-use tokio::time::Instant;
 
 use super::decisions::Decisions;
 use super::handles::GatewayHandle;
@@ -30,7 +29,6 @@ pub(super) struct Gateway {
     pub(super) log: Arc<Log>,
     pub(super) decisions: Decisions,
     pub(super) node: NodeName,
-    pub(super) started: Instant,
     /// The random key of the hash (SipHash) that turns the numbers of requests into their names.
     pub(super) name_key: RandomState,
     pub(super) config: watch::Receiver<Arc<AgentConfig>>,

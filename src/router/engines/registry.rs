@@ -13,6 +13,7 @@ use super::catalog::Catalog;
 use super::endpoint::Endpoint;
 use super::engine::Engine;
 use super::lockstep::Siblings;
+use super::notes::ReceivedNotes;
 use super::restrictions::Restrictions;
 use super::target::{Contact, EndpointId, EngineId, Target};
 use crate::request::RequestProfile;
@@ -35,6 +36,8 @@ pub struct Engines {
     /// The part of `decode_hosts` that has reported no engine yet.
     pub unreported_hosts: BTreeSet<NodeName>,
     pub restrictions: Restrictions,
+    #[serde(default)]
+    pub(super) received_notes: ReceivedNotes,
     pub(crate) first_status_at: Option<Mono>,
     /// The engines at these addresses count as draining, because their pods are not ready or are terminating.
     pub(super) unready_pods: BTreeSet<SocketAddr>,

@@ -82,6 +82,7 @@ impl Engine {
             // Keep the previous models. A restarting engine lists none yet, but will serve the same ones again.
             status.models = std::mem::take(&mut self.status.models);
         }
+        self.configured.complete(&mut status);
         let ranks = std::mem::take(&mut status.ranks);
         let count = ranks.len().clamp(1, MAX_RANKS);
         if self.endpoints.len() != count {
@@ -116,7 +117,6 @@ impl Engine {
         if !is_same_version {
             self.learned_until = None;
         }
-        self.configured.complete(&mut status);
         let checkpoint = Checkpoint::of(&status);
         if !self.base_checkpoint.matches(checkpoint) {
             self.weights_changed_at = Some(now);
@@ -145,10 +145,14 @@ impl Engine {
 
     /// Makes later requests miss everything that the engine has cached so far.
     pub(crate) fn abandon_cache(&mut self) {
+        self.enter_cache_epoch(self.cache_epoch.saturating_add(1));
+    }
+
+    pub(super) fn enter_cache_epoch(&mut self, epoch: u32) {
         self.endpoints.iter_mut().for_each(|rank| rank.forget_prefixes());
         // Both engines of a pair must find a shared cache's blocks under the same salt.
         if self.status.pairing.connector != Connector::SharedCache {
-            self.cache_epoch += 1;
+            self.cache_epoch = epoch;
             self.refresh_contact(self.contact.credentials.clone());
         }
     }

@@ -82,11 +82,12 @@ impl RequestState {
             None => return self.pause(fleet, next, fleet.now.plus_ms(BACKOFF_MS)),
         }
         self.await_late_poll(fleet);
-        // A suspect's wait for its turn begins only once an engine is back.
         let awaits_restart =
             self.wait_ms() > 0 && self.awaits_restart(fleet, [&self.failed_prefill, &self.failed_decode]);
         if awaits_restart {
-            fleet.trials_mut().remove(self.number);
+            let pool = fleet.engines.pool_of(&self.demand);
+            let suspicion = fleet.health.poison.suspicion(self.demand.fingerprint);
+            fleet.trials_mut().await_restart(self.number, pool, suspicion);
         } else if !self.may_run_as_suspect(fleet) {
             return self.pause(fleet, next, fleet.now.plus_ms(BACKOFF_MS));
         }
@@ -107,6 +108,9 @@ impl RequestState {
         }
         if awaits_restart {
             return self.wait(fleet, next, WaitReason::Engine);
+        }
+        if self.error_from.is_some() && self.failures > 0 && self.has_failed_on_all_decodes(fleet) {
+            return self.reject_aggregated(fleet, NotSplit::NoPath);
         }
         self.claim_share(fleet, lane, claim);
         if matches!(self.failed_decode.admission, Admission::Normal | Admission::Backlog) {
