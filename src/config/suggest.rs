@@ -1,15 +1,13 @@
 //! "Did you mean" suggestions for unknown keys.
 
+use seam_types::suggest::nearest;
+
 /// Formats the error for the key `unknown`. It lists the `known` keys, and suggests the most similar one if that is
 /// close enough.
 pub fn unknown_key(unknown: &str, known: &[&str]) -> String {
     let unknown: String = unknown.chars().take(80).collect();
-    let nearest = known
-        .iter()
-        .map(|name| (strsim::damerau_levenshtein(&unknown, name), *name))
-        .min()
-        .filter(|(distance, name)| *distance <= name.len().max(4) / 2);
-    let hint = nearest.map(|(_, name)| format!("; did you mean `{name}`?")).unwrap_or_default();
+    let nearest = nearest(&unknown, known, |len| len.max(4) / 2);
+    let hint = nearest.map(|name| format!("; did you mean `{name}`?")).unwrap_or_default();
     format!("unknown key `{unknown}`{hint} (known: {})", known.join(", "))
 }
 

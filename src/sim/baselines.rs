@@ -128,11 +128,10 @@ impl UnknownPolicy {
     fn named(text: &str) -> Self {
         let found: String = text.chars().take(80).collect();
         let wanted = found.to_lowercase().replace('-', "_");
-        let distance = |policy: Policy| strsim::damerau_levenshtein(policy.as_str(), &wanted);
-        let nearest = Policy::ALL.iter().copied().min_by_key(|policy| distance(*policy));
-        let nearest = nearest.filter(|policy| distance(*policy) <= 1 + policy.as_str().len() / 4);
-        let hint = nearest.map(|policy| format!("; the nearest is {policy}")).unwrap_or_default();
         let allowed: Vec<&str> = Policy::ALL.iter().map(|policy| policy.as_str()).collect();
+        let name = seam_types::suggest::nearest(&wanted, &allowed, |len| 1 + len / 4);
+        let nearest = Policy::ALL.iter().copied().find(|policy| Some(policy.as_str()) == name);
+        let hint = nearest.map(|policy| format!("; the nearest is {policy}")).unwrap_or_default();
         Self { found, nearest, hint, allowed: allowed.join(", ") }
     }
 }

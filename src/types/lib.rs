@@ -11,4 +11,5 @@ pub mod model;
 pub mod page;
 pub mod sse;
 pub mod stats;
+pub mod suggest;
 pub mod sweep;

@@ -73,9 +73,7 @@ impl FromStr for KvModel {
             return Ok(*model);
         }
         let names = MODELS.map(|model| model.name);
-        let distance = |name: &str| strsim::damerau_levenshtein(name, &wanted);
-        let nearest = names.iter().copied().min_by_key(|name| distance(name));
-        let nearest = nearest.filter(|name| distance(name) <= name.len() / 3);
+        let nearest = seam_types::suggest::nearest(&wanted, &names, |len| len / 3);
         let hint = nearest.map(|name| format!(" (did you mean {name}?)")).unwrap_or_default();
         Err(UnknownModel { found, nearest, hint, allowed: names.join(", ") })
     }

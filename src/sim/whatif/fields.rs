@@ -120,9 +120,6 @@ fn shown(text: &str) -> String {
 pub(super) fn one_of(found: &str, known: &[impl AsRef<str>]) -> String {
     let names: Vec<&str> = known.iter().map(AsRef::as_ref).collect();
     let all = names.join(", ");
-    // Skip the edit distance for a very long name. It takes quadratic time, and no known name would be close.
-    let distance = |name: &str| if found.len() > 80 { usize::MAX } else { strsim::damerau_levenshtein(found, name) };
-    let near = |name: &str| distance(name) <= 1 + name.len() / 4;
-    let nearest = names.into_iter().filter(|name| near(name)).min_by_key(|name| distance(name));
+    let nearest = seam_types::suggest::nearest(found, &names, |len| 1 + len / 4);
     nearest.map_or_else(|| format!("one of {all}"), |name| format!("{name} (nearest), or one of {all}"))
 }
