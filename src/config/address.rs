@@ -6,7 +6,10 @@ use serde::{Deserialize, Deserializer, de::Error};
 
 /// Parses a local address to listen on.
 pub(super) fn bind<'de, D: Deserializer<'de>>(from: D) -> Result<SocketAddr, D::Error> {
-    let text = String::deserialize(from)?;
+    parse(&String::deserialize(from)?).map_err(Error::custom)
+}
+
+pub(super) fn parse(text: &str) -> Result<SocketAddr, String> {
     // `localhost` is the only name that needs no DNS lookup.
     let address = match text.strip_prefix("localhost:") {
         Some(port) => format!("127.0.0.1:{port}").parse(),
@@ -15,7 +18,7 @@ pub(super) fn bind<'de, D: Deserializer<'de>>(from: D) -> Result<SocketAddr, D::
     address.map_err(|_| {
         let found: String = text.chars().take(80).collect();
         let allowed = "an IP address of this host and a port, such as \"0.0.0.0:7985\" or \"[::]:7985\"";
-        Error::custom(format!("found {found:?}, allowed {allowed}"))
+        format!("found {found:?}, allowed {allowed}")
     })
 }
 

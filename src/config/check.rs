@@ -1,8 +1,8 @@
 //! Validates value ranges and cross-key rules, after parsing.
 
-pub(super) mod added;
+mod engines;
+mod gateway;
 pub(super) mod plan;
-mod serving;
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -11,11 +11,13 @@ use std::time::Duration;
 
 use seam_cores::health::Thresholds;
 use seam_cores::health::score::ThresholdField;
-use seam_io::net::HostPort;
+use seam_cores::kv_network::ports::MAX_PORTS;
+use seam_io::net::{HostPort, MAX_RENEWAL_INTERVAL};
 use seam_io::transport::mock::{Faults, InvalidFaults};
 use seam_types::model::{BackendKind, Mover, NodeName, PAGE_BYTES, Profile, Role};
 
-use super::{Config, EngineEntry, EngineKind, PolicyConfig, Problem, RailConfig, format_size};
+use super::units::{Size, Span};
+use super::{CapacityKind, Config, EngineEntry, PolicyConfig, Problem, RailConfig, WorkloadConfig, format_size};
 
 const MAX_SEEDS: usize = 64;
 const MAX_RAILS: usize = 64;
@@ -32,22 +34,17 @@ const FILE_BYTES: (u64, u64) = (64 << 10, 4 << 30);
 /// transfer to drain, and then up to 5 s more before it disconnects the peer.
 const MIN_UNREVOCABLE_FENCE: Duration = Duration::from_secs(10);
 
-/// The settings that these checks depend on, but that `Config` has no fields for.
-#[derive(Clone, Copy, Default)]
-pub(super) struct AddedFacts {
-    pub(super) has_secret: bool,
-    pub(super) has_tenant_header: bool,
-}
-
 /// Returns all problems of `config`.
-pub(super) fn check(config: &Config, added: AddedFacts) -> Vec<Problem> {
+pub(super) fn check(config: &Config) -> Vec<Problem> {
     let mut checks = Checks::default();
     node(&mut checks, config);
     mesh(&mut checks, config);
-    tls(&mut checks, config, added.has_secret);
+    tls(&mut checks, config);
+    secret(&mut checks, config);
     api(&mut checks, config);
-    serving::engine(&mut checks, config);
-    serving::gateway(&mut checks, config, added.has_tenant_header);
+    engines::engine(&mut checks, config);
+    engines::engines(&mut checks, config);
+    gateway::gateway(&mut checks, config);
     decode(&mut checks, config);
     rails(&mut checks, config);
     probe(&mut checks, config);
@@ -57,13 +54,15 @@ pub(super) fn check(config: &Config, added: AddedFacts) -> Vec<Problem> {
     checks.between("metrics.max_paths", config.metrics.max_paths, 0, 100_000);
     journal(&mut checks, config);
     records(&mut checks, config);
+    checks.between("nics.probes_per_s", config.nics.probes_per_s, 0, 1_000);
+    checks.at_most("nics.kv", config.nics.kv.len(), MAX_PORTS);
     checks.0
 }
 
 /// Returns all problems of an engine that is added at run time.
 pub(super) fn check_entry(entry: &EngineEntry) -> Vec<Problem> {
     let mut checks = Checks::default();
-    serving::entry(&mut checks, "engine", entry);
+    engines::entry(&mut checks, "engine", entry);
     checks.0
 }
 
@@ -152,11 +151,11 @@ fn mesh(checks: &mut Checks, config: &Config) {
     }
 }
 
-fn tls(checks: &mut Checks, config: &Config, has_secret: bool) {
+fn tls(checks: &mut Checks, config: &Config) {
     let tls = &config.tls;
     let files = [("tls.ca", &tls.ca), ("tls.cert", &tls.cert), ("tls.key", &tls.key)];
     let given = files.iter().filter(|(_, path)| path.is_some()).count();
-    if has_secret {
+    if config.uses_secret() {
         checks.require(!tls.has_certificates(), "tls.secret_file", || {
             "a secret cannot be combined with tls.dev, tls.ca, tls.cert or tls.key; use only one kind of credentials"
                 .to_owned()
@@ -186,6 +185,25 @@ fn tls(checks: &mut Checks, config: &Config, has_secret: bool) {
     });
 }
 
+fn secret(checks: &mut Checks, config: &Config) {
+    if let Some(path) = &config.tls.secret_file {
+        let text = path.to_string_lossy();
+        checks.require(!text.is_empty(), "tls.secret_file", || "found \"\", allowed the path of a file".to_owned());
+        // Reject a secret given in place of the path, because paths are logged and printed.
+        let is_secret =
+            text.split("seam1_").skip(1).any(|rest| rest.bytes().take_while(u8::is_ascii_hexdigit).count() >= 16);
+        checks.require(!is_secret, "tls.secret_file", || {
+            "found a secret, allowed the path of a file; SEAM_SECRET takes the secret itself".to_owned()
+        });
+    }
+    if let Some(Span(interval)) = config.tls.renew_every {
+        checks.duration_between("tls.renew_every", interval, SECOND, MAX_RENEWAL_INTERVAL);
+        checks.require(config.uses_secret(), "tls.renew_every", || {
+            "requires a cluster secret: the agent renews only certificates that it issues from one".to_owned()
+        });
+    }
+}
+
 fn api(checks: &mut Checks, config: &Config) {
     let api = &config.api;
     checks.require(api.bind.ip().is_loopback() || api.token_file.is_some(), "api.token_file", || {
@@ -200,25 +218,30 @@ fn decode(checks: &mut Checks, config: &Config) {
         });
         return;
     };
-    if !config.has_role(Role::Decode) {
+    let is_limit_of_gateway = config.gateway.is_some() && decode.is_only_session_limit();
+    if !config.has_role(Role::Decode) && !is_limit_of_gateway {
         return checks.refuse("decode", "found the section, but node.roles does not include decode");
     }
-    checks.between("decode.max_sessions", decode.max_sessions, 1, 1_000_000);
-    checks.above("decode.soft_fraction", decode.soft_fraction, 0.0, 1.0);
-    checks.size_between("decode.kv_bytes", decode.kv_bytes, PAGE_BYTES, MAX_ARENA_BYTES);
-    match decode.engine.kind {
-        EngineKind::Static | EngineKind::Api => {
-            checks.require(decode.engine.url.is_none(), "decode.engine.url", || {
-                "has no effect; remove it, and give the URL of an engine as engine.url".to_owned()
-            });
-        }
-        EngineKind::Vllm | EngineKind::Sglang => {
-            checks.refuse("decode.engine.kind", "not available in this version; allowed static, api");
+    checks.between("decode.max_sessions", decode.max_sessions(), 1, 1_000_000);
+    checks.above("decode.soft_fraction", decode.soft_fraction(), 0.0, 1.0);
+    checks.size_between("decode.kv_bytes", decode.kv_bytes(), PAGE_BYTES, MAX_ARENA_BYTES);
+    if let Some(engine) = &decode.engine
+        && !config.has_engine()
+    {
+        match engine.kind {
+            CapacityKind::Static | CapacityKind::Api => {
+                checks.require(engine.url.is_none(), "decode.engine.url", || {
+                    "has no effect; remove it, and give the URL of an engine as engine.url".to_owned()
+                });
+            }
+            CapacityKind::Vllm | CapacityKind::Sglang => {
+                checks.refuse("decode.engine.kind", "not available in this version; allowed static, api");
+            }
         }
     }
-    if let (Mover::Seam, Some(arena)) = (config.transfer.mover, &config.arena) {
-        checks.require(decode.kv_bytes <= arena.size, "decode.kv_bytes", || {
-            format!("found {}, allowed at most arena.size ({})", format_size(decode.kv_bytes), format_size(arena.size))
+    if let (Mover::Seam, Some(arena), Some(Size(kv_bytes))) = (config.transfer.mover, &config.arena, decode.kv_bytes) {
+        checks.require(kv_bytes <= arena.size, "decode.kv_bytes", || {
+            format!("found {}, allowed at most arena.size ({})", format_size(kv_bytes), format_size(arena.size))
         });
     }
 }
@@ -270,7 +293,7 @@ fn rails(checks: &mut Checks, config: &Config) {
         if let Some(level) = rail.verbs.as_ref().and_then(|verbs| verbs.service_level) {
             checks.between(&key("verbs.service_level"), level, 0, 15);
         }
-        checks.above(&key("bandwidth_gbps"), rail.bandwidth_gbps, 0.0, 100_000.0);
+        checks.above(&key("bandwidth_gbps"), rail.bandwidth_gbps(), 0.0, 100_000.0);
         if let Some(faults) = &rail.faults {
             check_faults(checks, &key("faults"), rail, faults);
         }
@@ -321,6 +344,22 @@ fn policy(checks: &mut Checks, policy: &PolicyConfig, probe_interval: Duration) 
         if let Err(detail) = workload.workload().validate() {
             let (name, detail) = detail.split_once(": ").unwrap_or(("name", &detail));
             checks.refuse(format!("{key}.{}", name.trim_end_matches("_ms")), detail);
+        }
+        class_limits(checks, &key, workload);
+    }
+}
+
+fn class_limits(checks: &mut Checks, key: &str, class: &WorkloadConfig) {
+    if class.jitter_limit.is_some() && class.jitter_tolerance.is_some() {
+        checks.refuse(format!("{key}.jitter_limit"), "found jitter_tolerance too, allowed only one of the two");
+    }
+    for (name, value, min) in [
+        ("transfer_sla", class.transfer_sla, SECOND / 1_000),
+        ("jitter_limit", class.jitter_limit, SECOND / 1_000),
+        ("wait", class.wait, Duration::ZERO),
+    ] {
+        if let Some(Span(duration)) = value {
+            checks.duration_between(&format!("{key}.{name}"), duration, min, 24 * HOUR);
         }
     }
 }

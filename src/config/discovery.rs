@@ -97,7 +97,7 @@ impl DiscoveryConfig {
         }
         let mut table = self.engine.clone();
         table.insert("url".to_owned(), if table.contains_key("ca") { "https://pod" } else { "http://pod" }.into());
-        table.try_into().map_err(|error: toml::de::Error| error.to_string().trim().replace('\n', " "))
+        EngineEntry::from_table(&table).map_err(|error| error.to_string().trim().replace('\n', " "))
     }
 }
 
@@ -124,11 +124,11 @@ impl EngineSpec {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::AgentConfig;
+    use crate::Config;
 
-    fn load(keys: &str) -> Result<AgentConfig, String> {
+    fn load(keys: &str) -> Result<Config, String> {
         let text = format!("[node]\nname = 'g'\nroles = ['router']\n[tls]\ndev = true\n[gateway.discovery]\n{keys}");
-        AgentConfig::from_toml(&text, "g.toml").map_err(|error| error.to_string())
+        Config::from_toml(&text, "g.toml").map_err(|error| error.to_string())
     }
 
     #[test]
@@ -140,7 +140,7 @@ mod tests {
             ("prefill_selector = 'role='\ndecode_selector = 'role=d'", "role"),
             ("prefill_selector = 'a=1'\ndecode_selector = 'b=1'", ""),
         ] {
-            assert_eq!(load(keys).unwrap().gateway_options.discovery.unwrap().common_selector(), common);
+            assert_eq!(load(keys).unwrap().gateway.unwrap().discovery.unwrap().common_selector(), common);
         }
     }
 
@@ -179,9 +179,9 @@ mod tests {
     #[test]
     fn an_engine_has_the_shared_keys_and_the_address_of_its_pod() {
         let config = load("selector = 'a=1'\nengine = { ca = '/ca', token_file = '/key' }").unwrap();
-        let reloaded = AgentConfig::from_toml(&config.to_toml(), "--check").unwrap();
-        assert_eq!(reloaded.gateway_options, config.gateway_options);
-        let template = config.direct_engine(reloaded.gateway_options.discovery.unwrap().engine_template().unwrap());
+        let reloaded = Config::from_toml(&config.to_toml(), "--check").unwrap();
+        assert_eq!(reloaded.gateway, config.gateway);
+        let template = config.direct_engine(reloaded.gateway.unwrap().discovery.unwrap().engine_template().unwrap());
         let socket = "[fd00::7]:8000".parse().unwrap();
         let spec = template.for_pod("p".parse().unwrap(), EngineRole::Prefill, socket, Some(9)).unwrap();
         assert_eq!(spec.address.to_string(), "https://[fd00::7]:8000");

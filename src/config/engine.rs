@@ -1,21 +1,20 @@
 //! `[engine]`: the inference engine beside an agent.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use seam_engines::{Connector, EngineKind, Facts};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::EngineUrl;
-use super::units::{duration, size};
+use super::units::{Span, size};
+use super::{EngineUrl, Rack};
 
 /// `[engine]`: the inference engine beside this agent.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LocalEngineConfig {
     /// The engine's kind.
-    #[serde(default)]
-    pub kind: LocalEngineKind,
+    #[serde(default = "default_kind")]
+    pub kind: EngineKind,
     /// The URL at which this agent reaches the engine.
     pub url: EngineUrl,
     /// The URL at which other hosts reach the engine. Defaults to `url`. If `url` is on loopback and the mesh is not,
@@ -29,8 +28,7 @@ pub struct LocalEngineConfig {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca: Option<PathBuf>,
     /// The engine counts as stuck if it has requests but makes no progress for this long.
-    #[serde(default = "default_stuck_after", with = "duration")]
-    pub stuck_after: Duration,
+    pub(super) stuck_after: Option<Span>,
     /// KV bytes per token, used until the value is learned from transfers.
     #[serde(default = "default_bytes_per_token", with = "size")]
     pub kv_bytes_per_token: u64,
@@ -48,45 +46,12 @@ pub struct LocalEngineConfig {
     /// a fact.
     #[serde(default, skip_serializing_if = "Facts::is_empty")]
     pub facts: Facts,
+    /// The engine's rack.
+    pub rack: Option<Rack>,
 }
 
-/// `engine.kind`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum LocalEngineKind {
-    /// vLLM.
-    #[default]
-    Vllm,
-    /// SGLang.
-    Sglang,
-}
-
-impl LocalEngineKind {
-    /// The name in configuration and metrics.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        EngineKind::from(self).as_str()
-    }
-}
-
-impl From<LocalEngineKind> for EngineKind {
-    fn from(kind: LocalEngineKind) -> Self {
-        match kind {
-            LocalEngineKind::Vllm => Self::Vllm,
-            LocalEngineKind::Sglang => Self::Sglang,
-        }
-    }
-}
-
-impl LocalEngineKind {
-    /// Converts from [`EngineKind`]; `None` for the kinds that this type has no variant for.
-    pub fn of(kind: EngineKind) -> Option<Self> {
-        [Self::Vllm, Self::Sglang].into_iter().find(|known| EngineKind::from(*known) == kind)
-    }
-}
-
-pub(super) fn default_stuck_after() -> Duration {
-    Duration::from_secs(30)
+fn default_kind() -> EngineKind {
+    EngineKind::Vllm
 }
 
 pub(super) fn default_bytes_per_token() -> u64 {

@@ -8,9 +8,11 @@ use seam_router::EngineRole;
 use seam_types::model::{NodeName, Role};
 use serde::{Deserialize, Serialize};
 
-use super::engine::{connector, default_bytes_per_token, default_stuck_after};
+use super::engine::{connector, default_bytes_per_token};
 use super::units::{Span, size};
-use super::{EngineUrl, LocalEngineConfig};
+use super::{Config, EngineUrl, LocalEngineConfig};
+
+const DEFAULT_STUCK_AFTER: Duration = Duration::from_secs(30);
 
 /// One entry of `[[engines]]`. Apart from `name`, `role`, `nics` and the default of `kind`, its keys are those of
 /// `[engine]`.
@@ -117,7 +119,7 @@ impl EngineEntry {
     }
 
     pub fn stuck_after(&self) -> Duration {
-        self.stuck_after.map_or_else(default_stuck_after, |Span(duration)| duration)
+        self.stuck_after.map_or(DEFAULT_STUCK_AFTER, |Span(duration)| duration)
     }
 
     pub fn has_default_timeout(&self) -> bool {
@@ -137,38 +139,89 @@ impl EngineEntry {
             url: section.url,
             role: EngineRole::Decode,
             name: None,
-            kind: Some(section.kind.into()),
+            kind: Some(section.kind),
             advertise: section.advertise,
             token_file: section.token_file,
             key: None,
             ca: section.ca,
             tls: EngineTls::default(),
-            stuck_after: Some(Span(section.stuck_after)),
+            stuck_after: section.stuck_after,
             kv_bytes_per_token: section.kv_bytes_per_token,
             priority: section.priority,
             connector: section.connector,
             bootstrap: section.bootstrap,
             facts: section.facts,
-            rack: None,
+            rack: section.rack,
             nics: Vec::new(),
         }
     }
 
-    /// Builds a placeholder `[engine]` section with this entry's address. With it, the agent gets the same defaults as
-    /// one that has a real `[engine]` section.
-    pub(super) fn to_section(&self) -> LocalEngineConfig {
-        LocalEngineConfig {
-            kind: Default::default(),
-            url: self.url.clone(),
-            advertise: self.advertise.clone(),
-            token_file: None,
-            ca: None,
-            stuck_after: default_stuck_after(),
-            kv_bytes_per_token: default_bytes_per_token(),
-            priority: false,
-            connector: None,
-            bootstrap: None,
-            facts: Facts::new(),
+    /// Parses an entry that is not part of a file. It goes through text, because deserialising straight from a table
+    /// would compile the entry's deserializer a second time.
+    pub(super) fn from_table(table: &toml::Table) -> Result<Self, toml::de::Error> {
+        let text = table.to_string();
+        Self::deserialize(toml::Deserializer::from(toml::de::DeTable::parse(&text)?))
+    }
+}
+
+impl Config {
+    /// Whether an engine runs beside this agent, in `[engine]` or as a hosted entry of `[[engines]]`.
+    #[must_use]
+    pub fn has_engine(&self) -> bool {
+        self.engine.is_some() || self.engines.iter().any(|entry| self.hosts(entry))
+    }
+
+    /// Whether this agent hosts the engine (reports it to the mesh), rather than only watching it for its own gateway.
+    pub fn hosts(&self, entry: &EngineEntry) -> bool {
+        self.has_role(entry.mesh_role())
+    }
+
+    /// `decode.max_sessions`, if that is set.
+    pub(super) fn max_sessions(&self) -> Option<u32> {
+        self.decode.as_ref()?.max_sessions
+    }
+
+    /// The engines that this agent reports to the mesh: `[engine]`, and each entry of `[[engines]]` whose role is in
+    /// `node.roles`.
+    pub fn hosted_engines(&self) -> Vec<EngineSpec> {
+        let node = &self.node.name;
+        let mut hosted = Vec::new();
+        if let Some(section) = &self.engine {
+            let entry = EngineEntry { key: self.source.engine_key().cloned(), ..EngineEntry::from_section(section) };
+            let spec = self.hosted_engine(node.clone(), entry);
+            hosted.push(EngineSpec { roles: self.node.roles.clone(), is_section: true, ..spec });
+        }
+        let listed = Vec::from_iter(self.engines.iter().filter(|entry| self.hosts(entry)));
+        let has_one = self.engine.is_none() && listed.len() == 1;
+        for entry in listed {
+            let name = match &entry.name {
+                Some(name) => name.clone(),
+                None if has_one => node.clone(),
+                None => derived_name(Some(node), &entry.url),
+            };
+            hosted.push(self.hosted_engine(name, entry.clone()));
+        }
+        hosted
+    }
+
+    fn hosted_engine(&self, name: NodeName, entry: EngineEntry) -> EngineSpec {
+        let address = self.advertised(&entry.url, entry.advertise.as_ref());
+        EngineSpec { name, address, ..self.direct_engine(entry) }
+    }
+
+    /// The engines that this agent's gateway watches itself.
+    pub fn direct_engines(&self) -> Vec<EngineSpec> {
+        self.engines.iter().filter(|entry| !self.hosts(entry)).map(|entry| self.direct_engine(entry.clone())).collect()
+    }
+
+    pub fn direct_engine(&self, entry: EngineEntry) -> EngineSpec {
+        EngineSpec {
+            name: entry.name.clone().unwrap_or_else(|| derived_name(None, &entry.url)),
+            address: entry.url.clone(),
+            roles: vec![entry.mesh_role()],
+            max_sessions: self.max_sessions(),
+            is_section: false,
+            entry: EngineEntry { tls: self.engine_tls.clone(), ..entry },
         }
     }
 }
@@ -217,7 +270,7 @@ impl EngineSpec {
 
 /// A name for the engine at `url`, such as `gpu-0-8000`. If `agent` is given, the name starts with the agent's name and
 /// omits a loopback host.
-pub(super) fn derived_name(agent: Option<&NodeName>, url: &EngineUrl) -> NodeName {
+fn derived_name(agent: Option<&NodeName>, url: &EngineUrl) -> NodeName {
     let host = (agent.is_none() || !url.is_loopback()).then(|| url.host());
     let port = url.port().to_string();
     let parts = agent.map(NodeName::as_str).into_iter().chain(host).chain([&*port]).chain(url.path().split('/'));

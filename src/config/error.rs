@@ -27,18 +27,6 @@ impl ConfigError {
     pub(super) fn single(origin: &str, key: &str, detail: String) -> Self {
         Self { origin: origin.to_owned(), problems: vec![Problem { line: None, key: key.to_owned(), detail }] }
     }
-
-    /// Merges the problems of several passes over one text, without duplicates and in line order.
-    pub(super) fn merge(origin: &str, errors: impl Iterator<Item = Self>) -> Self {
-        let mut problems: Vec<Problem> = Vec::new();
-        for problem in errors.flat_map(|error| error.problems) {
-            if !problems.contains(&problem) {
-                problems.push(problem);
-            }
-        }
-        problems.sort_by_key(|problem| (problem.line.is_none(), problem.line));
-        Self { origin: origin.to_owned(), problems }
-    }
 }
 
 impl fmt::Display for ConfigError {

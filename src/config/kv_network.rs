@@ -3,12 +3,12 @@
 use seam_router::EngineRole;
 use seam_types::model::{DEFAULT_RAIL, Mover, Profile};
 
-use super::{AgentConfig, RailConfig};
+use super::{Config, RailConfig};
 
 /// The offset from the mesh port to the UDP port for probes. Rails already use the offsets 1,000 and 2,000.
 const PROBE_PORT_STEP: u16 = 3_000;
 
-impl AgentConfig {
+impl Config {
     /// Whether the engines choose the rail for each transfer, so that Seam cannot use one rail as an alternative to
     /// another. Always false for the reference profile, which keeps the prototype's rules.
     pub fn engines_choose_rails(&self) -> bool {

@@ -1,11 +1,13 @@
 //! The agent's configuration: one TOML file, parsed and validated as a whole at startup and at each reload. A loaded
 //! [`Config`] is always valid. An error lists every problem, each with its key, the value found and the values allowed.
+//!
+//! To add a key, add a field to the struct of its section, such as [`GatewayConfig`]. The key is then parsed, settable
+//! with `--set`, printed by `--check`, hashed, and suggested for misspellings. Make the field an `Option` if its absence
+//! has a meaning. A range belongs in `check`, and `reload` says which keys change without a restart. Tests require each
+//! key in `configs/seam.toml` and `docs/reference/configuration.md`.
 
-mod added_keys;
 mod address;
-pub mod agent;
 mod check;
-mod class_keys;
 pub mod discovery;
 mod engine;
 mod engine_defaults;
@@ -14,48 +16,51 @@ mod engines;
 mod error;
 mod gateway;
 mod kv_network;
+mod load;
 mod nics;
 pub mod plan;
 mod policy;
 mod policy_file;
 mod reader;
+mod reload;
 mod secret;
 mod sections;
 pub mod source;
 mod state_dir;
 mod suggest;
+#[cfg(test)]
+mod tests;
 mod thresholds;
 mod units;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use seam_io::net::Advertised;
+use seam_io::net::{Advertised, Secrets};
 use seam_types::model::{Role, Workload};
 use serde::{Deserialize, Serialize};
 
-pub use agent::AgentConfig;
-pub use engine::{LocalEngineConfig, LocalEngineKind};
+pub use engine::LocalEngineConfig;
 pub use engine_defaults::{MAX_SESSIONS as DEFAULT_SESSIONS_PER_RANK, probe_port};
 pub use engine_url::EngineUrl;
 pub use engines::{EngineEntry, EngineSpec, EngineTls, Rack};
 pub use error::{ConfigError, Problem};
-pub use gateway::GatewayOptions;
 pub use gateway::{ClassRule, GatewayConfig};
+pub use nics::NicsConfig;
 pub use policy::{PolicyConfig, WorkloadConfig};
 pub use policy_file::{PolicyText, Said};
 pub use sections::{
-    ApiConfig, ApiTls, ArenaConfig, DecodeConfig, EngineConfig, EngineKind, JournalConfig, MeshConfig, MetricsConfig,
-    NodeConfig, ProbeConfig, RailConfig, RecordsConfig, TlsConfig, TransferConfig,
+    ApiConfig, ApiTls, ArenaConfig, CapacityConfig, CapacityKind, DecodeConfig, JournalConfig, MeshConfig,
+    MetricsConfig, NodeConfig, ProbeConfig, RailConfig, RecordsConfig, TlsConfig, TransferConfig,
 };
-pub use source::ConfigSource;
+pub use source::{ConfigSource, Fallbacks};
 pub use suggest::unknown_key;
 pub use units::{format_size, parse_duration, parse_size};
 
 /// Maximum number of engines that one agent watches.
 pub const MAX_ENGINES: usize = 4_096;
 
-/// The configuration of one agent.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+/// The configuration of one agent or gateway.
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
     /// The agent's identity and roles.
@@ -75,7 +80,7 @@ pub struct Config {
     /// The OpenAI-compatible gateway for all engines of the mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gateway: Option<GatewayConfig>,
-    /// This host's decode capacity; only for the role `decode`.
+    /// This host's decode capacity. Without the role `decode`, a gateway may set only `max_sessions`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub decode: Option<DecodeConfig>,
     /// This host's network attachments, in order of preference.
@@ -102,6 +107,38 @@ pub struct Config {
     /// Decision records as JSON lines; disabled without this section.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub records: Option<RecordsConfig>,
+    /// Any number of engines, on this host or elsewhere.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub engines: Vec<EngineEntry>,
+    /// How this process connects to `https://` engines.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub engine_tls: EngineTls,
+    /// Which NICs the agent watches and probes.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub nics: NicsConfig,
+
+    /// The source to read again at a reload.
+    #[serde(skip)]
+    pub source: ConfigSource,
+    /// What the agent does without, because it was started without a complete file.
+    #[serde(skip)]
+    pub fallbacks: Fallbacks,
+    /// Settings that were dropped or ignored, with the reasons.
+    #[serde(skip)]
+    pub warnings: Vec<String>,
+    /// The subset of `warnings` about keys that have no effect. These are also reported as findings.
+    #[serde(skip)]
+    pub keys_without_effect: Vec<String>,
+    /// The cluster secrets from `SEAM_SECRET`, unless `[tls]` names other credentials.
+    #[serde(skip)]
+    env_secrets: Option<Secrets>,
+}
+
+/// Two configurations are equal if [`Config::to_toml`] gives the same text, wherever they were loaded from.
+impl PartialEq for Config {
+    fn eq(&self, other: &Self) -> bool {
+        self.to_toml() == other.to_toml()
+    }
 }
 
 /// The source of an agent's certificate.
@@ -124,68 +161,25 @@ pub enum Credentials {
 }
 
 impl Config {
-    /// Parses `text`; `origin` names it in errors.
-    ///
-    /// # Errors
-    /// Lists every problem found. Unknown and malformed keys are reported first; ranges and cross-key rules are checked
-    /// only once every key parses.
-    pub fn from_toml(text: &str, origin: &str) -> Result<Self, ConfigError> {
-        let document = reader::read::<Self>(text, origin)?;
-        let (config, problems) = Self::apply_defaults(&document, check::AddedFacts::default());
-        if problems.is_empty() { Ok(config) } else { Err(document.refuse(problems)) }
-    }
-
-    /// Fills in the defaults that depend on other keys, and checks the result.
-    fn apply_defaults(document: &reader::Document<'_, Self>, added: check::AddedFacts) -> (Self, Vec<Problem>) {
-        let mut config = document.value.clone();
-        config.policy.apply_defaults(document.has_key(policy::PRS_LIMIT));
-        let missing = config.apply_engine_defaults(|key| document.has_key(key));
-        // Skip the range checks if a key is missing, or it would also be reported as out of range.
-        let problems = if missing.is_empty() { check::check(&config, added) } else { missing };
-        (config, problems)
-    }
-
-    /// Reads a file.
-    ///
-    /// # Errors
-    /// The file cannot be read, or as [`Config::from_toml`].
-    pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        let (text, origin) = reader::read_file(path)?;
-        Self::from_toml(&text, &origin)
-    }
-
-    /// Validates a configuration that was built in memory.
-    ///
-    /// # Errors
-    /// Every problem found.
-    pub fn validate(&self) -> Result<(), ConfigError> {
-        let problems = check::check(self, check::AddedFacts::default());
-        if problems.is_empty() { Ok(()) } else { Err(ConfigError { origin: "configuration".to_owned(), problems }) }
-    }
-
-    /// The effective configuration, with every default written out. It parses back to an equal value.
+    /// The effective configuration, with the defaults written out. It parses back to an equal value.
     #[must_use]
     pub fn to_toml(&self) -> String {
-        // The fallback for an error at the end of this function should never be needed. Serialisation fails only for a
-        // map with non-string keys or an integer beyond `i64`. The types have no such map, and `validate` bounds every
-        // integer.
-        let written = match &self.engine {
-            None => toml::to_string(self),
-            // `[engine]` supersedes `decode.engine`, and validation rejects the two together.
-            Some(_) => toml::Table::try_from(self).and_then(|mut table| {
-                if let Some(decode) = table.get_mut("decode").and_then(toml::Value::as_table_mut) {
-                    decode.remove("engine");
-                }
-                toml::to_string(&table)
-            }),
-        };
+        // The hash covers the order of the keys, so changing this rule changes the hashes of unchanged files.
+        let is_sorted = self.has_engine() || self.gateway.is_some() || self.tls.secret_file.is_some();
+        let written = if is_sorted { toml::to_string(&self.to_table()) } else { toml::to_string(self) };
         written.unwrap_or_else(|error| format!("# failed to serialise the configuration: {error}\n"))
+    }
+
+    fn to_table(&self) -> toml::Table {
+        // Serialisation fails only for a map with non-string keys or an integer beyond `i64`. The types have no such
+        // map, and `validate` bounds every integer.
+        toml::Table::try_from(self).unwrap_or_default()
     }
 
     /// A short fingerprint of the effective configuration, 16 hexadecimal digits.
     #[must_use]
     pub fn hash(&self) -> String {
-        fingerprint(&self.to_toml())
+        blake3::hash(self.to_toml().as_bytes()).to_hex().chars().take(16).collect()
     }
 
     /// Whether this agent has a role.
@@ -230,6 +224,7 @@ impl Config {
     }
 }
 
-fn fingerprint(text: &str) -> String {
-    blake3::hash(text.as_bytes()).to_hex().chars().take(16).collect()
+/// For `#[serde(skip_serializing_if = "…")]` on a key that is printed only if it differs from its default.
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }

@@ -182,11 +182,10 @@ impl Plan {
     /// # Errors
     /// Every problem found, each with its line.
     pub fn from_toml(text: &str, origin: &str) -> Result<Self, ConfigError> {
-        let mut document = reader::read::<Self>(text, origin)?;
-        let has_prs_limit = document.has_key(PRS_LIMIT);
-        document.value.policy.apply_defaults(has_prs_limit);
-        let problems = check::plan::check(&document.value);
-        if problems.is_empty() { Ok(document.value) } else { Err(document.refuse(problems)) }
+        let (mut plan, document) = reader::read::<Self>(text, origin)?;
+        plan.policy.apply_profile(document.has_key(PRS_LIMIT));
+        let problems = check::plan::check(&plan);
+        if problems.is_empty() { Ok(plan) } else { Err(document.refuse(problems)) }
     }
 
     /// Reads a plan from a file.

@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use seam_cores::health::Thresholds;
+use seam_cores::policy::limits::{BATCH_TRANSFER_SLA_MS, Limits};
 use seam_types::model::{Mode, OnNoAdmissible, Profile, STRICT_FROM, Workload, WorkloadName, builtin_workloads};
 use serde::{Deserialize, Serialize};
 
-use super::units::{Span, duration};
+use super::Config;
+use super::units::Span;
 
 /// The key of the PRS limit, the only threshold whose default depends on the profile.
 pub(super) const PRS_LIMIT: &str = "policy.thresholds.prs_reject_threshold";
@@ -56,85 +58,92 @@ impl PolicyConfig {
         classes
     }
 
+    /// Fills in the defaults that depend on the profile or on the name of a class.
+    pub(super) fn apply_defaults(&mut self, has_prs_limit: bool) {
+        self.apply_profile(has_prs_limit);
+        for class in &mut self.workloads {
+            class.apply_defaults();
+        }
+    }
+
     /// Sets `prs_reject_threshold` to the default of the chosen profile, unless the file sets it (`has_prs_limit`). No
     /// other default depends on the profile.
-    pub(super) fn apply_defaults(&mut self, has_prs_limit: bool) {
+    pub(super) fn apply_profile(&mut self, has_prs_limit: bool) {
         if !has_prs_limit {
             self.thresholds.prs_reject_threshold = Thresholds::of(self.profile).prs_reject_threshold;
         }
     }
+
+    fn configured(&self, class: &WorkloadName) -> Option<&WorkloadConfig> {
+        self.workloads.iter().find(|configured| configured.name == *class)
+    }
 }
 
-/// `[[policy.workloads]]`: one class.
+impl Config {
+    /// The limits by which a gateway judges paths for this class.
+    pub fn limits(&self, class: &Workload) -> Limits {
+        let transfer_sla_ms = match self.policy.configured(&class.name) {
+            Some(configured) => configured.transfer_sla_ms(),
+            None if class.name.as_str() == "batch" => BATCH_TRANSFER_SLA_MS,
+            None => class.latency_sla_ms,
+        };
+        Limits::of(class, transfer_sla_ms)
+    }
+
+    /// The class's own queue timeout, in milliseconds.
+    pub fn class_wait_ms(&self, class: &WorkloadName) -> Option<u64> {
+        let Span(wait) = self.policy.configured(class)?.wait?;
+        Some(wait.as_millis() as u64)
+    }
+}
+
+/// `[[policy.workloads]]`: one class. Only the name is required. A built-in class keeps its built-in limits, and a
+/// custom class defaults to being strict, with the loosest limits on latency and jitter.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(from = "WorkloadEntry")]
+#[serde(deny_unknown_fields)]
 pub struct WorkloadConfig {
     /// The class's name.
     pub name: WorkloadName,
     /// The harm that a slow request causes, in [0, 1].
-    pub criticality: f64,
+    pub criticality: Option<f64>,
     /// The largest acceptable p99 path latency.
-    #[serde(serialize_with = "duration::serialize")]
-    pub latency_sla: Duration,
+    pub(super) latency_sla: Option<Span>,
     /// The class's tolerance of jitter, in [0, 1].
-    pub jitter_tolerance: f64,
+    pub jitter_tolerance: Option<f64>,
     /// Whether the requests release results to users.
+    #[serde(default)]
     pub is_release_path: bool,
     /// Whether prefill and decode wait for each other.
+    #[serde(default)]
     pub is_prefill_decode_strict: bool,
     /// The enforcement mode: observe, advise or enforce.
+    #[serde(default)]
     pub mode: Mode,
     /// The behaviour when no path is admissible.
+    #[serde(default)]
     pub on_no_admissible: OnNoAdmissible,
-}
-
-/// A class as it is written in a file. Only the name is required.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct WorkloadEntry {
-    name: WorkloadName,
-    criticality: Option<f64>,
-    latency_sla: Option<Span>,
-    jitter_tolerance: Option<f64>,
-    #[serde(default)]
-    is_release_path: bool,
-    #[serde(default)]
-    is_prefill_decode_strict: bool,
-    #[serde(default)]
-    mode: Mode,
-    #[serde(default)]
-    on_no_admissible: OnNoAdmissible,
-}
-
-impl From<WorkloadEntry> for WorkloadConfig {
-    /// Fills in the omitted limits. A built-in class keeps its built-in values. A custom class defaults to being
-    /// strict, with the loosest limits on latency and jitter.
-    fn from(entry: WorkloadEntry) -> Self {
-        let builtin = builtin_workloads().into_iter().find(|class| class.name == entry.name);
-        let builtin = builtin.as_ref();
-        let latency_sla = builtin.map_or(DEFAULT_LATENCY_SLA, |it| Duration::from_millis(it.latency_sla_ms as u64));
-        Self {
-            criticality: entry.criticality.unwrap_or(builtin.map_or(STRICT_FROM, |it| it.criticality)),
-            latency_sla: entry.latency_sla.map_or(latency_sla, |Span(sla)| sla),
-            jitter_tolerance: entry.jitter_tolerance.unwrap_or(builtin.map_or(1.0, |it| it.jitter_tolerance)),
-            name: entry.name,
-            is_release_path: entry.is_release_path,
-            is_prefill_decode_strict: entry.is_prefill_decode_strict,
-            mode: entry.mode,
-            on_no_admissible: entry.on_no_admissible,
-        }
-    }
+    /// The largest acceptable p99 delay of an engine's transfer. Defaults to `latency_sla`, if that is set.
+    pub(super) transfer_sla: Option<Span>,
+    /// The largest acceptable jitter, as an alternative to `jitter_tolerance`.
+    pub(super) jitter_limit: Option<Span>,
+    /// The class's own queue timeout.
+    pub(super) wait: Option<Span>,
 }
 
 impl WorkloadConfig {
     /// Converts this entry to the policy's class type.
     #[must_use]
     pub fn workload(&self) -> Workload {
+        let builtin = self.builtin();
+        let jitter_tolerance = match self.jitter_limit {
+            Some(Span(limit)) => Limits::tolerance_for(limit.as_secs_f64() * 1e3),
+            None => self.jitter_tolerance.or(builtin.as_ref().map(|it| it.jitter_tolerance)).unwrap_or(1.0),
+        };
         Workload {
             name: self.name.clone(),
-            criticality: self.criticality,
-            latency_sla_ms: self.latency_sla.as_secs_f64() * 1000.0,
-            jitter_tolerance: self.jitter_tolerance,
+            criticality: self.criticality.or(builtin.map(|it| it.criticality)).unwrap_or(STRICT_FROM),
+            latency_sla_ms: self.latency_sla().as_secs_f64() * 1000.0,
+            jitter_tolerance,
             sync_frequency: 0.0,
             checkpoint_size_mb: 0.0,
             is_release_path: self.is_release_path,
@@ -143,4 +152,38 @@ impl WorkloadConfig {
             on_no_admissible: self.on_no_admissible,
         }
     }
+
+    pub(super) fn transfer_sla_ms(&self) -> f64 {
+        match self.transfer_sla.or(self.latency_sla) {
+            Some(Span(sla)) => sla.as_secs_f64() * 1e3,
+            None => Limits::builtin(self.name.as_str()).map_or(BATCH_TRANSFER_SLA_MS, |(_, it)| it.transfer_sla_ms),
+        }
+    }
+
+    fn latency_sla(&self) -> Duration {
+        match self.latency_sla {
+            Some(Span(sla)) => sla,
+            None => self.builtin().map_or(DEFAULT_LATENCY_SLA, |it| Duration::from_millis(it.latency_sla_ms as u64)),
+        }
+    }
+
+    fn builtin(&self) -> Option<Workload> {
+        builtin_workloads().into_iter().find(|class| class.name == self.name)
+    }
+
+    /// Writes the default limits into the fields, so that the effective configuration shows them.
+    fn apply_defaults(&mut self) {
+        if self.transfer_sla.is_none() && self.latency_sla.is_none() {
+            self.transfer_sla = Some(Span(Duration::from_millis(self.transfer_sla_ms() as u64)));
+        }
+        let class = self.workload();
+        self.criticality = Some(class.criticality);
+        self.latency_sla = Some(Span(self.latency_sla()));
+        if self.jitter_limit.is_none() {
+            self.jitter_tolerance = Some(class.jitter_tolerance);
+        }
+    }
 }
+
+#[cfg(test)]
+mod tests;

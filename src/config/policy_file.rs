@@ -8,16 +8,14 @@ use seam_cores::policy::limits::Limits;
 use seam_types::model::{Profile, Workload};
 use serde::Deserialize;
 
-use super::class_keys::{AddedToPolicy, ClassKeys};
 use super::policy::PRS_LIMIT;
-use super::units::Span;
-use super::{AgentConfig, ConfigError, PolicyConfig, ProbeConfig, Problem, WorkloadConfig, check, reader};
+use super::{Config, ConfigError, PolicyConfig, ProbeConfig, Problem, check, reader};
 
 /// A file that contains only the policy table.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct PolicyFile<T = PolicyConfig> {
-    policy: T,
+struct PolicyFile {
+    policy: PolicyConfig,
 }
 
 /// A policy table, and which of its keys the file set explicitly.
@@ -46,17 +44,17 @@ pub struct Said {
 }
 
 impl PolicyText {
-    fn of_full(config: AgentConfig, text: &str, origin: &str) -> Result<Self, ConfigError> {
-        let has_prs_limit = reader::read::<toml::Table>(text, origin)?.has_key(PRS_LIMIT);
+    fn of_full(config: Config, text: &str, origin: &str) -> Result<Self, ConfigError> {
+        let has_prs_limit = reader::Document::parse(text, origin)?.has_key(PRS_LIMIT);
         let classes = config.workloads().iter().map(|class| (class.clone(), config.limits(class))).collect();
-        Ok(Self { policy: config.base.policy, said: None, has_prs_limit, classes })
+        Ok(Self { policy: config.policy, said: None, has_prs_limit, classes })
     }
 
     /// Switches to another profile, and updates the threshold whose default depends on it.
     #[must_use]
     pub fn under(mut self, profile: Profile) -> Self {
         self.policy.profile = profile;
-        self.policy.apply_defaults(self.has_prs_limit);
+        self.policy.apply_profile(self.has_prs_limit);
         self
     }
 }
@@ -70,14 +68,10 @@ impl PolicyConfig {
     pub fn from_toml(text: &str, origin: &str) -> Result<PolicyText, ConfigError> {
         match reader::tables(text).as_deref() {
             Some([table]) if table == "policy" => {
-                let mut document = reader::read_without::<PolicyFile>(text, origin, ClassKeys::NAMES)?;
-                let added = reader::read::<PolicyFile<AddedToPolicy>>(text, origin)?.value.policy;
-                let mut problems = added.conflicts();
-                let class_keys = added.apply(&mut document.value.policy);
+                let (PolicyFile { mut policy }, document) = reader::read(text, origin)?;
                 let has_prs_limit = document.has_key(PRS_LIMIT);
-                document.value.policy.apply_defaults(has_prs_limit);
-                problems.extend(check::check_policy(&document.value.policy, ProbeConfig::default().interval));
-                problems.extend(check::added::class_keys(&document.value.policy, &class_keys));
+                policy.apply_defaults(has_prs_limit);
+                let problems = check::check_policy(&policy, ProbeConfig::default().interval);
                 if !problems.is_empty() {
                     return Err(document.refuse(problems));
                 }
@@ -87,20 +81,18 @@ impl PolicyConfig {
                     max_excluded_fraction: document.has_key("policy.max_excluded_fraction"),
                     thresholds: fields.filter(|name| document.has_key(&format!("policy.thresholds.{name}"))).collect(),
                 };
-                let with_limits = |class: &WorkloadConfig| {
-                    let set = class_keys.get(&class.name).and_then(|keys| keys.transfer_sla);
-                    let transfer_sla = set.map_or(class.latency_sla, |Span(sla)| sla);
-                    (class.workload(), Limits::of(&class.workload(), transfer_sla.as_secs_f64() * 1e3))
-                };
-                let classes = document.value.policy.workloads.iter().map(with_limits).collect();
-                Ok(PolicyText { policy: document.value.policy, said: Some(said), has_prs_limit, classes })
+                let mut classes = Vec::new();
+                for class in &policy.workloads {
+                    classes.push((class.workload(), Limits::of(&class.workload(), class.transfer_sla_ms())));
+                }
+                Ok(PolicyText { policy, said: Some(said), has_prs_limit, classes })
             }
             Some([]) => {
                 let detail = "no settings found; expected a [policy] table or an agent's configuration".to_owned();
                 let problems = vec![Problem { line: None, key: String::new(), detail }];
                 Err(ConfigError { origin: origin.to_owned(), problems })
             }
-            _ => PolicyText::of_full(AgentConfig::from_toml(text, origin)?, text, origin),
+            _ => PolicyText::of_full(Config::from_toml(text, origin)?, text, origin),
         }
     }
 

@@ -8,7 +8,6 @@ use serde::de::DeserializeOwned;
 use toml::Spanned;
 use toml::de::{DeArray, DeTable, DeValue};
 
-use super::added_keys::ADDED_KEYS;
 use super::units::duration;
 use super::{ConfigError, Problem, unknown_key};
 
@@ -17,15 +16,32 @@ const MAX_FILE_BYTES: u64 = 1024 * 1024;
 /// Maximum problems to report.
 const MAX_PROBLEMS: usize = 32;
 
-/// A parsed value with its source text.
-pub(super) struct Document<'t, T> {
-    pub(super) value: T,
+/// A TOML text, which knows which keys are set and on which lines.
+pub(super) struct Document<'t> {
     text: &'t str,
     origin: &'t str,
     root: Spanned<DeTable<'t>>,
 }
 
-impl<T> Document<'_, T> {
+impl<'t> Document<'t> {
+    /// Checks the syntax of `text`; `origin` names it in errors.
+    pub(super) fn parse(text: &'t str, origin: &'t str) -> Result<Self, ConfigError> {
+        let (root, errors) = DeTable::parse_recoverable(text);
+        if !errors.is_empty() {
+            let problems = errors
+                .iter()
+                .take(MAX_PROBLEMS)
+                .map(|error| Problem {
+                    line: error.span().map(|span| line_of(text, span.start)),
+                    key: String::new(),
+                    detail: explain_syntax(error.message(), text, error.span()),
+                })
+                .collect();
+            return Err(ConfigError { origin: origin.to_owned(), problems });
+        }
+        Ok(Self { text, origin, root })
+    }
+
     /// Whether the text sets this dotted key.
     pub(super) fn has_key(&self, key: &str) -> bool {
         let mut table = Some(self.root.get_ref());
@@ -66,42 +82,19 @@ pub(super) fn tables(text: &str) -> Option<Vec<String>> {
     errors.is_empty().then(|| root.get_ref().keys().map(|key| key.get_ref().to_string()).collect())
 }
 
-/// Reads `text` as a `T`.
-pub(super) fn read<'t, T: DeserializeOwned>(text: &'t str, origin: &'t str) -> Result<Document<'t, T>, ConfigError> {
-    read_without(text, origin, [])
-}
-
-/// Like [`read`], skipping these dotted keys.
-pub(super) fn read_without<'t, T: DeserializeOwned>(
-    text: &'t str,
-    origin: &'t str,
-    skipped: impl IntoIterator<Item = &'static str>,
-) -> Result<Document<'t, T>, ConfigError> {
-    let (root, errors) = DeTable::parse_recoverable(text);
-    if !errors.is_empty() {
-        let problems = errors
-            .iter()
-            .take(MAX_PROBLEMS)
-            .map(|error| Problem {
-                line: error.span().map(|span| line_of(text, span.start)),
-                key: String::new(),
-                detail: explain_syntax(error.message(), text, error.span()),
-            })
-            .collect();
-        return Err(ConfigError { origin: origin.to_owned(), problems });
-    }
-
-    let mut rest = root.clone();
-    skipped.into_iter().for_each(|key| remove_key(rest.get_mut(), key));
+/// Reads `text` as a `T`. Every configuration type is read with this one deserializer, so that each is compiled once.
+pub(super) fn read<'t, T: DeserializeOwned>(text: &'t str, origin: &'t str) -> Result<(T, Document<'t>), ConfigError> {
+    let document = Document::parse(text, origin)?;
+    let mut rest = document.root.clone();
     let mut problems = Vec::new();
     loop {
         let error = match T::deserialize(toml::Deserializer::from(rest.clone())) {
-            Ok(value) if problems.is_empty() => return Ok(Document { value, text, origin, root }),
+            Ok(value) if problems.is_empty() => return Ok((value, document)),
             Ok(_) => break,
             Err(error) => error,
         };
         let span = error.span();
-        let (key, found) = span.as_ref().and_then(|span| find(root.get_ref(), span, "")).unwrap_or_default();
+        let (key, found) = span.as_ref().and_then(|span| find(document.root.get_ref(), span, "")).unwrap_or_default();
         if !is_follow_up(error.message(), &key, &problems) {
             problems.push(Problem {
                 line: if key.is_empty() { None } else { span.as_ref().map(|span| line_of(text, span.start)) },
@@ -117,25 +110,6 @@ pub(super) fn read_without<'t, T: DeserializeOwned>(
     // List problems with a line number first: a misspelt key is often the reason for a "missing key" problem.
     problems.sort_by_key(|problem| (problem.line.is_none(), problem.line));
     Err(ConfigError { origin: origin.to_owned(), problems })
-}
-
-/// Removes a dotted key. If the key's path passes through an array of tables, the key is removed from each of them.
-fn remove_key(table: &mut DeTable<'_>, key: &str) {
-    let Some((section, key)) = key.split_once('.') else {
-        table.remove(key);
-        return;
-    };
-    match table.get_mut(section).map(Spanned::get_mut) {
-        Some(DeValue::Table(inner)) => remove_key(inner, key),
-        Some(DeValue::Array(items)) => {
-            for item in items.iter_mut() {
-                if let DeValue::Table(inner) = item.get_mut() {
-                    remove_key(inner, key);
-                }
-            }
-        }
-        _ => {}
-    }
 }
 
 /// Whether a key is missing only because it was removed as invalid.
@@ -240,13 +214,7 @@ fn explain(message: &str, key: &str, found: &str) -> String {
     if let Some(rest) = message.strip_prefix("unknown field ") {
         let mut quoted = rest.split('`').skip(1).step_by(2);
         let unknown = quoted.next().unwrap_or(leaf);
-        let section = key.strip_suffix(leaf).unwrap_or_default();
-        let section = if section.starts_with("policy.workloads[") { "policy.workloads." } else { section };
-        let added = ADDED_KEYS.into_iter().filter_map(|added| added.strip_prefix(section));
-        let is_agents =
-            matches!(section, "engine." | "gateway." | "tls." | "policy.workloads.") || message.contains("`gateway`");
-        let known: Vec<&str> =
-            quoted.chain(added.filter(|name| is_agents && !name.contains('.') && *name != unknown)).collect();
+        let known: Vec<&str> = quoted.collect();
         return unknown_key(unknown, &known);
     }
     if let Some(rest) = message.strip_prefix("unknown variant ") {
@@ -315,7 +283,7 @@ fn line_of(text: &str, offset: usize) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use crate::AgentConfig;
+    use crate::Config;
 
     #[test]
     fn a_refusal_says_what_to_type() {
@@ -325,7 +293,7 @@ mod tests {
             ("[engines]\nurl = 'http://127.0.0.1:1'", "write [[engines]]"),
             ("[gateway]\nretries = '2'", "allowed a whole number: write 2 without quotes"),
         ] {
-            let error = AgentConfig::from_toml(text, "a.toml").unwrap_err().to_string();
+            let error = Config::from_toml(text, "a.toml").unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");
         }
     }

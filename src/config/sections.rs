@@ -12,10 +12,14 @@ use seam_io::transport::nixl::NixlConfig;
 use seam_io::transport::ucx::UcxConfig;
 use seam_io::transport::verbs::VerbsConfig;
 use seam_types::model::{BackendKind, ModelName, Mover, NodeName, PoolName, RailName, RiskGroup, Role};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 use super::address::{bind, bind_if_any};
-use super::units::{duration, size};
+use super::engine_defaults::{KV_BYTES, MAX_SESSIONS};
+use super::units::{Size, Span, duration, size};
+
+const DEFAULT_SOFT_FRACTION: f64 = 0.75;
+const DEFAULT_BANDWIDTH_GBPS: f64 = 100.0;
 
 /// `[node]`: the agent's identity and roles.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -67,8 +71,8 @@ impl Default for MeshConfig {
     }
 }
 
-/// `[tls]`: mutual TLS between agents. The credentials come from the files `ca`, `cert` and `key`, or from a
-/// development CA.
+/// `[tls]`: mutual TLS between agents. The credentials come from a cluster secret, from the files `ca`, `cert` and
+/// `key`, or from a development CA.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TlsConfig {
@@ -88,6 +92,9 @@ pub struct TlsConfig {
     pub dev_dir: Option<PathBuf>,
     /// Allow `dev` on addresses other than loopback.
     pub allow_insecure_dev: bool,
+    /// A file with the cluster secret, from which the agent issues its own certificate.
+    pub secret_file: Option<PathBuf>,
+    pub(super) renew_every: Option<Span>,
 }
 
 /// `[api]`: the HTTP API.
@@ -125,35 +132,70 @@ pub struct ApiTls {
 }
 
 /// `[decode]`: this host's decode capacity.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DecodeConfig {
-    /// The host's pool; optional with `[engine]`.
-    #[serde(default = "default_pool")]
-    pub pool: PoolName,
-    /// Maximum concurrent sessions; optional with `[engine]`.
-    #[serde(default)]
-    pub max_sessions: u32,
-    /// The share of `max_sessions` at which the host counts as soft saturated (nearly full), in (0, 1].
-    #[serde(default = "default_soft_fraction")]
-    pub soft_fraction: f64,
-    /// KV bytes that may be leased; optional with `[engine]`.
-    #[serde(default, with = "size")]
-    pub kv_bytes: u64,
+    /// The host's pool. It is optional beside an engine, whose model then names the pool.
+    pub pool: Option<PoolName>,
+    /// Maximum concurrent sessions; optional beside an engine.
+    #[serde(serialize_with = "write_max_sessions")]
+    pub max_sessions: Option<u32>,
+    pub(super) soft_fraction: Option<f64>,
+    pub(super) kv_bytes: Option<Size>,
     /// The failure domain: hosts in one group fail together.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub risk_group: Option<RiskGroup>,
-    /// The source of the engine's capacity reports.
-    #[serde(default)]
-    pub engine: EngineConfig,
+    /// The source of the capacity reports, on a host without an engine that the agent polls.
+    pub engine: Option<CapacityConfig>,
+}
+
+impl DecodeConfig {
+    /// The pool that the host starts in.
+    #[must_use]
+    pub fn pool(&self) -> PoolName {
+        self.pool.clone().unwrap_or_else(PoolName::unnamed)
+    }
+
+    /// Maximum concurrent sessions, until an engine reports its own limit.
+    #[must_use]
+    pub fn max_sessions(&self) -> u32 {
+        self.max_sessions.unwrap_or(MAX_SESSIONS)
+    }
+
+    /// The share of `max_sessions` at which the host counts as soft saturated (nearly full), in (0, 1].
+    #[must_use]
+    pub fn soft_fraction(&self) -> f64 {
+        self.soft_fraction.unwrap_or(DEFAULT_SOFT_FRACTION)
+    }
+
+    /// KV bytes that may be leased. The key is optional beside an engine.
+    #[must_use]
+    pub fn kv_bytes(&self) -> u64 {
+        self.kv_bytes.map_or(KV_BYTES, |Size(bytes)| bytes)
+    }
+
+    /// The mechanism by which capacity is reported.
+    #[must_use]
+    pub fn capacity_kind(&self) -> CapacityKind {
+        self.engine.as_ref().map(|engine| engine.kind).unwrap_or_default()
+    }
+
+    /// Whether `max_sessions` is the only key that is set. A gateway may have such a section, for the engines that it
+    /// watches.
+    pub(super) fn is_only_session_limit(&self) -> bool {
+        self.max_sessions.is_some() && *self == Self { max_sessions: self.max_sessions, ..Self::default() }
+    }
+}
+
+fn write_max_sessions<S: Serializer>(set: &Option<u32>, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_u32(set.unwrap_or(MAX_SESSIONS))
 }
 
 /// `decode.engine`: the source of the engine's capacity reports.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct EngineConfig {
+pub struct CapacityConfig {
     /// The reporting mechanism.
-    pub kind: EngineKind,
+    pub kind: CapacityKind,
     /// Reserved for the engine's URL, and rejected by validation. Use `[engine]` to have the agent poll an engine.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub url: Option<String>,
@@ -162,7 +204,7 @@ pub struct EngineConfig {
 /// The mechanism by which a decode engine reports its capacity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum EngineKind {
+pub enum CapacityKind {
     /// No reports: each lease counts as one session.
     Static,
     /// The engine reports with `PUT /v1/capacity`.
@@ -193,9 +235,9 @@ pub struct RailConfig {
     /// wildcard.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub advertise: Option<Advertised>,
-    /// The rail's bandwidth in gigabits per second.
-    #[serde(default = "default_bandwidth_gbps")]
-    pub bandwidth_gbps: f64,
+    /// The rail's bandwidth in gigabits per second. Defaults to the rate of the rail's device, if that is known.
+    #[serde(serialize_with = "write_bandwidth_gbps")]
+    pub bandwidth_gbps: Option<f64>,
     /// Use UDP segmentation offload (GSO) where the kernel or NIC supports it, which is up to four times as fast. Set
     /// it to `false` for a NIC that implements it incorrectly. Loopback does not use it.
     #[serde(default = "yes")]
@@ -215,26 +257,40 @@ pub struct RailConfig {
     /// The RDMA device and its options, for a `verbs` rail.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verbs: Option<VerbsConfig>,
+    /// Whether this is the rail on the mesh's address that an agent beside an engine gets if it lists no rails.
+    #[serde(skip)]
+    pub is_implied: bool,
 }
 
 impl RailConfig {
-    /// A rail with defaults for all optional keys.
-    pub(super) fn plain(name: RailName, backend: BackendKind, bind: SocketAddr) -> Self {
+    /// The configured bandwidth in gigabits per second, or else the one that is assumed.
+    #[must_use]
+    pub fn bandwidth_gbps(&self) -> f64 {
+        self.bandwidth_gbps.unwrap_or(DEFAULT_BANDWIDTH_GBPS)
+    }
+
+    /// A rail that is not listed, with defaults for all optional keys.
+    pub(super) fn implied(name: RailName, bind: SocketAddr) -> Self {
         Self {
             name,
             group: default_rail_group(),
-            backend,
+            backend: default_backend(),
             bind,
             advertise: None,
-            bandwidth_gbps: default_bandwidth_gbps(),
+            bandwidth_gbps: None,
             segmentation_offload: true,
             allow_faults: false,
             faults: None,
             nixl: None,
             ucx: None,
             verbs: None,
+            is_implied: true,
         }
     }
+}
+
+fn write_bandwidth_gbps<S: Serializer>(set: &Option<f64>, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_f64(set.unwrap_or(DEFAULT_BANDWIDTH_GBPS))
 }
 
 /// `[probe]`: path probing.
@@ -390,15 +446,6 @@ fn default_data_dir() -> PathBuf {
     PathBuf::from("/var/lib/seam")
 }
 
-/// The default pool of a host with an engine.
-pub(super) fn default_pool() -> PoolName {
-    PoolName::unnamed()
-}
-
-pub(super) fn default_soft_fraction() -> f64 {
-    0.75
-}
-
 fn default_rail_group() -> RailName {
     // The literal is a valid name, so the fallback never runs.
     RailName::new("default").unwrap_or_else(|_| unreachable!("a valid literal"))
@@ -408,10 +455,6 @@ fn default_backend() -> BackendKind {
     BackendKind::Quic
 }
 
-fn yes() -> bool {
+pub(super) fn yes() -> bool {
     true
-}
-
-fn default_bandwidth_gbps() -> f64 {
-    100.0
 }

@@ -13,7 +13,7 @@ use toml::{Table, Value};
 
 use super::reader::read_file;
 use super::secret::SECRET_VARIABLE;
-use super::{AgentConfig, ApiConfig, ConfigError, EngineEntry, EngineUrl, GatewayConfig, Problem, check};
+use super::{ApiConfig, Config, ConfigError, EngineEntry, EngineUrl, GatewayConfig, Problem, check};
 pub use defaults::Fallbacks;
 
 const COMMAND_LINE: &str = "command line";
@@ -148,13 +148,13 @@ impl ConfigSource {
     ///
     /// # Errors
     /// Every problem found.
-    pub fn load(&self) -> Result<AgentConfig, ConfigError> {
+    pub fn load(&self) -> Result<Config, ConfigError> {
         let mut config = self.merge()?;
         config.engines.iter_mut().for_each(|entry| entry.key.clone_from(&self.engine_key));
         Ok(config)
     }
 
-    fn merge(&self) -> Result<AgentConfig, ConfigError> {
+    fn merge(&self) -> Result<Config, ConfigError> {
         let (text, origin) = match &self.file {
             Some(path) => read_file(path)?,
             None => (String::new(), COMMAND_LINE.to_owned()),
@@ -173,10 +173,7 @@ impl ConfigSource {
         let table = if has_overrides || needs_defaults { table } else { None };
         let Some(mut table) = table else {
             // Parse the original text, so that errors keep their line numbers.
-            return Ok(AgentConfig {
-                source: self.clone(),
-                ..AgentConfig::parse(&text, &origin, self.env_secrets.as_ref())?
-            });
+            return Ok(Config { source: self.clone(), ..Config::parse(&text, &origin, self.env_secrets.as_ref())? });
         };
         let origin =
             if self.file.is_some() && has_overrides { format!("{origin} and the {COMMAND_LINE}") } else { origin };
@@ -188,13 +185,13 @@ impl ConfigSource {
             Fallbacks::default()
         };
         let merged = toml::to_string(&table).map_err(|error| refuse("", error.to_string()))?;
-        match AgentConfig::parse(&merged, &origin, self.env_secrets.as_ref()) {
-            Ok(config) => Ok(AgentConfig { source: self.clone(), fallbacks, ..config }),
+        match Config::parse(&merged, &origin, self.env_secrets.as_ref()) {
+            Ok(config) => Ok(Config { source: self.clone(), fallbacks, ..config }),
             Err(error) if has_overrides || self.file.is_none() => Err(self.in_terms_of_flags(error)),
             Err(mut error) => {
                 // Line numbers in the merged text do not match the file, so parse the file alone to find the right
                 // ones.
-                let own = AgentConfig::parse(&text, &origin, None).err().map(|it| it.problems).unwrap_or_default();
+                let own = Config::parse(&text, &origin, None).err().map(|it| it.problems).unwrap_or_default();
                 for problem in &mut error.problems {
                     problem.line = own.iter().find(|own| own.key == problem.key).and_then(|own| own.line);
                 }
@@ -299,7 +296,7 @@ impl ConfigSource {
             }
         }
         table.extend(engine_table(url, role, bootstrap_port));
-        let entry: EngineEntry = table.try_into().map_err(|error: toml::de::Error| error.message().to_owned())?;
+        let entry = EngineEntry::from_table(&table).map_err(|error| error.message().to_owned())?;
         check::check_entry(&entry)
             .first()
             .map_or(Ok(entry), |problem| Err(format!("{}: {}", problem.key, problem.detail)))

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use seam_types::model::NodeName;
 
-use super::AgentConfig;
+use super::Config;
 
 /// Seam's directory for this user's state: `seam` in `XDG_STATE_HOME`, or else the service's `StateDirectory=`, or else
 /// `~/.local/state/seam`.
@@ -20,7 +20,7 @@ fn first_path_in(variable: &str) -> Option<PathBuf> {
     std::env::split_paths(&std::env::var_os(variable)?).find(|path| path.is_absolute())
 }
 
-impl AgentConfig {
+impl Config {
     /// The directory for the orders of a gateway that has no data directory.
     pub fn gateway_state_dir(&self) -> Option<PathBuf> {
         let name = folder_name(&self.node.name, self.gateway.as_ref()?.bind)?;

@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use seam_config::{AgentConfig, Config};
+use seam_config::Config;
 use seam_io::net::{Advertised, device, local, reaches};
 use seam_types::model::RailName;
 use tokio::sync::watch;
@@ -136,14 +136,14 @@ pub fn choose(found: &[IpAddr], bind: IpAddr, before: Option<IpAddr>) -> Option<
 
 /// If the host's address has changed, stores the new one in the running configuration. The engines' URLs are derived
 /// from that address too.
-async fn follow_host(running: &watch::Sender<Arc<AgentConfig>>, resolver: &impl Resolver) {
+async fn follow_host(running: &watch::Sender<Arc<Config>>, resolver: &impl Resolver) {
     let config = running.borrow().clone();
     let Some(old) = config.mesh_host().ip() else { return };
     let seeds = config.mesh.seeds.iter().filter_map(|seed| seed.clone().try_into().ok()).collect();
     let new = resolver.replacement(old, seeds).await.filter(|new| *new != old && reaches(config.mesh.bind.ip(), *new));
     let Some(new) = new else { return };
     running.send_modify(|config| {
-        let Config { mesh, rails, .. } = &mut Arc::make_mut(config).base;
+        let Config { mesh, rails, .. } = Arc::make_mut(config);
         let all = mesh.advertise.iter_mut().chain(rails.iter_mut().filter_map(|rail| rail.advertise.as_mut()));
         all.filter(|it| it.ip() == Some(old)).for_each(|it| *it = Advertised { port: it.port, ..new.into() });
     });
@@ -151,7 +151,7 @@ async fn follow_host(running: &watch::Sender<Arc<AgentConfig>>, resolver: &impl 
 
 /// Calls `notify` when an advertised address changes. Returns at once if all are fixed.
 pub(crate) async fn follow(
-    running: watch::Sender<Arc<AgentConfig>>,
+    running: watch::Sender<Arc<Config>>,
     mut advertised: Addresses,
     resolver: impl Resolver,
     notify: impl Fn(&Addresses),

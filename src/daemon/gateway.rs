@@ -84,7 +84,7 @@ use axum::extract::Request;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use rustix::process::{Resource, getrlimit};
-use seam_config::{AgentConfig, GatewayConfig};
+use seam_config::{Config, GatewayConfig};
 use seam_router::Input;
 use seam_types::model::{Generation, NodeName};
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -127,11 +127,10 @@ pub struct Dependencies {
 /// The address cannot be bound.
 pub async fn start(
     gateway: &GatewayConfig,
-    config: watch::Receiver<Arc<AgentConfig>>,
+    config: watch::Receiver<Arc<Config>>,
     dependencies: Dependencies,
     (node, generation): (NodeName, Generation),
 ) -> Result<ApiServer, ApiError> {
-    let current = config.borrow().clone();
     let cores = dependencies.cores.clone();
     let connections = max_connections(getrlimit(Resource::Nofile).current);
     // One client may use 14/16 of the connections. Set the queue's limit below that, so that a full queue leaves
@@ -144,7 +143,7 @@ pub async fn start(
     let service = service_fn(move |request: Request<Incoming>| {
         Box::pin(dispatch::handle(shared.clone(), body::lingering(request)))
     });
-    let head_timeout = current.gateway_options.idle_timeout();
+    let head_timeout = gateway.idle_timeout();
     let limits = Limits { connections, head_timeout, grace: gateway.drain, ..Limits::default() };
     let sockets = Sockets::bind("gateway.bind", gateway.bind).await?;
     let state = ServerState::new(cores.metrics.clone(), limits, Access::default());
@@ -154,14 +153,14 @@ pub async fn start(
 }
 
 /// Starts only the output check, without a listener, and records the results of its prompts.
-pub(crate) fn start_prober(config: watch::Receiver<Arc<AgentConfig>>, dependencies: Dependencies) -> Prober {
+pub(crate) fn start_prober(config: watch::Receiver<Arc<Config>>, dependencies: Dependencies) -> Prober {
     let node = config.borrow().node.name.clone();
     Prober(start_shared(config, dependencies, (node, 0), MAX_CONNECTIONS, Some(Mutex::default())))
 }
 
 /// Creates the state that requests share, and starts the tasks that live as long as it does.
 fn start_shared(
-    config: watch::Receiver<Arc<AgentConfig>>,
+    config: watch::Receiver<Arc<Config>>,
     Dependencies { cores, handle, log, store, engines }: Dependencies,
     (node, generation): (NodeName, Generation),
     connections: usize,
@@ -183,7 +182,7 @@ fn start_shared(
         started: tokio::time::Instant::now(),
         classes: Mutex::default(),
         config,
-        pool: EngineClient::new(current.gateway_options.connect_timeout()),
+        pool: EngineClient::new(current.gateway_or_default().connect_timeout()),
         handle,
         in_flight: Pool::new(connections),
         body_memory: Pool::new(MAX_BODIES_KIB),

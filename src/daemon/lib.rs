@@ -16,7 +16,7 @@
 //!
 //! | modules | job |
 //! | --- | --- |
-//! | this file, `start`, `reload`, `launch`, `survey` | wiring, startup, reload and shutdown |
+//! | this file, `start`, `reload`, `survey` | wiring, startup, reload and shutdown |
 //! | `api` | the routes of the control API |
 //! | `service`, `gauges`, `kv_network` | the API's operations, the RPC handler, gauges, and the KV network's probes |
 //! | `parts` | the list of all parts |
@@ -42,7 +42,6 @@ pub mod gateway;
 mod gauges;
 pub mod http;
 mod kv_network;
-pub mod launch;
 pub mod metrics;
 mod nics;
 mod pair_reports;
@@ -67,11 +66,12 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, OptionFuture};
 use ractor::ActorRef;
 use ractor::concurrency::JoinHandle;
-use seam_config::{AgentConfig, ArenaConfig, Config};
+use seam_config::{ArenaConfig, Config};
 use seam_cores::host::directory::Directory;
 use seam_cores::ledger::Stage;
 use seam_findings::Kind;
 use seam_io::arena::Arena;
+use seam_router::EngineView;
 use seam_types::model::{Mover, NodeName, PAGE_BYTES, Role};
 use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
@@ -122,7 +122,7 @@ pub struct Agent {
     supervisor: ActorRef<supervisor::Message>,
     tasks: JoinSet<()>,
     watch: AbortHandle,
-    config: watch::Sender<Arc<AgentConfig>>,
+    config: watch::Sender<Arc<Config>>,
     reloads: Arc<AtomicU64>,
     /// The data directory, which stays locked until the agent is dropped.
     _data_dir: Option<Folder>,
@@ -135,15 +135,17 @@ impl Agent {
     /// # Errors
     /// [`StartError`] names the part of the configuration that is at fault.
     pub async fn start(config: Config) -> Result<Self, StartError> {
-        let agent = Self::start_boxed(config.into()).await?;
+        let agent = Self::start_quietly(config).await?;
         agent.parts.direct.logs_first_status.store(true, Ordering::Relaxed);
         Ok(agent)
     }
 
-    /// Starts the agent, as a boxed future. An `async fn` is compiled into each crate that awaits it, with every task
-    /// that it spawns. Behind a trait object the agent is compiled once, and not again for each program and test.
+    /// Like [`start`](Self::start), for a caller that prints the [`first_statuses`](Self::first_statuses) of the
+    /// engines. They are not logged until that call returns.
+    // The future is boxed, because an `async fn` is compiled into each crate that awaits it, with every task that it
+    // spawns. Behind a trait object the agent is compiled once, and not again for each program and test.
     #[inline(never)]
-    fn start_boxed(config: AgentConfig) -> BoxFuture<'static, Result<Self, StartError>> {
+    pub fn start_quietly(config: Config) -> BoxFuture<'static, Result<Self, StartError>> {
         Box::pin(async move {
             let metrics = Arc::new(Metrics::new(config.policy.profile.as_str(), config.metrics.max_paths));
             let parts = Arc::new(Parts::new(metrics));
@@ -157,7 +159,7 @@ impl Agent {
     }
 
     async fn assemble(
-        config: Arc<AgentConfig>,
+        config: Arc<Config>,
         parts: Arc<Parts>,
         supervisor: ActorRef<supervisor::Message>,
         supervisor_ended: JoinHandle<()>,
@@ -403,9 +405,17 @@ impl Agent {
         &self.service
     }
 
+    /// Waits up to `timeout` until every direct engine has been polled once, and returns the gateway's engines.
+    pub async fn first_statuses(&self, timeout: Duration) -> Vec<EngineView> {
+        let engines = self.parts.direct.first_statuses(timeout).await;
+        self.parts.direct.logs_first_status.store(true, Ordering::Relaxed);
+        engines
+    }
+
     /// Stops the gateway, if there is one, and waits for every request that it has accepted. The wait ends early after
-    /// `gateway.drain`, or if the engines have stalled.
-    async fn stop_gateway(&mut self) {
+    /// `gateway.drain`, or if the engines have stalled. This is the first step of [`shutdown`](Self::shutdown), and the
+    /// only one without a time limit of its own.
+    pub async fn stop_gateway(&mut self) {
         let Some(server) = self.gateway.take() else { return };
         let Some(handle) = self.parts.gateway.get() else { return };
         let config = self.config.borrow().gateway.clone().unwrap_or_default();

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use seam_config::AgentConfig;
+use seam_config::Config;
 use seam_cores::nics::{Nic, paths};
 use seam_findings::Kind;
 use seam_io::nics::devices::shows_counters;
@@ -20,7 +20,7 @@ use super::parts::Parts;
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reads the NICs and reports their faults, until this future is dropped.
-pub(super) async fn watch(parts: Arc<Parts>, executor: Arc<Executor>, current: watch::Receiver<Arc<AgentConfig>>) {
+pub(super) async fn watch(parts: Arc<Parts>, executor: Arc<Executor>, current: watch::Receiver<Arc<Config>>) {
     let mut host = HostNics::default();
     let mut reported = Vec::new();
     let mut unknown = Vec::new();
@@ -104,7 +104,7 @@ fn warn_of_unknown_ports(
 }
 
 /// The paths over this host's rails whose NIC has a fault.
-fn faulty_paths(parts: &Parts, config: &AgentConfig, nics: &[Nic]) -> Option<Vec<ObservedPath>> {
+fn faulty_paths(parts: &Parts, config: &Config, nics: &[Nic]) -> Option<Vec<ObservedPath>> {
     let rails = parts.traffic.rails.get()?;
     let faulty = config.rails.iter().filter_map(|rail| {
         let name = rails.get(&rail.name)?.nic.as_ref()?;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use seam_config::AgentConfig;
+use seam_config::Config;
 use seam_types::model::{Blame, NodeName, ObservedPath, PathHealth, Profile};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
@@ -36,7 +36,7 @@ pub(super) fn receive(parts: &Parts, gateway: NodeName, mut pairs: Vec<GrayPair>
 }
 
 /// The worst health that any gateway reports for the transfers to each decode host.
-pub(super) fn by_destination(parts: &Parts, config: &AgentConfig) -> BTreeMap<NodeName, PathHealth> {
+pub(super) fn by_destination(parts: &Parts, config: &Config) -> BTreeMap<NodeName, PathHealth> {
     let mut all = BTreeMap::new();
     if config.policy.profile == Profile::Mesh {
         for pair in parts.pair_reports.borrow().values().flat_map(|(_, pairs)| pairs) {
@@ -48,7 +48,7 @@ pub(super) fn by_destination(parts: &Parts, config: &AgentConfig) -> BTreeMap<No
 }
 
 /// Applies the verdicts to this host's paths as they change, until this future is dropped.
-pub(super) async fn apply(parts: Arc<Parts>, executor: Arc<Executor>, config: watch::Receiver<Arc<AgentConfig>>) {
+pub(super) async fn apply(parts: Arc<Parts>, executor: Arc<Executor>, config: watch::Receiver<Arc<Config>>) {
     let mut changes = parts.pair_reports.subscribe();
     let mut applied = Vec::new();
     let mut probed = parts.kv_network.gray_pairs.subscribe();

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use seam_config::AgentConfig;
+use seam_config::Config;
 use seam_cores::ledger;
 use seam_cores::policy::record::DecisionRecord;
 use seam_cores::policy::{self, CostedInput, Costs, RouteProblem};
@@ -65,7 +65,7 @@ pub struct ServiceInner {
     pub(crate) order_applier: Arc<OrderApplier>,
     pub(crate) order_sync: Arc<OrderSync>,
     /// The current configuration.
-    pub config: watch::Receiver<Arc<AgentConfig>>,
+    pub config: watch::Receiver<Arc<Config>>,
     /// The number of config reloads in this incarnation.
     pub(crate) reloads: Arc<AtomicU64>,
     pub node: NodeName,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use seam_config::{AgentConfig, Config};
+use seam_config::Config;
 use seam_cores::host::probes::Rates;
 use seam_cores::policy::view::Own;
 use seam_cores::{health, ledger, policy};
@@ -31,7 +31,7 @@ const LEASE_TIMEOUT_MS: u64 = 250;
 const LEASE_ROUNDS: u32 = 8;
 const LOAD_INTERVAL_MS: u64 = 100;
 
-pub(crate) fn health(config: &AgentConfig) -> health::Settings {
+pub(crate) fn health(config: &Config) -> health::Settings {
     health::Settings {
         profile: config.policy.profile,
         thresholds: config.policy.thresholds.clone(),
@@ -72,7 +72,7 @@ pub(crate) fn own(config: &Config, rails: &[RailRecord]) -> Own {
     }
 }
 
-pub(crate) fn policy(config: &AgentConfig) -> policy::Settings {
+pub(crate) fn policy(config: &Config) -> policy::Settings {
     policy::Settings {
         profile: config.policy.profile,
         thresholds: config.policy.thresholds.clone(),
@@ -104,15 +104,15 @@ pub(crate) fn ledger(config: &Config, engine_bytes: Option<u64>) -> Option<ledge
     let decode = config.decode.as_ref()?;
     let moves = config.transfer.mover == Mover::Seam;
     Some(ledger::Settings {
-        max_sessions: decode.max_sessions,
-        soft_fraction: decode.soft_fraction,
-        kv_bytes: engine_bytes.map_or(decode.kv_bytes, |bytes| bytes.min(decode.kv_bytes)),
+        max_sessions: decode.max_sessions(),
+        soft_fraction: decode.soft_fraction(),
+        kv_bytes: engine_bytes.map_or(decode.kv_bytes(), |bytes| bytes.min(decode.kv_bytes())),
         arena_bytes: if moves { config.arena.as_ref().map(|arena| arena.size) } else { None },
         model: config.node.model.clone(),
         max_leases: MAX_LEASES,
         max_ttl_ms: MAX_LEASE_TTL_MS,
         fence_max_ms: millis(config.transfer.fence_max),
-        writes_are_gated: moves || config.engine.is_some(),
+        writes_are_gated: moves || config.has_engine(),
         load_interval_ms: LOAD_INTERVAL_MS,
     })
 }
@@ -144,7 +144,7 @@ mod tests {
         for (bulk, canary_bytes) in [(0, 2 << 20), (4096, 2 << 20), (8 << 20, 8 << 20), (16 << 20, 16 << 20)] {
             config.probe.bulk = bulk;
             config.probe.payload = 1 << 20;
-            assert_eq!(health(&config.clone().into()).canary_bytes, canary_bytes, "{bulk}");
+            assert_eq!(health(&config).canary_bytes, canary_bytes, "{bulk}");
         }
         config.probe.bulk = 0;
         assert_eq!(probe(&config, 0).bulk_bytes, 0, "no bulk probes are scheduled");

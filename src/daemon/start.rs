@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use ractor::ActorRef;
-use seam_config::{AgentConfig, ApiConfig, Config, Credentials, GatewayConfig};
+use seam_config::{ApiConfig, Config, Credentials, GatewayConfig};
 use seam_cores::health::HealthCore;
 use seam_cores::host::headroom::Headroom;
 use seam_cores::ledger::Ledger;
@@ -41,7 +41,7 @@ const MAILBOX_CAPACITY: usize = 16_384;
 
 pub(super) fn prepare_journal(
     config: &Config,
-    current: watch::Receiver<Arc<AgentConfig>>,
+    current: watch::Receiver<Arc<Config>>,
     cores: &Cores,
     data_dir: Option<&Folder>,
 ) -> Result<Option<Prepared>, FolderError> {
@@ -58,7 +58,7 @@ pub(super) fn prepare_journal(
 /// Starts the API. If no address is configured and the default port is in use, for example by another gateway on this
 /// machine, uses any free port.
 pub(super) async fn serve_api(
-    config: &AgentConfig,
+    config: &Config,
     service: &Service,
     metrics: &Arc<Metrics>,
 ) -> Result<ApiServer, ApiError> {
@@ -70,7 +70,7 @@ pub(super) async fn serve_api(
     }
 }
 
-pub(super) fn identity(config: &AgentConfig) -> Result<NodeIdentity, TlsError> {
+pub(super) fn identity(config: &Config) -> Result<NodeIdentity, TlsError> {
     let identity = load_identity(config, None)?;
     if let Some(secrets) = identity.secrets() {
         tracing::info!("loaded the cluster secret: {secrets}");
@@ -83,7 +83,7 @@ pub(super) fn identity(config: &AgentConfig) -> Result<NodeIdentity, TlsError> {
 
 /// Reads the credentials that `config` names. A certificate issued from the cluster secret reuses the key of
 /// `previous`.
-pub(super) fn load_identity(config: &AgentConfig, previous: Option<&NodeIdentity>) -> Result<NodeIdentity, TlsError> {
+pub(super) fn load_identity(config: &Config, previous: Option<&NodeIdentity>) -> Result<NodeIdentity, TlsError> {
     let cluster = config.node.cluster.as_str();
     let node = &config.node.name;
     if let Some(secrets) = config.secrets()? {
@@ -97,7 +97,7 @@ pub(super) fn load_identity(config: &AgentConfig, previous: Option<&NodeIdentity
 }
 
 pub(super) async fn start_mesh(
-    config: &AgentConfig,
+    config: &Config,
     advertise: Option<SocketAddr>,
     identity: &Arc<NodeIdentity>,
     cores: &Arc<Cores>,
@@ -143,7 +143,7 @@ pub(super) fn node_record(config: &Config, identity: &NodeIdentity, rails: Vec<R
     NodeRecord {
         node: config.node.name.clone(),
         roles: config.node.roles.clone(),
-        pool: decode.map(|decode| decode.pool.clone()),
+        pool: decode.map(|decode| decode.pool()),
         model: config.node.model.clone(),
         compat: config.node.compat.clone(),
         risk_group: decode.and_then(|decode| decode.risk_group.clone()),
@@ -153,7 +153,7 @@ pub(super) fn node_record(config: &Config, identity: &NodeIdentity, rails: Vec<R
 }
 
 /// Returns a callback that publishes changed addresses.
-pub(super) fn address_publisher(parts: Arc<Parts>, config: Arc<AgentConfig>) -> impl Fn(&Addresses) {
+pub(super) fn address_publisher(parts: Arc<Parts>, config: Arc<Config>) -> impl Fn(&Addresses) {
     move |advertised| {
         let (Some(mesh), Some(rails)) = (parts.cores.mesh.get(), parts.traffic.rails.get()) else { return };
         if let Some(addr) = advertised.mesh {
@@ -174,7 +174,7 @@ pub(super) fn host_record(parts: &Parts) -> HostRecord {
 
 /// The lease marker, which the next incarnation reads. Without a data directory or an arena there is none, because a
 /// forgotten lease then guards no memory.
-pub(super) fn lease_marker(config: &AgentConfig) -> LeaseMarker {
+pub(super) fn lease_marker(config: &Config) -> LeaseMarker {
     if !config.fallbacks.no_data_dir {
         return LeaseMarker::in_dir(&config.node.data_dir);
     }
@@ -182,7 +182,7 @@ pub(super) fn lease_marker(config: &AgentConfig) -> LeaseMarker {
 }
 
 pub(super) async fn start_cores(
-    config: &AgentConfig,
+    config: &Config,
     parts: &Parts,
     executor: &Arc<Executor>,
     generation: Generation,
@@ -221,7 +221,7 @@ pub(super) async fn start_cores(
         ledger.send(seam_cores::ledger::Input::Tick);
         let _ = cores.ledger.set(ledger);
         // Drain until the engine reports that it is ready.
-        cores.drain.set_engine(config.engine.is_some(), |input| cores.send_to_own_ledger(input));
+        cores.drain.set_engine(config.has_engine(), |input| cores.send_to_own_ledger(input));
     }
     let mut health = HealthCore::default();
     health.step(cores.clock.now(), seam_cores::health::Input::Configure(settings::health(config)), &mut Vec::new());
@@ -235,7 +235,7 @@ pub(super) async fn start_cores(
 /// Loads the clients' credentials, and starts the gateway. It holds requests until `knows_drains` is cancelled.
 pub(super) async fn start_gateway(
     config: &GatewayConfig,
-    current: watch::Receiver<Arc<AgentConfig>>,
+    current: watch::Receiver<Arc<Config>>,
     parts: &Parts,
     engines: EngineAdmin,
     generation: Generation,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use seam_config::AgentConfig;
+use seam_config::Config;
 use seam_engines::EngineStatus;
 use seam_engines::copy_prompt::PromptKind;
 use seam_router::{CheckReport, EngineView, Input};
@@ -57,7 +57,7 @@ pub struct Survey {
 /// Runs the survey, and returns within `limit`. `progress` is called several times a second, with the current step and
 /// the number of prompts sent so far.
 pub async fn run(
-    config: AgentConfig,
+    config: Config,
     limit: Duration,
     progress: &dyn Fn(&'static str, usize),
 ) -> Result<Survey, StartError> {

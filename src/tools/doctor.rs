@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 
 use seam_config::Config;
 
-pub use engine::examine as examine_engine;
 use serde::Serialize;
 
 /// The result of a check.

@@ -10,7 +10,7 @@ mod speed;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use seam_config::AgentConfig;
+use seam_config::Config;
 use seam_daemon::StartError;
 use seam_daemon::gateway::Probes;
 use seam_daemon::survey::{self, Survey};
@@ -34,7 +34,7 @@ const MIN_ANSWERS: usize = 5;
 /// # Errors
 /// A file that the configuration names cannot be used.
 pub fn examine(
-    config: AgentConfig,
+    config: Config,
     limit: Duration,
     progress: &dyn Fn(&'static str, usize),
 ) -> LocalBoxFuture<'_, Result<Examination, StartError>> {

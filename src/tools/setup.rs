@@ -9,7 +9,8 @@ mod unit;
 
 use std::path::PathBuf;
 
-use seam_config::{EngineUrl, LocalEngineKind};
+use seam_config::EngineUrl;
+use seam_engines::EngineKind;
 use seam_io::net::Advertised;
 use seam_types::model::{NodeName, Role};
 
@@ -45,7 +46,7 @@ pub struct Setup {
     /// the agent's certificate and key are in the same directory as the configuration file.
     pub throw_away: Option<PathBuf>,
     /// The agent's local engine.
-    pub engine: Option<(EngineUrl, LocalEngineKind)>,
+    pub engine: Option<(EngineUrl, EngineKind)>,
     /// RDMA ports whose networks are measured in addition to the mesh network.
     pub rdma: Vec<found::RdmaPort>,
     /// Keys that are applied last, overriding all of the above.

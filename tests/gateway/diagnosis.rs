@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use axum::{Json, Router, routing};
-use seam_config::agent::AgentConfig;
+use seam_config::Config;
 use seam_findings::Overview;
 use seam_router::EngineRole::{Both, Decode, Prefill};
 use seam_tools::doctor::engine::examine_all as examine_engines;
@@ -176,7 +176,7 @@ async fn doctor_checks_the_bootstrap_port_and_reports_problems_of_a_running_engi
     let engines = Engines::default();
     let examine = async |url: &str, more: &str| {
         let node = "[node]\nname = 'p0'\nroles = ['prefill']\n[tls]\ndev = true\n";
-        examine_engines(&AgentConfig::from_toml(&format!("{node}[engine]\nurl = '{url}'\n{more}"), "p0").unwrap()).await
+        examine_engines(&Config::from_toml(&format!("{node}[engine]\nurl = '{url}'\n{more}"), "p0").unwrap()).await
     };
     let find = |all: &[Finding], what: &str| all.iter().find(|it| it.what == what).cloned();
     // A killed mock keeps its port, and refuses connections.

@@ -6,8 +6,8 @@ mod watch;
 
 use std::net::SocketAddr;
 
-use seam_config::agent::AgentConfig;
-use seam_daemon::launch::{reload, start};
+use seam_config::Config;
+use seam_daemon::Agent;
 use seam_engines::State;
 use seam_types::api::Status;
 use serde_json::{Value, json};
@@ -226,14 +226,14 @@ async fn a_reload_turns_discovery_on_changes_it_and_turns_it_off() {
          [tls]\ndev = true\ndev_dir = '{dir}/ca'\n[api]\nbind = '127.0.0.1:0'\n{GATEWAY}"
     );
     std::fs::write(&file, &base).unwrap();
-    let agent = start(AgentConfig::load(&file).unwrap()).await.unwrap();
+    let agent = Agent::start(Config::load(&file).unwrap()).await.unwrap();
     let client = seam_tools::client::Client::new(&format!("http://{}", agent.api_addr()), None).unwrap();
     let gateway = Host { agent, engine: None, client };
     let steps: [(String, &[&str]); 3] =
         [(api.section("role=blue"), &["a"]), (api.section("role=green"), &["b"]), (String::new(), &[])];
     for (section, names) in steps {
         std::fs::write(&file, format!("{base}{section}")).unwrap();
-        assert_eq!(reload(&gateway.agent).await.unwrap().at_next_start, [""; 0]);
+        assert_eq!(gateway.agent.reload_same_source().await.unwrap().at_next_start, [""; 0]);
         gateway.lists(names).await;
     }
     gateway.ends().await;

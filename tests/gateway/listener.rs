@@ -124,10 +124,10 @@ async fn tls_serves_both_protocols_and_reloads_a_renewed_certificate() {
 
     let first_key = std::fs::read(dir.join("tls.key")).unwrap();
     issue(dir, "second");
-    seam_daemon::launch::reload(&gateway.agent).await.unwrap();
+    gateway.agent.reload_same_source().await.unwrap();
     assert!(connect_tls(address, &dir.join("first"), "h2").await.is_err());
     std::fs::write(dir.join("tls.key"), first_key).unwrap();
-    let error = seam_daemon::launch::reload(&gateway.agent).await.unwrap_err().to_string();
+    let error = gateway.agent.reload_same_source().await.unwrap_err().to_string();
     assert!(error.contains("does not match gateway.tls.key"), "{error}");
     connect_tls(address, &dir.join("second"), "h2").await.unwrap();
     for mut connection in open {

@@ -6,10 +6,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use seam_config::agent::AgentConfig;
+use seam_config::Config;
 use seam_config::source::ConfigSource;
 use seam_daemon::Agent;
-use seam_daemon::launch::{first_statuses, start};
 use seam_findings::found::Found;
 use seam_router::RequestRecord;
 use seam_router::{CheckReport, EngineRole, EngineView};
@@ -62,7 +61,7 @@ impl Mesh {
             if more.starts_with("compat") { more.lines().next().unwrap() } else { "" },
             more = more.strip_prefix("compat").map_or(more, |rest| rest.split_once('\n').unwrap().1),
         );
-        let agent = start(AgentConfig::from_toml(&text, name).unwrap()).await.unwrap();
+        let agent = Agent::start(Config::from_toml(&text, name).unwrap()).await.unwrap();
         self.seed = self.seed.or(agent.mesh_addr());
         let client = Client::new(&format!("http://{}", agent.api_addr()), None).unwrap();
         (agent, client)
@@ -125,8 +124,8 @@ impl Host {
     pub(crate) async fn from_flags(mut source: ConfigSource, settings: &[&str]) -> Self {
         source.port = Some(0);
         settings.iter().chain(&["api.bind=127.0.0.1:0"]).for_each(|setting| source.set(setting).unwrap());
-        let agent = start(source.load().unwrap()).await.unwrap();
-        first_statuses(&agent, Duration::from_secs(60)).await;
+        let agent = Agent::start(source.load().unwrap()).await.unwrap();
+        agent.first_statuses(Duration::from_secs(60)).await;
         let token_file = settings.iter().find_map(|setting| setting.strip_prefix("api.token_file="));
         let token = token_file.map(|path| std::fs::read_to_string(path).unwrap());
         let client = Client::new(&format!("http://{}", agent.api_addr()), token.as_deref()).unwrap();

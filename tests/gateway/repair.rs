@@ -10,7 +10,7 @@ use rand::SeedableRng as _;
 use rand::seq::SliceRandom as _;
 use rand_chacha::ChaCha8Rng;
 use seam_config::source::ConfigSource;
-use seam_daemon::launch::{reload, start};
+use seam_daemon::Agent;
 use seam_findings::{Level, Overview};
 use seam_router::EngineRole::{Decode, Prefill};
 use seam_tools::client::Client;
@@ -180,7 +180,7 @@ async fn polling_gateway(mesh: &Mesh, name: &str, engines: &[Arc<Engine>; 2]) ->
     );
     let file = PathBuf::from(format!("{dir}/{name}.toml"));
     std::fs::write(&file, text).unwrap();
-    let agent = start(ConfigSource::file(&file).load().unwrap()).await.unwrap();
+    let agent = Agent::start(ConfigSource::file(&file).load().unwrap()).await.unwrap();
     let client = Client::new(&format!("http://{}", agent.api_addr()), None).unwrap();
     Host { agent, engine: None, client }
 }
@@ -255,7 +255,7 @@ async fn a_drain_holds_from_the_first_request_after_any_event() {
                 seamctl(&gateway, "drain").await;
                 assert_prints(&gateway, "undrain", "except on drained engines").await;
             }
-            Reload => _ = reload(&gateway.agent).await.unwrap(),
+            Reload => _ = gateway.agent.reload_same_source().await.unwrap(),
             RestartOne => {
                 stop_and_forget(&mesh, gateway).await;
                 mesh.seed = other.agent.mesh_addr();

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 
-use seam_daemon::launch::reload;
 use seam_io::net::certs;
 use seam_types::api::Status;
 use serde_json::json;
@@ -87,7 +86,7 @@ async fn listed_added_and_reported_engines_get_the_gateways_own_reloaded_certifi
 
     issue_client_cert(&trusted, &of_gateway);
     for gateway in gateways {
-        reload(&gateway.agent).await.unwrap();
+        gateway.agent.reload_same_source().await.unwrap();
         until("the engine accepts the gateway", async || gateway.ask(PLAIN, &plain(1)).await.status == 200).await;
         serves(&gateway, &plain(2)).await;
         gateway.ends().await;

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use seam_config::source::ConfigSource;
 use seam_daemon::Agent;
-use seam_daemon::launch::{first_statuses, start};
 use seam_router::EngineRole;
 use seam_tools::client::Client;
 use serde_json::{Value, json};
@@ -118,8 +117,8 @@ async fn gateway(engine: &seam_mock::Engine) -> (Agent, String) {
     source.port = Some(0);
     source.set("api.bind=127.0.0.1:0").unwrap();
     source.add_engine(&engine.url().parse().unwrap(), EngineRole::Both, Some("first"), None);
-    let agent = start(source.load().unwrap()).await.unwrap();
-    first_statuses(&agent, Duration::from_secs(30)).await;
+    let agent = Agent::start(source.load().unwrap()).await.unwrap();
+    agent.first_statuses(Duration::from_secs(30)).await;
     let api = format!("http://{}", agent.api_addr());
     (agent, api)
 }

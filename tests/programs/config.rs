@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use seam_config::agent::AgentConfig;
 use seam_config::{Config, Credentials};
 use seam_types::model::Mover;
 
@@ -367,7 +366,7 @@ fn fence_max_must_outlast_writes_on_rails_that_cannot_revoke_access() {
 /// Every key of every section, taken from the error that an unknown key gets.
 fn schema() -> BTreeMap<&'static str, Vec<String>> {
     let known = |text: String| -> Vec<String> {
-        let error = AgentConfig::from_toml(&text, "schema").unwrap_err().to_string();
+        let error = Config::from_toml(&text, "schema").unwrap_err().to_string();
         let line = error.lines().find(|line| line.contains("unknown key `zzz`")).unwrap_or_else(|| panic!("{error}"));
         let list = line.split_once("(known: ").unwrap().1.trim_end_matches(')');
         list.split(", ").map(str::to_owned).collect()
@@ -474,7 +473,7 @@ fn the_default_file_lists_every_key_with_its_default() {
         .map(|line| line.strip_prefix('#').filter(|rest| !rest.starts_with([' ', '#'])).unwrap_or(line))
         .flat_map(|line| [line, "\n"])
         .collect();
-    if let Err(error) = AgentConfig::from_toml(&uncommented, "uncommented") {
+    if let Err(error) = Config::from_toml(&uncommented, "uncommented") {
         let text = error.to_string();
         assert!(!text.contains("unknown key") && !text.contains("allowed a "), "{text}");
     }

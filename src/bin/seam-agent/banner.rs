@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use seam_config::ApiConfig;
-use seam_config::agent::AgentConfig;
+use seam_config::Config;
 use seam_config::source::ConfigSource;
 use seam_daemon::Agent;
 use seam_engines::State;
@@ -35,7 +35,7 @@ struct Addresses {
 }
 
 impl Banner {
-    pub(crate) fn new(source: &ConfigSource, config: &AgentConfig) -> Self {
+    pub(crate) fn new(source: &ConfigSource, config: &Config) -> Self {
         let is_from_flags = source.file.is_none() || source.host.is_some() || source.port.is_some();
         Self {
             is_from_flags,
@@ -48,7 +48,7 @@ impl Banner {
     /// Waits for each engine's first poll, then prints the banner. Prints nothing if the configuration comes from a
     /// file and every engine is watched by an agent.
     pub(crate) async fn print(&self, agent: &Agent) {
-        let engines = seam_daemon::launch::first_statuses(agent, FIRST_POLL_TIMEOUT).await;
+        let engines = agent.first_statuses(FIRST_POLL_TIMEOUT).await;
         if !self.is_from_flags && engines.iter().all(|engine| engine.agent.is_some()) {
             return;
         }

@@ -16,7 +16,7 @@ use std::thread::available_parallelism;
 
 use anyhow::Context;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use seam_config::agent::AgentConfig;
+use seam_config::Config;
 use seam_daemon::mesh::MeshStartError;
 use seam_daemon::reload::files::FileWatcher;
 use seam_daemon::{Agent, StartError};
@@ -76,7 +76,7 @@ fn main() -> ExitCode {
     seam_daemon::exit(status)
 }
 
-fn run(config: AgentConfig, banner: &Banner) -> anyhow::Result<()> {
+fn run(config: Config, banner: &Banner) -> anyhow::Result<()> {
     let runtime = runtime(config.arena.is_some()).context("failed to start the runtime")?;
     let result = runtime.block_on(async {
         // Install all handlers before the agent starts, so that a signal during startup is not lost.
@@ -86,7 +86,7 @@ fn run(config: AgentConfig, banner: &Banner) -> anyhow::Result<()> {
         let name = config.node.name.clone();
         let files = FileWatcher::new(&config);
         let agent = tokio::select! {
-            agent = seam_daemon::launch::start(config) => agent.map_err(with_advice).context("the agent failed to start")?,
+            agent = Agent::start_quietly(config) => agent.map_err(with_advice).context("the agent failed to start")?,
             () = stop.requested() => return Ok(()),
         };
         tracing::info!(node = %name, api = %agent.api_addr(), "the agent runs");
@@ -117,7 +117,7 @@ async fn shut_down(mut agent: Agent, manager: &ServiceManager) {
     manager.stopping();
     tokio::select! {
         biased;
-        () = seam_daemon::launch::stop_gateway(&mut agent) => {}
+        () = agent.stop_gateway() => {}
         () = manager.keep_extending_timeout() => {}
     }
     agent.shutdown().await;

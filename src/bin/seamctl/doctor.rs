@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use seam_config::agent::AgentConfig;
+use seam_config::Config;
 use seam_tools::doctor::configured::{examine_gateway_tls, examine_secret};
 use seam_tools::doctor::engine::examine_all as examine_engines;
 use seam_tools::doctor::{Finding, Verdict, examine};
@@ -25,8 +25,8 @@ pub(crate) struct Doctor {
 
 impl Doctor {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let config = self.config.as_deref().map(AgentConfig::load).transpose().map_err(Failure::usage)?;
-        let mut findings = examine(config.as_ref().map(AgentConfig::base));
+        let config = self.config.as_deref().map(Config::load).transpose().map_err(Failure::usage)?;
+        let mut findings = examine(config.as_ref());
         if let Some(config) = &config {
             findings.extend(examine_secret(config));
             findings.extend(examine_gateway_tls(config));

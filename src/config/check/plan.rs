@@ -58,6 +58,14 @@ pub(crate) fn check(plan: &Plan) -> Vec<Problem> {
     checks.duration_between("time.patience", time.patience, Duration::ZERO, Duration::from_secs(600));
 
     policy(&mut checks, &plan.policy, ProbeConfig::default().interval);
+    for (index, class) in plan.policy.workloads.iter().enumerate() {
+        for (key, value) in [("transfer_sla", class.transfer_sla), ("wait", class.wait)] {
+            if value.is_some() {
+                let detail = "has no effect in a plan, which simulates no gateway; remove it";
+                checks.refuse(format!("policy.workloads[{index}].{key}"), detail);
+            }
+        }
+    }
     let known = plan.policy.classes();
     let known: Vec<&str> =
         known.iter().map(|class| class.name.as_str()).filter(|name| !GROUPS.contains(name)).collect();

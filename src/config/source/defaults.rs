@@ -154,7 +154,7 @@ fn open_mesh(table: &Table, host: &impl Host) -> Defaults {
         return Vec::new();
     }
     let ip = match get(table, "mesh.advertise") {
-        Some(set) => set.clone().try_into::<Advertised>().ok().and_then(|advertised| advertised.ip()),
+        Some(set) => advertised(set).and_then(|advertised| advertised.ip()),
         None => host.routable_ip(&seeds(table)).filter(|ip| bind.is_none_or(|bind| reaches(bind.ip(), *ip))),
     };
     let any: IpAddr = match ip {
@@ -167,13 +167,17 @@ fn open_mesh(table: &Table, host: &impl Host) -> Defaults {
 }
 
 fn mesh_bind(table: &Table) -> Option<SocketAddr> {
-    crate::address::bind(get(table, "mesh.bind")?.clone()).ok()
+    crate::address::parse(get(table, "mesh.bind")?.as_str()?).ok()
 }
 
 /// The valid entries of `mesh.seeds`. Validation reports invalid ones later.
 fn seeds(table: &Table) -> Vec<Advertised> {
     let listed = get(table, "mesh.seeds").and_then(Value::as_array).into_iter().flatten();
-    listed.filter_map(|seed| seed.clone().try_into().ok()).collect()
+    listed.filter_map(advertised).collect()
+}
+
+fn advertised(value: &Value) -> Option<Advertised> {
+    value.as_str()?.to_owned().try_into().ok()
 }
 
 #[cfg(test)]
@@ -181,7 +185,7 @@ mod tests {
     use seam_router::EngineRole;
 
     use super::*;
-    use crate::AgentConfig;
+    use crate::Config;
 
     struct Pod(Option<&'static str>);
 
@@ -195,7 +199,7 @@ mod tests {
         }
     }
 
-    fn load(is_agent: bool, ip: Option<&'static str>, settings: &[&str]) -> Result<AgentConfig, String> {
+    fn load(is_agent: bool, ip: Option<&'static str>, settings: &[&str]) -> Result<Config, String> {
         let mut source = ConfigSource::default();
         let mut table = Table::new();
         if is_agent {
@@ -205,11 +209,11 @@ mod tests {
         settings.iter().chain(&["tls.secret_file=/s"]).try_for_each(|setting| source.set(setting))?;
         source.apply(&mut table).unwrap();
         source.fill_in(&mut table, &Pod(ip))?;
-        AgentConfig::from_toml(&table.to_string(), "flags").map_err(|error| error.to_string())
+        Config::from_toml(&table.to_string(), "flags").map_err(|error| error.to_string())
     }
 
     /// Formats the agent's name, its mesh's listen and advertised addresses, and its engine's advertised URL.
-    fn summary(config: &AgentConfig) -> String {
+    fn summary(config: &Config) -> String {
         let engines = config.hosted_engines().into_iter().map(|engine| format!(" {}", engine.address));
         format!("{} {} {}{}", config.node.name, config.mesh.bind, config.mesh_host().host, String::from_iter(engines))
     }
@@ -234,6 +238,6 @@ mod tests {
     fn a_gateway_with_a_secret_can_be_joined() {
         let config = load(false, Some("10.0.0.7"), &[]).unwrap();
         assert_eq!(summary(&config), "gpu-7-7985 0.0.0.0:7981 10.0.0.7");
-        assert_eq!(AgentConfig::from_toml(&config.to_toml(), "again").unwrap().tls_options, config.tls_options);
+        assert_eq!(Config::from_toml(&config.to_toml(), "again").unwrap().tls, config.tls);
     }
 }

@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use seam_config::AgentConfig;
+use seam_config::Config;
 use seam_journal::routing::RoutingEntry;
 use seam_router::{
     CheckReport, Decision, Finding, Fleet, Input, Output, PeerUpdate, Router, SharedCheck, Step, StepResult,
@@ -258,9 +258,9 @@ impl RouterHandle {
         output
     }
 
-    pub(crate) fn configure(&self, config: &AgentConfig) {
+    pub(crate) fn configure(&self, config: &Config) {
         self.step(Input::Configure(config.rules(), Box::new(config.policy.thresholds.clone())));
-        self.step(Input::ConfiguredModels(config.gateway_options.models.iter().cloned().collect()));
+        self.step(Input::ConfiguredModels(config.gateway_or_default().models.iter().cloned().collect()));
     }
 
     pub fn read<T>(&self, read: impl FnOnce(&Fleet, Mono) -> T) -> T {

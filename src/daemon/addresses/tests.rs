@@ -79,7 +79,7 @@ async fn literal_or_missing_advertise_needs_no_lookup() {
 #[tokio::test(start_paused = true)]
 async fn peers_are_notified_of_a_new_address_but_not_of_a_failed_lookup() {
     let zone = Zone::new(&[&["10.0.0.7"], &["10.0.0.7"], &[], &["10.0.0.7", "10.0.0.8"], &["10.0.0.8"]]);
-    let config = Arc::new(AgentConfig::from(config(EVERYWHERE, "bind = \"10.0.0.5:7982\"")));
+    let config = Arc::new(config(EVERYWHERE, "bind = \"10.0.0.5:7982\""));
     let advertised = Addresses::resolve(&config, &zone).await.unwrap();
     let started = Instant::now();
     let notifications = Mutex::new(Vec::new());
@@ -107,8 +107,7 @@ fn advertised_address_is_kept_while_the_name_resolves_to_it() {
 #[tokio::test(start_paused = true)]
 async fn only_an_address_that_was_found_follows_the_host() {
     for (is_found, expected) in [(true, "10.0.0.99"), (false, "10.0.0.7")] {
-        let mut config =
-            AgentConfig::from(config("bind = '0.0.0.0:7981'\nadvertise = '10.0.0.7'", "bind = '0.0.0.0:7982'"));
+        let mut config = config("bind = '0.0.0.0:7981'\nadvertise = '10.0.0.7'", "bind = '0.0.0.0:7982'");
         config.fallbacks.found_address = is_found;
         let zone = Zone::new(&[&[], &["10.0.0.99"]]);
         let advertised = Addresses::resolve(&config, &zone).await.unwrap();

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use seam_config::AgentConfig;
+use seam_config::Config;
 use seam_cores::policy::overrides::{Override, OverrideTarget};
 use seam_cores::policy::{CostedPolicy, Input};
 use seam_findings::Kind;
@@ -22,7 +22,7 @@ use crate::actors::responses::PolicyResponse;
 pub(crate) struct OrderApplier {
     pub(crate) cores: Arc<Cores>,
     pub(crate) console: Arc<Console>,
-    pub(crate) config: watch::Receiver<Arc<AgentConfig>>,
+    pub(crate) config: watch::Receiver<Arc<Config>>,
     pub(crate) node: NodeName,
     pub(crate) generation: Generation,
 }

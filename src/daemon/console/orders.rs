@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use seam_config::AgentConfig;
+use seam_config::Config;
 use seam_cores::policy;
 use seam_cores::policy::overrides::Override;
 use seam_findings::local_drains::LocalDrains;
@@ -183,7 +183,7 @@ impl Orders {
     }
 
     /// The policy's settings: the configuration, with ordered modes applied.
-    pub(crate) fn policy_settings(&self, config: &AgentConfig) -> policy::Settings {
+    pub(crate) fn policy_settings(&self, config: &Config) -> policy::Settings {
         let mut settings = settings::policy(config);
         let now = self.cores.clock.now().mono;
         let book = self.book();

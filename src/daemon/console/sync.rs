@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use seam_config::AgentConfig;
+use seam_config::Config;
 use seam_findings::local_drains::ANNOUNCE_INTERVAL_MS;
 use seam_types::model::Role;
 use tokio::sync::{Mutex, watch};
@@ -55,7 +55,7 @@ impl OrderSync {
     }
 
     /// Delays the start of a gateway that could otherwise route to an engine before it knows of the engine's drain.
-    pub(crate) async fn await_drains(&self, config: &AgentConfig) {
+    pub(crate) async fn await_drains(&self, config: &Config) {
         if polls_engines(config) && may_have_peers(config) {
             self.await_orders().await;
             self.await_drained_hosts().await;
@@ -64,7 +64,7 @@ impl OrderSync {
 
     /// Whether this gateway may be unaware of some drains, because it has no stored orders and no peer has responded
     /// yet.
-    pub(crate) fn may_lack_drains(&self, config: &AgentConfig) -> bool {
+    pub(crate) fn may_lack_drains(&self, config: &Config) -> bool {
         let has_other_seeds = self.applier.cores.mesh.get().is_some_and(|mesh| !mesh.is_only_seed());
         let has_stored_orders = self.file.as_ref().is_some_and(|file| file.was_found);
         polls_engines(config) && has_other_seeds && !has_stored_orders && !*self.is_caught_up.borrow()
@@ -143,12 +143,12 @@ impl OrderSync {
     }
 }
 
-fn polls_engines(config: &AgentConfig) -> bool {
-    !config.engines.is_empty() || config.engine.is_some() || config.gateway_options.discovery.is_some()
+fn polls_engines(config: &Config) -> bool {
+    !config.engines.is_empty() || config.engine.is_some() || config.gateway_or_default().discovery.is_some()
 }
 
 /// Whether this member may have peers. Even if it has no seeds, others can use it as their seed, provided that its port
 /// is fixed and they can share its credentials.
-fn may_have_peers(config: &AgentConfig) -> bool {
+fn may_have_peers(config: &Config) -> bool {
     !config.mesh.seeds.is_empty() || config.mesh.bind.port() != 0 && !config.fallbacks.private_ca
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use seam_config::{AgentConfig, EngineUrl, MAX_ENGINES, Rack};
+use seam_config::{Config, EngineUrl, MAX_ENGINES, Rack};
 use seam_findings::Kind;
 use seam_router::{EngineRole, EngineView};
 use seam_types::model::{NodeName, Role};
@@ -36,7 +36,7 @@ pub struct NewEngine {
 #[derive(Clone)]
 pub struct EngineAdmin {
     pub direct: Arc<DirectEngines>,
-    pub config: watch::Receiver<Arc<AgentConfig>>,
+    pub config: watch::Receiver<Arc<Config>>,
 }
 
 impl EngineAdmin {

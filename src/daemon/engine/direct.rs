@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use seam_config::{AgentConfig, EngineSpec, MAX_ENGINES};
+use seam_config::{Config, EngineSpec, MAX_ENGINES};
 use seam_engines::{Credentials, EngineStatus, State};
 use seam_findings::Kind;
 use seam_router::{Address, EngineView, Input, StatusUpdate};
@@ -405,7 +405,7 @@ impl DirectEngines {
 }
 
 /// Reads the credentials of the configured engines and of discovery.
-pub(crate) fn load(config: &AgentConfig) -> Result<Loaded, ApiError> {
+pub(crate) fn load(config: &Config) -> Result<Loaded, ApiError> {
     let specs = config.direct_engines();
     let credentials = credentials::load_all(&specs)?;
     let common = credentials::load_common(&config.engine_tls)?;

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use seam_config::{AgentConfig, EngineSpec};
+use seam_config::{Config, EngineSpec};
 use seam_cores::ledger::{self, EngineWord, Input};
 use seam_cores::nics::Nic;
 use seam_cores::nics::ranks::{self, EngineLayout};
@@ -85,7 +85,7 @@ struct Shared {
 
 impl HostedEngines {
     /// Loads the engines' credentials, and builds the initial report. Returns `None` if the agent hosts no engine.
-    pub fn new(config: &AgentConfig) -> Result<Option<Arc<Self>>, ApiError> {
+    pub fn new(config: &Config) -> Result<Option<Arc<Self>>, ApiError> {
         let specs = config.hosted_engines();
         let shared = Mutex::new(Shared { credentials: credentials::load_all(&specs)?, ..Shared::default() });
         let report = EngineReport::of(
@@ -149,7 +149,7 @@ impl HostedEngines {
     }
 
     /// The ledger's settings, with the capacity that the engines have reported.
-    pub(crate) fn ledger_settings(&self, config: &AgentConfig) -> Option<ledger::Settings> {
+    pub(crate) fn ledger_settings(&self, config: &Config) -> Option<ledger::Settings> {
         let Some((kv_bytes, max_sessions)) = self.shared().capacity else { return settings::ledger(config, None) };
         let settings = settings::ledger(config, Some(kv_bytes).filter(|bytes| *bytes > 0))?;
         Some(ledger::Settings { max_sessions: max_sessions.clamp(1, settings::MAX_SESSIONS), ..settings })
@@ -171,7 +171,7 @@ impl HostedEngines {
     fn update_ledger(
         &self,
         cores: &Cores,
-        config: &AgentConfig,
+        config: &Config,
         decodes: &[(&EngineSpec, EngineStatus)],
         polled_leases: Vec<LeaseId>,
     ) {
@@ -251,7 +251,7 @@ impl LedgerFeed {
     async fn update(
         &mut self,
         (cores, hosted): (&Cores, &HostedEngines),
-        config: &AgentConfig,
+        config: &Config,
         engines: impl Iterator<Item = (&EngineSpec, &Polled)>,
         leases: Vec<LeaseId>,
     ) {
@@ -294,7 +294,7 @@ pub(crate) async fn watch(
     hosted: Arc<HostedEngines>,
     history: Arc<History>,
     generation: Generation,
-    config: watch::Receiver<Arc<AgentConfig>>,
+    config: watch::Receiver<Arc<Config>>,
     nics: watch::Receiver<Vec<Nic>>,
 ) {
     let mut pollers: Vec<Poller> = config.borrow().hosted_engines().iter().map(Poller::new).collect();
@@ -341,7 +341,7 @@ pub(crate) async fn watch(
             }
             announce(&history, &config.node.name, &spec.name, &old.status, status);
         }
-        if !config.has_pool && cores.ledger.get().is_some() {
+        if config.decode.as_ref().is_none_or(|decode| decode.pool.is_none()) && cores.ledger.get().is_some() {
             pool::follow_models(&cores, generation, polled.iter().map(|polled| &polled.status));
         }
         // A decode host grants leases only while one of its decode engines is up.

@@ -45,7 +45,7 @@ fn unauthorized(has_key: bool) -> GatewayError {
 /// the API's token.
 pub(super) fn authorize_listing(gateway: &Gateway, is_operator: bool, request: &Request) -> Result<(), GatewayError> {
     refuse_foreign_pages(request.headers(), is_operator).map_err(forbidden)?;
-    if is_operator || gateway.option(|options| options.allow_worker_changes) {
+    if is_operator || gateway.configured(|options| options.allow_worker_changes) {
         return Ok(());
     }
     // A proxy on this host may run as root. A request with a client's key or a proxy's header is therefore a client's,

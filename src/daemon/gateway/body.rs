@@ -13,7 +13,7 @@ use bytes::Bytes;
 use flate2::read::{MultiGzDecoder, ZlibDecoder};
 use http_body_util::BodyExt;
 use hyper::body::{Body as _, Frame, Incoming, SizeHint};
-use seam_config::{GatewayOptions, format_size};
+use seam_config::{GatewayConfig, format_size};
 use tokio::time::{Instant, timeout};
 
 use super::error::GatewayError;
@@ -78,8 +78,8 @@ pub(super) async fn read(
     headers: &mut HeaderMap,
     body: Body,
 ) -> Result<(Bytes, Claim), GatewayError> {
-    let max_bytes = gateway.option(GatewayOptions::max_body);
-    let max_pause = gateway.option(GatewayOptions::read_timeout);
+    let max_bytes = gateway.configured(GatewayConfig::max_body);
+    let max_pause = gateway.configured(GatewayConfig::read_timeout);
     let encoding = take_encoding(headers)?;
     let declared = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
     let read = async {
@@ -108,7 +108,7 @@ pub(super) fn reserve(gateway: &Gateway, client: u64, bytes: usize) -> Result<Cl
 fn explain(gateway: &Gateway, error: BodyError) -> GatewayError {
     match error {
         BodyError::TooLarge => {
-            let max = gateway.option(GatewayOptions::max_body);
+            let max = gateway.configured(GatewayConfig::max_body);
             let size = format_size(max as u64);
             let message =
                 format!("the request body is larger than the limit of {max} bytes (gateway.max_body is {size})");
@@ -125,7 +125,7 @@ fn explain(gateway: &Gateway, error: BodyError) -> GatewayError {
             GatewayError::new(StatusCode::SERVICE_UNAVAILABLE, "bodies_full", message).retry_later()
         }
         BodyError::Stalled => {
-            let seconds = gateway.option(GatewayOptions::read_timeout).as_secs();
+            let seconds = gateway.configured(GatewayConfig::read_timeout).as_secs();
             let message = format!("no part of the request body arrived for {seconds} s (gateway.read_timeout)");
             GatewayError::new(StatusCode::REQUEST_TIMEOUT, "slow_body", message)
         }

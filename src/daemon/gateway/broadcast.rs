@@ -33,7 +33,7 @@ enum Outcome {
 pub(super) fn applies(gateway: &Gateway, route: Route, line: &RequestLine) -> bool {
     route == Route::LISTED
         && line.method != Method::GET
-        && gateway.option(|options| open_routes::goes_to_all(&options.forward, &line.path))
+        && gateway.configured(|options| open_routes::goes_to_all(&options.forward, &line.path))
 }
 
 /// Sends the request to all engines of its model. Succeeds if at least one engine serves it and none fails.

@@ -4,7 +4,7 @@
 //! reached, a response is therefore forwarded to its client as it arrives, and loses that protection.
 
 use bytes::Bytes;
-use seam_config::GatewayOptions;
+use seam_config::GatewayConfig;
 
 use super::shares::{Claim, Exhausted};
 use super::state::Gateway;
@@ -33,7 +33,7 @@ impl Buffered {
             drop(claim.split_off(claim.amount() - wanted));
             return Ok(());
         }
-        let result = claim.grow_within(wanted, gateway.option(GatewayOptions::max_buffered));
+        let result = claim.grow_within(wanted, gateway.configured(GatewayConfig::max_buffered));
         result.inspect_err(|_| gateway.cores.metrics.dropped("gateway_held_events"))
     }
 

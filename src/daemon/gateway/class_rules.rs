@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use seam_config::{AgentConfig, ClassRule};
+use seam_config::{ClassRule, Config};
 use seam_types::diagnosis::{Diagnosis, Topic};
 
 use super::headers::is_tenant_label;
@@ -28,9 +28,9 @@ impl ClientNames<'_> {
 
 /// Finds the class rules that can never have an effect. They are reported as findings and not as errors, because a
 /// reload that revokes a key must succeed even if a rule still names that key.
-pub(super) fn without_effect(config: &AgentConfig, keys: Option<&Keys>) -> Vec<Diagnosis> {
+pub(super) fn without_effect(config: &Config, keys: Option<&Keys>) -> Vec<Diagnosis> {
     let Some(gateway) = &config.gateway else { return Vec::new() };
-    let clients = Clients { keys, has_tenants: config.gateway_options.tenant_header.is_some() };
+    let clients = Clients { keys, has_tenants: gateway.tenant_header.is_some() };
     let mut earlier = BTreeMap::new();
     let mut found = Vec::new();
     for (index, rule) in gateway.classes.iter().enumerate() {
@@ -114,7 +114,7 @@ mod tests {
         let text = format!(
             "node.name = 'g0'\nnode.roles = ['router']\ntls.dev = true\n[gateway]\n{file}\n{more}\nclasses = [{rules}]"
         );
-        let config = AgentConfig::from_toml(&text, "test").unwrap();
+        let config = Config::from_toml(&text, "test").unwrap();
         let found = without_effect(&config, if has_keys { Some(&keys) } else { None });
         found.into_iter().map(|it| it.evidence).collect()
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use seam_config::AgentConfig;
+use seam_config::Config;
 use seam_cores::policy::record::DecisionRecord;
 use seam_router::Trace;
 use seam_types::model::{DecisionId, Generation, NodeName};
@@ -25,7 +25,7 @@ impl Decisions {
 
     /// Stores a decision record for each choice in `trace`. Links each attempt to its record, unless the attempt is
     /// already linked to an agent's decision.
-    pub(super) fn record(&self, config: &AgentConfig, caller: &Caller, request: u64, trace: &mut Trace) {
+    pub(super) fn record(&self, config: &Config, caller: &Caller, request: u64, trace: &mut Trace) {
         let Some((workload, _)) = &caller.definition else { return };
         for (index, choice) in trace.choices.iter().enumerate() {
             let id = DecisionId::of_gateway(self.node.clone(), self.generation, request, index);

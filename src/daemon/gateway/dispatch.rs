@@ -81,7 +81,7 @@ impl<'a> Resource<'a> {
         };
         let is_websocket = |protocol: &HeaderValue| protocol.as_bytes().eq_ignore_ascii_case(b"websocket");
         let route = match *method {
-            _ if !may_be_listed || !gateway.option(|options| open_routes::is_open(&options.forward, path)) => {
+            _ if !may_be_listed || !gateway.configured(|options| open_routes::is_open(&options.forward, path)) => {
                 return known;
             }
             Method::GET if !request.headers().get(UPGRADE).is_some_and(is_websocket) => Route::LISTED_READ,
@@ -148,7 +148,7 @@ pub(super) async fn handle(gateway: Arc<Gateway>, mut request: Request) -> Resul
         }
         (&Method::GET | &Method::HEAD, Some(Resource::Readiness), _) => readiness(&gateway, false),
         (&Method::GET | &Method::HEAD, Some(Resource::Health), _) => {
-            readiness(&gateway, gateway.option(|options| options.healthy_when_empty))
+            readiness(&gateway, gateway.configured(|options| options.healthy_when_empty))
         }
         (&Method::GET | &Method::HEAD, Some(Resource::Liveness), _) => ok(),
         // A browser's preflight request has no key.
@@ -232,7 +232,7 @@ pub(super) async fn handle(gateway: Arc<Gateway>, mut request: Request) -> Resul
 }
 
 fn no_route(gateway: &Gateway, path: &str) -> GatewayError {
-    let closed = gateway.option(|options| open_routes::why_closed(&options.forward, path));
+    let closed = gateway.configured(|options| open_routes::why_closed(&options.forward, path));
     let reason = closed.as_deref().unwrap_or(
         "the gateway serves POST /v1/chat/completions, /v1/completions, /v1/responses, /v1/messages, /generate and \
          /inference/v1/generate, auxiliary routes such as /v1/embeddings and /tokenize, and GET /v1/models, /workers, \

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
-use seam_config::AgentConfig;
+use seam_config::Config;
 use seam_router::Phase;
 use seam_types::diagnosis::Diagnosis;
 use tokio_rustls::TlsAcceptor;
@@ -30,7 +30,7 @@ pub struct ClientAccess {
 
 impl ClientAccess {
     /// Reads the files that the configuration names.
-    pub fn load(config: &AgentConfig) -> Result<Self, ApiError> {
+    pub fn load(config: &Config) -> Result<Self, ApiError> {
         let keys = config.gateway.as_ref().map_or(Ok(None), Keys::of)?;
         let rule_findings = class_rules::without_effect(config, keys.as_ref());
         rule_findings.iter().for_each(|finding| tracing::warn!("{finding}"));
@@ -38,7 +38,7 @@ impl ClientAccess {
             keys,
             rule_findings,
             api: Access::load(&config.api)?,
-            tls: config.gateway_options.tls.as_ref().map(gateway_acceptor).transpose()?,
+            tls: config.gateway_or_default().tls.as_ref().map(gateway_acceptor).transpose()?,
             // The mesh reads the same secrets, and reports any error.
             salt_secret: config.secrets().ok().flatten().map(|secrets| secrets.salt_secret()).unwrap_or_default(),
         })

@@ -7,7 +7,7 @@ use axum::http::header::{ACCEPT_ENCODING, CONTENT_TYPE};
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
-use seam_config::GatewayOptions;
+use seam_config::GatewayConfig;
 use seam_router::{Class, ClientSalt, QueueTerms, Request, RequestProfile, Route, loggable_id};
 use seam_types::model::Workload;
 use tokio::time::Instant;
@@ -65,7 +65,7 @@ pub(super) async fn serve(
             .router
             .read_router(|router| router.rules().serves_in_parts(router.fleet(), &request.demand, parts))
     });
-    let interval = gateway.option(GatewayOptions::keep_alive);
+    let interval = gateway.configured(GatewayConfig::keep_alive);
     let has_keep_alive = request.demand.is_streamed && !interval.is_zero();
     let keep_alive = has_keep_alive.then(|| KeepAlive::new(route, interval, &caller.headers));
     if parts.is_some() || has_keep_alive || request.needs_prompt_logprobs || gateway.resumes(&request.demand) {
@@ -126,7 +126,7 @@ async fn accept(
     let name_in_file = owner.map(|it| it.name.as_str());
     let name = owner.map(|it| it.label.clone());
     let client = headers::client(&headers, name_in_file);
-    let tenant = gateway.option(|options| headers::tenant(&headers, options.tenant_header.as_deref()?, client));
+    let tenant = gateway.configured(|options| headers::tenant(&headers, options.tenant_header.as_deref()?, client));
     let (label, client) = match (tenant, &name) {
         (Some((tenant, hash)), Some(name)) => (Some(format!("{name}/{tenant}")), hash),
         (Some((tenant, hash)), None) => (Some(tenant), hash),
@@ -259,15 +259,15 @@ fn class(
                 class = ceiling;
             }
         }
-        Ok((Arc::new(class.clone()), Class::of(class, &all, &config.reserve)))
+        Ok((Arc::new(class.clone()), Class::of(class, &all, config.reserve())))
     })
 }
 
 fn queue_terms(gateway: &Gateway, headers: &HeaderMap, workload: &Workload, class: Class) -> QueueTerms {
     let config = gateway.config.borrow().clone();
-    let share = match &config.gateway {
-        Some(section) if config.has_reserve => QueueTerms::share_of(class, &gateway.classes(), &section.reserve),
-        _ => None,
+    let share = match &config.gateway_or_default().reserve {
+        Some(reserve) => QueueTerms::share_of(class, &gateway.classes(), reserve),
+        None => None,
     };
     let ttl_ms = llm_d::ttl_ms(headers, &gateway.handle.ignored_headers);
     QueueTerms { wait_ms: config.class_wait_ms(&workload.name), ttl_ms, share }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use seam_config::AgentConfig;
+use seam_config::Config;
 use seam_router::{Input, PREFIX_HASH_VERSION, PeerUpdate};
 use seam_types::model::NodeName;
 use tokio::sync::broadcast::error::TryRecvError;
@@ -27,8 +27,8 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// matters for a gateway that polls engines itself, because such a gateway knows its engines before it has joined the
 /// mesh.
 pub(super) fn is_joining(gateway: &Gateway) -> bool {
-    let polls_in_mesh = |config: &AgentConfig| {
-        !config.base.mesh.seeds.is_empty() && (!config.engines.is_empty() || config.gateway_options.discovery.is_some())
+    let polls_in_mesh = |config: &Config| {
+        !config.mesh.seeds.is_empty() && (!config.engines.is_empty() || config.gateway_or_default().discovery.is_some())
     };
     gateway.started.elapsed() < JOIN_TIMEOUT
         && gateway.cores.router.has_heard_peer.get().is_none()

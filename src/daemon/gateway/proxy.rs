@@ -14,7 +14,7 @@ use std::time::Duration;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use hyper::body::Frame;
-use seam_config::GatewayOptions;
+use seam_config::GatewayConfig;
 use seam_cores::policy::forecast::Forecast;
 use seam_engines::connector::Connector;
 use seam_engines::signals::{PromptCounts, response_id};
@@ -475,7 +475,7 @@ impl Proxy {
     /// Whether an aborted response should go to the client: either the abort was ordered on all engines, or the gateway
     /// is configured to pass on every abort.
     fn is_abort_wanted(&self) -> bool {
-        self.gateway.option(GatewayOptions::passes_aborts)
+        self.gateway.configured(GatewayConfig::passes_aborts)
             || self.gateway.cores.router.read_router(|router| router.is_abort_isolated(self.id)) == Some(false)
     }
 

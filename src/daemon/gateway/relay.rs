@@ -8,7 +8,7 @@ use axum::body::Body;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use hyper::body::{Frame, SizeHint};
-use seam_config::GatewayOptions;
+use seam_config::GatewayConfig;
 use seam_engines::aborts::{ABORTED, End, has_abort_reason};
 use seam_router::{Route, Verdict};
 use seam_types::sse;
@@ -116,7 +116,7 @@ impl Relay {
         match (ready!(self.heartbeat.poll_due(context)), proxy.route) {
             // Send no heartbeat after an overflow, because the client may be in the middle of an event.
             _ if self.guard.as_ref().is_some_and(|guard| guard.is_overflowed()) => Poll::Pending,
-            _ if proxy.gateway.option(GatewayOptions::keep_alive).is_zero() => Poll::Pending,
+            _ if proxy.gateway.configured(GatewayConfig::keep_alive).is_zero() => Poll::Pending,
             // Use a ping event only on `/v1/messages`. On `/v1/responses`, OpenAI's libraries reject an event of an
             // unknown type.
             (Withheld::Event, Route::Messages) => Poll::Ready(PING),

@@ -31,7 +31,7 @@ pub(super) async fn serve(
     request.demand.identify(caller.client, headers::session(&caller.headers));
     let route = request.demand.route;
     let plan = gateway.resumes(&request.demand).then(|| request.resume_plan());
-    let (passes_aborts, holds_calls) = gateway.option(|it| (it.passes_aborts(), it.hold_tool_calls));
+    let (passes_aborts, holds_calls) = gateway.configured(|it| (it.passes_aborts(), it.hold_tool_calls));
     request.needs_token_ids = matches!(plan, Some(Ok(_)));
     request.needs_usage = plan.is_some();
     request.needs_abort_signs = !passes_aborts;

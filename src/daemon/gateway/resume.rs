@@ -17,7 +17,7 @@ use axum::BoxError;
 use axum::body::Body;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use seam_config::GatewayOptions;
+use seam_config::GatewayConfig;
 use seam_engines::aborts::ABORTED;
 use seam_router::{
     Input, Interruption, Mismatch, Move, MoveCause, Output, Progress, ResumePlan, Route, Router, Transcript, Verdict,
@@ -106,7 +106,7 @@ impl State {
             // Send frequent heartbeats in place of the events that are held back, because the old engine is still
             // generating during this kind of move.
             Pause::Move(granted) if granted.cause != MoveCause::Failure => (heartbeat::DELAY, Withheld::Event),
-            _ => (stream.upstream.proxy.gateway.option(GatewayOptions::keep_alive), Withheld::Bytes),
+            _ => (stream.upstream.proxy.gateway.configured(GatewayConfig::keep_alive), Withheld::Bytes),
         };
         let text = stream.substitute(withheld);
         stream.transcript.compact();
@@ -180,7 +180,7 @@ impl ResumableStream {
     /// The bytes that the client gets in place of what is withheld.
     fn substitute(&self, withheld: Withheld) -> Bytes {
         let proxy = &self.upstream.proxy;
-        if self.transcript.is_overflowing() || proxy.gateway.option(GatewayOptions::keep_alive).is_zero() {
+        if self.transcript.is_overflowing() || proxy.gateway.configured(GatewayConfig::keep_alive).is_zero() {
             return Bytes::new();
         }
         // An SSE comment becomes part of the next event, which some clients then skip. So follow the comment with an

@@ -15,7 +15,7 @@ use super::state::Gateway;
 /// The salt of a request's client; `None` if clients share the cache, or if the gateway cannot tell them apart.
 pub(super) fn of_client(gateway: &Gateway, owner: Option<&Owner>, headers: &HeaderMap) -> Option<ClientSalt> {
     let config = gateway.config.borrow().clone();
-    let options = &config.gateway_options;
+    let options = config.gateway_or_default();
     if options.share_cache {
         return None;
     }

@@ -5,7 +5,7 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
 
-use seam_config::{AgentConfig, GatewayConfig, GatewayOptions};
+use seam_config::{Config, GatewayConfig};
 use seam_router::{EngineId, RequestProfile, ResumeMode, Span, TimedRequest};
 use seam_types::model::{NodeName, Workload, WorkloadName};
 use tokio::sync::{Notify, Semaphore, mpsc, watch};
@@ -33,9 +33,9 @@ pub(super) struct Gateway {
     pub(super) started: Instant,
     /// The random key of the hash (SipHash) that turns the numbers of requests into their names.
     pub(super) name_key: RandomState,
-    pub(super) config: watch::Receiver<Arc<AgentConfig>>,
+    pub(super) config: watch::Receiver<Arc<Config>>,
     /// The workload classes, cached for the configuration that they came from.
-    pub(super) classes: Mutex<(Weak<AgentConfig>, Arc<[Workload]>)>,
+    pub(super) classes: Mutex<(Weak<Config>, Arc<[Workload]>)>,
     pub(super) pool: EngineClient,
     pub(super) leases: Arc<Leases>,
     /// Wakes the task that runs test transfers when the handover of a KV cache is overdue.
@@ -87,20 +87,12 @@ impl Gateway {
 
     /// Reads the current `[gateway]` section of the configuration.
     pub(super) fn configured<T>(&self, read: impl FnOnce(&GatewayConfig) -> T) -> T {
-        match &self.config.borrow().gateway {
-            Some(config) => read(config),
-            None => read(&GatewayConfig::default()),
-        }
-    }
-
-    /// Reads the `[gateway]` keys that were added after Seam 0.2, which are stored separately.
-    pub(super) fn option<T>(&self, read: impl FnOnce(&GatewayOptions) -> T) -> T {
-        read(&self.config.borrow().gateway_options)
+        read(self.config.borrow().gateway_or_default())
     }
 
     /// Whether the gateway tries to resume the response to this request.
     pub(super) fn resumes(&self, demand: &RequestProfile) -> bool {
-        demand.is_streamed && self.option(GatewayOptions::resume) != ResumeMode::Off
+        demand.is_streamed && self.configured(GatewayConfig::resume) != ResumeMode::Off
     }
 
     pub(super) fn classes(&self) -> Arc<[Workload]> {

@@ -70,7 +70,7 @@ fn worker(gateway: &Gateway, engine: &EngineView) -> Value {
 /// counts reach the size of their fleet. With `gateway.list_ranks` each rank is a worker, as in the other routers.
 pub(super) fn list(gateway: &Gateway) -> Response {
     let engines = gateway.cores.router.read(|fleet, now| fleet.views(now));
-    let lists_ranks = gateway.option(|options| options.list_ranks);
+    let lists_ranks = gateway.configured(|options| options.list_ranks);
     let mut workers = Vec::new();
     for engine in &engines {
         let whole = worker(gateway, engine);
@@ -192,7 +192,7 @@ pub(super) fn remove(
 /// Checks that the caller may change workers. `is_operator` means that the request has the API's token.
 pub(super) fn authorize(gateway: &Gateway, is_operator: bool, headers: &HeaderMap) -> Result<(), GatewayError> {
     refuse_foreign_pages(headers, is_operator).map_err(forbidden)?;
-    if is_operator || gateway.config.borrow().gateway_options.allow_worker_changes {
+    if is_operator || gateway.config.borrow().gateway_or_default().allow_worker_changes {
         return Ok(());
     }
     Err(forbidden(

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use seam_config::AgentConfig;
+use seam_config::Config;
 use seam_cores::kv_network::links::{Links, TRAIN_INTERVAL_MS, Turn, Written};
 use seam_cores::kv_network::ports::{Basis, MAX_PORTS, Port, pair};
 use seam_io::transport::fabric::{self, FabricError};
@@ -57,7 +57,7 @@ struct Peer {
 
 struct Prober {
     parts: Arc<Parts>,
-    config: Arc<AgentConfig>,
+    config: Arc<Config>,
     peers: BTreeMap<NodeName, Peer>,
     /// The RDMA connection of each link whose last write succeeded, and the addresses that it was made for.
     connections: BTreeMap<u64, (Addresses, Arc<dyn fabric::Link>)>,
@@ -67,7 +67,7 @@ struct Prober {
 }
 
 /// Probes the links to the decode hosts, until this future is dropped.
-pub(crate) async fn run(parts: Arc<Parts>, current: watch::Receiver<Arc<AgentConfig>>, seed: u64) {
+pub(crate) async fn run(parts: Arc<Parts>, current: watch::Receiver<Arc<Config>>, seed: u64) {
     parts.kv_network.lock().links = Links::new(seed);
     let config = current.borrow().clone();
     let mut prober = Prober {

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use seam_config::AgentConfig;
+use seam_config::Config;
 use seam_cores::kv_network::ports::{Clues, MAX_PORTS, choose};
 use seam_cores::nics::Nic;
 use seam_cores::nics::ranks::{self, EngineLayout};
@@ -32,7 +32,7 @@ const MAX_RDMA_FRAME_BYTES: u32 = 4_180;
 const MAX_FRAME_BYTES: u32 = 9_216;
 
 /// Surveys this host's ports periodically and on request, until this future is dropped.
-pub(crate) async fn run(parts: Arc<Parts>, config: watch::Receiver<Arc<AgentConfig>>) {
+pub(crate) async fn run(parts: Arc<Parts>, config: watch::Receiver<Arc<Config>>) {
     // Wait for the first reading of the NICs. Before it, the host would seem to have no RDMA port.
     _ = parts.nics.subscribe().changed().await;
     let mut survey = Survey::default();
@@ -70,7 +70,7 @@ struct Survey {
 }
 
 impl Survey {
-    fn update(&mut self, parts: &Parts, config: &AgentConfig, reads_usage: bool) {
+    fn update(&mut self, parts: &Parts, config: &Config, reads_usage: bool) {
         self.read_devices(parts, config);
         if reads_usage {
             self.usage.read(parts, config, &self.interfaces, &self.nics);
@@ -89,7 +89,7 @@ impl Survey {
         self.open_devices(parts, config);
     }
 
-    fn read_devices(&mut self, parts: &Parts, config: &AgentConfig) {
+    fn read_devices(&mut self, parts: &Parts, config: &Config) {
         self.interfaces = device::interfaces();
         let preferred = by_preference(&self.interfaces, config);
         if preferred != self.preferred {
@@ -124,7 +124,7 @@ impl Survey {
         self.rdma.keys().find(is_meant).map_or(name, String::as_str).to_owned()
     }
 
-    fn choose_ports(&self, state: &mut State, config: &AgentConfig) {
+    fn choose_ports(&self, state: &mut State, config: &Config) {
         let distinct = |names: &mut dyn Iterator<Item = String>| {
             let mut kept = Vec::new();
             for name in names {
@@ -192,7 +192,7 @@ impl Survey {
         }
     }
 
-    fn open_ports(&self, state: &mut State, parts: &Parts, config: &AgentConfig) {
+    fn open_ports(&self, state: &mut State, parts: &Parts, config: &Config) {
         let is_bypassed = state.are_ports_bypassed();
         let State { ports, chosen, routes, carrier, links, .. } = state;
         let mut wanted = Vec::from_iter(chosen.iter().chain(routes.values().map(|route| &route.interface)));
@@ -232,7 +232,7 @@ impl Survey {
     }
 
     /// The interface and settings for sending probes from a port, or `None` if the port has no IP address.
-    fn egress(&self, name: &str, used_addresses: &[IpAddr], config: &AgentConfig) -> Option<Egress> {
+    fn egress(&self, name: &str, used_addresses: &[IpAddr], config: &Config) -> Option<Egress> {
         if let Some(device) = self.device(name) {
             let traffic_class = config.nics.traffic_class.or(device.verbs.traffic_class).unwrap_or(0);
             return Some(Egress {
@@ -248,7 +248,7 @@ impl Survey {
         Some(Egress { interface, is_pinned, is_rdma: false, traffic_class: config.nics.traffic_class.unwrap_or(0) })
     }
 
-    fn spares_ranks(&self, name: &str, parts: &Parts, config: &AgentConfig) -> bool {
+    fn spares_ranks(&self, name: &str, parts: &Parts, config: &Config) -> bool {
         let Some((nic, hosted)) = self.nics.iter().find(|nic| nic.name == name).zip(parts.hosted.get()) else {
             return false;
         };
@@ -268,7 +268,7 @@ impl Survey {
     }
 
     /// Opens the RDMA devices. This is slow, so the lock is not held meanwhile.
-    fn open_devices(&self, parts: &Parts, config: &AgentConfig) {
+    fn open_devices(&self, parts: &Parts, config: &Config) {
         for (name, (is_up, device)) in &self.rdma {
             let Some(mut verbs) = device.as_ref().map(|it| it.verbs.clone()) else { continue };
             verbs.traffic_class = config.nics.traffic_class.or(verbs.traffic_class);
@@ -304,7 +304,7 @@ impl Survey {
 
 /// Sorts the interfaces: first those that are configured to carry KV caches, and then those that have the address of a
 /// rail.
-fn by_preference(interfaces: &[Interface], config: &AgentConfig) -> Vec<Interface> {
+fn by_preference(interfaces: &[Interface], config: &Config) -> Vec<Interface> {
     let mut preferred = interfaces.to_vec();
     // Sort only if RDMA probes are enabled. Otherwise a configured VLAN would resolve to its RDMA port, and nothing
     // would probe it.
@@ -336,7 +336,7 @@ mod tests {
                  [arena]\npath = 'x'\nsize = '64MiB'\n\
                  [[rails]]\nname = 'r0'\nbind = '{rail}:0'\n[nics]\n{nics}"
             );
-            by_preference(&interfaces, &AgentConfig::from_toml(&text, "seam.toml").unwrap()).remove(0).name
+            by_preference(&interfaces, &Config::from_toml(&text, "seam.toml").unwrap()).remove(0).name
         };
         assert_eq!(first("192.0.2.1", ""), "eth0");
         assert_eq!(first("10.0.7.1", ""), "eth0.7");

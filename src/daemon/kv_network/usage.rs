@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use seam_config::AgentConfig;
+use seam_config::Config;
 use seam_cores::kv_network::carrier::{Channel, Detector};
 use seam_cores::kv_network::ports::{Port, rdma_ports};
 use seam_cores::kv_network::restarts::Restarts;
@@ -35,7 +35,7 @@ pub(super) struct Usage {
 
 impl Usage {
     /// Takes one reading. This blocks while the kernel lists its connections.
-    pub(super) fn read(&mut self, parts: &Parts, config: &AgentConfig, interfaces: &[Interface], nics: &[Nic]) {
+    pub(super) fn read(&mut self, parts: &Parts, config: &Config, interfaces: &[Interface], nics: &[Nic]) {
         if let Some(hosted) = parts.hosted.get() {
             self.follow_restarts(&hosted.report(), config, nics, &mut parts.kv_network.lock());
         }
@@ -96,7 +96,7 @@ impl Usage {
         }
     }
 
-    fn follow_restarts(&mut self, report: &EngineReport, config: &AgentConfig, nics: &[Nic], state: &mut State) {
+    fn follow_restarts(&mut self, report: &EngineReport, config: &Config, nics: &[Nic], state: &mut State) {
         let engines = Vec::from_iter(report.engines().map(|it| &it.status));
         let has_restarted = self.restarts.update(&engines, nics);
         state.restarts += u64::from(has_restarted);

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use seam_config::AgentConfig;
+use seam_config::Config;
 use seam_cores::kv_network::fault::Fault;
 use seam_cores::kv_network::links::{Link, Scope};
 use seam_cores::policy;
@@ -78,7 +78,7 @@ impl Verdicts {
         }
     }
 
-    pub(super) fn publish(&mut self, parts: &Parts, config: &AgentConfig, state: &mut State) {
+    pub(super) fn publish(&mut self, parts: &Parts, config: &Config, state: &mut State) {
         let node = &config.node.name;
         state.links.drained = parts.console.orders.drained_hosts();
         let bad_rails = self.bad_rails(config, state);
@@ -134,11 +134,7 @@ impl Verdicts {
 
     /// Returns the degraded paths whose rail is configured and may carry KV caches. Each path comes with its health,
     /// and with the probed link to the same address, if there is one.
-    fn bad_rails<'a>(
-        &'a self,
-        config: &AgentConfig,
-        state: &'a State,
-    ) -> Vec<(&'a PathSpec, PathHealth, Option<&'a Link>)> {
+    fn bad_rails<'a>(&'a self, config: &Config, state: &'a State) -> Vec<(&'a PathSpec, PathHealth, Option<&'a Link>)> {
         if config.rails.len() < 2 || !config.engines_choose_rails() {
             return Vec::new();
         }
@@ -158,13 +154,13 @@ impl Verdicts {
 
     /// If the KV caches use a different network than the default rail, replaces that rail's probes with the round-trip
     /// times of the KV links.
-    fn replace_mesh_probes(&mut self, parts: &Parts, config: &AgentConfig, state: &State) {
+    fn replace_mesh_probes(&mut self, parts: &Parts, config: &Config, state: &State) {
         let mut round_trips = BTreeMap::new();
         self.probed_hosts.clear();
         for (path, degraded) in &self.paths {
             let peer = &path.id.destination;
             let links = state.links.iter().filter(|link| link.peer == *peer);
-            if !config.has_listed_rails
+            if config.rails.iter().any(|rail| rail.is_implied)
                 && links.clone().all(|link| link.theirs.address() != address_of(path))
                 && let Some(us) = links.filter_map(Link::base_round_trip_us).max()
             {

@@ -10,15 +10,15 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use seam_config::AgentConfig;
+use seam_config::Config;
 use seam_findings::Kind;
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::{ReloadError, Reloaded, read_files};
+use crate::Agent;
 use crate::gateway::ClientAccess;
 use crate::server::Access;
 use crate::start::load_identity;
-use crate::{Agent, launch};
 
 /// Changes beyond this many bytes of a file go unnoticed.
 const MAX_FILE_BYTES: u64 = 1 << 20;
@@ -38,13 +38,11 @@ impl Group {
         }
     }
 
-    fn paths(self, config: &AgentConfig) -> Vec<PathBuf> {
+    fn paths(self, config: &Config) -> Vec<PathBuf> {
         let tls = &config.tls;
-        let listeners = [&config.api.tls, &config.gateway_options.tls];
+        let listeners = [&config.api.tls, &config.gateway_or_default().tls];
         match self {
-            Self::Mesh => {
-                [&config.tls_options.secret_file, &tls.ca, &tls.cert, &tls.key].into_iter().flatten().cloned().collect()
-            }
+            Self::Mesh => [&tls.secret_file, &tls.ca, &tls.cert, &tls.key].into_iter().flatten().cloned().collect(),
             Self::Listeners => {
                 let keys = config.gateway.iter().flat_map(|gateway| &gateway.token_file);
                 listeners.into_iter().flatten().flat_map(|it| [&it.cert, &it.key]).chain(keys).cloned().collect()
@@ -52,7 +50,7 @@ impl Group {
         }
     }
 
-    async fn reload(self, agent: &Agent, config: Arc<AgentConfig>) -> Result<(), ReloadError> {
+    async fn reload(self, agent: &Agent, config: Arc<Config>) -> Result<(), ReloadError> {
         match self {
             Self::Mesh => {
                 let presented = agent.identity();
@@ -112,7 +110,7 @@ impl FileWatcher {
     /// Records the files' current contents. Call it before the agent starts, so that no change after the agent has read
     /// a file is missed.
     #[must_use]
-    pub fn new(config: &AgentConfig) -> Self {
+    pub fn new(config: &Config) -> Self {
         let groups = [Group::Mesh, Group::Listeners].map(|group| (group, Versions::new(digest(&group.paths(config)))));
         Self { groups, reads: [None, None], renewal_failed: false }
     }
@@ -152,7 +150,7 @@ impl FileWatcher {
                 }
             }
         }
-        self.renew(agent, config.tls_options.renewal_interval());
+        self.renew(agent, config.tls.renewal_interval());
     }
 
     /// Reloads the configuration too, as on SIGHUP. The next poll does not load the same files again.
@@ -162,7 +160,7 @@ impl FileWatcher {
     pub async fn reload_all(&mut self, agent: &Agent) -> Result<Reloaded, ReloadError> {
         let config = agent.config.borrow().clone();
         let before = read_files(move || Self::new(&config)).await;
-        let reloaded = launch::reload(agent).await?;
+        let reloaded = agent.reload_same_source().await?;
         self.groups = before.groups;
         Ok(reloaded)
     }

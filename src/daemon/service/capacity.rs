@@ -1,6 +1,6 @@
 //! Validates a decode engine's capacity report and passes it to the ledger.
 
-use seam_config::EngineKind;
+use seam_config::CapacityKind;
 use seam_cores::ledger::{self, EngineWord};
 use seam_types::api::{CapacityReport, Done};
 
@@ -39,7 +39,7 @@ impl Service {
             let detail = format!("found {as_of}, allowed milliseconds since the Unix epoch, not in the future");
             return Err(ServiceError::BadInput { field: "as_of", detail });
         }
-        if inner.config.borrow().decode.as_ref().is_some_and(|decode| decode.engine.kind == EngineKind::Static) {
+        if inner.config.borrow().decode.as_ref().is_some_and(|decode| decode.capacity_kind() == CapacityKind::Static) {
             let why = "decode.engine.kind is \"static\": leases count as sessions, and no reports are accepted";
             return Err(ServiceError::Conflict(why.to_owned()));
         }

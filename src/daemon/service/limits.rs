@@ -19,7 +19,7 @@ impl ServiceInner {
         let read = health.read(|core, now| (core.achieved_gbps(now.mono), core.shared_noise())).await;
         let Ok(Some((achieved_gbps, noise))) = read else { return all };
         all.extend(noise.map(|noise| steady_noise(&self.node, noise)));
-        for rail in config.rails.iter().filter(|rail| config.rails_with_bandwidth.contains(&rail.name)) {
+        for rail in config.rails.iter().filter(|rail| rail.bandwidth_gbps.is_some()) {
             // A path has the lower bandwidth of its two ends.
             let declared_gbps = paths.iter().filter(|it| it.path.rail == rail.name).map(|it| it.gbps).reduce(f64::max);
             if let Some((declared_gbps, achieved_gbps)) = declared_gbps.zip(achieved_gbps.get(&rail.name)) {

@@ -113,14 +113,14 @@ impl Service {
         }
         let config = inner.config.borrow().clone();
         let device_gbps = |name: &RailName| inner.parts.traffic.rails.get()?.get(name)?.device_gbps;
-        let unset = config.rails.iter().filter(|rail| !config.rails_with_bandwidth.contains(&rail.name));
+        let unset = config.rails.iter().filter(|rail| rail.bandwidth_gbps.is_none());
         let unset = unset.filter(|rail| device_gbps(&rail.name).is_none());
         let nics = inner.parts.nics.borrow().clone();
         Ok(HostReport {
             report,
             failures: inner.parts.gateway.get().map(|_| inner.parts.gateway_log.failures()),
             wrong_output,
-            assumed_gbps: unset.map(|rail| (rail.name.clone(), rail.bandwidth_gbps)).collect(),
+            assumed_gbps: unset.map(|rail| (rail.name.clone(), rail.bandwidth_gbps())).collect(),
             diagnoses,
             coverage: inner.parts.gateway.get().map(|_| cores.router.read(|fleet, _| fleet.coverage())),
             readings: CellReading::all(&paths, &inner.reported_transfers(), &config.policy.thresholds),

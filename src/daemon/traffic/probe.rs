@@ -7,7 +7,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef};
-use seam_config::AgentConfig;
+use seam_config::Config;
 use seam_cores::health::pace::MIN_DEADLINE_MS;
 use seam_cores::health::{Input, SampleKind, SampleOutcome};
 use seam_cores::host::Heard;
@@ -28,7 +28,7 @@ pub(crate) use closed::ClosedPorts;
 /// The prober's live configuration and random seed.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
-    pub config: watch::Receiver<Arc<AgentConfig>>,
+    pub config: watch::Receiver<Arc<Config>>,
     pub seed: u64,
     /// Whether this host has engines. If so, they transfer the KV caches, and Seam does not.
     pub(crate) has_hosted_engines: bool,

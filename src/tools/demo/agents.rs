@@ -5,8 +5,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use seam_config::{AgentConfig, Config};
-use seam_daemon::{Agent, launch};
+use seam_config::Config;
+use seam_daemon::Agent;
 use seam_io::arena::Arena;
 use seam_types::api::{PathLine, Status};
 use seam_types::model::PathState;
@@ -139,7 +139,7 @@ async fn start(
         text.push_str(&journal(&spec, journals));
     }
     let config = Config::from_toml(&text, &spec.name).map_err(|error| failed(error.to_string()))?;
-    let agent = launch::start(AgentConfig::from(config)).await.map_err(|error| failed(error.to_string()))?;
+    let agent = Agent::start(config).await.map_err(|error| failed(error.to_string()))?;
     let url = format!("http://{}", agent.api_addr());
     let client = Client::new(&url, None)?;
     Ok(Host { spec, url, client, agent })

@@ -90,7 +90,8 @@ fn write(
         writeln!(out, "[decode]\npool = \"decode\"\nmax_sessions = {}", plan.max_sessions)?;
         writeln!(out, "kv_bytes = \"{arena_bytes}B\"\nengine = {{ kind = \"api\" }}")?;
     }
-    writeln!(out, "[[rails]]\nname = \"{RAIL}\"\nbackend = \"mock\"\nbind = \"127.0.0.1:0\"")
+    writeln!(out, "[[rails]]\nname = \"{RAIL}\"\nbackend = \"mock\"\nbind = \"127.0.0.1:0\"")?;
+    writeln!(out, "bandwidth_gbps = 100")
 }
 
 #[cfg(test)]
@@ -122,8 +123,8 @@ mod tests {
             assert_eq!(config.arena.as_ref().unwrap().path, host.arena);
             assert_eq!(config.has_role(Role::Decode), host.kind == Kind::Decode);
             if let Some(decode) = &config.decode {
-                assert_eq!(decode.max_sessions, plan.max_sessions);
-                assert_eq!(decode.kv_bytes, plan.decode_arena_bytes);
+                assert_eq!(decode.max_sessions(), plan.max_sessions);
+                assert_eq!(decode.kv_bytes(), plan.decode_arena_bytes);
             }
         }
     }

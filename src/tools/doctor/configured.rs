@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use seam_config::{AgentConfig, ApiConfig, Config, Credentials, GatewayConfig};
+use seam_config::{ApiConfig, Config, Credentials, GatewayConfig};
 use seam_daemon::addresses::choose;
 use seam_daemon::api::{Access, gateway_acceptor};
 use seam_daemon::folder::HeldFile;
@@ -124,9 +124,9 @@ fn memory(path: &Path, size: u64, node: &str) -> Finding {
 
 /// Checks the certificate and key that the gateway shows to clients, if it has any.
 #[must_use]
-pub fn examine_gateway_tls(config: &AgentConfig) -> Option<Finding> {
+pub fn examine_gateway_tls(config: &Config) -> Option<Finding> {
     const WHAT: &str = "gateway certificate";
-    let files = config.gateway_options.tls.as_ref()?;
+    let files = config.gateway_or_default().tls.as_ref()?;
     Some(match gateway_acceptor(files) {
         Ok(_) => Finding::ok(WHAT, format!("{} matches its key", files.cert.display())),
         Err(error) => {
@@ -137,7 +137,7 @@ pub fn examine_gateway_tls(config: &AgentConfig) -> Option<Finding> {
 
 /// Checks the cluster secret, if the agent uses one.
 #[must_use]
-pub fn examine_secret(config: &AgentConfig) -> Option<Finding> {
+pub fn examine_secret(config: &Config) -> Option<Finding> {
     const WHAT: &str = "secret";
     let secrets = match config.secrets() {
         Ok(secrets) => secrets?,
@@ -146,7 +146,7 @@ pub fn examine_secret(config: &AgentConfig) -> Option<Finding> {
             return Some(Finding::fail(WHAT, error.to_string(), remedy));
         }
     };
-    let Some(path) = &config.tls_options.secret_file else {
+    let Some(path) = &config.tls.secret_file else {
         return Some(Finding::ok(WHAT, format!("SEAM_SECRET: {secrets}")));
     };
     let found = format!("{}: {secrets}", path.display());
@@ -321,7 +321,7 @@ mod tests {
              api.bind = '127.0.0.1:0'\ntls.secret_file = '{0}'",
             file.path().display()
         );
-        let config = AgentConfig::from_toml(&text, "g").unwrap();
+        let config = Config::from_toml(&text, "g").unwrap();
         assert!(examine(&config).iter().all(|finding| finding.what != "certificate"));
         let verdict = || examine_secret(&config).unwrap().verdict;
         fs::write(&file, "a passphrase").unwrap();
@@ -336,7 +336,7 @@ mod tests {
     fn a_gateway_certificate_that_cannot_be_read_fails() {
         let text = "node = {name = 'g', roles = ['router']}\ntls.dev = true\nmesh.bind = '127.0.0.1:0'\n\
                     gateway.tls = {cert = '/nonexistent/tls.crt', key = '/nonexistent/tls.key'}";
-        let finding = examine_gateway_tls(&AgentConfig::from_toml(text, "g").unwrap()).unwrap();
+        let finding = examine_gateway_tls(&Config::from_toml(text, "g").unwrap()).unwrap();
         assert_eq!(finding.verdict, Verdict::Fail);
     }
 

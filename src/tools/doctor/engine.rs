@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use http_body_util::Full;
 use hyper::Method;
 use hyper::header::CONTENT_TYPE;
-use seam_config::{AgentConfig, Config, EngineSpec, EngineUrl};
+use seam_config::{Config, EngineSpec, EngineUrl};
 use seam_daemon::engine::{Poller, StatusClient, chat_ids, credentials, detect, list_models};
 use seam_daemon::gateway::{KvOffer, SIDE_CHANNEL};
 use seam_daemon::http::{self, EngineClient};
@@ -32,13 +32,8 @@ const CERTIFICATE: &str = "set engine.ca to the CA that issued the engine's cert
     engine.advertise to hosts that the certificate names; the engine's certificate must not itself be \
     a CA certificate (CA:FALSE)";
 
-/// Checks the agent's local engine. Returns no findings if none is configured.
-pub async fn examine(config: &Config) -> Vec<Finding> {
-    examine_all(&config.clone().into()).await
-}
-
 /// Checks every engine in a configuration.
-pub async fn examine_all(config: &AgentConfig) -> Vec<Finding> {
+pub async fn examine_all(config: &Config) -> Vec<Finding> {
     let specs = [config.hosted_engines(), config.direct_engines()].concat();
     join_all(specs.iter().map(examine_one)).await.into_iter().flatten().collect()
 }

@@ -6,10 +6,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use seam_config::{EngineUrl, LocalEngineKind};
+use seam_config::EngineUrl;
 use seam_daemon::engine::{StatusClient, detect};
 use seam_daemon::http::EngineClient;
-use seam_engines::Credentials;
+use seam_engines::{Credentials, EngineKind};
 pub use seam_io::net::local::{address, host_name};
 use seam_io::transport::verbs::sysfs::{self, Port};
 use seam_types::model::Role;
@@ -57,7 +57,7 @@ pub struct Engine {
     /// The engine's base URL.
     pub url: EngineUrl,
     /// vLLM or SGLang.
-    pub kind: LocalEngineKind,
+    pub kind: EngineKind,
     /// The role that it was started with; only SGLang reports this.
     pub role: Option<Role>,
 }
@@ -99,7 +99,10 @@ async fn engine_at(pool: &EngineClient, url: &EngineUrl) -> Option<Engine> {
     let client =
         StatusClient { pool, credentials: &Credentials::default(), base_url: url.to_string(), timeout: DETECT_TIMEOUT };
     let (kind, mode) = detect(&client).await.ok()?;
-    Some(Engine { url: url.clone(), kind: LocalEngineKind::of(kind)?, role: mode.role() })
+    if kind == EngineKind::FALLBACK {
+        return None;
+    }
+    Some(Engine { url: url.clone(), kind, role: mode.role() })
 }
 
 #[cfg(test)]
@@ -154,10 +157,10 @@ mod tests {
         let sglang = says("/server_info", r#"{"disaggregation_mode": "prefill"}"#).await;
         assert_eq!(engine(std::slice::from_ref(&other)).await, None);
         let found = engine(&[other, vllm.clone(), sglang.clone()]).await;
-        assert_eq!(found, Some(Engine { url: vllm.clone(), kind: LocalEngineKind::Vllm, role: None }));
+        assert_eq!(found, Some(Engine { url: vllm.clone(), kind: EngineKind::Vllm, role: None }));
         let found = engine_for(&[Role::Decode], &[sglang.clone(), vllm.clone()]).await;
         assert_eq!(found.unwrap().url, vllm, "an engine that was started for the other role must be skipped");
         let found = engine_for(&[Role::Prefill, Role::Router], &[sglang.clone(), vllm]).await;
-        assert_eq!(found, Some(Engine { url: sglang, kind: LocalEngineKind::Sglang, role: Some(Role::Prefill) }));
+        assert_eq!(found, Some(Engine { url: sglang, kind: EngineKind::Sglang, role: Some(Role::Prefill) }));
     }
 }

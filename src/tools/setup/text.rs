@@ -3,7 +3,8 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
-use seam_config::{AgentConfig, Config, ConfigError, LocalEngineKind, Problem, probe_port};
+use seam_config::{Config, ConfigError, Problem, probe_port};
+use seam_engines::EngineKind;
 use seam_io::net::certs::{CA_CERT, file_names};
 use seam_types::model::Role;
 use toml::{Table, Value, toml};
@@ -44,8 +45,8 @@ impl Setup {
             })?;
         }
         let text = written(table);
-        match AgentConfig::from_toml(&text, &origin) {
-            Ok(config) => Ok((text, config.base)),
+        match Config::from_toml(&text, &origin) {
+            Ok(config) => Ok((text, config)),
             Err(mut error) => {
                 // Line numbers would refer to a file that is never written.
                 error.problems.iter_mut().for_each(|problem| problem.line = None);
@@ -96,7 +97,7 @@ impl Setup {
         }
         if let Some((url, kind)) = &self.engine {
             set("engine", "url", url.to_string().into());
-            if *kind != LocalEngineKind::default() {
+            if *kind != EngineKind::Vllm {
                 set("engine", "kind", kind.as_str().into());
             }
         }
@@ -182,7 +183,7 @@ pub(super) mod tests {
             seeds: vec!["gpu-0".into()],
             cluster: "prod".into(),
             throw_away: None,
-            engine: Some(("http://127.0.0.1:8000".parse().unwrap(), LocalEngineKind::Vllm)),
+            engine: Some(("http://127.0.0.1:8000".parse().unwrap(), EngineKind::Vllm)),
             rdma: vec![RdmaPort { name: "mlx5_0".into(), ip: "198.51.100.1".parse().unwrap(), gbps: Some(400.0) }],
             settings: vec!["decode.max_sessions=256".parse().unwrap()],
         }

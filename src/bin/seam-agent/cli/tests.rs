@@ -250,7 +250,8 @@ fn the_api_key_is_never_shown() {
 
 #[test]
 fn any_queue_timeout_starts_and_a_positive_one_sets_the_wait() {
-    let wait = |flags: &str| launch(&format!("--port 1 {flags}")).source.load().unwrap().gateway.as_ref().unwrap().wait;
+    let wait =
+        |flags: &str| launch(&format!("--port 1 {flags}")).source.load().unwrap().gateway.as_ref().unwrap().wait();
     for (value, seconds) in [("60", 60), ("7200", 7_200), ("0.5", 1), ("18446744073709551615", 86_400)] {
         assert_eq!(wait(&format!("--queue-timeout-secs {value}")).as_secs(), seconds);
     }

@@ -14,7 +14,7 @@ use anyhow::anyhow;
 use clap::builder::ArgPredicate;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command};
-use seam_config::agent::AgentConfig;
+use seam_config::Config;
 use seam_config::source::ConfigSource;
 use seam_config::{EngineUrl, parse_duration};
 use seam_router::EngineRole;
@@ -112,7 +112,7 @@ impl Fleet {
         }
     }
 
-    fn config(&self, matches: &ArgMatches) -> Result<AgentConfig, String> {
+    fn config(&self, matches: &ArgMatches) -> Result<Config, String> {
         if let Some((_, problem)) = GATEWAY_ARGUMENTS.iter().find(|(id, _)| is_typed(matches, id)) {
             return Err((*problem).to_owned());
         }

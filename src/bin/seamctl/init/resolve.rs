@@ -4,7 +4,8 @@ use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
-use seam_config::{EngineUrl, LocalEngineKind};
+use seam_config::EngineUrl;
+use seam_engines::EngineKind;
 use seam_io::net::certs::CA_CERT;
 use seam_io::net::{Advertised, DEFAULT_MESH_PORT};
 use seam_tools::setup::found::{self, Engine};
@@ -65,7 +66,7 @@ impl Init {
         let engine = match engine {
             Some(Engine { url, kind, .. }) => Some((url, kind)),
             None if roles == [Role::Router] => None,
-            None => self.engine.clone().or(DEFAULT_ENGINE.parse().ok()).map(|url| (url, LocalEngineKind::Vllm)),
+            None => self.engine.clone().or(DEFAULT_ENGINE.parse().ok()).map(|url| (url, EngineKind::Vllm)),
         };
         let address = self.own_address(&host);
         let measures_rdma = engine.is_some() && !self.no_rdma && !address.is_loopback();

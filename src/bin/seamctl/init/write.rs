@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
 use rustix::fs::Mode;
-use seam_config::{Config, LocalEngineKind};
+use seam_config::Config;
+use seam_engines::EngineKind;
 use seam_io::net::DEFAULT_MESH_PORT;
 use seam_io::net::certs::{CA_CERT, file_names};
 use seam_tools::setup::{CONFIG_FILE, UNIT_FILE, is_hidden};
@@ -103,8 +104,8 @@ fn found(Resolved { setup, is_address_found, has_engine, other_ports, .. }: &Res
     if let Some(engine) = &config.engine {
         let engine_note = match engine.kind {
             _ if *has_engine => "",
-            LocalEngineKind::Vllm => "; not responding (to use another engine: --engine URL, --set engine.kind=sglang)",
-            LocalEngineKind::Sglang => "; not responding (to use another engine: --engine URL)",
+            EngineKind::Vllm => "; not responding (to use another engine: --engine URL, --set engine.kind=sglang)",
+            EngineKind::Sglang | EngineKind::Openai => "; not responding (to use another engine: --engine URL)",
         };
         let _ = writeln!(text, "engine   {} at {}{engine_note}", engine.kind.as_str(), engine.url);
     }

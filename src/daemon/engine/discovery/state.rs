@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use seam_config::discovery::DiscoveryConfig;
-use seam_config::{AgentConfig, EngineSpec};
+use seam_config::{Config, EngineSpec};
 use seam_engines::Credentials;
 use seam_types::api::Status;
 use tokio::sync::watch;
@@ -26,8 +26,8 @@ pub(in crate::engine) struct Settings {
 
 impl Settings {
     /// Loads the settings and their credentials. Returns `None` if discovery is off.
-    pub(in crate::engine) fn load(agent: &AgentConfig) -> Result<Option<Self>, ApiError> {
-        let Some(config) = &agent.gateway_options.discovery else { return Ok(None) };
+    pub(in crate::engine) fn load(agent: &Config) -> Result<Option<Self>, ApiError> {
+        let Some(config) = &agent.gateway_or_default().discovery else { return Ok(None) };
         // Config validation has already rejected an invalid template.
         let Ok(mut template) = config.engine_template() else { return Ok(None) };
         template.key = agent.source.engine_key().cloned();

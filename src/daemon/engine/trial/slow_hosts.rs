@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use seam_config::AgentConfig;
+use seam_config::Config;
 use seam_engines::{EngineKind, State};
 use tokio::sync::watch;
 
@@ -13,7 +13,7 @@ use crate::engine::hosted::HostedEngines;
 use crate::http::EngineClient;
 
 /// Periodically sends the trial requests that are due. Never returns.
-pub(crate) async fn run(cores: Arc<Cores>, hosted: Arc<HostedEngines>, config: watch::Receiver<Arc<AgentConfig>>) {
+pub(crate) async fn run(cores: Arc<Cores>, hosted: Arc<HostedEngines>, config: watch::Receiver<Arc<Config>>) {
     let pool = EngineClient::default();
     loop {
         tokio::time::sleep(INTERVAL).await;
@@ -22,7 +22,7 @@ pub(crate) async fn run(cores: Arc<Cores>, hosted: Arc<HostedEngines>, config: w
     }
 }
 
-async fn due(cores: &Cores, hosted: &HostedEngines, config: &AgentConfig) -> Vec<Trial> {
+async fn due(cores: &Cores, hosted: &HostedEngines, config: &Config) -> Vec<Trial> {
     let Some(policy) = cores.policy.get() else { return Vec::new() };
     let report = hosted.report();
     let idle = config.hosted_engines().into_iter().zip(report.engines()).filter_map(|(spec, engine)| {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use seam_config::GatewayOptions;
+use seam_config::GatewayConfig;
 use seam_router::{Attempt, Cause, Cut, Mismatch, MoveCause, Verdict};
 use tokio::time::{Instant, sleep};
 
@@ -41,7 +41,7 @@ impl ResumableStream {
         let proxy = &mut self.upstream.proxy;
         if breakage.ending == Ending::EngineAborted
             && breakage.event.is_some()
-            && !proxy.gateway.option(GatewayOptions::passes_aborts)
+            && !proxy.gateway.configured(GatewayConfig::passes_aborts)
             && proxy.is_abort_isolated().await
         {
             breakage.event = None;

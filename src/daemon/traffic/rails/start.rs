@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use seam_config::{AgentConfig, Config, RailConfig};
+use seam_config::{Config, RailConfig};
 use seam_io::arena::Arena;
 use seam_io::net::device::Binding;
 use seam_io::net::{Endpoint, EndpointOptions, NetError, NodeIdentity, Traffic};
@@ -31,7 +31,7 @@ use crate::traffic::lateness::Lateness;
 /// # Errors
 /// An address cannot be bound, fault settings are invalid, or no rail starts.
 pub(crate) fn start(
-    config: &AgentConfig,
+    config: &Config,
     advertised: &Addresses,
     identity: &NodeIdentity,
     arena: &Arc<Arena>,
@@ -117,12 +117,12 @@ fn verbs_config(rail: &RailConfig) -> VerbsConfig {
 }
 
 /// The name of a rail's port, and its rate unless a bandwidth is configured.
-fn device(config: &AgentConfig, rail: &RailConfig, advertised: &Addresses) -> Option<(String, Option<f64>)> {
-    let needs_rate = !config.rails_with_bandwidth.contains(&rail.name);
+fn device(config: &Config, rail: &RailConfig, advertised: &Addresses) -> Option<(String, Option<f64>)> {
+    let needs_rate = rail.bandwidth_gbps.is_none();
     match rail.backend {
         // Report no device for the default rail. That rail uses the mesh's address, which is often on a management
         // network that does not carry the engines' KV caches.
-        _ if !config.has_listed_rails => None,
+        _ if rail.is_implied => None,
         BackendKind::Quic => {
             let address = if rail.bind.ip().is_unspecified() { advertised.rails.get(&rail.name) } else { None };
             let (name, gbps) = nics::port_of_address(&config.nics.sysfs, address.unwrap_or(&rail.bind).ip())?;
@@ -169,7 +169,7 @@ fn fabric(config: &Config, rail: &RailConfig, arena: &Arc<Arena>) -> Result<Opti
             let receives = config.has_role(seam_types::model::Role::Decode);
             let expected = seam_io::transport::ucx::Expected {
                 rail: rail.name.as_str().to_owned(),
-                bandwidth_gbps: rail.bandwidth_gbps,
+                bandwidth_gbps: rail.bandwidth_gbps(),
             };
             let ucx = seam_io::transport::ucx::Ucx::start(&options, receives, expected, arena.clone());
             ucx.map(|ucx| Some(Arc::new(ucx) as Arc<dyn Fabric>)).map_err(|error| error.to_string())
@@ -210,7 +210,7 @@ pub(crate) fn records(config: &Config, rails: &Rails, advertised: &Addresses) ->
             group: rail.group.clone(),
             backend: rail.backend,
             address: address.unwrap_or_else(|| started.backend.address()),
-            bandwidth_gbps: started.device_gbps.unwrap_or(rail.bandwidth_gbps),
+            bandwidth_gbps: started.device_gbps.unwrap_or(rail.bandwidth_gbps()),
         })
     };
     config.rails.iter().filter_map(record).collect()

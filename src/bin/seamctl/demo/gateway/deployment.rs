@@ -7,7 +7,6 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail};
 use seam_config::source::ConfigSource;
 use seam_daemon::Agent;
-use seam_daemon::launch::{first_statuses, start};
 use seam_engines::State;
 use seam_router::{EngineRole, EngineView};
 use seam_tools::client::Client;
@@ -64,8 +63,8 @@ impl Deployment {
             source.add_engine(&url, EngineRole::Both, Some(engine.name()), None);
             engines.push(engine);
         }
-        let agent = start(source.load()?).await.context("cannot start the gateway")?;
-        if let Some(engine) = first_statuses(&agent, START_TIMEOUT).await.iter().find(|it| it.state != State::Up) {
+        let agent = Agent::start_quietly(source.load()?).await.context("cannot start the gateway")?;
+        if let Some(engine) = agent.first_statuses(START_TIMEOUT).await.iter().find(|it| it.state != State::Up) {
             bail!("the mock engine {} did not come up: {}", engine.name, engine.detail);
         }
         let base_url = format!("http://{}/v1", agent.gateway_addr().context("the agent has no gateway")?);

@@ -1,4 +1,4 @@
-use seam_config::AgentConfig;
+use seam_config::Config;
 use seam_cores::health::PathReport;
 use seam_cores::policy::{self, CostedInput, CostedPolicy, Policy};
 use seam_journal::{Part, Said};
@@ -51,7 +51,7 @@ fn decode_host(name: &str) -> [policy::Input; 3] {
 #[test]
 fn decisions_by_the_gateways_costs_are_replayed_exactly() {
     let fixture = Fixture::new(|_| {});
-    let config = AgentConfig::from_toml("node = {name = 'p0', roles = ['router']}\ntls.dev = true", "p0").unwrap();
+    let config = Config::from_toml("node = {name = 'p0', roles = ['router']}\ntls.dev = true", "p0").unwrap();
     let mut core = CostedPolicy(Policy::new(GENERATION, settings::own(&config, &[rail()]), settings::policy(&config)));
     let mut tape = fixture.journal.policy_input_log();
     let mut step = |input: CostedInput| {

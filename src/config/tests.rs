@@ -25,22 +25,22 @@ fn flags(settings: &[&str]) -> ConfigSource {
 #[test]
 fn a_gateway_watches_its_engines_and_writes_them_back() {
     let text = [GATEWAY, "policy = 'random'\n[decode]\nmax_sessions = 8\n", &entry("http://a:1", "role = 'prefill'")];
-    let config = AgentConfig::from_toml(&(text.concat() + &entry("http://b:2", "name = 'big'")), "g").unwrap();
+    let config = Config::from_toml(&(text.concat() + &entry("http://b:2", "name = 'big'")), "g").unwrap();
     assert_eq!((names(&config.direct_engines()), config.hosted_engines().len()), (vec!["a-1", "big"], 0));
     assert_eq!((config.rules().decode_policy, config.direct_engines()[1].max_sessions), (Policy::Random, Some(8)));
-    let again = AgentConfig::from_toml(&config.to_toml(), "again").unwrap();
+    let again = Config::from_toml(&config.to_toml(), "again").unwrap();
     assert_eq!((again.direct_engines(), again.rules()), (config.direct_engines(), config.rules()));
-    assert_ne!(config.hash(), config.base.hash());
+    assert_ne!(config.hash(), Config::from_toml(GATEWAY, "g").unwrap().hash());
 }
 
 #[test]
 fn an_agent_hosts_the_engines_of_its_roles() {
     let one = [DECODE_HOST, &entry("http://127.0.0.1:8000", "role = 'decode'")].concat();
-    assert_eq!(names(&AgentConfig::from_toml(&one, "d0").unwrap().hosted_engines()), ["d0"]);
-    let config = AgentConfig::from_toml(&(one + &entry("http://127.0.0.1:8001", "")), "d0").unwrap();
+    assert_eq!(names(&Config::from_toml(&one, "d0").unwrap().hosted_engines()), ["d0"]);
+    let config = Config::from_toml(&(one + &entry("http://127.0.0.1:8001", "")), "d0").unwrap();
     assert_eq!(names(&config.hosted_engines()), ["d0-8000", "d0-8001"]);
-    assert_eq!((config.rails.len(), config.max_sessions), (1, None), "one path, whatever the number of engines");
-    let again = AgentConfig::from_toml(&config.to_toml(), "again").unwrap();
+    assert_eq!((config.rails.len(), config.max_sessions()), (1, None), "one path, whatever the number of engines");
+    let again = Config::from_toml(&config.to_toml(), "again").unwrap();
     assert_eq!(names(&again.hosted_engines()), ["d0-8000", "d0-8001"]);
 }
 
@@ -48,7 +48,7 @@ fn an_agent_hosts_the_engines_of_its_roles() {
 fn a_repeated_url_is_left_out_with_a_warning() {
     let text =
         [GATEWAY, &entry("http://a:1", "role = 'decode'"), &entry("http://a:1/v1/", "role = 'prefill'")].concat();
-    let config = AgentConfig::from_toml(&text, "g").unwrap();
+    let config = Config::from_toml(&text, "g").unwrap();
     assert_eq!((config.engines.len(), config.engines[0].role), (1, EngineRole::Decode));
     assert!(config.warnings[0].starts_with("duplicate engine http://a:1:"), "{:?}", config.warnings);
 }
@@ -80,7 +80,7 @@ fn errors_name_the_line_the_key_and_what_is_allowed() {
             "found the name x twice",
         ),
     ] {
-        let error = AgentConfig::from_toml(&text, "g").unwrap_err();
+        let error = Config::from_toml(&text, "g").unwrap_err();
         assert!(error.to_string().contains(expected) && error.problems.len() == 1, "{error}");
     }
 }
@@ -157,10 +157,9 @@ fn engine_settings_of_the_command_line_are_never_ignored() {
 #[test]
 fn cost_decides_whether_to_split_unless_a_threshold_is_set() {
     for (key, by_cost) in [("", true), ("local_below_tokens = 256", false), ("local_below_tokens = 0", false)] {
-        let config = AgentConfig::from_toml(&format!("{GATEWAY}{key}"), "g").unwrap();
+        let config = Config::from_toml(&format!("{GATEWAY}{key}"), "g").unwrap();
         assert_eq!(config.rules().splits_by_cost, by_cost, "{key}");
-        assert_eq!(AgentConfig::from_toml(&config.to_toml(), "again").unwrap().rules(), config.rules(), "{key}");
-        assert!(!AgentConfig::from(config.base).rules().splits_by_cost);
+        assert_eq!(Config::from_toml(&config.to_toml(), "again").unwrap().rules(), config.rules(), "{key}");
     }
     assert!(flags(&[]).load().unwrap().rules().splits_by_cost);
     assert!(!flags(&["gateway.local_below_tokens=256"]).load().unwrap().rules().splits_by_cost);
@@ -173,7 +172,7 @@ fn the_weights_of_the_cost_can_be_set_one_by_one() {
     let weights =
         seam_router::Weights { cache_percent: 800, context_percent: 7, batch_us: 5_000, ..Default::default() };
     assert_eq!(config.rules().weights, weights);
-    assert_eq!(AgentConfig::from_toml(&config.to_toml(), "again").unwrap().rules(), config.rules());
+    assert_eq!(Config::from_toml(&config.to_toml(), "again").unwrap().rules(), config.rules());
 }
 
 #[test]
@@ -182,10 +181,10 @@ fn an_explicit_pool_is_distinguished_from_the_default() {
         [("", false), ("[decode]\nmax_sessions = 8", false), ("[decode]\npool = 'default'", true)]
     {
         let text = format!("{DECODE_HOST}[engine]\nurl = 'http://127.0.0.1:8000'\n{section}");
-        let config = AgentConfig::from_toml(&text, "d0").unwrap();
-        let again = AgentConfig::from_toml(&config.to_toml(), "again").unwrap();
-        assert_eq!((config.has_pool, again.has_pool), (has_pool, has_pool), "{section}");
-        assert_eq!(again.base, config.base);
+        let config = Config::from_toml(&text, "d0").unwrap();
+        let again = Config::from_toml(&config.to_toml(), "again").unwrap();
+        assert_eq!([&config, &again].map(|it| it.decode.as_ref().unwrap().pool.is_some()), [has_pool; 2], "{section}");
+        assert_eq!(again, config);
     }
 }
 
@@ -194,12 +193,12 @@ fn a_rack_is_validated_written_and_reloaded() {
     for header in ["[engine]", "[[engines]]"] {
         let load = |rack: &str| {
             let node = "[node]\nname = 'd0'\nroles = ['decode']\n[tls]\ndev = true";
-            AgentConfig::from_toml(&format!("{node}\n{header}\nurl = 'http://127.0.0.1:1'\nrack = {rack}"), "d0")
+            Config::from_toml(&format!("{node}\n{header}\nurl = 'http://127.0.0.1:1'\nrack = {rack}"), "d0")
         };
-        let rack = |config: &AgentConfig| config.hosted_engines()[0].entry.rack.as_ref().unwrap().name();
+        let rack = |config: &Config| config.hosted_engines()[0].entry.rack.as_ref().unwrap().name();
         let mut config = load("'row-1/a'").unwrap();
-        assert_eq!(rack(&AgentConfig::from_toml(&config.to_toml(), "again").unwrap()), "row-1/a");
-        config.reload_added(&load("7").unwrap());
+        assert_eq!(rack(&Config::from_toml(&config.to_toml(), "again").unwrap()), "row-1/a");
+        config = config.reloaded(&load("7").unwrap());
         assert_eq!(rack(&config), "7");
         for bad in ["''", "'a b'", "true", &format!("'{}'", "r".repeat(64))] {
             let error = load(bad).unwrap_err().to_string();
@@ -212,8 +211,25 @@ fn a_rack_is_validated_written_and_reloaded() {
 fn a_reserve_counts_as_set_only_if_the_text_sets_it() {
     for (line, is_set) in [("", false), ("reserve = {interactive = 0.2}", true), ("reserve.batch = 0.1", true)] {
         let text = format!("node.name = 'g0'\nnode.roles = ['router']\ntls.dev = true\n[gateway]\n{line}");
-        let config = AgentConfig::from_toml(&text, "test").unwrap();
-        let written = AgentConfig::from_toml(&config.to_toml(), "test").unwrap();
-        assert_eq!([config.has_reserve, written.has_reserve], [is_set; 2], "{line}");
+        let config = Config::from_toml(&text, "test").unwrap();
+        let written = Config::from_toml(&config.to_toml(), "test").unwrap();
+        assert_eq!([config, written].map(|it| it.gateway.unwrap().reserve.is_some()), [is_set; 2], "{line}");
+    }
+}
+
+#[test]
+fn requests_wait_for_listed_models_only_if_the_wait_is_set() {
+    for (keys, awaits) in [("", false), ("models = ['m']", false), ("models = ['m']\nwait = '30m'", true)] {
+        let config = Config::from_toml(&format!("{GATEWAY}{keys}"), "g").unwrap();
+        let again = Config::from_toml(&config.to_toml(), "again").unwrap();
+        assert_eq!([config, again].map(|it| it.rules().awaits_models), [awaits; 2], "{keys}");
+    }
+}
+
+#[test]
+fn a_gateway_may_set_no_key_of_decode_but_the_session_limit() {
+    for keys in ["", "pool = 'a'", "max_sessions = 8\nsoft_fraction = 0.75"] {
+        let error = Config::from_toml(&format!("{GATEWAY}[decode]\n{keys}"), "g").unwrap_err().to_string();
+        assert_eq!(error, "g:4: decode: found the section, but node.roles does not include decode", "{keys}");
     }
 }
