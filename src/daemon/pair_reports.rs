@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use seam_config::AgentConfig;
+use seam_config::Config;
 use seam_types::model::{Blame, NodeName, ObservedPath, PathHealth, Profile};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
@@ -45,7 +45,7 @@ impl PairReports {
     }
 
     /// The worst health that any gateway reports for the transfers to each decode host.
-    pub(super) fn by_destination(&self, config: &AgentConfig) -> BTreeMap<NodeName, PathHealth> {
+    pub(super) fn by_destination(&self, config: &Config) -> BTreeMap<NodeName, PathHealth> {
         let mut all = BTreeMap::new();
         if config.policy.profile == Profile::Mesh {
             for pair in self.reports.borrow().values().flat_map(|(_, pairs)| pairs) {
@@ -62,7 +62,7 @@ impl PairReports {
         self: Arc<Self>,
         mut probed: watch::Receiver<Vec<GrayPair>>,
         executor: Arc<Executor>,
-        config: watch::Receiver<Arc<AgentConfig>>,
+        config: watch::Receiver<Arc<Config>>,
     ) {
         let mut changes = self.reports.subscribe();
         let mut applied = Vec::new();

@@ -67,7 +67,7 @@ fn unauthorized(has_key: bool) -> GatewayError {
 /// the API's token.
 pub(super) fn authorize_listing(gateway: &Gateway, is_operator: bool, request: &Request) -> Result<(), GatewayError> {
     refuse_foreign_pages(request.headers(), is_operator).map_err(forbidden)?;
-    if gateway.option(|options| options.allow_worker_changes)
+    if gateway.configured(|options| options.allow_worker_changes)
         || Trust::of(gateway, is_operator, request) != Trust::Client
     {
         return Ok(());

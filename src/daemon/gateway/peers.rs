@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use seam_config::AgentConfig;
+use seam_config::Config;
 use seam_router::{Input, PREFIX_HASH_VERSION, PeerUpdate};
 use seam_types::model::NodeName;
 use tokio::sync::broadcast::error::TryRecvError;
@@ -27,11 +27,11 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Whether the gateway has just started, and may still learn from a peer that an engine gives wrong output. This
 /// matters for a gateway that polls engines itself, because such a gateway knows its engines before it has joined the
 /// mesh.
-pub(super) fn is_joining(cores: &Cores, config: &AgentConfig, started: Instant) -> bool {
-    let polls_engines = !config.engines.is_empty() || config.gateway_options.discovery.is_some();
+pub(super) fn is_joining(cores: &Cores, config: &Config, started: Instant) -> bool {
+    let polls_engines = !config.engines.is_empty() || config.gateway_or_default().discovery.is_some();
     started.elapsed() < JOIN_TIMEOUT
         && cores.router.has_heard_peer.get().is_none()
-        && !config.base.mesh.seeds.is_empty()
+        && !config.mesh.seeds.is_empty()
         && polls_engines
 }
 

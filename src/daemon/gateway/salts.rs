@@ -15,7 +15,7 @@ use super::state::Gateway;
 /// The salt of a request's client; `None` if the gateway cannot tell clients apart.
 pub(super) fn of_client(gateway: &Gateway, owner: Option<&Owner>, headers: &HeaderMap) -> Option<ClientSalt> {
     let config = gateway.config.borrow().clone();
-    let options = &config.gateway_options;
+    let options = config.gateway_or_default();
     let tenant = options.tenant_header.as_deref().and_then(|name| headers.get(name));
     let tenant = tenant.map(|value| value.as_bytes().trim_ascii()).unwrap_or_default();
     if let Some(owner) = owner {

@@ -70,7 +70,7 @@ fn worker(gateway: &Gateway, engine: &EngineView) -> Value {
 /// counts reach the size of their fleet. With `gateway.list_ranks` each rank is a worker, as in the other routers.
 pub(super) fn list(gateway: &Gateway) -> Response {
     let engines = gateway.cores.router.read(|fleet, now| fleet.views(now));
-    let lists_ranks = gateway.option(|options| options.list_ranks);
+    let lists_ranks = gateway.configured(|options| options.list_ranks);
     let mut workers = Vec::new();
     for engine in &engines {
         let whole = worker(gateway, engine);
@@ -187,7 +187,7 @@ pub(super) fn remove(gateway: &Gateway, trust: Trust, headers: &HeaderMap, id: &
 /// Checks that the caller may change workers.
 pub(super) fn authorize(gateway: &Gateway, trust: Trust, headers: &HeaderMap) -> Result<(), GatewayError> {
     refuse_foreign_pages(headers, trust == Trust::Operator).map_err(forbidden)?;
-    let is_allowed = gateway.option(|options| match trust {
+    let is_allowed = gateway.configured(|options| match trust {
         Trust::Operator => true,
         Trust::LocalUser => options.allow_worker_changes || options.allow_local_worker_changes,
         Trust::Client => options.allow_worker_changes,

@@ -23,7 +23,7 @@ pub(super) const WRITE: c_int = 1;
 
 /// The settings for creating a NIXL agent.
 #[repr(C)]
-pub(super) struct AgentConfig {
+pub(super) struct Config {
     pub(super) enable_prog_thread: bool,
     pub(super) enable_listen_thread: bool,
     pub(super) listen_port: c_int,
@@ -65,7 +65,7 @@ macro_rules! functions {
 }
 
 functions! {
-    create_configured_agent(*const c_char, *const AgentConfig, *mut Handle);
+    create_configured_agent(*const c_char, *const Config, *mut Handle);
     destroy_agent(Handle);
     get_local_md(Handle, *mut *mut c_void, *mut usize);
     load_remote_md(Handle, *const c_void, usize, *mut *mut c_char);

@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use super::NixlConfig;
 use super::api::{
-    AgentConfig, Api, DRAM, Handle, IN_PROGRESS, INVALID_PARAM, INVALID_STATE, SUCCESS, Status, VRAM, WRITE, describe,
+    Api, Config, DRAM, Handle, IN_PROGRESS, INVALID_PARAM, INVALID_STATE, SUCCESS, Status, VRAM, WRITE, describe,
 };
 use super::fabric::NixlError;
 use crate::arena::Segment;
@@ -56,7 +56,7 @@ fn check(what: &str, status: Status) -> Result<(), String> {
 impl Agent {
     pub(super) fn new(api: Rc<Api>, name: &str, receives: bool, config: &NixlConfig) -> Result<Self, NixlError> {
         let c_name = c_string(name).map_err(NixlError::Call)?;
-        let settings = AgentConfig {
+        let settings = Config {
             // A receiver needs the progress thread, because puts over TCP land only while a thread drives progress.
             enable_prog_thread: receives,
             enable_listen_thread: false,
