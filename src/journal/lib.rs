@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! segment   = magic, format │ frame │ frame │ …          frame.rs: lengths and checksums
-//! frames    = Header, then Entries, packed               pack.rs; format 1: format1.rs
+//! frames    = Header, then Entries, packed               pack.rs; earlier formats: older/
 //! entry     = Snapshot of a core │ Turn of a core │ Gap │ Panicked │ Heard │ Closed
 //!                                                        this file: the types; stored.rs: their encoding
 //! directory = numbered segments of each incarnation      files.rs
@@ -27,8 +27,8 @@
 mod entry;
 mod error;
 mod files;
-mod format1;
 mod frame;
+mod older;
 mod pack;
 mod read;
 pub mod routing;

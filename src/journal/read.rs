@@ -3,13 +3,12 @@
 use std::io::Read;
 
 use seam_cores::policy::Costs;
-use seam_types::codec::{self, Blob, CodecError};
-use serde::de::DeserializeOwned;
+use seam_types::codec::{Blob, CodecError};
 
-use super::format1::{self, Format1};
 use super::frame::{FORMAT_1, Frames, read_prologue};
+use super::older::format1::{self, Format1};
 use super::pack::Unpacker;
-use super::routing::RoutingEntry;
+use super::routing::{self, StoredEntry};
 use super::stored::Decoder;
 use super::{Damage, Entry, Header, JournalError, Skipped};
 
@@ -44,8 +43,7 @@ impl<R: Read> Reader<R> {
         let (header, entries) = if format == FORMAT_1 {
             (format1::header(&bytes).map_err(unreadable)?, Entries::Format1(Format1::new(frames)))
         } else {
-            let header: Header = codec::decode_named("journal header", &bytes).map_err(unreadable)?;
-            (header, Entries::Packed(Box::new(Unpacker::new(frames))))
+            (Header::decode(&bytes).map_err(unreadable)?, Entries::Packed(Box::new(Unpacker::new(frames))))
         };
         let decoder = Decoder::new(!header.is_of_this_build(), header.may_know_more());
         Ok(Self { header, entries, decoder, ended: false })
@@ -96,13 +94,13 @@ impl<R: Read> Reader<R> {
     }
 
     /// Like [`next_entry`](Self::next_entry), but for a routing log. Do not call it again after an error.
-    pub fn next_routing<S: DeserializeOwned>(&mut self) -> Result<Option<RoutingEntry<S>>, Damage> {
+    pub fn next_routing(&mut self) -> Result<Option<StoredEntry>, Damage> {
         let at = self.at();
         let bytes = match &mut self.entries {
             Entries::Format1(entries) => entries.next()?,
             Entries::Packed(unpacker) => unpacker.next()?.map(|(head, _)| head),
         };
-        let entry = bytes.map(|bytes| codec::decode_named("routing entry", bytes));
+        let entry = bytes.map(|bytes| routing::decode(bytes, &self.header));
         entry.transpose().map_err(|source| Damage::Entry { at, source })
     }
 

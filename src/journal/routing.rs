@@ -1,8 +1,7 @@
 //! The routing log: the files in which a gateway records its router's inputs and decisions.
 //!
-//! These files have the same header and framing as a journal segment. They have their own entry type, because
-//! [`Entry`](super::Entry) cannot gain variants without breaking the public API. Each file begins with a snapshot and
-//! has no gaps, so it can be replayed on its own.
+//! These files have the same header and framing as a journal segment, but their own entry type. Each file begins with a
+//! snapshot and has no gaps, so it can be replayed on its own.
 //!
 //! Steps and responses have a stable format, but the router's state in a snapshot does not. Only the build that wrote a
 //! snapshot may decode it as a [`Router`].
@@ -11,10 +10,12 @@ use std::path::PathBuf;
 
 use seam_cores::health::Thresholds;
 use seam_router::{Decision, Input, Router, Rules};
+use seam_types::codec::{self, CodecError, Json};
 use seam_types::core::Now;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
-use super::{Header, Segment, files};
+use super::{Header, Segment, files, older};
 
 /// The file extension of a routing log.
 pub const ROUTING_EXTENSION: &str = "routing";
@@ -28,9 +29,8 @@ pub enum RoutingEntry<R = Box<Router>> {
     Snapshot {
         /// The state before the file's first step.
         router: R,
-        /// The router's configuration, for builds that cannot decode its state. Seam 0.3 did not write it.
-        #[serde(default)]
-        config: Option<Box<(Rules, Thresholds)>>,
+        /// The router's configuration, for builds that cannot decode its state.
+        config: Box<(Rules, Thresholds)>,
         /// The number of entries that were dropped since the end of the previous file.
         lost: u64,
     },
@@ -57,10 +57,76 @@ pub enum RoutingEntry<R = Box<Router>> {
     },
 }
 
+/// The router's state at the start of a file that is being read.
+#[derive(Clone, Debug)]
+pub enum Snapshot {
+    /// A snapshot written by this build.
+    Own(Box<Router>),
+    /// A snapshot written by another build, whose router may have different fields. It can be displayed, but not
+    /// restored.
+    Foreign(Value),
+}
+
+/// An entry that was read from a file.
+#[derive(Debug)]
+pub struct StoredEntry {
+    /// The entry, in today's types.
+    pub entry: RoutingEntry<Snapshot>,
+    /// A step's input as it was stored, if today's types cannot hold all of it.
+    pub original_input: Option<Value>,
+}
+
 impl RoutingEntry {
     pub fn snapshot(router: &Router, lost: u64) -> Self {
-        let config = Some(Box::new((*router.rules(), router.thresholds().clone())));
+        let config = Box::new((*router.rules(), router.thresholds().clone()));
         Self::Snapshot { router: Box::new(router.clone()), config, lost }
+    }
+
+    pub(super) fn append_to(&self, bytes: &mut Vec<u8>) -> Result<(), CodecError> {
+        codec::append_named("routing entry", self, bytes)
+    }
+}
+
+impl<R> RoutingEntry<R> {
+    fn map_state(self, map: impl FnOnce(R) -> Snapshot) -> RoutingEntry<Snapshot> {
+        match self {
+            Self::Snapshot { router, config, lost } => RoutingEntry::Snapshot { router: map(router), config, lost },
+            Self::Step { now, input, decision } => RoutingEntry::Step { now, input, decision },
+            Self::Response { request, output_tokens, ids } => RoutingEntry::Response { request, output_tokens, ids },
+        }
+    }
+}
+
+impl Snapshot {
+    /// Returns the router that a replay starts from. For another build's snapshot, this is an empty router with the
+    /// recorded configuration, which learns about the engines from the steps that follow.
+    #[must_use]
+    pub fn into_router(self, config: Box<(Rules, Thresholds)>) -> Box<Router> {
+        match self {
+            Self::Own(router) => router,
+            Self::Foreign(_) => {
+                let (rules, thresholds) = *config;
+                let mut router = Box::<Router>::default();
+                router.configure(rules, thresholds);
+                router
+            }
+        }
+    }
+}
+
+/// Decodes an entry of the file that has this header.
+pub(super) fn decode(bytes: &[u8], header: &Header) -> Result<StoredEntry, CodecError> {
+    if header.is_of_this_build() {
+        let entry: RoutingEntry = codec::decode_named("routing entry", bytes)?;
+        return Ok(StoredEntry { entry: entry.map_state(Snapshot::Own), original_input: None });
+    }
+    match codec::decode_named::<RoutingEntry<Json>>("routing entry", bytes) {
+        Ok(entry) => {
+            let mut entry = entry.map_state(|state| Snapshot::Foreign(state.into()));
+            let original_input = older::routing::convert_peer_update(&mut entry, bytes);
+            Ok(StoredEntry { entry, original_input })
+        }
+        Err(error) => older::routing::convert(bytes).ok_or(error),
     }
 }
 

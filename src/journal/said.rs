@@ -99,13 +99,16 @@ pub trait Taped: Core<Output: Serialize> {
 
     /// The output as a journal value, if it is notable.
     fn said(output: &Self::Output) -> Option<Said>;
+
+    /// The [`digest`] of a step's outputs. Each core implements it, so that its serializer is compiled only here.
+    fn digest(outputs: &[Self::Output], scratch: &mut Vec<u8>) -> u64;
 }
 
 impl Turn {
     /// Records a step with `input` and `outputs`. `scratch` is overwritten.
     pub fn of<C: Taped>(now: Now, input: C::Input, outputs: &[C::Output], scratch: &mut Vec<u8>) -> Self {
         let said = outputs.iter().filter_map(C::said).collect();
-        Self { now, input: C::taped_input(input), said, digest: digest(outputs, scratch) }
+        Self { now, input: C::taped_input(input), said, digest: C::digest(outputs, scratch) }
     }
 
     /// Steps a core and records the step.
@@ -136,6 +139,10 @@ pub fn digest<O: Serialize>(outputs: &[O], scratch: &mut Vec<u8>) -> u64 {
 impl Taped for HealthCore {
     const PART: Part = Part::Health;
 
+    fn digest(outputs: &[Self::Output], scratch: &mut Vec<u8>) -> u64 {
+        digest(outputs, scratch)
+    }
+
     fn taped_snapshot(&self) -> Snapshot {
         Snapshot::Health(Box::new(self.snapshot()))
     }
@@ -161,6 +168,10 @@ impl Taped for HealthCore {
 
 impl Taped for Policy {
     const PART: Part = Part::Policy;
+
+    fn digest(outputs: &[Self::Output], scratch: &mut Vec<u8>) -> u64 {
+        digest(outputs, scratch)
+    }
 
     fn taped_snapshot(&self) -> Snapshot {
         Snapshot::Policy(Box::new(self.snapshot()))
@@ -189,6 +200,10 @@ impl Taped for Policy {
 impl Taped for CostedPolicy {
     const PART: Part = Policy::PART;
 
+    fn digest(outputs: &[Self::Output], scratch: &mut Vec<u8>) -> u64 {
+        digest(outputs, scratch)
+    }
+
     fn taped_snapshot(&self) -> Snapshot {
         self.0.taped_snapshot()
     }
@@ -205,6 +220,10 @@ impl Taped for CostedPolicy {
 
 impl Taped for Ledger {
     const PART: Part = Part::Ledger;
+
+    fn digest(outputs: &[Self::Output], scratch: &mut Vec<u8>) -> u64 {
+        digest(outputs, scratch)
+    }
 
     fn taped_snapshot(&self) -> Snapshot {
         Snapshot::Ledger(Box::new(self.snapshot()))
@@ -230,6 +249,10 @@ impl Taped for Ledger {
 
 impl Taped for MeshCore {
     const PART: Part = Part::Mesh;
+
+    fn digest(outputs: &[Self::Output], scratch: &mut Vec<u8>) -> u64 {
+        digest(outputs, scratch)
+    }
 
     fn taped_snapshot(&self) -> Snapshot {
         if self.has_run() { Snapshot::MeshRunning } else { Snapshot::Mesh(Box::new(self.snapshot())) }

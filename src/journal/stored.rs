@@ -3,8 +3,10 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::io::Write;
 use std::sync::Arc;
 
+use seam_cores::host::Heard;
 use seam_cores::policy::Costs;
 use seam_cores::policy::forecast::Forecast;
 use seam_types::codec::{self, Blob, CodecError};
@@ -12,7 +14,7 @@ use seam_types::core::Now;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{Entry, Gap, Part, Said, Turn, Unknown};
+use super::{Entry, Gap, Header, Input, Part, Said, Snapshot, Turn, Unknown};
 
 /// The maximum number of distinct names under which skipped data is counted. Further names are counted as `others`.
 const MAX_NAMES: usize = 32;
@@ -77,6 +79,68 @@ impl Serialize for Piece<'_> {
 impl<'de: 'a, 'a> Deserialize<'de> for Piece<'a> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         <&[u8]>::deserialize(deserializer).map(|bytes| Self(bytes.into()))
+    }
+}
+
+// Generic code is compiled in each crate that uses it. `Reader` and `Writer` are generic, so they reach serde only
+// through functions that are not.
+
+impl Header {
+    pub(super) fn append_to(&self, bytes: &mut Vec<u8>) -> Result<(), CodecError> {
+        codec::append_named("journal header", self, bytes)
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
+        codec::decode_named("journal header", bytes)
+    }
+}
+
+impl Snapshot {
+    /// Writes the snapshot as a journal stores it. A failure may leave a partial write.
+    ///
+    /// # Errors
+    /// `out` fails, or the snapshot cannot be encoded.
+    pub fn write_to(&self, out: &mut dyn Write) -> Result<(), CodecError> {
+        codec::write_named("snapshot", self, out)
+    }
+}
+
+impl Said {
+    /// Appends the output as a journal stores it.
+    ///
+    /// # Errors
+    /// The output cannot be encoded.
+    pub fn append_to(&self, bytes: &mut Vec<u8>) -> Result<(), CodecError> {
+        codec::append_named("output", self, bytes)
+    }
+}
+
+/// A value that is stored as a piece of its own.
+trait PieceValue: DeserializeOwned {
+    fn encode(&self, bytes: &mut Vec<u8>) -> Result<(), CodecError>;
+}
+
+impl PieceValue for Input {
+    fn encode(&self, bytes: &mut Vec<u8>) -> Result<(), CodecError> {
+        codec::append_named("input", self, bytes)
+    }
+}
+
+impl PieceValue for Heard {
+    fn encode(&self, bytes: &mut Vec<u8>) -> Result<(), CodecError> {
+        codec::append_named("heard", self, bytes)
+    }
+}
+
+impl PieceValue for Said {
+    fn encode(&self, bytes: &mut Vec<u8>) -> Result<(), CodecError> {
+        self.append_to(bytes)
+    }
+}
+
+impl PieceValue for Snapshot {
+    fn encode(&self, bytes: &mut Vec<u8>) -> Result<(), CodecError> {
+        self.write_to(bytes)
     }
 }
 
@@ -259,16 +323,19 @@ impl Decoder {
     }
 
     /// Decodes one piece; `None` if it was skipped.
-    fn piece<T: DeserializeOwned>(&mut self, what: &'static str, bytes: &[u8]) -> Result<Option<T>, CodecError> {
-        if !self.lenient {
-            return codec::decode_named(what, bytes).map(Some);
+    fn piece<T: PieceValue>(&mut self, what: &'static str, bytes: &[u8]) -> Result<Option<T>, CodecError> {
+        let value: T = match codec::decode_named(what, bytes) {
+            Ok(value) => value,
+            Err(error) => return self.skip_or_fail(error),
+        };
+        let mut kept = Vec::new();
+        if self.lenient && value.encode(&mut kept).is_ok() {
+            for path in codec::skipped_fields(bytes, &kept) {
+                self.skipped.fields += 1;
+                self.skipped.name(&format!("{what}: {path}"), 1);
+            }
         }
-        let skipped = &mut self.skipped;
-        let value = codec::decode_named_telling(what, bytes, |path| {
-            skipped.fields += 1;
-            skipped.name(&format!("{what}: {path}"), 1);
-        });
-        value.map(Some).or_else(|error| self.skip_or_fail(error))
+        Ok(Some(value))
     }
 
     /// Counts and skips an error if the writer may be newer, and otherwise returns it.

@@ -10,7 +10,7 @@ use seam_types::sweep::sweep;
 
 use super::*;
 
-fn header() -> Header {
+pub(crate) fn header() -> Header {
     Header {
         node: NodeName::new("p0").unwrap(),
         generation: 7,
@@ -335,6 +335,23 @@ fn unknown_data_of_a_later_build_is_skipped_and_counted() {
     assert_eq!((skipped.values, skipped.fields), (4, 0), "{skipped:?}");
     // If this exact build wrote the journal, unknown data counts as damage.
     assert!(matches!(read(crate::BUILD).0[..], [Err(Damage::Entry { .. })]));
+}
+
+#[test]
+fn an_unknown_field_of_a_later_build_is_named() {
+    let mut bytes = Vec::new();
+    codec::append_named("input", &Input::Health(sample(1.0)), &mut bytes).unwrap();
+    let mut input = codec::named_to_json(&bytes).unwrap();
+    input["Health"]["Sample"]["hue"] = 3.into();
+    bytes.clear();
+    codec::append_named("input", &input, &mut bytes).unwrap();
+    for (is_later, expected) in [(true, &["input: Health.Sample.hue"][..]), (false, &[])] {
+        let input = stored::Piece(bytes.as_slice().into());
+        let entry = stored::Stored::Panicked { part: "health".into(), now: Now::default(), input };
+        let mut decoder = stored::Decoder::new(true, is_later);
+        assert!(matches!(decoder.decode_stored(entry, &[]), Ok(Some(Entry::Panicked(..)))));
+        assert_eq!(Vec::from_iter(decoder.skipped.names.keys()), expected);
+    }
 }
 
 #[test]

@@ -3,7 +3,6 @@
 use std::io::{self, Write};
 
 use seam_cores::policy::Costs;
-use seam_types::codec;
 
 use super::frame::{write_entry, write_prologue};
 use super::pack::Packer;
@@ -31,7 +30,7 @@ impl<W: Write> Writer<W> {
     /// Writing to `out` fails.
     pub fn begin(mut out: W, header: &Header) -> io::Result<Self> {
         let mut bytes = Vec::new();
-        codec::append_named("journal header", header, &mut bytes).map_err(io::Error::other)?;
+        header.append_to(&mut bytes).map_err(io::Error::other)?;
         let written = write_prologue(&mut out)? + write_entry(&mut out, &bytes)?;
         Ok(Self { out, written: written as u64, packer: Packer::new(), pieces: Vec::new(), bytes })
     }
@@ -53,9 +52,9 @@ impl<W: Write> Writer<W> {
         let before = self.packer.appended();
         let written = match entry {
             // A snapshot may be large, so it is streamed.
-            Entry::Snapshot(snapshot) => self
-                .packer
-                .append_with(&mut self.out, &self.bytes, |body| codec::write_named("snapshot", snapshot, body))?,
+            Entry::Snapshot(snapshot) => {
+                self.packer.append_with(&mut self.out, &self.bytes, |body| snapshot.write_to(body))?
+            }
             _ => self.packer.append(&mut self.out, &self.bytes)?,
         };
         self.written += written as u64;
@@ -66,7 +65,7 @@ impl<W: Write> Writer<W> {
     /// Like [`append`](Self::append), but for a routing log.
     pub fn append_routing(&mut self, entry: &RoutingEntry) -> io::Result<()> {
         self.bytes.clear();
-        codec::append_named("routing entry", entry, &mut self.bytes).map_err(io::Error::other)?;
+        entry.append_to(&mut self.bytes).map_err(io::Error::other)?;
         self.written += self.packer.append(&mut self.out, &self.bytes)? as u64;
         self.shrink_buffers();
         Ok(())

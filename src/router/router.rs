@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use seam_cores::health::{Handover, Thresholds};
+use seam_cores::health::Thresholds;
 use seam_cores::policy::limits::Limits;
 use seam_cores::policy::objections::Objection;
 use seam_engines::{EngineStatus, Incarnation};
@@ -69,13 +69,6 @@ pub enum Input {
     ConfiguredModels(BTreeSet<String>),
     /// The models of the mesh members whose engines are not up.
     MemberModels(BTreeSet<String>),
-    /// The result of a trial request, which only Seam 0.3 recorded.
-    Trial {
-        /// The endpoint.
-        endpoint: EndpointId,
-        /// Whether the endpoint responded before the timeout.
-        is_answered: bool,
-    },
     /// The result of an output check.
     Checked {
         /// The result.
@@ -105,15 +98,6 @@ pub enum Input {
     /// The prefix index that another gateway keeps for one endpoint. The fields are the engine's name, the rank, and
     /// the hash and token count of each block.
     PeerPrefixes(NodeName, u16, Vec<(u64, u64)>),
-    /// The time of a KV transfer between two engines, which only gateways up to Seam 0.5 recorded. It has no effect.
-    Transfer {
-        /// The name of the sending engine.
-        prefill: NodeName,
-        /// The name of the receiving engine.
-        decode: NodeName,
-        /// The transfer's duration and size.
-        handover: Handover,
-    },
     /// The progress of a test transfer, which no client waits for. The number identifies the test among those in
     /// flight.
     Test(u64, TestEvent),
@@ -418,7 +402,6 @@ impl Core for Router {
             Input::PodGone(socket) => fleet.engines.retire_pod(socket),
             Input::ConfiguredModels(models) => fleet.engines.catalog.configured = models,
             Input::MemberModels(models) => fleet.engines.catalog.of_members = models,
-            Input::Trial { endpoint, is_answered } => fleet.record_trial(now, endpoint, is_answered),
             Input::Checked { result, is_own } => fleet.record_check(&result, is_own),
             Input::CheckNow { engine, is_quick } => {
                 fleet.update_checks(|checker| checker.order_checks(engine.as_ref(), is_quick))
@@ -439,7 +422,6 @@ impl Core for Router {
             Input::KeyRejected(engine) => fleet.record_rejected_key(engine),
             Input::Peer(gateway, update) => fleet.apply_peer_update(&gateway, &update),
             Input::PeerPrefixes(engine, rank, blocks) => fleet.inherit_prefixes(&engine, rank, &blocks),
-            Input::Transfer { .. } => {}
             Input::Paused(pause) => fleet.update_paths(|paths, cx| paths.record_pause(cx, pause)),
             Input::Test(test, event) => fleet.record_test(test, event),
             Input::Overdue(request) => {

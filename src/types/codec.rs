@@ -1,4 +1,4 @@
-//! Binary encodings. Messages whose format was frozen in version 0.1 use size-limited bincode with a version byte.
+//! Binary encodings. Messages with a fixed layout use size-limited bincode with a version byte.
 //! Everything that may evolve uses MessagePack with field names ([`append_named`]).
 //!
 //! bincode is unmaintained, so new messages do not use it. A bincode message is one version byte followed by the value.
@@ -7,6 +7,7 @@
 //! MiB for lists of small messages).
 
 mod blob;
+mod json;
 mod named;
 mod packet;
 mod whole;
@@ -19,8 +20,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 pub use blob::Blob;
-pub use named::{append_named, decode_named};
-pub use named::{append_plain, append_readable, decode_named_telling, write_named};
+pub use json::{Json, named_to_json, skipped_fields};
+pub use named::{append_named, append_plain, append_readable, decode_named, write_named};
 pub use packet::{PacketCodec, PacketReader};
 pub use whole::normalize_integers;
 pub use whole::parse_integer;
@@ -112,41 +113,6 @@ pub fn decode<T: Wire>(bytes: &[u8]) -> Result<T, CodecError> {
         Some((&found, _)) => return Err(CodecError::Version { what: T::NAME, found }),
     };
     decode_exact(T::NAME, value)
-}
-
-/// Appends `value` without a version byte, for use inside a frame that has its own version. Nothing is appended on an
-/// error.
-///
-/// # Errors
-/// The value exceeds `limit` bytes or cannot be encoded.
-pub fn append_bare<T: Serialize>(
-    what: &'static str,
-    limit: usize,
-    value: &T,
-    bytes: &mut Vec<u8>,
-) -> Result<(), CodecError> {
-    let before = bytes.len();
-    let written = bincode::serde::encode_into_std_write(value, bytes, CONFIG)
-        .map_err(|error| CodecError::Malformed { what, detail: error.to_string() });
-    let result = match written {
-        Ok(found) if found > limit => Err(CodecError::TooLong { what, found, limit }),
-        other => other.map(|_| ()),
-    };
-    if result.is_err() {
-        bytes.truncate(before);
-    }
-    result
-}
-
-/// Decodes a value that [`append_bare`] wrote, and that fills all of `bytes`.
-///
-/// # Errors
-/// The input exceeds `limit`, is malformed, or has trailing bytes.
-pub fn decode_bare<T: DeserializeOwned>(what: &'static str, limit: usize, bytes: &[u8]) -> Result<T, CodecError> {
-    if bytes.len() > limit {
-        return Err(CodecError::TooLong { what, found: bytes.len(), limit });
-    }
-    decode_exact(what, bytes)
 }
 
 fn decode_exact<T: DeserializeOwned>(what: &'static str, bytes: &[u8]) -> Result<T, CodecError> {

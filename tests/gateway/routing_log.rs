@@ -210,7 +210,11 @@ fn the_routing_log_of_0_4_still_opens_whole() {
 
 #[test]
 fn the_routing_log_of_0_5_still_opens_whole() {
-    assert_opens_whole(Path::new("tests/data/routing-log-e7ad922"), 12);
+    let log = Path::new("tests/data/routing-log-e7ad922");
+    assert_opens_whole(log, 12);
+    let entries = lines(log, "journal cat");
+    let transfers = entries.iter().filter(|line| line["entry"]["input"]["Transfer"]["handover"]["bytes"].is_u64());
+    assert_eq!(transfers.count(), 12, "an input that the router no longer has is shown as it was stored");
 }
 
 /// One of its two pairs turned gray, so it has overdue transfers, test transfers and a copy.

@@ -29,7 +29,6 @@ pub use axis::{Axis, utc};
 pub use difference::{Difference, FieldDifference, MAX_FIELDS, Wrong};
 pub use follow::{Lost, in_step};
 pub use history::{History, HistoryError, Life, SegmentFile, Stray};
-pub(crate) use json::Json;
 pub use json::to_json;
 pub use merge::{Merged, MergedItem};
 pub use note::{MAX_NOTES, Note, Noted, Overview, missing, not_understood};

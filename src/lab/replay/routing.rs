@@ -8,7 +8,6 @@ mod logs;
 pub(crate) mod playback;
 mod rule_changes;
 mod shadow;
-mod snapshot;
 mod tally;
 mod verify;
 
@@ -17,11 +16,10 @@ pub use comparison::{BASELINES, ComparedRequest, Comparison, ComparisonSettings,
 pub use export::{TraceRow, export};
 pub use logs::{FileReport, FileState, LogFile, RoutingLogs};
 pub use rule_changes::RuleChanges;
-pub use snapshot::Snapshot;
 pub use tally::{ChosenPath, PathCounts, PathRow};
 pub use verify::{Difference, GatewayReport, Verification, verify};
 
 pub use super::class_changes::ClassChanges;
 pub use super::costs::change_classes;
 pub use super::request_names::{recorded_id, request_time};
-pub use seam_journal::routing::{ROUTING_EXTENSION, RoutingEntry};
+pub use seam_journal::routing::{ROUTING_EXTENSION, RoutingEntry, Snapshot};

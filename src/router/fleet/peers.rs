@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use seam_cores::health::Handover;
 use seam_types::model::{NodeName, Role};
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +10,7 @@ use super::Fleet;
 use crate::cache::{BLOCKS_PER_SAMPLE, Blocks, PREFIX_HASH_VERSION, samples};
 use crate::engines::{Endpoint, Engines, Work};
 use crate::health::{CheckMode, SharedCheck, SharedVerdict};
-use crate::paths::{SharedMember, SharedPair, SharedSample};
+use crate::paths::{SharedMember, SharedSample};
 use crate::placement::RecentPrompts;
 use crate::queue::Backlogs;
 
@@ -34,13 +33,6 @@ pub struct PeerUpdate {
     /// The requests queued in the gateway itself.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     backlogs: Backlogs,
-    /// The times of KV transfers, which only gateways up to Seam 0.5 send. The field remains so that routing logs from
-    /// those versions can be read.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    transfers: Vec<(NodeName, NodeName, Handover)>,
-    /// The verdicts on pairs that Seam 0.6 sends. This field also remains only for old routing logs.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub pairs: Vec<SharedPair>,
     /// The samples of KV transfers since the last update.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub samples: Vec<SharedSample>,

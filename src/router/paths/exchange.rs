@@ -33,8 +33,8 @@ pub struct SharedSample {
     /// clock.
     pub(super) age_ms: u64,
     pub(super) outcome: Outcome,
-    /// The sending gateway attributes failures by group tests. A Seam 0.7 gateway guesses instead, and omits this
-    /// field.
+    /// The sending gateway attributes failures by group tests. It is always set, because gateways of the last release
+    /// ignore a failure without it.
     #[serde(default)]
     pub(super) tests_groups: bool,
 }

@@ -62,8 +62,6 @@ pub enum Symptom {
     Hanging,
     /// The decode engine could not fetch the KV cache.
     Failed,
-    /// A guess that only gateways of Seam 0.7 send. It has no effect.
-    PossiblyFailed,
     /// It is late, but its final duration is not known.
     #[serde(other)]
     Overdue,

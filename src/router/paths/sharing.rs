@@ -6,7 +6,7 @@ use seam_types::core::Mono;
 
 use super::Paths;
 use super::exchange::{MAX_SHARED, News, SharedEnd, SharedMember, SharedSample};
-use super::observation::{Observation, Outcome, Symptom};
+use super::observation::{Observation, Outcome};
 use super::part::{End, Path};
 use super::scales::MEMORY;
 use super::transfers::{Context, Member};
@@ -83,9 +83,6 @@ impl Paths {
     fn adopt_sample(&mut self, cx: Context<'_>, shared: &SharedSample) -> bool {
         let &SharedSample { transfer, ref from, ref to, age_ms, mut outcome, .. } = shared;
         if let Outcome::Late(late) | Outcome::Revised(late) = &mut outcome {
-            if matches!(late.symptom, Symptom::Failed | Symptom::PossiblyFailed) && !shared.tests_groups {
-                return false;
-            }
             late.took = late.took.min(MEMORY);
             late.usual = late.usual.min(MEMORY);
         }

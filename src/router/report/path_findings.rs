@@ -176,7 +176,7 @@ pub(crate) trait PathNames {
             Symptom::Slow | Symptom::Overdue if suspect.is_steady() || part.is_fabric() => "slow",
             Symptom::Slow | Symptom::Overdue => "stalling",
             Symptom::Hanging => "hanging",
-            Symptom::Failed | Symptom::PossiblyFailed => "failing",
+            Symptom::Failed => "failing",
         };
         let name = |end: Option<End>| self.engine_name(end?.engine);
         Some(PathFinding {

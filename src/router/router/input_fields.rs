@@ -48,14 +48,12 @@ impl Input {
             | Self::CacheFlushed(_)
             | Self::ConfiguredModels(_)
             | Self::MemberModels(_)
-            | Self::Trial { .. }
             | Self::Checked { .. }
             | Self::CheckNow { .. }
             | Self::TokenTime(..)
             | Self::Blamed(_)
             | Self::Unreachable(_)
             | Self::KeyRejected(_)
-            | Self::Transfer { .. }
             | Self::Test(..)
             | Self::Paused(_)
             | Self::PrefillDone(_)
@@ -122,7 +120,6 @@ impl Input {
             | Self::CacheFlushed(_)
             | Self::ConfiguredModels(_)
             | Self::MemberModels(_)
-            | Self::Trial { .. }
             | Self::Checked { .. }
             | Self::CheckNow { .. }
             | Self::TokenTime(..)
@@ -131,7 +128,6 @@ impl Input {
             | Self::KeyRejected(_)
             | Self::Peer(..)
             | Self::PeerPrefixes(..)
-            | Self::Transfer { .. }
             | Self::Test(..)
             | Self::Paused(_)
             | Self::LegEnded(..)

@@ -61,7 +61,7 @@ pub fn append_readable<T: Serialize + ?Sized>(
 pub fn write_named<T: Serialize + ?Sized>(
     what: &'static str,
     value: &T,
-    out: &mut impl std::io::Write,
+    out: &mut dyn std::io::Write,
 ) -> Result<(), CodecError> {
     value
         .serialize(&mut rmp_serde::Serializer::new(out).with_struct_map())
@@ -74,22 +74,6 @@ pub fn write_named<T: Serialize + ?Sized>(
 /// The bytes are not a valid value.
 pub fn decode_named<'a, T: Deserialize<'a>>(what: &'static str, bytes: &'a [u8]) -> Result<T, CodecError> {
     T::deserialize(&mut reader(bytes)).map_err(|error| malformed(what, &error))
-}
-
-/// Like [`decode_named`], but also reports each skipped field's path to `skipped`. It cannot report the fields inside
-/// flattened, untagged and internally tagged types, or those that follow a map key which is a tuple or a struct.
-///
-/// # Errors
-/// The bytes are not a valid value.
-pub fn decode_named_telling<'a, T: Deserialize<'a>>(
-    what: &'static str,
-    bytes: &'a [u8],
-    mut skipped: impl FnMut(String),
-) -> Result<T, CodecError> {
-    // Pass the callback as a trait object, so that each type's decoder is compiled once instead of once per caller.
-    let on_skipped: &mut dyn FnMut(serde_ignored::Path<'_>) = &mut |path| skipped(path.to_string());
-    // `serde_ignored` fails on a map key that it cannot represent in a path, so fall back to decoding without it.
-    serde_ignored::deserialize(&mut reader(bytes), on_skipped).or_else(|_| decode_named(what, bytes))
 }
 
 fn reader(bytes: &[u8]) -> rmp_serde::Deserializer<ReadRefReader<'_, [u8]>> {
@@ -128,6 +112,12 @@ mod tests {
         words: Vec<Word>,
     }
 
+    fn skipped_by<'a, T: Serialize + Deserialize<'a>>(bytes: &'a [u8]) -> Vec<String> {
+        let mut kept = Vec::new();
+        append_named("kept", &decode_named::<T>("stored", bytes).unwrap(), &mut kept).unwrap();
+        crate::codec::skipped_fields(bytes, &kept)
+    }
+
     #[test]
     fn unknown_field_is_skipped_and_reported_and_missing_field_defaults() {
         let words = || {
@@ -137,13 +127,11 @@ mod tests {
         let mut bytes = Vec::new();
         append_named("later", &Later { since: 9, words: words() }, &mut bytes).unwrap();
         assert_eq!(decode_named::<Before>("before", &bytes).unwrap(), Before { words: words() });
-        {
-            let mut skipped = Vec::new();
-            decode_named_telling::<Before>("before", &bytes, |path| skipped.push(path)).unwrap();
-            assert_eq!(skipped, ["since"]);
-        }
+        assert_eq!(skipped_by::<Before>(&bytes), ["since"]);
+        assert_eq!(skipped_by::<Later>(&bytes), [""; 0]);
         bytes.clear();
         append_named("before", &Before { words: words() }, &mut bytes).unwrap();
+        assert_eq!(skipped_by::<Later>(&bytes), [""; 0], "a default is not a skipped field");
         assert_eq!(decode_named::<Later>("later", &bytes).unwrap(), Later { since: 0, words: words() });
         // The depth limit also applies to skipped fields.
         let deep = [&[0x82, 0xa1, b'x'][..], &[0x91; 1_000], &[0, 0xa5], b"words", &[0x90]].concat();
@@ -155,10 +143,11 @@ mod tests {
     }
 
     #[test]
-    fn a_map_with_compound_keys_is_read_although_its_skipped_fields_are_not_reported() {
+    fn a_skipped_field_is_reported_below_a_compound_key() {
         let mut bytes = Vec::new();
         append_named("later", &BTreeMap::from([((1, 2), Later { since: 9, words: Vec::new() })]), &mut bytes).unwrap();
-        let read: BTreeMap<(u8, u8), Before> = decode_named_telling("before", &bytes, drop).unwrap();
+        let read: BTreeMap<(u8, u8), Before> = decode_named("before", &bytes).unwrap();
+        assert_eq!(skipped_by::<BTreeMap<(u8, u8), Before>>(&bytes), ["0.1.since"]);
         assert_eq!(read, BTreeMap::from([((1, 2), Before { words: Vec::new() })]));
     }
 }

@@ -423,7 +423,9 @@ mod tests {
             let error = bad.parse::<NodeName>().unwrap_err().to_string();
             assert!(error.contains("1 to 253"), "{error}");
         }
-        let decoded = crate::codec::decode_bare::<NodeName>("name", 100, &[&[72][..], host.as_bytes()].concat());
+        let mut bytes = Vec::new();
+        crate::codec::append_named("name", &host, &mut bytes).unwrap();
+        let decoded = crate::codec::decode_named::<NodeName>("name", &bytes);
         assert!(decoded.unwrap_err().to_string().contains("1 to 64"), "binary formats must not shorten names");
     }
 

@@ -56,7 +56,7 @@ fn framed(build: &str, mut rest: &[u8]) -> Vec<u8> {
     let mut writer = Writer::begin(Vec::new(), &header(build)).expect("a head");
     while let Some((&length, tail)) = rest.split_first_chunk::<2>() {
         let (entry, tail) = tail.split_at(usize::from(u16::from_le_bytes(length)).min(tail.len()));
-        if let Ok(entry) = codec::decode_named_telling::<Entry>("entry", entry, drop)
+        if let Ok(entry) = codec::decode_named::<Entry>("entry", entry)
             && !matches!(entry, Entry::Unknown(_))
         {
             writer.append(&entry).expect("what was read can be written");

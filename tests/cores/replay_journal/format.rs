@@ -225,6 +225,19 @@ fn every_journal_command_accepts_first_release_journals() {
     assert!(dir.path().join("picture.svg").metadata().unwrap().len() > 1_000);
 }
 
+/// In each release, a gateway, a prefill and a decode host served twelve split requests.
+#[test]
+fn the_journals_of_0_3_and_0_4_open_whole_and_replay() {
+    for (commit, count) in [("452068d", 1216), ("6cb6844", 1276)] {
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/data/journal-{commit}"));
+        assert_eq!(stdout_of(&dir, &["journal", "verify", "--json", "."]).matches(r#""sound""#).count(), 3);
+        let entries = stdout_of(&dir, &["journal", "cat", "--snapshots", "."]);
+        assert_eq!(entries.lines().count(), count);
+        assert!(entries.contains(r#""Decided""#) && !entries.contains(r#""kind":"unknown""#));
+        assert!(!stdout_of(&dir, &["replay", "--verify", "."]).contains("this build decided"));
+    }
+}
+
 /// A gateway, a prefill and a decode host of 0.5 served twelve split requests.
 #[test]
 fn the_journals_of_0_5_open_whole_and_replay() {

@@ -99,7 +99,7 @@ impl Cat {
         let mut result = Ok(());
         let files = logs.read(|file, entry| {
             if result.is_ok() && (!self.said || matches!(entry, RoutingEntry::Step { decision: Some(_), .. })) {
-                result = self.routing_entry(&entry).map_err(Failure::failed).and_then(|entry| {
+                result = self.routing_entry(&entry, file.original_input).map_err(Failure::failed).and_then(|entry| {
                     let path = file.path.display();
                     let node = &file.header.node;
                     let generation = file.header.generation;
@@ -113,14 +113,22 @@ impl Cat {
         result.map(|()| files)
     }
 
-    fn routing_entry(&self, entry: &RoutingEntry<Snapshot>) -> Result<Value, Error> {
+    fn routing_entry(&self, entry: &RoutingEntry<Snapshot>, original_input: Option<&Value>) -> Result<Value, Error> {
         Ok(match entry {
             RoutingEntry::Snapshot { router, lost, .. } if self.snapshots => {
-                json!({ "kind": "snapshot", "part": "routing", "lost": lost, "snapshot": router.to_json()? })
+                let state = match router {
+                    Snapshot::Own(router) => to_json(router)?,
+                    Snapshot::Foreign(state) => state.clone(),
+                };
+                json!({ "kind": "snapshot", "part": "routing", "lost": lost, "snapshot": state })
             }
             RoutingEntry::Snapshot { lost, .. } => json!({ "kind": "snapshot", "part": "routing", "lost": lost }),
             RoutingEntry::Step { now, input, decision } => {
-                json!({ "kind": "step", "part": "routing", "now": now, "input": to_json(input)?, "decision": decision })
+                let input = match original_input {
+                    Some(original) => original.clone(),
+                    None => to_json(input)?,
+                };
+                json!({ "kind": "step", "part": "routing", "now": now, "input": input, "decision": decision })
             }
             RoutingEntry::Response { request, output_tokens, ids } => {
                 json!({ "kind": "response", "part": "routing", "request": request, "output_tokens": output_tokens, "ids": ids })

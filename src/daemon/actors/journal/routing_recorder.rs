@@ -72,9 +72,7 @@ fn bytes_of(entry: &RoutingEntry) -> usize {
     size_of::<RoutingEntry>()
         + match input {
             Input::Begin { demand, .. } | Input::Continue { demand, .. } => size_of_val(&*demand.blocks),
-            Input::Peer(_, update) => {
-                update.block_count() * size_of::<u64>() + size_of_val(&*update.pairs) + size_of_val(&*update.samples)
-            }
+            Input::Peer(_, update) => update.block_count() * size_of::<u64>() + size_of_val(&*update.samples),
             Input::PeerPrefixes(.., blocks) => size_of_val(blocks.as_slice()),
             Input::Status(_) | Input::StatusOfRemoved(..) => STATUS_BYTES,
             _ => 0,

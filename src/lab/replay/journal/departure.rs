@@ -4,22 +4,21 @@
 use std::iter::zip;
 
 use seam_journal::Said;
-use seam_types::codec::append_named;
+use seam_types::codec::named_to_json;
 use serde_json::Value;
 
 use super::difference::fields;
-use super::json::from_named;
 use super::outputs::short;
 
 /// Describes how `replayed` differs from `recorded`, as two phrases: what was recorded, and what the replay produced.
 /// Returns `None` if they agree. The recorded values come from another build, and have only the fields that that build
 /// knew.
 pub(super) fn departure(recorded: &[impl AsRef<[u8]>], replayed: &[Said]) -> Option<(String, String)> {
-    let mut was = recorded.iter().map(|bytes| from_named(bytes.as_ref()).unwrap_or_default());
+    let mut was = recorded.iter().map(|bytes| named_to_json(bytes.as_ref()).unwrap_or_default());
     let mut is = replayed.iter().map(|output| {
         let mut bytes = Vec::new();
         // A value that fails to serialise becomes null, which matches no recorded value.
-        append_named("output", output, &mut bytes).and_then(|()| from_named(&bytes)).unwrap_or_default()
+        output.append_to(&mut bytes).and_then(|()| named_to_json(&bytes)).unwrap_or_default()
     });
     loop {
         match (was.next(), is.next()) {
@@ -95,7 +94,7 @@ mod tests {
     fn departure_names_both_decisions_or_the_first_differing_field() {
         let recorded = |value: Value| {
             let mut bytes = Vec::new();
-            append_named("output", &value, &mut bytes).unwrap();
+            seam_types::codec::append_named("output", &value, &mut bytes).unwrap();
             bytes
         };
         let frozen = [Said::Frozen(true)];

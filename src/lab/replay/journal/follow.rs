@@ -3,13 +3,14 @@
 use std::cell::Cell;
 use std::io::{BufWriter, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::slice::from_ref;
 
 use seam_cores::health::HealthCore;
 use seam_cores::ledger::Ledger;
 use seam_cores::mesh::MeshCore;
 use seam_cores::policy::{CostedInput, CostedPolicy, Costs};
-use seam_journal::{Header, Input, Said, Snapshot, Taped, Turn, digest};
-use seam_types::codec::{self, Blob};
+use seam_journal::{Header, Input, Said, Snapshot, Taped, Turn};
+use seam_types::codec::Blob;
 use seam_types::core::{Core, Mono};
 use seam_types::model::coded;
 use serde::{Deserialize, Serialize};
@@ -188,7 +189,7 @@ impl<C: Replayable> Track<C> {
             self.record_difference(axis, turn.now.mono, place, Some(short(&input)), Wrong::Panicked { message });
             return None;
         }
-        let digest = digest(&self.out, &mut self.replayed);
+        let digest = C::digest(&self.out, &mut self.replayed);
         hash.update(&[C::PART as u8]).update(&digest.to_le_bytes());
         let outputs: Vec<Said> = self.out.iter().filter_map(C::said).collect();
         if let Some(header) = &self.foreign {
@@ -208,7 +209,7 @@ impl<C: Replayable> Track<C> {
         let wrong = if same_outputs {
             Wrong::Digest { replayed: kinds(&self.out) }
         } else {
-            let differ = |was: &Said, is: &Said| !same(was, is, &mut Vec::new(), &mut Vec::new());
+            let differ = |was: &Said, is: &Said| !same(from_ref(was), from_ref(is), &mut Vec::new(), &mut Vec::new());
             Wrong::from_outputs(&turn.said, &outputs, differ)
         };
         self.record_difference(axis, turn.now.mono, place, Some(short(&input)), wrong);
@@ -250,20 +251,20 @@ fn size_and_hash(snapshot: &Snapshot) -> (u64, blake3::Hash) {
     let mut buffered = BufWriter::new(&mut hasher);
     // Errors can be ignored: a value that fails to serialise cannot be in a journal, and writing to a hasher cannot
     // fail.
-    let _ = codec::write_named("snapshot", snapshot, &mut buffered);
+    let _ = snapshot.write_to(&mut buffered);
     let _ = buffered.flush();
     drop(buffered);
     (hasher.count(), hasher.finalize())
 }
 
-/// Whether two values serialise to the same bytes. Under this comparison, `0.0` differs from `-0.0`, and NaN equals
-/// itself.
-fn same<T: Serialize + ?Sized>(recorded: &T, replayed: &T, was: &mut Vec<u8>, is: &mut Vec<u8>) -> bool {
+/// Whether two lists of outputs serialise to the same bytes. Under this comparison, `0.0` differs from `-0.0`, and NaN
+/// equals itself.
+fn same(recorded: &[Said], replayed: &[Said], was: &mut Vec<u8>, is: &mut Vec<u8>) -> bool {
     was.clear();
     is.clear();
-    let wrote =
-        codec::append_named("output", recorded, was).is_ok() && codec::append_named("output", replayed, is).is_ok();
-    wrote && was == is
+    recorded.iter().all(|output| output.append_to(was).is_ok())
+        && replayed.iter().all(|output| output.append_to(is).is_ok())
+        && was == is
 }
 
 /// Runs core code, and returns the panic message if it panics.

@@ -1,11 +1,8 @@
 //! Converts journal values to JSON, including maps with non-string keys.
 
-use std::{fmt, iter};
-
-use seam_types::codec::{self, CodecError};
-use serde::de::{MapAccess, SeqAccess, Visitor};
+use seam_types::codec;
+use serde::Serialize;
 use serde::ser::Error as _;
-use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Error, Value};
 
 /// Converts a value to JSON. A map whose keys are neither strings nor numbers becomes a list of pairs, and a non-finite
@@ -15,67 +12,8 @@ use serde_json::{Error, Value};
 /// The value fails to serialise.
 pub fn to_json<T: Serialize + ?Sized>(value: &T) -> Result<Value, Error> {
     let mut bytes = Vec::new();
-    codec::append_readable("value", value, &mut bytes).and_then(|()| from_named(&bytes)).map_err(Error::custom)
-}
-
-/// Converts bytes written by [`codec::append_named`] to JSON.
-pub(super) fn from_named(bytes: &[u8]) -> Result<Value, CodecError> {
-    codec::decode_named("value", bytes).map(|Json(value)| value)
-}
-
-/// Any value of a journal, decoded without knowing its type.
-pub(crate) struct Json(Value);
-
-impl From<Json> for Value {
-    fn from(Json(value): Json) -> Self {
-        value
-    }
-}
-
-impl<'de> Deserialize<'de> for Json {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(Any).map(Self)
-    }
-}
-
-struct Any;
-
-macro_rules! plain {
-    ($($method:ident $ty:ty),+) => {
-        $(fn $method<E>(self, value: $ty) -> Result<Value, E> {
-            Ok(value.into())
-        })+
-    };
-}
-
-impl<'de> Visitor<'de> for Any {
-    type Value = Value;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a value")
-    }
-
-    plain!(visit_bool bool, visit_i64 i64, visit_u64 u64, visit_f64 f64, visit_str &str, visit_bytes &[u8]);
-
-    fn visit_unit<E>(self) -> Result<Value, E> {
-        Ok(Value::Null)
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Value, A::Error> {
-        iter::from_fn(|| items.next_element::<Json>().transpose()).collect()
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut pairs: A) -> Result<Value, A::Error> {
-        let pairs: Vec<(Json, Json)> = iter::from_fn(|| pairs.next_entry().transpose()).collect::<Result<_, _>>()?;
-        if !pairs.iter().all(|(Json(key), _)| key.is_string() || key.is_number()) {
-            return Ok(pairs.into_iter().map(|(key, value)| [key, value]).collect());
-        }
-        let named = |(key, value): (Json, Json)| match key.0 {
-            Value::String(key) => (key, value),
-            key => (key.to_string(), value),
-        };
-        Ok(pairs.into_iter().map(named).collect())
-    }
+    codec::append_readable("value", value, &mut bytes).map_err(Error::custom)?;
+    codec::named_to_json(&bytes).map_err(Error::custom)
 }
 
 #[cfg(test)]

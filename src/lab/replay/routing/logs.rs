@@ -4,12 +4,11 @@ use std::fs::File;
 use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
 
-use seam_journal::routing::{self, ROUTING_EXTENSION, RoutingEntry};
+use seam_journal::routing::{self, ROUTING_EXTENSION, RoutingEntry, Snapshot, StoredEntry};
 use seam_journal::{Damage, Header, JournalError, Reader};
 use seam_types::model::{Generation, NodeName};
 use serde::Serialize;
-
-use super::snapshot::{self, Snapshot};
+use serde_json::Value;
 
 /// The routing logs of any number of gateways, sorted by node, incarnation and number.
 #[derive(Debug, Default)]
@@ -29,6 +28,8 @@ pub struct LogFile<'a> {
     pub at: u64,
     /// Whether the previous file of the same incarnation is present and was read to its end.
     pub follows_previous: bool,
+    /// The entry's [`StoredEntry::original_input`].
+    pub original_input: Option<&'a Value>,
 }
 
 /// How far a file could be read.
@@ -111,12 +112,12 @@ impl RoutingLogs {
             let is_newest = identity.is_some() && number_at(Some(index + 1)).is_none();
             let mut entries = 0;
             let mut lost = 0;
-            let result = read_file(path, is_newest, |header, at, entry| {
+            let result = read_file(path, is_newest, |header, at, StoredEntry { entry, original_input }| {
                 entries += 1;
                 if let RoutingEntry::Snapshot { lost: before, .. } = entry {
                     lost = before;
                 }
-                visit(LogFile { path, header, at, follows_previous }, entry);
+                visit(LogFile { path, header, at, follows_previous, original_input: original_input.as_ref() }, entry);
             });
             let (state, detail) = match result {
                 Ok(()) if previous.is_some() && !is_adjacent => {
@@ -167,7 +168,7 @@ fn identity(path: &Path) -> Option<Identity> {
 fn read_file(
     path: &Path,
     is_newest: bool,
-    mut visit: impl FnMut(&Header, u64, RoutingEntry<Snapshot>),
+    mut visit: impl FnMut(&Header, u64, StoredEntry),
 ) -> Result<(), (FileState, String)> {
     let mut reader = open(path).map_err(|error| match &error {
         JournalError::Format { .. } => (FileState::OtherFormat, error.to_string()),
@@ -176,7 +177,7 @@ fn read_file(
     })?;
     loop {
         let at = reader.at();
-        match snapshot::next_entry(&mut reader) {
+        match reader.next_routing() {
             Ok(Some(entry)) => visit(reader.header(), at, entry),
             Ok(None) => return Ok(()),
             Err(damage) => {

@@ -2,14 +2,13 @@
 
 use std::path::PathBuf;
 
-use seam_journal::routing::RoutingEntry;
+use seam_journal::routing::{RoutingEntry, Snapshot};
 use seam_router::{Decision, Input, Output, Router};
 use seam_types::core::Core as _;
 use seam_types::model::{Generation, NodeName};
 use serde::Serialize;
 
 use super::logs::{FileReport, LogFile, RoutingLogs};
-use super::snapshot::Snapshot;
 
 /// The result of [`verify`].
 #[derive(Clone, Debug, Serialize)]

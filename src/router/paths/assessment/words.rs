@@ -14,7 +14,7 @@ impl fmt::Display for Late {
         let took_ms = self.took.as_millis();
         let usual_ms = self.usual.as_millis();
         match self.symptom {
-            Symptom::Failed | Symptom::PossiblyFailed => {
+            Symptom::Failed => {
                 return write!(f, "the decode engine failed to fetch {tokens} tokens");
             }
             Symptom::Slow => write!(f, "{tokens} tokens took {took_ms} ms")?,
@@ -36,7 +36,7 @@ impl fmt::Display for Suspect {
         }
         write!(f, "one in {:.0} ", (1.0 / self.harm.late_share).max(2.0))?;
         match self.example.symptom {
-            Symptom::Failed | Symptom::PossiblyFailed => f.write_str("fails")?,
+            Symptom::Failed => f.write_str("fails")?,
             Symptom::Hanging => f.write_str("hangs")?,
             Symptom::Slow | Symptom::Overdue if self.harm.delay.as_secs() == 0 => {
                 write!(f, "stalls for about {} ms", self.harm.delay.as_millis().next_multiple_of(10))?;

@@ -293,20 +293,6 @@ fn a_sample_counts_once_however_often_gateways_reconnect() {
 }
 
 #[test]
-fn a_verdict_of_release_0_6_is_read_whole() {
-    let fault =
-        json!({"symptom": "slow", "ranks": [0, 3], "tokens": 9, "took_ms": 8, "usual_ms": 1, "reference": "past"});
-    let trouble = json!({
-        "fault": fault, "is_gray": true, "strikes": 3, "passes": 0, "test_tokens": 2048, "is_prefill_cleared": true,
-        "is_decode_cleared": false, "since": 0, "failed_at": 0, "strikes_from": 0, "judged_at": 0,
-    });
-    let pairs =
-        json!([{"prefill": ["p0", 1], "decode": ["d0", 2], "version": 7, "trouble": trouble, "is_tested": true}]);
-    let update: PeerUpdate = serde_json::from_value(json!({"pairs": pairs})).unwrap();
-    assert_eq!(serde_json::to_value(update).unwrap()["pairs"], pairs);
-}
-
-#[test]
 fn a_slow_gpu_without_a_prefix_cache_is_no_fault_of_the_network() {
     let engines =
         two_pairs().map(|(engine, it)| (engine, EngineStatus { lacks_prefix_cache: true, ..sglang(unlimited(it)) }));

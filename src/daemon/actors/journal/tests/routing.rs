@@ -53,10 +53,10 @@ impl Recording {
     fn files(&self) -> Vec<(u64, usize)> {
         let read = |path| {
             let mut reader = Reader::open(BufReader::new(File::open(path).unwrap())).unwrap();
-            let Some(RoutingEntry::Snapshot { lost, .. }) = reader.next_routing::<Box<Router>>().unwrap() else {
+            let Some(RoutingEntry::Snapshot { lost, .. }) = reader.next_routing().unwrap().map(|it| it.entry) else {
                 panic!("no snapshot")
             };
-            (lost, std::iter::from_fn(|| reader.next_routing::<Box<Router>>().unwrap()).count())
+            (lost, std::iter::from_fn(|| reader.next_routing().unwrap()).count())
         };
         self.paths().iter().map(read).collect()
     }

@@ -9,34 +9,34 @@ use std::io::Read;
 use seam_types::codec::{self, CodecError};
 use seam_types::core::{Mono, Now};
 
-use super::error::Damage;
-use super::frame::Frames;
-use super::stored::{Piece, Stored};
-use super::{Gap, Header, Part};
+use crate::error::Damage;
+use crate::frame::Frames;
+use crate::stored::{Piece, Stored};
+use crate::{Gap, Header, Part};
 use schema::{Bytes, SCHEMA, Schema, malformed};
 
 /// Reads the entries of one segment.
-pub(super) struct Format1<R> {
+pub(crate) struct Format1<R> {
     frames: Frames<R>,
     entry: Vec<u8>,
 }
 
 impl<R: Read> Format1<R> {
-    pub(super) fn new(frames: Frames<R>) -> Self {
+    pub(crate) fn new(frames: Frames<R>) -> Self {
         Self { frames, entry: Vec::new() }
     }
 
-    pub(super) fn at(&self) -> u64 {
+    pub(crate) fn at(&self) -> u64 {
         self.frames.at()
     }
 
     /// The bytes of the next entry; none at the end of the file.
-    pub(super) fn next(&mut self) -> Result<Option<&[u8]>, Damage> {
+    pub(crate) fn next(&mut self) -> Result<Option<&[u8]>, Damage> {
         Ok(self.frames.read(&mut self.entry)?.then_some(&self.entry))
     }
 
     /// Skips the next entry and returns its size in bytes; `None` at the end of the file.
-    pub(super) fn skip(&mut self) -> Result<Option<u64>, Damage> {
+    pub(crate) fn skip(&mut self) -> Result<Option<u64>, Damage> {
         let at = self.frames.at();
         let skipped = self.frames.read(&mut self.entry)?;
         Ok(skipped.then(|| self.frames.at() - at))
@@ -44,12 +44,12 @@ impl<R: Read> Format1<R> {
 }
 
 /// Decodes the header of a format 1 segment.
-pub(super) fn header(bytes: &[u8]) -> Result<Header, CodecError> {
-    codec::decode_named("journal header", &SCHEMA.named("Header", &mut Bytes(bytes))?)
+pub(crate) fn header(bytes: &[u8]) -> Result<Header, CodecError> {
+    Header::decode(&SCHEMA.named("Header", &mut Bytes(bytes))?)
 }
 
 /// Converts a format 1 entry to the current stored form. Also returns the core's state if it is a snapshot.
-pub(super) fn stored(bytes: &[u8]) -> Result<(Stored<'static>, Vec<u8>), CodecError> {
+pub(crate) fn stored(bytes: &[u8]) -> Result<(Stored<'static>, Vec<u8>), CodecError> {
     stored_by(&SCHEMA, bytes)
 }
 
@@ -100,14 +100,14 @@ fn time(bytes: &mut Bytes<'_>) -> Result<Now, CodecError> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::frame::read_prologue;
-    use super::super::stored::Decoder;
     use super::*;
+    use crate::frame::read_prologue;
+    use crate::stored::Decoder;
 
     /// A later version may add a field to any struct, at any depth, and this one must still read the rest.
     #[test]
     fn unknown_field_in_every_journaled_struct_is_ignored() {
-        let mut file = &include_bytes!("../../tests/data/journal-format-1-variants.journal")[..];
+        let mut file = &include_bytes!("../../../tests/data/journal-format-1-variants.journal")[..];
         let (_, at) = read_prologue(&mut file).unwrap();
         let mut entries = Format1::new(Frames::new(file, at));
         entries.next().unwrap().expect("a header");
