@@ -25,8 +25,6 @@ pub mod window;
 
 pub use self::core::{CANARY_SLACK, HealthCore, MIN_CANARY_DEADLINE_MS, PathSnapshot, Snapshot};
 pub use history::{SAMPLES_APART_MS, health_of};
-/// The name of [`live`] in earlier releases.
-#[doc(hidden)]
 pub use live::{MeshTrack, bandwidth_state};
 pub use messages::{Canary, Input, Output, PathReport};
 pub use profile::ProfileTrack;

@@ -86,7 +86,7 @@ pub enum MeshEvent {
         /// The chunk.
         record: PathsRecord,
     },
-    /// A node's host record: the part of its status that 0.1 agents cannot read.
+    /// A node's host record: the part of its status that has named fields.
     Host {
         /// The node.
         node: NodeName,

@@ -1,5 +1,5 @@
-//! Agent-to-agent RPCs added after version 0.1, encoded as JSON. For version skew, unknown fields are skipped, missing
-//! fields take defaults, and an unknown RPC gets no response.
+//! Agent-to-agent RPCs, encoded as JSON. For version skew, unknown fields are skipped, missing fields take
+//! defaults, and an unknown RPC gets no response.
 
 pub(crate) mod client;
 
@@ -7,7 +7,6 @@ use std::ops::Not;
 use std::sync::Arc;
 use std::time::Duration;
 
-use seam_cores::health::Handover;
 use seam_cores::policy::Costs;
 use seam_cores::policy::forecast::Forecast;
 use seam_cores::policy::objections::Objection;
@@ -43,14 +42,9 @@ pub(crate) enum Rpc {
     Cancel { request_id: RequestId },
     /// Reports that the requests of these leases have reached this decode host's engine: [`Ack`].
     Begun { leases: Vec<LeaseId> },
-    /// Reports the timings of KV transfers from this prefill host to decode hosts: [`Ack`]. Only gateways up to version
-    /// 0.5 send this RPC.
-    Handovers { to: Vec<(NodeName, Handover)> },
-    /// Reports all pairs of this prefill host that a gateway considers gray: [`Ack`]. Agents of 0.5 do not know this
-    /// RPC.
+    /// Reports all pairs of this prefill host that a gateway considers gray: [`Ack`].
     GrayPairs { gateway: NodeName, pairs: Vec<GrayPair> },
-    /// This decode host's KV ports: [`PortsResponse`](super::kv_network::messages::PortsResponse). Agents of 0.5 know
-    /// neither this RPC nor the next.
+    /// This decode host's KV ports: [`PortsResponse`](super::kv_network::messages::PortsResponse).
     KvPorts(PortsRequest),
     /// A queue pair for RDMA probes: [`ConnectResponse`](super::kv_network::messages::ConnectResponse).
     KvConnect(ConnectRequest),
@@ -65,11 +59,8 @@ pub(crate) enum Rpc {
         #[serde(default)]
         hash_version: u32,
     },
-    /// This gateway's polls of its direct engines, as a stream. Agents of 0.3 do not know this RPC.
+    /// This gateway's polls of its direct engines, as a stream.
     Polls,
-    /// The RPC with which older gateways ask for the prefix index of an engine with one rank. They hash prefixes
-    /// differently, so the response is always empty.
-    Cached,
     /// Asks for the prefix index that this gateway keeps for one rank of the engine named `node`. The response lists
     /// each block with its tokens.
     CachedOnRank {
@@ -91,16 +82,15 @@ pub(crate) enum Rpc {
     /// The orders to share with peers, each with its remaining milliseconds.
     Orders,
     /// Announces whether the calling host has a local drain. The response is an [`Ack`], which holds 1 if the
-    /// announcement ends such a drain. Agents of 0.6 do not know this RPC.
+    /// announcement ends such a drain.
     LocalDrain { host: NodeName, generation: Generation, is_on: bool },
     /// Moves the streams of a drained host or engine to other engines: [`Ack`], with 1 if the agent has a gateway and 0
-    /// if not. Agents of 0.2 do not know this RPC.
+    /// if not.
     Evacuate { host: NodeName },
     /// This gateway's traffic: a [`GatewayTraffic`](seam_findings::traffic::GatewayTraffic), or null if the agent
-    /// has no gateway. Agents of 0.2 do not know this RPC.
+    /// has no gateway.
     Traffic(TrafficQuery),
-    /// This gateway's pairs of engines, or the ranks of one pair: [`Pairs`](seam_findings::pairs::Pairs). Agents
-    /// of 0.6 do not know this RPC.
+    /// This gateway's pairs of engines, or the ranks of one pair: [`Pairs`](seam_findings::pairs::Pairs).
     Pairs { ranks_of: Option<(NodeName, NodeName)> },
 }
 
@@ -109,11 +99,7 @@ impl Rpc {
     pub(crate) fn is_brief(&self) -> bool {
         match self {
             Self::Route(rpc) => !rpc.with_record,
-            Self::Renew { .. }
-            | Self::Release { .. }
-            | Self::Cancel { .. }
-            | Self::Begun { .. }
-            | Self::Handovers { .. } => true,
+            Self::Renew { .. } | Self::Release { .. } | Self::Cancel { .. } | Self::Begun { .. } => true,
             Self::Engine
             | Self::GrayPairs { .. }
             | Self::KvPorts(_)
@@ -121,7 +107,6 @@ impl Rpc {
             | Self::Pulls { .. }
             | Self::News { .. }
             | Self::Polls
-            | Self::Cached
             | Self::CachedOnRank { .. }
             | Self::Requests { .. }
             | Self::Report
@@ -178,7 +163,7 @@ pub(crate) struct RouteResponse {
     pub(crate) lease: Option<LeaseId>,
     pub(crate) ttl_ms: u64,
     /// The agent's objections to decode hosts. They are set if the agent chose no host, or chose one that is not the
-    /// cheapest by the gateway's costs. Agents before 0.6 never set them.
+    /// cheapest by the gateway's costs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) objections: Option<Vec<(NodeName, Objection)>>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -13,8 +13,7 @@ pub struct Histogram {
     pub(super) count: f64,
 }
 
-/// Fills a bucket for a simulated engine. This is a free function, because a public method would become part of the
-/// released API.
+/// Fills a bucket for a simulated engine.
 pub fn add_to_bucket(histogram: &mut Histogram, bound: f64, count: f64) {
     histogram.add(bound, count);
 }

@@ -32,8 +32,7 @@ pub struct EngineStatus {
     /// 0.
     #[serde(skip_serializing_if = "is_zero")]
     pub site: u64,
-    /// Distinguishes this process from a later one at the same URL. Unknown if the engine has no metrics, or its agent
-    /// runs Seam 0.2.
+    /// Distinguishes this process from a later one at the same URL. Unknown if the engine has no metrics.
     #[serde(skip_serializing_if = "Incarnation::is_unknown")]
     pub incarnation: Incarnation,
     /// The legs that the engine serves. An engine for aggregated requests has the role decode.
@@ -70,7 +69,7 @@ pub struct EngineStatus {
     /// `engine.stuck_after` is not set, so it does not act as a timeout that fails requests.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_default_timeout: bool,
-    /// The engine's `engine.stuck_after` in milliseconds; `None` if its agent runs Seam 0.2.
+    /// The engine's `engine.stuck_after` in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stuck_after_ms: Option<u64>,
     /// The engine takes no part in KV transfers.
@@ -135,13 +134,12 @@ pub struct EngineStatus {
     /// The engine is healthy, but has no route that lists its models.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lacks_model_list: bool,
-    /// The load summed over all ranks. Gateways of Seam 0.2 read only this, and so treat the engine as one endpoint.
+    /// The load summed over all ranks.
     pub load: Load,
-    /// The data-parallel ranks, in ascending order. Empty if the engine has no metrics, or its agent runs Seam 0.2.
+    /// The data-parallel ranks, in ascending order. Empty if the engine has no metrics.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ranks: Vec<RankStatus>,
-    /// The counts of failed KV transfers. `None` if the engine does not report them, or its agent runs Seam 0.5 or
-    /// older.
+    /// The counts of failed KV transfers. `None` if the engine does not report them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub transfer_failures: Option<TransferFailures>,
     /// The engine's rack, from `engines.rack`. Transfers between two racks share a link, to which a fault can be
@@ -242,7 +240,6 @@ impl EngineStatus {
 
     /// The request features that an engine of this kind and version does not support in a split request.
     pub fn unsplittable(&self) -> Features {
-        // Agents of Seam 0.2 report the version only in `pairing.facts`.
         let version = Version::parse(&self.version).or_else(|| Version::parse(self.pairing.facts.get("version")?));
         EngineKind::from_name(&self.kind).map_or_else(Features::default, |kind| kind.adapter().unsplittable(version))
     }
@@ -295,7 +292,7 @@ pub struct RankStatus {
     /// waiting requests.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fetching: Option<u32>,
-    /// The rank's KV fetch totals. `None` until the rank has counted a fetch, or if its agent runs Seam 0.6 or older.
+    /// The rank's KV fetch totals. `None` until the rank has counted a fetch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fetches: Option<Fetches>,
 }

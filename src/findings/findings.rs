@@ -70,7 +70,7 @@ impl<'a> Findings<'a> {
         evidence: &'a Evidence,
     ) -> Vec<(Diagnosis, Finding)> {
         let mut found = Self { mesh, evidence, all: Vec::new() };
-        let failures = found.failures(reports);
+        let failures = Failures::diagnose(&evidence.failures);
         let are_clients_failing = failures.as_ref().is_some_and(|it| it.is_critical);
         found.admission(reports, mesh.traffic.requests > 0 && !are_clients_failing);
         found.paths(reports);
@@ -266,20 +266,6 @@ impl<'a> Findings<'a> {
                 None => self.warn(diagnosis.clone()),
             }
         }
-        // Gateways up to Seam 0.5 report wrong output only in this list, without a diagnosis.
-        for wrong in evidence.wrong.iter().filter(|it| seen.insert(&it.headline)) {
-            let found = Diagnosis::new(Topic::Output, &wrong.text).with_alert("SeamWrongOutput");
-            self.warn(Diagnosis { is_critical: !wrong.is_drained, ..found });
-        }
-    }
-
-    fn failures(&self, reports: &BTreeMap<&NodeName, &Report>) -> Option<Diagnosis> {
-        let failures = &self.evidence.failures;
-        // A Seam 0.2 gateway reports only how many responses had a 5xx status.
-        let counts = |it: &Report| Failures { requests: it.traffic.requests, failed: it.traffic.failed, last: None };
-        let older = reports.iter().filter(|(node, _)| !failures.contains_key(**node));
-        let older: Vec<_> = older.map(|(node, report)| (*node, counts(report))).collect();
-        Failures::diagnose(failures.iter().chain(older.iter().map(|(node, counts)| (*node, counts))))
     }
 
     fn host(&mut self, host: &Host) {
@@ -371,13 +357,6 @@ impl<'a> Findings<'a> {
         }
         for (note, nodes) in notes.into_iter().take(MAX_FINDINGS) {
             self.warn_of(&nodes, Diagnosis::new(Topic::Other, format!("{}: {note}", names(&nodes))));
-        }
-        if !self.mesh.older.is_empty() {
-            let text = format!(
-                "{}: runs an older Seam version, which does not report paths or accept orders",
-                names(&self.mesh.older)
-            );
-            self.add(Level::Notice, Diagnosis::new(Topic::Other, text), None);
         }
     }
 

@@ -71,8 +71,7 @@ impl Host {
         let (condition, words) = match heard {
             _ if member.state == "down" => (Condition::Down, format!("down{}", since(gone_ms, now_ms))),
             Heard::Nothing => (Condition::Unanswered, "does not answer".to_owned()),
-            Heard::Older if member.draining => (Condition::Draining, "draining, or its engine is dead".to_owned()),
-            Heard::Older | Heard::Report(_) => condition(report, now_ms),
+            Heard::Report(_) => condition(report, now_ms),
         };
         let engine = report.engine.as_ref().or(member.engine.as_ref());
         let is_engine_down = engine.is_some_and(|engine| engine.state != "up");

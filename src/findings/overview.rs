@@ -33,8 +33,6 @@ const NO_RESPONSE: &str = "with a host that does not answer or is frozen";
 pub enum Heard {
     /// The member's report.
     Report(Box<Report>),
-    /// The member runs a version that does not support the request.
-    Older,
     /// No response before the timeout.
     Nothing,
 }
@@ -43,7 +41,7 @@ impl Heard {
     pub(super) fn report(&self) -> Option<&Report> {
         match self {
             Self::Report(report) => Some(report),
-            Self::Older | Self::Nothing => None,
+            Self::Nothing => None,
         }
     }
 }
@@ -74,7 +72,7 @@ pub struct Overview {
     pub orders: Vec<OrderLine>,
     /// The last hour's events, newest first.
     pub history: Vec<Happening>,
-    /// Members whose version has no console. Their figures come from gossip.
+    /// Always empty. The API requires the field.
     pub older: Vec<NodeName>,
 }
 
@@ -154,7 +152,6 @@ impl Overview {
         orders.retain(|line| {
             line.order.life.is_none() || line.order.life >= line.order.host.as_ref().and_then(generation_of)
         });
-        let older = members.iter().filter(|(_, heard)| *heard == Heard::Older).map(|(member, _)| member.node.clone());
         let mut mesh = Self {
             by,
             now_ms,
@@ -166,7 +163,7 @@ impl Overview {
             hosts: members.iter().filter_map(host).collect(),
             rows,
             orders,
-            older: older.collect(),
+            older: Vec::new(),
             history,
         };
         let reports = members.iter().filter_map(|(member, heard)| Some((&member.node, heard.report()?)));
@@ -222,7 +219,7 @@ impl Overview {
     /// Lists the hosts that sent no report. This is appended to every statement that nothing is wrong.
     fn missing_reports_note(&self) -> String {
         let silent = self.hosts.iter().filter(|host| host.condition == Condition::Unanswered).map(|host| &host.node);
-        let hosts = names(silent.chain(&self.older));
+        let hosts = names(silent);
         if hosts.is_empty() { hosts } else { format!("; {NO_REPORT}: {hosts}") }
     }
 

@@ -85,23 +85,6 @@ impl Book {
         drains.filter_map(|(order, _)| order.host.clone().filter(|host| order.life >= alive(host))).collect()
     }
 
-    /// Makes drains that were ordered by Seam 0.5 outlive restarts too. Such a drain names one incarnation of its host,
-    /// and is extended only if that incarnation is still running. If the host has restarted, the drain has already
-    /// ended. Returns whether any order was extended.
-    pub fn extend_old_drains(&mut self, alive: impl Fn(&NodeName) -> Option<Generation>) -> bool {
-        let mut has_changed = false;
-        for (order, ends) in self.0.iter_mut().filter(|(it, _)| it.life.is_some_and(|life| life < EVERY_INCARNATION)) {
-            let Some(generation) = order.host.as_ref().and_then(&alive) else { continue };
-            if order.life >= Some(generation) {
-                order.life = Some(EVERY_INCARNATION);
-                has_changed = true;
-            } else {
-                *ends = Mono(0);
-            }
-        }
-        has_changed
-    }
-
     /// The order that takes a path out of service, and its expiry.
     #[must_use]
     pub fn takes_out(&self, now: Mono, path: &PathId) -> Option<(&Order, Mono)> {
@@ -114,7 +97,7 @@ impl Book {
     }
 }
 
-/// The sort key of an order. A later order compares greater, and an extended drain compares greater than its original.
-fn recency(order: &Order) -> (u64, &NodeName, Option<Generation>) {
-    (order.given_ms, &order.by, order.life)
+/// The sort key of an order. A later order compares greater.
+fn recency(order: &Order) -> (u64, &NodeName) {
+    (order.given_ms, &order.by)
 }

@@ -126,12 +126,13 @@ fn a_slow_host_is_reported_once_and_drained_only_if_another_can_replace_it() {
 }
 
 #[test]
-fn a_single_failed_request_is_a_finding_with_any_gateway_version() {
+fn a_single_failed_request_is_a_finding() {
     use super::failures::{Failures, LastFailure};
 
-    let older = mesh([("p0", json!({"traffic": {"requests": 400, "failed": 1}})), ("d0", json!({}))]);
-    assert!(older.headline.starts_with("1 of 400 requests failed in the last minute at p0: run"), "{}", older.headline);
-    assert_eq!(older.findings[0].level, Level::Warning);
+    let failures = [(node("p0"), Failures { requests: 400, failed: 1, last: None })].into();
+    let one = mesh_with([("p0", json!({})), ("d0", json!({}))], &Evidence { failures, ..Evidence::default() });
+    assert!(one.headline.starts_with("1 of 400 requests failed in the last minute at p0: run"), "{}", one.headline);
+    assert_eq!(one.findings[0].level, Level::Warning);
 
     let failures = |age_ms, id: &str| {
         let last = LastFailure { age_ms, error: "502, timeout".to_owned(), request_id: Some(id.to_owned()) };
@@ -385,8 +386,10 @@ fn wrong_output_is_reported_once_and_before_the_failures_that_it_causes() {
     let gateways = ["p0", "p1"].into_iter().zip(&wrong).map(|(name, it)| (name, json!({"notes": [it.text]})));
     let members = gateways.chain(["d0", "d1"].map(|name| (name, json!({}))));
     let failures = [(node("p0"), Failures { requests: 9, failed: 3, last: None })].into();
-    let mesh = mesh_with(members, &Evidence { failures, wrong: wrong.to_vec(), ..Evidence::default() });
-    assert_eq!(mesh.headline, wrong[0].text);
+    let found = Diagnosis::new(Topic::Output, &wrong[0].headline);
+    let diagnoses = vec![Diagnosis { is_critical: true, ..found.with_alert("SeamWrongOutput") }; 2];
+    let mesh = mesh_with(members, &Evidence { failures, diagnoses, wrong: wrong.to_vec(), ..Evidence::default() });
+    assert_eq!(mesh.headline, wrong[0].headline);
     let alerts = Vec::from_iter(mesh.findings.iter().map(|finding| finding.alert.as_deref()));
     assert_eq!(alerts, [Some("SeamWrongOutput"), Some("SeamGatewayFailures")]);
     assert!(answer(&mesh, "Why is nothing").contains("1 of 2 decode hosts"), "{:?}", mesh.answers);

@@ -44,7 +44,7 @@ impl Explanation {
     /// # Errors
     /// A message for the operator, if nothing was found.
     pub fn of(id: &str, found: &TimedFound) -> Result<Self, String> {
-        let not_asked = format!("not searched (no response, or an older version): {}", names(&found.not_asked));
+        let not_asked = format!("not searched (no response): {}", names(&found.not_asked));
         let (sentence, mut lines) = match (found.requests.first(), found.decisions.last()) {
             (Some(request), _) => (answer::sentence(request), answer::of_request(request, &found.decisions)),
             (None, Some(record)) => (policy::explain::conclusion(record), answer::of_decision(record)),

@@ -51,8 +51,7 @@ pub enum Input {
     /// The pairs of hosts that operators have ruled out.
     Restrictions(Restrictions),
     /// The reasons why an agent has passed over decode hosts for a request. This input is sent before the result that
-    /// carries the agent's response. Agents before Seam 0.6 give no reasons, so a refusal from one of them rules out
-    /// all hosts.
+    /// carries the agent's response. A refusal without reasons rules out all hosts.
     Objections(u64, Vec<(NodeName, Objection)>),
     /// The gateway has checked an engine whose agent is gone, or has stopped reporting.
     Proof(EngineId, Proof),
@@ -127,7 +126,7 @@ pub enum Input {
         demand: RequestProfile,
         /// The request's priority.
         class: Class,
-        /// The name of the request's class, for replays. Logs from before Seam 0.7 have neither this nor `limits`.
+        /// The name of the request's class, for replays.
         #[serde(default)]
         workload: Option<WorkloadName>,
         /// The class's limits on its KV path.

@@ -20,7 +20,7 @@ mod sessions;
 mod transfers;
 mod wiring;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::mpsc::Sender;
 
 use rand::SeedableRng;
@@ -59,8 +59,6 @@ pub struct World {
     network: Network,
     direct: Option<Direct>,
     exchanges: Exchanges,
-    /// The hosts whose agents emulate Seam's first release, which does not support messages encoded with field names.
-    first_release: BTreeSet<usize>,
     /// If set, receives every mesh core's outputs, each with its host's index.
     mesh_watch: Option<Sender<(usize, Output)>>,
     rails: Rails,
@@ -107,7 +105,6 @@ impl World {
             network: Network::new(settings.link, seed(1)),
             direct: Direct::new(&settings.gossip, seed(2)),
             exchanges: Exchanges::default(),
-            first_release: BTreeSet::new(),
             mesh_watch: None,
             rails: Rails::new(seed(3)),
             probes: Probes::default(),

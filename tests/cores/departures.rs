@@ -147,20 +147,20 @@ impl Cluster {
 
 #[test]
 fn a_departed_member_is_never_shown_down_and_a_dead_one_is_for_ten_minutes() {
-    let mut cluster = Cluster::of(&["p0", "p1", "left", "older", "died"]);
+    let mut cluster = Cluster::of(&["p0", "p1", "left", "unmarked", "died"]);
     cluster.leave(&name("left"), None);
-    // Releases 0.1 and 0.2 announced a departure this way.
-    cluster.give(&name("older"), Input::Leave);
-    cluster.nodes.retain(|node, _| !["older", "died"].contains(&node.as_str()));
+    // This member declares itself down without the packets that mark a farewell.
+    cluster.give(&name("unmarked"), Input::Leave);
+    cluster.nodes.retain(|node, _| !["unmarked", "died"].contains(&node.as_str()));
     assert_eq!((cluster.down("p0"), cluster.core("p0").live_count()), (vec![], 2));
-    assert_eq!(Vec::from_iter(cluster.core("p0").members_that_left()), [&name("left"), &name("older")]);
+    assert_eq!(Vec::from_iter(cluster.core("p0").members_that_left()), [&name("left"), &name("unmarked")]);
     cluster.run(10 * MINUTE);
     assert_eq!([cluster.down("p0"), cluster.down("p1")], [["died"]; 2]);
     cluster.run(10 * SECOND);
     assert_eq!(cluster.down("p0"), [""; 0]);
     let mut tombstones = Vec::from_iter(cluster.core("p0").members().map(|(member, _)| member.name.as_str()));
     tombstones.sort_unstable();
-    assert_eq!(tombstones, ["died", "older", "p1"], "earlier releases kept these, and their journals must replay");
+    assert_eq!(tombstones, ["died", "p1", "unmarked"], "stored journals replay only if these are kept");
 }
 
 #[test]

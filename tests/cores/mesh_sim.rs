@@ -1,10 +1,10 @@
 //! The mesh core in virtual time: joins, gossip, failures, restarts and rejected input.
 
 mod clocks;
+mod exchanges;
 mod faults;
 mod hostile;
 pub(crate) mod net;
-mod releases;
 
 use seam_cores::mesh::{Input, RecordKind, Refusal};
 use seam_sim::Action;

@@ -185,7 +185,7 @@ async fn polling_gateway(mesh: &Mesh, name: &str, engines: &[Arc<Engine>; 2]) ->
     Host { agent, engine: None, client }
 }
 
-/// The gateway g0 of release 0.8 stored a drain of d1, and an order that takes the path from p0 to d0 out of service.
+/// In this fixture, the gateway g0 stored a drain of d1, and an order that takes the path from p0 to d0 out of service.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_gateway_starts_from_the_data_dir_of_0_8_and_obeys_its_orders() {
     let mut mesh = Mesh::new();

@@ -178,26 +178,3 @@ async fn bad_engine_changes_fail_and_change_nothing() {
     assert_eq!(engines(&["--json"]).await.json().as_array().unwrap().len(), 1);
     agent.shutdown().await;
 }
-
-#[tokio::test]
-async fn an_agent_without_the_engines_route_still_has_a_status() {
-    use axum::http::StatusCode;
-    use axum::{Json, Router, routing::get};
-
-    let first = seam_mock::Engine::start(seam_mock::Options::default()).unwrap();
-    let (agent, api) = gateway(&first).await;
-    let status: Value = Client::new(&api, None).unwrap().get("/v1/status").await.unwrap();
-    let problem: Value = match Client::new(&api, None).unwrap().get::<Value>("/v1/no-such-route").await {
-        Err(seam_tools::client::ClientError::Refused { problem, .. }) => serde_json::to_value(problem).unwrap(),
-        other => panic!("{other:?}"),
-    };
-    agent.shutdown().await;
-    let old = Router::new().route("/v1/status", get(Json(status))).fallback((StatusCode::NOT_FOUND, Json(problem)));
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let url = format!("http://{}", listener.local_addr().unwrap());
-    tokio::spawn(axum::serve(listener, old).into_future());
-
-    let text = run(&["status", "--agent", &url]).await.text();
-    assert!(text.ends_with("Next: seamctl members, seamctl paths, seamctl decisions\n"), "{text}");
-    run(&["engines", "--agent", &url]).await.assert_fails(1, "too old");
-}

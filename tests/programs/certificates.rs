@@ -78,10 +78,17 @@ fn a_ca_id_has_no_path_but_a_ca_with_a_path_can_still_issue() {
     let dir = cluster(&["n"]);
     assert_eq!(uris(load(dir.path(), "n").unwrap().ca_der()), ["spiffe://seam"]);
 
-    // Agents of the first release may share a development CA's directory, and they expect a path in its ID.
     let dev = NodeIdentity::dev("c", &name("n"), dir.path()).unwrap();
-    assert_eq!(uris(dev.ca_der()), ["spiffe://seam/c"]);
+    assert_eq!(uris(dev.ca_der()), ["spiffe://seam"]);
+
+    // A stored development CA may have the cluster's name as the path of its ID.
     let earlier = dir.path().join("dev-ca-c");
+    let key = rcgen::KeyPair::from_pem(&std::fs::read_to_string(earlier.join("ca-key.pem")).unwrap()).unwrap();
+    let mut params = rcgen::CertificateParams::default();
+    params.distinguished_name.push(rcgen::DnType::CommonName, "Seam CA of c");
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Constrained(0));
+    params.subject_alt_names.push(rcgen::SanType::URI("spiffe://seam/c".try_into().unwrap()));
+    std::fs::write(earlier.join("ca.pem"), params.self_signed(&key).unwrap().pem()).unwrap();
     assert_eq!(certs::cluster_of(&earlier).unwrap(), "c");
     certs::issue(&earlier, &earlier, &name("m"), &[]).unwrap();
     load(&earlier, "m").unwrap();

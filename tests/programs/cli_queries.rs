@@ -77,6 +77,7 @@ pub(crate) async fn agent() -> String {
                 done()
             }),
         )
+        .route("/v1/classes", get(Json(json!(["batch", "interactive"]))))
         .route("/v1/drain", post(move || async move { done() }).delete(move || async move { done() }))
         .route(
             "/v1/route",
@@ -201,18 +202,18 @@ async fn an_unknown_decision_gives_exit_status_1_and_the_agents_error() {
     assert!(err.contains("There is no such thing (404): decision p0.1.2 is not known here"), "{err}");
 }
 
-/// An agent of the first release does not list its remaining work, only the number of leases granted.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_drain_waits_for_the_leases_of_an_agent_of_the_first_release() {
+async fn a_drain_waits_for_the_agents_remaining_work() {
     let polls = Arc::new(AtomicU64::new(0));
     let counter = polls.clone();
     let status = move || {
         let leases = 2_u64.saturating_sub(counter.fetch_add(1, Ordering::Relaxed));
+        let busy = if leases > 0 { vec![format!("leases granted: {leases}")] } else { Vec::new() };
         async move {
             Json(json!({"node": "d0", "cluster": "seam", "generation": 17, "roles": ["decode"], "pool": "a",
                 "version": "0.1.0", "profile": "mesh", "mover": "seam", "config_hash": "0", "uptime_ms": 1,
                 "draining": true, "ready": true, "mesh_addr": "127.0.0.1:7981", "arena": null, "members_alive": 3,
-                "paths": [], "decisions": 0, "leases_granted": leases, "leases_held": 0}))
+                "paths": [], "decisions": 0, "leases_granted": leases, "leases_held": 0, "busy": busy}))
         }
     };
     let done = || async { Json(json!({"changed": true, "detail": "it is so"})) };

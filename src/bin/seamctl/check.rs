@@ -192,9 +192,6 @@ fn print_requests(CheckReport { mode, findings, .. }: &CheckReport, engine: Opti
 }
 
 fn failure(error: ClientError) -> Failure {
-    if crate::mesh::is_unknown_route(&error) {
-        return Failure::failed(anyhow!("this agent is too old for `seamctl check`, which needs Seam 0.4"));
-    }
     if matches!(error, ClientError::Unreachable { .. }) {
         eprintln!("To examine engines without a gateway: seamctl check --worker-urls URL...");
     }

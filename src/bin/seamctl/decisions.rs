@@ -107,8 +107,7 @@ fn outcome(text: &str) -> Result<Outcome, String> {
 /// Rejects a class that is unknown to the agent and appears in no decision, so that a typo does not look like an idle
 /// class.
 async fn check_class(client: &Client, class: &WorkloadName) -> Result<(), Failure> {
-    // Agents before 0.8 do not list their classes.
-    let Ok(known) = client.get::<Vec<String>>("/v1/classes").await else { return Ok(()) };
+    let known: Vec<String> = client.get("/v1/classes").await?;
     if known.iter().any(|name| name == class.as_str()) {
         return Ok(());
     }
@@ -231,7 +230,7 @@ impl Explain {
         }
         let found = match (client.get::<TimedFound>(&format!("/v1/requests/{}", segment(id))).await, own_decision) {
             (Ok(found), _) => found,
-            // A 0.1 agent knows only its own decisions.
+            // The agent's own decision can be explained even if the search of the mesh has failed.
             (Err(_), Some(record)) => TimedFound { decisions: vec![record], ..TimedFound::default() },
             (Err(error), None) => return Err(unknown_here.unwrap_or(error).into()),
         };

@@ -13,7 +13,7 @@ use seam_daemon::service::engines::NewEngine;
 use seam_engines::State;
 use seam_io::secret_files::{read_secret_file, redacted_path};
 use seam_router::{EngineRole, EngineView};
-use seam_tools::client::{Client, ClientError, segment};
+use seam_tools::client::{Client, segment};
 use seam_types::api::{Done, Status};
 use serde_json::Value;
 
@@ -79,9 +79,9 @@ impl Engines {
         let client = self.flags.agent.client()?;
         let json = self.flags.json;
         match self.change {
-            None if json => print_json(&client.get::<Value>(PATH).await.map_err(failure)?),
+            None if json => print_json(&client.get::<Value>(PATH).await?),
             None => {
-                let engines: Vec<EngineView> = client.get(PATH).await.map_err(failure)?;
+                let engines: Vec<EngineView> = client.get(PATH).await?;
                 let status = client.get::<Status>("/v1/status").await.ok();
                 let evidence = crate::check::evidence(&client).await;
                 print(&text::with_notes(&engines, &evidence, status.iter().flat_map(Status::discovery_notes)))
@@ -91,7 +91,7 @@ impl Engines {
                 if json { print_json(&engine) } else { print(&text::added(&engine)) }
             }
             Some(Change::Remove { engine }) => {
-                let done: Done = client.delete(&format!("{PATH}/{}", segment(&engine))).await.map_err(failure)?;
+                let done: Done = client.delete(&format!("{PATH}/{}", segment(&engine))).await?;
                 if json {
                     print_json(&done)
                 } else {
@@ -108,7 +108,7 @@ impl Add {
         let api_key = self.key_file.as_deref().map(read_key).transpose()?;
         let new =
             NewEngine { url: self.url, role: self.role, bootstrap_port: self.bootstrap_port, api_key, rack: self.rack };
-        let added: EngineView = client.post(PATH, &new).await.map_err(failure)?;
+        let added: EngineView = client.post(PATH, &new).await?;
         let polled = async {
             loop {
                 let engines: Vec<EngineView> = client.get(PATH).await.ok()?;
@@ -134,13 +134,4 @@ fn read_key(path: &Path) -> Result<String, Failure> {
         "" => Err(invalid("the file is empty".to_owned())),
         key => Ok(key.to_owned()),
     }
-}
-
-fn failure(error: ClientError) -> Failure {
-    if crate::mesh::is_unknown_route(&error) {
-        return Failure::failed(anyhow!(
-            "this agent is too old for `seamctl engines`; `seamctl members` lists its engines"
-        ));
-    }
-    error.into()
 }

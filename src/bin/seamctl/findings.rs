@@ -14,7 +14,7 @@ use crate::paint::one_line;
 pub(crate) struct Diagnosed {
     #[serde(flatten)]
     pub(crate) mesh: Overview,
-    /// One diagnosis for each finding. Agents up to Seam 0.5 send none.
+    /// One diagnosis for each finding.
     #[serde(default)]
     diagnoses: Vec<Diagnosis>,
     #[serde(default)]

@@ -38,11 +38,12 @@ pub(crate) struct Scope {
 
 /// Awaits the agent's response, with a timeout in case it is hung. The agent itself waits a second for other members.
 pub(crate) async fn with_timeout<T>(response: impl Future<Output = Result<T, ClientError>>) -> Result<T, Failure> {
-    let another = |why: &str| Failure::failed(anyhow::anyhow!("{why}: try another member with --agent"));
     match tokio::time::timeout(REQUEST_TIMEOUT, response).await {
-        Ok(Err(error)) if is_unknown_route(&error) => Err(another("this agent is too old for mesh-wide queries")),
         Ok(response) => Ok(response?),
-        Err(_) => Err(another(&format!("the agent did not respond within {} s", REQUEST_TIMEOUT.as_secs()))),
+        Err(_) => Err(Failure::failed(anyhow::anyhow!(
+            "the agent did not respond within {} s: try another member with --agent",
+            REQUEST_TIMEOUT.as_secs()
+        ))),
     }
 }
 
@@ -137,7 +138,7 @@ pub(crate) async fn top(agent: Agent) -> Result<(), Failure> {
         };
         let diagnosed: Diagnosed = event.json().map_err(Failure::failed)?;
         let mesh = &diagnosed.mesh;
-        // Agents of Seam 0.2 lack this route, so ignore a failure.
+        // The overview is worth showing without the traffic, so ignore a failure.
         let traffic = with_timeout(client.get("/v1/mesh/traffic?minutes=1")).await.ok();
         let traffic = traffic.as_ref().map(traffic::text).unwrap_or_default();
         event_timeout = REQUEST_TIMEOUT.saturating_add(Duration::from_millis(mesh.next_in_ms));
@@ -253,11 +254,6 @@ pub(crate) async fn why(client: &Client, id: &str, json: bool) -> Result<(), Fai
     let path = format!("/v1/mesh/why?id={}", segment(id));
     let Some(Why { line, .. }) = get(client, &path, json).await? else { return Ok(()) };
     print(&format!("{}\nNext: seamctl explain with the same id, for its stages and the reasons\n", printable(&line)))
-}
-
-/// Whether the error means that the agent's version lacks the route, rather than that the resource does not exist.
-pub(crate) fn is_unknown_route(error: &ClientError) -> bool {
-    matches!(error, ClientError::Refused { problem, .. } if problem.detail.ends_with("openapi.json lists the paths"))
 }
 
 fn unresponsive_note(hosts: &[NodeName]) -> String {

@@ -19,7 +19,7 @@ use serde_json::json;
 use crate::engines::NameOrUrl;
 use crate::exit::{Failure, print, print_json};
 use crate::findings::Diagnosed;
-use crate::mesh::{is_unknown_route, with_timeout};
+use crate::mesh::with_timeout;
 use crate::query::QueryFlags;
 
 /// The polling interval while waiting for a drain.
@@ -100,7 +100,7 @@ fn check_confirmed(Ordered { unconfirmed, .. }: &Ordered) -> Result<(), Failure>
     }
     Err(Failure::failed(anyhow::anyhow!(
         "the order is in effect, but {} did not confirm it: a host that is stalled or down applies it when it is \
-         back; an older version never does",
+         back",
         names(unconfirmed)
     )))
 }
@@ -272,12 +272,7 @@ async fn evacuate(client: &Client, host: Option<&NodeName>, is_json: bool) -> Re
     // handled below.
     let call = async { Ok::<_, ClientError>(client.post::<Evacuation>("/v1/evacuations", &body).await) };
     let evacuation = with_timeout(call).await?.map_err(|error| {
-        let cause = if is_unknown_route(&error) {
-            anyhow::anyhow!("this agent is too old for it; name the host, and pass a newer one with --agent")
-        } else {
-            anyhow::Error::from(error)
-        };
-        Failure::failed(cause.context("the drain is in effect, but --now failed"))
+        Failure::failed(anyhow::Error::from(error).context("the drain is in effect, but --now failed"))
     })?;
     let Evacuation { host, gateways, .. } = &evacuation;
     match (is_json, gateways.is_empty()) {
@@ -297,8 +292,8 @@ async fn evacuate(client: &Client, host: Option<&NodeName>, is_json: bool) -> Re
 fn check_evacuation(evacuation: Option<&Evacuation>, will_wait: bool) -> Result<(), Failure> {
     let Some(evacuation) = evacuation.filter(|it| !it.unconfirmed.is_empty()) else { return Ok(()) };
     let message = format!(
-        "the drain is in effect, but {} did not confirm --now: a gateway that is unreachable or runs an older version \
-         may leave its streams where they are",
+        "the drain is in effect, but {} did not confirm --now: a gateway that is unreachable may leave its streams \
+         where they are",
         names(&evacuation.unconfirmed)
     );
     if !will_wait {
@@ -327,13 +322,9 @@ async fn wait_until_drained(
     Ok(())
 }
 
-/// Describes the work that remains on a host. A 0.1 agent reports only the number of leases that it has granted.
+/// Describes the work that remains on a host.
 fn busy(status: &Status) -> Option<String> {
-    match (&status.busy[..], status.leases_granted) {
-        ([], 0) => None,
-        ([], leases) => Some(format!("leases granted: {leases}")),
-        (busy, _) => Some(busy.join(", ")),
-    }
+    if status.busy.is_empty() { None } else { Some(status.busy.join(", ")) }
 }
 
 async fn remaining_work(client: &Client, node: &NodeName) -> Result<Option<String>, Failure> {
@@ -362,8 +353,7 @@ impl Undrain {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         let client = self.flags.agent.client()?;
         let Some(host) = self.host else {
-            // Fetch the overview only to warn about faults, and undrain even if that fails. Agents of Seam 0.1 have no
-            // overview.
+            // Fetch the overview only to warn about faults, and undrain even if that fails.
             let before = with_timeout(client.get::<Diagnosed>("/v1/mesh")).await;
             let done: Done = client.delete("/v1/drain").await?;
             if let Ok(before) = before {

@@ -59,7 +59,7 @@ async fn show(flags: QueryFlags) -> Result<(), Failure> {
         return print_json(&client.get::<Value>("/v1/status").await?);
     }
     let status: Status = client.get("/v1/status").await?;
-    // Older agents respond with 404, and agents without a gateway with 409.
+    // An agent without a gateway responds with 409.
     let engines = client.get::<Vec<EngineView>>(engines::PATH).await.ok();
     let checks = client.get::<CheckReport>(crate::check::PATH).await.ok();
     let Some(engines) = engines.filter(|engines| !engines.is_empty() || checks.is_some()) else {
@@ -102,7 +102,7 @@ async fn show(flags: QueryFlags) -> Result<(), Failure> {
 
 /// Shows an agent that has no gateway.
 async fn show_agent(client: &Client, status: &Status) -> Result<(), Failure> {
-    // An agent of 0.1 has no overview.
+    // The agent's own status is worth showing without the overview.
     let mesh = with_timeout(client.get::<Diagnosed>("/v1/mesh")).await.ok();
     let mut text = String::new();
     if let Some(mesh) = &mesh {

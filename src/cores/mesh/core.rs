@@ -136,7 +136,7 @@ impl MeshCore {
             Input::SyncAsked { exchange, from, bytes } => self.on_sync_request(now, exchange, &from, &bytes.0, out),
             Input::SyncReplied { exchange, from, bytes } => self.on_sync_response(now, exchange, &from, &bytes.0, out),
             Input::SyncPushed { from, bytes } => self.on_sync_push(now, &from, &bytes.0, out),
-            Input::SyncFailed { exchange } => self.on_sync_failure(now, exchange, out),
+            Input::SyncFailed { exchange } => self.on_sync_failure(exchange),
             Input::PublishNode(record) => self.publish_node(now, &record, out),
             Input::PublishLoad(record) => self.publish_load(now, &record, out),
             Input::PublishPaths(chunks) => self.publish_paths(now, &chunks, out),
@@ -320,7 +320,6 @@ impl MeshCore {
         self.syncs.hurry_after_departure(now, &self.timing);
         self.departures.record(now, member, Cause::Died);
         self.suspicions.forget(&member.name);
-        self.syncs.forget(&member.name);
         if let Some(member) = self.live.remove(&member.name) {
             self.forget_incarnation(&member.name, member.generation, out);
             out.push(Output::Member { member, state: MemberState::Down });
@@ -332,7 +331,6 @@ impl MeshCore {
         // down, foca reports only this rename, and no down event.
         if self.live.contains_key(&new.name) {
             if old.generation != new.generation {
-                self.syncs.forget(&old.name);
                 self.forget_incarnation(&old.name, old.generation, out);
             }
             self.on_member_up(now, new, out);

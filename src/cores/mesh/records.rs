@@ -10,7 +10,7 @@ use seam_types::model::{Generation, NodeName, NodeRecord};
 
 use super::identity::{PublicKey, key_of};
 use super::summary::{BUCKETS, BucketSet, Entry, Summary};
-use super::wire::{Aged, Envelope, Form, MAX_RECORD, MAX_RUMOUR, MAX_SYNC, OriginDigest, RecordKind};
+use super::wire::{Aged, Envelope, MAX_RECORD, MAX_RUMOUR, MAX_SYNC, OriginDigest, RecordKind};
 use super::{MAX_CHUNKS, MAX_ORIGINS, Refusal};
 pub(crate) use body::Body;
 pub use body::chunk_paths;
@@ -36,9 +36,7 @@ pub(crate) struct Records {
     ca_der: Vec<u8>,
     origins: BTreeMap<NodeName, Origin>,
     expiries: BTreeSet<(Mono, NodeName, RecordKind)>,
-    /// The hash summary to compare with 0.1 agents. It covers only the unexpired records of the kinds that they
-    /// understand, whereas `summary` covers all unexpired records.
-    first: Summary,
+    /// The hash summary of the unexpired records.
     summary: Summary,
 }
 
@@ -73,8 +71,7 @@ impl Held {
 
 impl Records {
     pub(crate) fn new(cluster: String, ca_der: Vec<u8>) -> Self {
-        let (first, summary) = Default::default();
-        Self { cluster, ca_der, origins: BTreeMap::new(), expiries: BTreeSet::new(), first, summary }
+        Self { cluster, ca_der, origins: BTreeMap::new(), expiries: BTreeSet::new(), summary: Summary::default() }
     }
 
     /// Verifies certificates against these concatenated CAs from now on.
@@ -141,7 +138,7 @@ impl Records {
     pub(crate) fn drop_origin(&mut self, name: &NodeName) {
         if let Some(origin) = self.origins.remove(name) {
             for (kind, held) in origin.held {
-                self.toggle(kind, held.entry());
+                self.toggle(held.entry());
                 if let Some(expires) = held.expires {
                     self.expiries.remove(&(expires, name.clone(), kind));
                 }
@@ -149,12 +146,10 @@ impl Records {
         }
     }
 
-    /// Adds an entry to its summaries, or removes it.
-    fn toggle(&mut self, kind: RecordKind, entry: Option<Entry>) {
-        let Some(entry) = entry else { return };
-        self.summary.toggle(entry);
-        if kind.form() == Form::First {
-            self.first.toggle(entry);
+    /// Adds an entry to the summary, or removes it.
+    fn toggle(&mut self, entry: Option<Entry>) {
+        if let Some(entry) = entry {
+            self.summary.toggle(entry);
         }
     }
 
@@ -172,7 +167,7 @@ impl Records {
                     let entry = held.entry();
                     held.envelope = None;
                     held.expires = None;
-                    self.toggle(kind, entry);
+                    self.toggle(entry);
                 }
             }
             expired.push((name, kind));
@@ -196,31 +191,18 @@ impl Records {
         })
     }
 
-    /// Returns the summary of the unexpired records that a peer using `form` understands.
-    pub(crate) fn summary(&self, form: Form) -> &Summary {
-        if form == Form::First { &self.first } else { &self.summary }
-    }
-
-    /// Whether `origin` understands the named form, as shown by its having a host record.
-    pub(crate) fn supports_named_form(&self, origin: &NodeName) -> bool {
-        let held = self.origins.get(origin).and_then(|origin| origin.held.get(&RecordKind::Host));
-        held.is_some_and(|held| held.envelope.is_some())
+    pub(crate) fn summary(&self) -> &Summary {
+        &self.summary
     }
 
     /// Lists the known record versions in `buckets`, starting at bucket `first`, as far as they fit `budget` bytes.
     /// Also returns the buckets that were included.
-    pub(crate) fn digest(
-        &self,
-        form: Form,
-        buckets: BucketSet,
-        first: usize,
-        budget: usize,
-    ) -> (BucketSet, Vec<OriginDigest>) {
+    pub(crate) fn digest(&self, buckets: BucketSet, first: usize, budget: usize) -> (BucketSet, Vec<OriginDigest>) {
         let entry =
             |name: &NodeName, generation, kind, held: &Held| Entry::of_record(name, kind, (generation, held.seq));
         let mut sizes = [0_usize; BUCKETS];
         for (name, origin) in &self.origins {
-            for (kind, held) in origin.held.iter().filter(|(kind, _)| understands(form, **kind)) {
+            for (kind, held) in &origin.held {
                 if let Some(size) = sizes.get_mut(entry(name, origin.generation, *kind, held).bucket()) {
                     *size += name.as_str().len() + VERSION_OVERHEAD;
                 }
@@ -238,8 +220,7 @@ impl Records {
             let chosen = |(kind, held): (&RecordKind, &Held)| {
                 entry(name, origin.generation, *kind, held).is_in(chosen).then_some((*kind, held.seq))
             };
-            let known = origin.held.iter().filter(|(kind, _)| understands(form, **kind));
-            let seqs: Vec<_> = known.filter_map(chosen).collect();
+            let seqs: Vec<_> = origin.held.iter().filter_map(chosen).collect();
             (!seqs.is_empty()).then(|| OriginDigest { origin: name.clone(), generation: origin.generation, seqs })
         };
         (chosen, self.origins.iter().filter_map(digest).collect())
@@ -251,7 +232,6 @@ impl Records {
     pub(crate) fn compare(
         &self,
         now: Mono,
-        form: Form,
         buckets: BucketSet,
         digest: &[OriginDigest],
         budget: usize,
@@ -280,8 +260,7 @@ impl Records {
             origin.held.iter().map(move |(kind, held)| ((name, *kind), (origin.generation, held.seq), held))
         });
         let newer = newer.filter(|((name, kind), version, _)| {
-            understands(form, *kind)
-                && Entry::of_record(name, *kind, *version).is_in(buckets)
+            Entry::of_record(name, *kind, *version).is_in(buckets)
                 && theirs.get(&(*name, *kind)).is_none_or(|known| known < version)
         });
         (within(now, newer.map(|(.., held)| held), budget), want)
@@ -336,9 +315,9 @@ impl Records {
         let held = Held { seq: envelope.seq, envelope: Some(envelope), written, expires };
         let entry = Entry::of_record(&name, kind, (generation, held.seq));
         let old = origin.held.insert(kind, held);
-        self.toggle(kind, Some(entry));
+        self.toggle(Some(entry));
         if let Some(old) = old {
-            self.toggle(kind, old.entry());
+            self.toggle(old.entry());
             if let Some(expires) = old.expires {
                 self.expiries.remove(&(expires, name.clone(), kind));
             }
@@ -347,11 +326,6 @@ impl Records {
             self.expiries.insert((expires, name, kind));
         }
     }
-}
-
-/// Whether a peer using `form` understands records of this kind.
-fn understands(form: Form, kind: RecordKind) -> bool {
-    form == Form::Named || kind.form() == Form::First
 }
 
 /// Returns the age to assume for a relayed record. The age that the relay claims cannot be verified, so it is capped at

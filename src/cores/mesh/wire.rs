@@ -1,9 +1,8 @@
 //! The wire format of the mesh's messages.
 //!
-//! The messages that 0.1 agents read are positional and frozen ([`first`]). Between newer agents, exchange messages
-//! have named fields ([`Form`]), and each agent publishes whatever 0.1 cannot read in its
-//! [`HostRecord`](seam_types::model::HostRecord). That record may gain fields; the record kinds and their signed bytes
-//! are frozen.
+//! Node, load and path records and lease calls are positional, so their layout is fixed ([`first`]). Exchange messages
+//! and the [`HostRecord`](seam_types::model::HostRecord) have named fields ([`Form`]), and may gain more. The record
+//! kinds and their signed bytes are fixed.
 
 pub mod first;
 
@@ -34,7 +33,7 @@ pub enum RecordKind {
     Load,
     /// One chunk of its paths that are not healthy.
     Paths(u16),
-    /// The node's other status, which only agents newer than 0.1 read.
+    /// The node's other status, which has named fields.
     Host,
 }
 
@@ -63,9 +62,9 @@ impl RecordKind {
 /// The encoding of a message, identified by its first byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
-    /// Positional, as 0.1 agents read it.
+    /// Positional.
     First,
-    /// With field names, for newer agents.
+    /// With field names.
     Named,
 }
 

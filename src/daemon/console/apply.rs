@@ -67,7 +67,6 @@ impl OrderApplier {
     pub(crate) async fn apply(&self) -> bool {
         let cores = &self.cores;
         let mut applied = self.console.orders.applied.lock().await;
-        self.console.orders.extend_old_drains();
         if let Some(mesh) = cores.mesh.get() {
             mesh.publish_orders(
                 self.console.orders.shared().into_iter().map(|(it, _)| it).filter(|it| it.by == self.node).collect(),

@@ -94,12 +94,6 @@ impl Orders {
         peer
     }
 
-    pub(super) fn extend_old_drains(&self) {
-        if self.book().extend_old_drains(|host| self.generation_of(host)) {
-            self.unsaved.notify_one();
-        }
-    }
-
     /// Passes the orders to the router. The router then obeys each order, even if the host that the order names does
     /// not.
     pub(crate) fn restrict_router(&self) {

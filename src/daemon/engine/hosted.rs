@@ -30,8 +30,7 @@ const MAX_UNPOLLED_LEASES: usize = 65_536;
 /// such a lease by itself.
 const MAX_LEASE_WAIT: Duration = Duration::from_secs(5);
 
-/// The report of an agent's engines that is sent to gateways. Gateways of version 0.2 read only the first engine, and
-/// ignore its name.
+/// The report of an agent's engines that is sent to gateways.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct EngineReport {
     /// The engine's name; `None` if it is the agent's own name.
@@ -44,7 +43,7 @@ pub struct EngineReport {
     /// The agent's other engines.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) siblings: Vec<Self>,
-    /// The milliseconds since the poll of all these engines began. Agents of version 0.6 and older do not send it.
+    /// The milliseconds since the poll of all these engines began.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub age_ms: Option<u64>,
 }

@@ -25,7 +25,7 @@ use crate::rpc::{HEARTBEAT, Rpc, respond};
 const MAX_SILENCE: Duration = Duration::from_millis(1_500);
 /// The maximum number of unread messages about one engine.
 const MAX_UNREAD: usize = 16;
-/// The backoff before subscribing again. Gateways of Seam 0.3 never respond.
+/// The backoff before subscribing again.
 const BACKOFF: Duration = Duration::from_secs(5);
 
 /// Identifies this process's loopback interface.

@@ -62,8 +62,8 @@ impl Keys {
     }
 
     pub(super) fn read(text: &str) -> Result<Self, String> {
-        // Treat a CR as the end of a line. If the file is invalid that way, parse it again with a CR as a space, as
-        // releases up to 0.4 did, so that their files still load.
+        // Treat a CR as the end of a line. If the file is invalid that way, parse it again with a CR as a space, so
+        // that existing files with a CR inside a line still load.
         let with_lf = text.replace("\r\n", "\n").replace('\r', "\n");
         let entries = parse(&with_lf).or_else(|error| parse(text).map_err(|_| error))?;
         let key = hmac::Key::generate(hmac::HMAC_SHA256, &SystemRandom::new())

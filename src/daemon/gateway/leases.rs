@@ -118,26 +118,12 @@ impl Leases {
         let leases = self.clone();
         let host = prefill.clone();
         let call = async move {
-            let mut response = leases.route(&host, rpc).await;
+            let mut response: Option<RouteResponse> =
+                call_one(&leases.cores, &leases.node, &host, &Rpc::Route(rpc)).await;
             let objections = response.as_mut().and_then(|response| response.objections.take());
             Placed { result: leases.hold(&host, response), objections }
         };
         AgentCall::new(self.cores.clone(), prefill, Box::pin(call))
-    }
-
-    /// Sends a route RPC. Agents older than 0.7 know only their own classes, so if the agent rejects the request's
-    /// class, this retries with a built-in class.
-    async fn route(&self, host: &NodeName, rpc: RouteRpc) -> Option<RouteResponse> {
-        let is_strict = rpc.forecast.as_ref().is_none_or(|it| it.workload.is_strict());
-        let rpc = Rpc::Route(rpc);
-        let response: RouteResponse = call_one(&self.cores, &self.node, host, &rpc).await?;
-        match rpc {
-            Rpc::Route(rpc) if response.error.as_ref().is_some_and(|it| it.field.as_deref() == Some("workload")) => {
-                let workload = if is_strict { "interactive" } else { "batch" }.parse().ok()?;
-                call_one(&self.cores, &self.node, host, &Rpc::Route(RouteRpc { workload, ..rpc })).await
-            }
-            _ => Some(response),
-        }
     }
 
     fn hold(

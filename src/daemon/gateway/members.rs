@@ -29,7 +29,7 @@ const RECONCILE_INTERVAL: Duration = Duration::from_millis(250);
 /// belong to engines that are not up.
 const ROUNDS_PER_BLAME: u32 = 4;
 const FIRST_BACKOFF: Duration = Duration::from_secs(1);
-/// The backoff limit for a member that has never reported an engine. Agents of Seam 0.1 never do.
+/// The backoff limit for a member that has never reported an engine.
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
 const MAX_BACKOFF_WITH_ENGINE: Duration = Duration::from_secs(5);
 /// After this many failed subscriptions in a row, an agent counts as gone.

@@ -18,7 +18,7 @@ use crate::rpc::{HEARTBEAT, Rpc, respond};
 
 const UPDATE_INTERVAL: Duration = Duration::from_millis(100);
 const FIRST_BACKOFF: Duration = Duration::from_millis(250);
-/// The limit on the resubscription backoff. It is long because agents of Seam 0.1 never respond.
+/// The limit on the resubscription backoff.
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
 /// How long a starting gateway waits for another gateway's output check verdicts. There may be no other gateway.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(2);

@@ -193,8 +193,7 @@ impl KvNetwork {
         all.extend(state.view(node, nics).and_then(|view| view.diagnosis()));
         if !state.unlinked.is_empty() {
             let found = unmeasured(format!("the KV network between {node} and {}", names(&state.unlinked)));
-            let found =
-                found.with_evidence("the agent there does not respond, is older than 0.6, or has other kinds of ports");
+            let found = found.with_evidence("the agent there does not respond, or has other kinds of ports");
             all.push(found.with_advice("check that agent, or name the devices of both hosts with --kv-interface"));
         }
         all

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 pub(crate) struct GrayPair {
     pub(crate) to: NodeName,
     pub(crate) health: PathHealth,
-    /// The part that the gateway blames. Gateways up to 0.7 do not send it.
+    /// The part that the gateway blames.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) blame: Option<Blame>,
 }

@@ -2,7 +2,6 @@
 
 use seam_types::api::MemberLine;
 use seam_types::model::NodeName;
-use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
 use super::{Service, ServiceError, ServiceInner};
@@ -16,7 +15,7 @@ pub struct Evacuation {
     pub host: NodeName,
     /// The gateways that accepted the request.
     pub gateways: Vec<NodeName>,
-    /// The members that may run a gateway and did not confirm: they are unreachable, or their version is too old.
+    /// The members that may run a gateway and did not confirm.
     pub unconfirmed: Vec<NodeName>,
 }
 
@@ -34,20 +33,11 @@ impl Service {
         let rpc = Rpc::Evacuate { host: host.clone() };
         let mut gateways = Vec::new();
         let mut unconfirmed = Vec::new();
-        let mut older = Vec::new();
         for (node, result) in call_all::<Ack>(cores, own, nodes, &rpc).await {
             match result {
                 RpcResult::Response(Ack { changed: 0 }) => {}
                 RpcResult::Response(_) => gateways.push(node),
-                RpcResult::Declined => older.push(node),
-                RpcResult::Unreachable => unconfirmed.push(node),
-            }
-        }
-        // An agent of 0.2 does not know `Evacuate`, so find out whether it has a gateway by sending it `News`. An agent
-        // without a gateway responds to that with null.
-        for (node, result) in call_all::<Option<IgnoredAny>>(cores, own, older, &Rpc::News { hash_version: 0 }).await {
-            if !matches!(result, RpcResult::Response(None)) {
-                unconfirmed.push(node);
+                RpcResult::Declined | RpcResult::Unreachable => unconfirmed.push(node),
             }
         }
         gateways.sort();

@@ -107,7 +107,7 @@ impl ServiceInner {
 
 impl Service {
     /// Forwards the decision to the prefill host that the caller names, or else to the first that responds. If the
-    /// caller names none and none responds, decides among this host's own paths, as version 0.1 does.
+    /// caller names none and none responds, decides among this host's own paths.
     pub(super) async fn forward_decision(
         &self,
         mut request: RouteRequest,
@@ -148,7 +148,7 @@ impl Service {
         }
         match named {
             Some(source) => {
-                let detail = format!("the agent {source} does not respond, is not a mesh member, or runs version 0.1");
+                let detail = format!("the agent {source} does not respond, or is not a mesh member");
                 Err(ServiceError::BadInput { field: "source", detail })
             }
             None => {

@@ -105,7 +105,6 @@ impl Service {
                     }
                     Heard::Report(Box::new(host.report))
                 }
-                Some(RpcResult::Declined) if member.version.as_deref() != Some(seam_journal::BUILD) => Heard::Older,
                 _ => Heard::Nothing,
             };
             (member, outcome)

@@ -40,7 +40,7 @@ pub struct HostReport {
     /// One line on what carries this host's KV caches and what is probed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) kv_network: Option<String>,
-    /// The problems that this host has diagnosed. They are repeated in the report's notes, which older consoles show.
+    /// The problems that this host has diagnosed. They are repeated in the report's notes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) diagnoses: Vec<Diagnosis>,
     /// `None` if this host has no gateway.

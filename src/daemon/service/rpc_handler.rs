@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use seam_cores::health::{self, Handover};
 use seam_cores::ledger;
 use seam_cores::policy::Costs;
 use seam_cores::policy::forecast::Forecast;
@@ -73,10 +72,6 @@ async fn serve(inner: Arc<ServiceInner>, rpc: &[u8], responses: mpsc::Sender<Vec
             mark_begun(parts, leases);
             let _ = respond(&responses, &Ack { changed }).await;
         }
-        Rpc::Handovers { to } => {
-            to.iter().for_each(|(decode, handover)| record_handover(cores, decode, *handover));
-            let _ = respond(&responses, &Ack::default()).await;
-        }
         Rpc::GrayPairs { gateway, pairs } => {
             crate::pair_reports::receive(parts, gateway, pairs);
             let _ = respond(&responses, &Ack::default()).await;
@@ -98,7 +93,7 @@ async fn serve(inner: Arc<ServiceInner>, rpc: &[u8], responses: mpsc::Sender<Vec
         Rpc::CachedOnRank { node, rank, hash_version: PREFIX_HASH_VERSION } => {
             _ = respond(&responses, &cores.router.prefixes(&node, rank)).await;
         }
-        Rpc::Cached | Rpc::CachedOnRank { .. } => _ = respond(&responses, &[(); 0]).await,
+        Rpc::CachedOnRank { .. } => _ = respond(&responses, &[(); 0]).await,
         Rpc::Requests { names } => _ = respond(&responses, &parts.find_requests(&names)).await,
         // Boxed so that these rare RPCs do not enlarge the future of every RPC.
         Rpc::Report => {
@@ -146,16 +141,6 @@ fn mark_begun(parts: &Parts, leases: Vec<LeaseId>) {
     let Some(hosted) = parts.hosted.get() else { return };
     parts.cores.send_to_ledger(ledger::Input::Begun(leases.clone()));
     hosted.add_unpolled(&parts.cores, leases);
-}
-
-/// Passes the timing of an engine-to-engine KV transfer to the health core. Engines choose their own rail, so it counts
-/// for every path to that decode host.
-fn record_handover(cores: &Cores, decode: &NodeName, handover: Handover) {
-    cores.read_directory(|directory| {
-        for path in directory.paths().filter(|path| path.id.destination == *decode) {
-            cores.offer_to_health(health::Input::Handover { path: path.id.clone(), handover });
-        }
-    });
 }
 
 async fn stream_engine_reports(parts: &Parts, responses: mpsc::Sender<Vec<u8>>) {

@@ -13,7 +13,8 @@ fn hanging() -> Evidence {
 
 #[test]
 fn a_cause_comes_once_and_before_the_failures() {
-    let mesh = fleet(json!({"traffic": {"requests": 9, "failed": 5}}), &hanging());
+    let failures = [(node("p0"), crate::failures::Failures { requests: 9, failed: 5, last: None })].into();
+    let mesh = fleet(json!({}), &Evidence { failures, ..hanging() });
     assert_eq!((mesh.headline.as_str(), mesh.findings.len()), ("d1 hangs: drain it; then restart it", 2));
 }
 

@@ -36,22 +36,10 @@ fn a_local_drain_covers_one_absence_and_pairs_with_one_undrain() {
     assert_eq!(drains.in_effect(at(3_800).mono, |_| None), []);
 }
 
-#[test]
-fn an_old_drain_that_a_restart_has_ended_is_not_extended() {
-    let request = json!({"action": "drain", "host": "d1", "reason": "r"});
-    let mut book = Book::default();
-    let drain = give(&mut Book::default(), 0, request, Some(60)).unwrap();
-    book.take(at(0).mono, &Order { life: Some(7), ..drain }, 60_000);
-    assert_eq!([None, Some(8)].map(|alive| book.extend_old_drains(|_| alive)), [false; 2]);
-    assert!(book.drained(at(1).mono, |_| None).is_empty());
-}
-
 #[derive(Clone, Debug)]
 enum Event {
-    /// A drain order. If `is_old` is set, the order comes from a Seam 0.5 agent, as it can during an upgrade.
     Drain {
         for_s: u64,
-        is_old: bool,
     },
     Undrain,
     RestartHost,
@@ -62,7 +50,7 @@ enum Event {
 
 fn event() -> impl Strategy<Value = Event> {
     prop_oneof![
-        (1..600_u64, any::<bool>()).prop_map(|(for_s, is_old)| Event::Drain { for_s, is_old }),
+        (1..600_u64).prop_map(|for_s| Event::Drain { for_s }),
         Just(Event::Undrain),
         Just(Event::RestartHost),
         Just(Event::RestartWithoutDisk),
@@ -87,10 +75,10 @@ proptest! {
             let now = at(seconds);
             let book = &mut books[member];
             match event {
-                Event::Drain { for_s, is_old } => {
+                Event::Drain { for_s } => {
                     let request = json!({"action": "drain", "host": "d1", "reason": "r"});
                     let mut order = give(&mut book.clone(), seconds, request, Some(for_s)).unwrap();
-                    order.life = Some(if is_old { generation } else { EVERY_INCARNATION });
+                    order.life = Some(EVERY_INCARNATION);
                     book.take(now.mono, &order, order.for_ms);
                     drained_until = seconds + for_s;
                 }
@@ -103,7 +91,6 @@ proptest! {
                 Event::RestartFromDisk(index) => book.clone_from(index.get(&disks)),
             }
             disks.push(book.clone());
-            book.extend_old_drains(|_| Some(generation));
             for (peer, book) in books.clone().iter().rev().zip(&mut books) {
                 peer.current(now).for_each(|(order, left_ms)| _ = book.take(now.mono, order, left_ms));
                 prop_assert_eq!(book.drains(now.mono, &node("d1"), generation), seconds < drained_until);

@@ -95,31 +95,21 @@ pub struct Issued {
 /// # Errors
 /// Refuses to replace either file; says which file or name is at fault.
 pub fn init_ca(dir: &Path, cluster: &str) -> Result<Issued, CertsError> {
-    make_ca(dir, cluster, CA_URI)
-}
-
-/// Like [`init_ca`], but also puts the cluster's name into the CA's URI. Use it for a directory that is shared with
-/// agents of Seam's first release, because they read the name from that URI.
-pub(crate) fn init_shared_ca(dir: &Path, cluster: &str) -> Result<Issued, CertsError> {
-    make_ca(dir, cluster, &format!("{CA_URI}/{cluster}"))
-}
-
-fn make_ca(dir: &Path, cluster: &str, uri: &str) -> Result<Issued, CertsError> {
     check_cluster(cluster)?;
     let cert = dir.join(CA_CERT);
     let issued = Issued { ca: cert.clone(), cert, key: dir.join(CA_KEY) };
     refuse_existing(&issued)?;
-    let (cert, key) = generate_ca(cluster, uri)?;
+    let (cert, key) = generate_ca(cluster)?;
     create_dir(dir)?;
     write_new(&issued.key, &key.serialize_pem(), 0o600)?;
     write_new(&issued.cert, &cert.pem(), 0o644)?;
     Ok(issued)
 }
 
-fn generate_ca(cluster: &str, uri: &str) -> Result<(rcgen::Certificate, KeyPair), CertsError> {
+fn generate_ca(cluster: &str) -> Result<(rcgen::Certificate, KeyPair), CertsError> {
     let key = KeyPair::generate_for(&PKCS_ED25519)?;
     let mut params = ca_params(cluster);
-    params.subject_alt_names.push(SanType::URI(uri.try_into()?));
+    params.subject_alt_names.push(SanType::URI(CA_URI.try_into()?));
     Ok((params.self_signed(&key)?, key))
 }
 
@@ -182,7 +172,7 @@ impl Ca {
     /// A CA that is never stored.
     pub(crate) fn in_memory(cluster: &str) -> Result<Self, CertsError> {
         check_cluster(cluster)?;
-        let (cert, key) = generate_ca(cluster, CA_URI)?;
+        let (cert, key) = generate_ca(cluster)?;
         Ok(Self { cluster: cluster.to_owned(), cert: cert.der().clone(), issuer: Issuer::new(ca_params(cluster), key) })
     }
 

@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn secret_of_the_first_release_is_loaded_unchanged() {
+    fn a_stored_secret_is_loaded_unchanged() {
         let stored = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/release-57d8bda/data_dir");
         let secret = ResetSecret::load_or_create(&stored).unwrap();
         assert_eq!(secret.0.as_slice(), fs::read(stored.join(FILE)).unwrap());

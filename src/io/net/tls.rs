@@ -358,7 +358,7 @@ fn make_dev_ca(cluster: &str, dir: &Path, ca_dir: &Path) -> Result<(), TlsError>
     };
     fs::create_dir_all(dir).map_err(unreadable(dir))?;
     let draft = tempfile::Builder::new().prefix(".dev-ca-").tempdir_in(dir).map_err(unreadable(dir))?;
-    certs::init_shared_ca(draft.path(), cluster)?;
+    certs::init_ca(draft.path(), cluster)?;
     match fs::rename(draft.path(), ca_dir) {
         Ok(()) => {
             let _gone = draft.keep();

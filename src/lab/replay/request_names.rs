@@ -1,7 +1,7 @@
 //! Finds a recorded request by the id that its client knows.
 //!
 //! A gateway names a request `seam-` and 16 hexadecimal digits, and appends `-ID` if the client sent an id. An agent
-//! records that name with `.ATTEMPT` appended. In journals up to release 0.8, a name begins with
+//! records that name with `.ATTEMPT` appended. In stored journals, a name may begin with
 //! `NODE.GENERATION.gNUMBER` instead.
 
 use std::collections::BTreeMap;

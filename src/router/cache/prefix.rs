@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize, Serializer};
 use twox_hash::XxHash64;
 
 /// Identifies the definition of block hashes, which gateways exchange only if they agree on it. Raise it with any change
-/// to the hash, to the sizes of blocks, or to the text that stands for a request. Seam 0.3 and earlier count as 0.
+/// to the hash, to the sizes of blocks, or to the text that stands for a request.
 pub const PREFIX_HASH_VERSION: u32 = 1;
 
 /// The size of the first blocks: 64 tokens.

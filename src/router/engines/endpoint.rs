@@ -25,7 +25,7 @@ use crate::request::RequestProfile;
 /// The cap on an endpoint's queue time, which keeps sums of costs far from overflowing.
 pub(crate) const MAX_QUEUE_US: u64 = 1 << 50;
 
-/// The work that one gateway has in flight on an endpoint. The serialized names are those of the 0.2 mesh protocol.
+/// The work that one gateway has in flight on an endpoint. The serialized names are those of the mesh protocol.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Work {

@@ -267,8 +267,8 @@ impl Engine {
     pub(crate) fn obeys_rank_on(&self, route: Route) -> bool {
         let is_rank_aware =
             |kind: EngineKind| kind.adapter().rank_selector_on(route.path(), &self.status.pairing.facts).is_some();
-        // If the only endpoint has no rank number, also check the ranks that the bootstrap server lists. An agent of
-        // Seam 0.2 reports no ranks, even for an engine that has several.
+        // If the only endpoint has no rank number, also check the ranks that the bootstrap server lists. An engine
+        // without metrics reports no ranks, even if it has several.
         let has_one_rank = match &self.endpoints[..] {
             [only] => only.global_rank.is_some() || self.status.pairing.ranks.len() <= 1,
             _ => false,

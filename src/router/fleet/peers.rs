@@ -22,7 +22,7 @@ pub struct PeerUpdate {
     sent: Vec<(NodeName, Blocks)>,
     /// The definition of the hashes in `sent`.
     pub hash_version: u32,
-    /// The rank of each entry of `sent`. Gateways of Seam 0.2 do not track ranks, and send none.
+    /// The rank of each entry of `sent`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     sent_ranks: Vec<u16>,
     /// The work in flight on each engine. A total, not a delta, so a lost update causes no drift.
@@ -52,8 +52,7 @@ pub struct PeerUpdate {
     verdicts: Vec<SharedVerdict>,
 }
 
-/// `Eq` is part of the released API. It is sound because the floats come from clocks and from JSON, and so are never
-/// NaN.
+/// `Eq` is sound because the floats come from clocks and from JSON, and so are never NaN.
 impl Eq for PeerUpdate {}
 
 impl PeerUpdate {
@@ -127,12 +126,9 @@ impl Fleet {
         self.demand.set_peer_backlogs(gateway, &update.backlogs);
         self.update_checks(|checker| checker.set_peer(gateway, update.check_ticket, &update.verdicts));
         self.update_paths(|paths, cx| paths.adopt(cx, &update.samples, &update.members));
-        for (at, (name, blocks)) in update.sent.iter().enumerate() {
+        for ((name, blocks), rank) in update.sent.iter().zip(&update.sent_ranks) {
             let Some(engine) = self.engines.id_of(name).and_then(|id| self.engines.by_id_mut(id)) else { continue };
-            // If the peer names no rank, it has let the engine choose one. The rank is then known only if the engine
-            // has just one.
-            let rank = update.sent_ranks.get(at).copied().or((engine.endpoints.len() == 1).then_some(0));
-            if let Some(endpoint) = rank.and_then(|rank| engine.endpoints.get_mut(usize::from(rank))) {
+            if let Some(endpoint) = engine.endpoints.get_mut(usize::from(*rank)) {
                 // Stop counting these tokens as young here, because the peer counts them from now on.
                 samples(blocks).for_each(|(block, _)| endpoint.young.forget_if_idle(block));
                 endpoint.remember_prompt(blocks);

@@ -86,8 +86,7 @@ impl Engine {
     #[inline]
     pub fn verdict(&self) -> EndpointHealth {
         let status = &self.status;
-        // Agents of Seam 0.3 do not say whether an engine accepts connections. Assume that it does if its polls are
-        // merely late.
+        // Assume that an engine with an agent accepts connections if its polls are merely late.
         let is_reachable = || status.accepts_connections || status.is_late && self.agent.is_some();
         match status.state {
             _ if status.draining || self.is_removed() => EndpointHealth::Out(Problem::Withdrawn),

@@ -84,7 +84,7 @@ pub struct Late {
     /// The time limit with the widest margin. Severity is relative to it, because a fleet that is usually quiet may
     /// still have rare long stalls.
     pub limit: Duration,
-    /// The limit with the fleet's measured margin, which is at most `limit`. Gateways of Seam 0.7 omit it.
+    /// The limit with the fleet's measured margin, which is at most `limit`.
     #[serde(default)]
     pub(crate) ranked_limit: Option<Duration>,
     /// The time that `reference` gives for it.

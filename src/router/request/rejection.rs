@@ -36,7 +36,7 @@ pub enum RejectReason {
     WaitTimeout,
     /// Too many requests are waiting.
     QueueFull,
-    /// The request would have had to wait in a stopping gateway. Only routing logs up to release 0.8 contain this.
+    /// The request would have had to wait in a stopping gateway. Only stored routing logs contain this.
     Stopping,
     /// The request's deadline has passed.
     Deadline,

@@ -13,7 +13,7 @@ pub struct Failure {
     pub cause: Cause,
     /// The error text, for logs and `explain`.
     pub detail: String,
-    /// Set if the request itself may have caused the failure. Only the logs of earlier releases have a value other than 0.
+    /// Set if the request itself may have caused the failure. Only stored logs have a value other than 0.
     pub signature: Option<u64>,
 }
 

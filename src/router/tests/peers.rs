@@ -48,7 +48,7 @@ fn load_and_prompts_are_shared_by_rank() {
 }
 
 #[test]
-fn a_gateway_without_ranks_reads_each_engines_total() {
+fn an_update_has_each_engines_total() {
     let mut gateway = three_ranks();
     gateway.start(&long('a'));
     gateway.start(&long('b'));
@@ -59,13 +59,13 @@ fn a_gateway_without_ranks_reads_each_engines_total() {
 }
 
 #[test]
-fn an_update_without_ranks_is_spread_over_them_and_gives_no_rank_affinity() {
+fn a_total_without_ranks_is_spread_over_them() {
     let mut gateway = three_ranks();
     gateway.report("w1", worker());
-    let sent = json!([["w0", long('a').blocks], ["w1", long('b').blocks], ["unknown", long('c').blocks]]);
-    gateway.send(peer_input(json!({"sent": sent, "work": {"w0": {"answering": 4}, "w1": {"answering": 2}}})));
+    let sent = json!([["unknown", long('c').blocks], ["w1", long('b').blocks]]);
+    let work = json!({"w0": {"answering": 4}, "w1": {"answering": 2}});
+    gateway.send(peer_input(json!({"sent": sent, "sent_ranks": [0, 0], "work": work})));
     assert_eq!(gateway.requests(), [2, 1, 1, 2]);
-    assert!((0..3).all(|rank| gateway.fleet().engines.prefixes(&name("w0"), rank).is_empty()));
     assert_eq!(gateway.route(&long('b')), "aggregated w1");
 }
 
@@ -104,7 +104,7 @@ fn a_new_gateway_inherits_the_prefix_index_of_each_rank() {
 #[test]
 fn prompts_with_another_kind_of_hash_are_dropped_and_the_load_is_kept() {
     let update = |version: Option<u32>| {
-        let mut json = json!({"sent": [["w0", [1, 2]]], "work": {"w0": {"answering": 3}}});
+        let mut json = json!({"sent": [["w0", [1, 2]]], "sent_ranks": [0], "work": {"w0": {"answering": 3}}});
         json.as_object_mut().unwrap().extend(version.map(|version| ("hash_version".to_owned(), version.into())));
         let mut update: PeerUpdate = serde_json::from_value(json).unwrap();
         update.keep_hashes_of(PREFIX_HASH_VERSION);

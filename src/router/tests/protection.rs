@@ -315,7 +315,8 @@ fn the_young_tokens_of_other_gateways_count_unless_they_are_less_urgent() {
         (json!({}), "aggregated w0"),
     ] {
         let mut gateway = gateway.clone();
-        gateway.send(peer_input(json!({"sent": [["w0", turn('a', 6).blocks]], "work": {"w0": work}})));
+        gateway
+            .send(peer_input(json!({"sent": [["w0", turn('a', 6).blocks]], "sent_ranks": [0], "work": {"w0": work}})));
         gateway.begin(&long('c'), expected);
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use seam_cores::host::Told;
-use seam_cores::mesh::{Form, Input, Output};
+use seam_cores::mesh::{Input, Output};
 use seam_types::codec::Blob;
 use seam_types::model::{HostRecord, NodeName, Role};
 
@@ -36,7 +36,7 @@ impl World {
     /// Joins a newly started process to the mesh.
     pub(super) fn start_mesh(&mut self, node: usize) {
         let Some(record) = self.nodes.get(node).map(|node| node.record.clone()) else { return };
-        let publishes_host = !record.has_role(Role::Decode) && !self.first_release.contains(&node);
+        let publishes_host = !record.has_role(Role::Decode);
         self.post(node, Told::Mesh(Input::PublishNode(record)));
         if publishes_host {
             // Publish an empty host record. Decode hosts skip this, because their ledger publishes one.
@@ -78,9 +78,6 @@ impl World {
             Output::SyncAsk { exchange, to, addr, bytes } => {
                 let reached = self.member_at(&to, addr).filter(|to| self.network.connects_both(node, *to));
                 match reached {
-                    Some(to) if self.is_incompatible(node, to, &bytes) => {
-                        self.set_timer(node, 1, LocalEvent::SyncFailure(Input::SyncFailed { exchange }));
-                    }
                     Some(to) if self.nodes.get(to).is_some_and(Node::is_running) => {
                         self.exchanges.responders.insert((node, exchange), to);
                         self.send(node, to, Message::SyncRequest { from: node, remote_exchange: exchange, bytes });
@@ -122,12 +119,6 @@ impl World {
         let exchange = self.next_id();
         self.exchanges.initiators.insert(exchange, (from, incarnation, remote_exchange));
         self.post(node, Told::Mesh(Input::SyncAsked { exchange, from: name, bytes: Blob(bytes) }));
-    }
-
-    /// Whether two hosts cannot exchange this message. That is the case if the message is encoded with field names and
-    /// either host runs Seam's first release, which does not support that encoding.
-    fn is_incompatible(&self, one: usize, other: usize, bytes: &[u8]) -> bool {
-        Form::of(bytes) == Form::Named && (self.first_release.contains(&one) || self.first_release.contains(&other))
     }
 
     fn member_at(&self, name: &NodeName, addr: SocketAddr) -> Option<usize> {

@@ -24,16 +24,6 @@ impl World {
         self.start_incarnation(node, Some(generation));
     }
 
-    /// Sets whether a host's agent behaves like the first release, which neither sends nor understands messages encoded
-    /// with field names.
-    pub fn set_first_release(&mut self, node: usize, is: bool) {
-        if is {
-            self.first_release.insert(node);
-        } else {
-            self.first_release.remove(&node);
-        }
-    }
-
     /// The address on which a host's mesh listens.
     #[must_use]
     pub fn mesh_address(node: usize) -> SocketAddr {

@@ -125,7 +125,7 @@ impl World {
             at: Mono(self.now_ns),
         };
         let Some(cores) = self.cores_mut(node) else { return };
-        // Simulated responders report no load, like those of earlier releases.
+        // Simulated responders report no load.
         let is_receiving = cores.directory.is_receiving(&probe.path.id.destination);
         let probed = match cores.prober.conclude(&probe, measured, Interference { is_receiving, ..Default::default() })
         {

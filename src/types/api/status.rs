@@ -91,7 +91,7 @@ pub struct MemberLine {
     pub kv_bytes_free: Option<u64>,
     /// Whether the member is draining and accepts no new work.
     pub draining: bool,
-    /// The member's version and commit. `None` if they are not known yet, or if the member runs version 0.1.
+    /// The member's version and commit. `None` if they are not known yet.
     #[serde(default)]
     pub version: Option<String>,
     /// Whether the member is recovering from a crash. It grants no new leases until the leases of its previous

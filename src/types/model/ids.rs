@@ -9,7 +9,7 @@ use std::sync::Arc;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// The maximum length of a node name. Agents of version 0.1 reject longer names.
+/// The maximum length of a node name. Peers reject longer names.
 const MAX_NODE_NAME: usize = 64;
 /// Maximum length of a host name, as in DNS.
 const MAX_HOST_NAME: usize = 253;

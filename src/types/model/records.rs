@@ -106,15 +106,15 @@ pub struct LoadRecord {
     pub draining: bool,
 }
 
-/// The part of a host's status that was added after version 0.1. It is encoded with field names: a later version may
-/// add fields, an earlier one skips them, and missing ones take their defaults.
+/// The part of a host's status that is encoded with field names: a later version may add fields,
+/// an earlier one skips them, and missing ones take their defaults.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HostRecord {
     /// The name of the agent's build.
     pub build: String,
     /// The host restarted, and grants nothing until its previous incarnation's leases are accounted for. Its
-    /// [`LoadRecord`] reports it as full, because agents of version 0.1 do not know this flag.
+    /// [`LoadRecord`] reports it as full, because that record may arrive before this one.
     pub recovering: bool,
     /// The engine has stopped its periodic load reports, so the host's headroom is the last known value.
     #[serde(skip_serializing_if = "std::ops::Not::not")]

@@ -117,7 +117,7 @@ fn a_brief_stall_late_in_a_long_wait_does_not_excuse_a_lost_probe() {
     assert_eq!(bench.discarded, [Discard::Late], "only the probe that the stall delayed is discarded");
 }
 
-/// The fixture holds the health core inputs of a prefill agent of the first release, as `seamctl journal cat --part
+/// The fixture holds the health core inputs of a prefill agent, as `seamctl journal cat --part
 /// health` prints them. The host was paused for 5 s with 50 requests waiting; no other host found its paths slow.
 #[test]
 fn a_host_that_clears_its_backlog_after_a_pause_blames_no_path() {

@@ -7,11 +7,10 @@ use std::sync::mpsc::{Receiver, channel};
 
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, PKCS_ED25519, SanType};
 use seam_cores::mesh::{
-    Aged, Envelope, Form, Input, MeshCore, MeshEvent, MeshSize, Output, RecordKind, RecordSigner, Refusal, SyncAsk,
-    SyncPush, SyncReply, node_uri,
+    Aged, Envelope, Input, MeshCore, MeshEvent, MeshSize, Output, RecordKind, RecordSigner, Refusal, SyncPush, node_uri,
 };
 use seam_sim::{Action, Gossip, Key, Link, Process, START_MS, Settings, World};
-use seam_types::codec::{self, Blob, Wire};
+use seam_types::codec::{self, Blob};
 use seam_types::core::{Mono, Now};
 use seam_types::model::{
     Generation, HostRecord, LoadRecord, NodeName, ObservedPath, PathHealth, PathState, PathsRecord,
@@ -261,14 +260,6 @@ impl Net {
     }
 }
 
-/// Asserts that a message in the first release's format names nothing unknown to that release.
-fn assert_compatible<T: Wire + std::fmt::Debug>(bytes: &[u8]) {
-    if Form::of(bytes) == Form::First {
-        let message = format!("{:?}", codec::decode::<T>(bytes).unwrap());
-        assert!(!message.contains("Host"), "{message}");
-    }
-}
-
 impl Node {
     fn new(index: usize, key: &Key) -> Self {
         Self {
@@ -290,16 +281,13 @@ impl Node {
         match output {
             Output::Packet { bytes, .. } => assert!(bytes.len() <= seam_cores::mesh::MAX_PACKET),
             Output::SyncAsk { bytes, .. } => {
-                assert_compatible::<SyncAsk>(&bytes);
                 self.sync_bytes += bytes.len();
                 self.syncs += 1;
             }
             Output::SyncReply { bytes, .. } => {
-                assert_compatible::<SyncReply>(&bytes);
                 self.sync_bytes += bytes.len();
             }
             Output::SyncPush { bytes, .. } => {
-                assert_compatible::<SyncPush>(&bytes);
                 self.sync_bytes += bytes.len();
             }
             Output::Event(event) => self.learn(event),

@@ -35,7 +35,7 @@ impl NameOrUrl {
             Self::Name(name) => return Ok(name),
             Self::Url(url) => url.to_string(),
         };
-        let engines: Vec<EngineView> = client.get(super::PATH).await.map_err(super::failure)?;
+        let engines: Vec<EngineView> = client.get(super::PATH).await?;
         let name = engines.into_iter().find(|engine| engine.url == url).map(|engine| engine.name);
         name.ok_or_else(|| Failure::failed(anyhow!("no engine has the URL {url}; seamctl engines lists their names")))
     }

@@ -28,8 +28,6 @@ impl EnginePairs {
     pub(crate) async fn fetch(client: &Client) -> Self {
         let pairs = match tokio::time::timeout(REQUEST_TIMEOUT, client.get::<Pairs>("/v1/mesh/pairs")).await {
             Ok(Ok(pairs)) => Some(pairs),
-            // Agents up to Seam 0.6 have no such route.
-            Ok(Err(error)) if error.status() == Some(404) => Some(Pairs::default()),
             _ => None,
         };
         let names = pairs.iter().flat_map(|it| &it.pairs).map(|it| (it.path(), it.name())).collect();

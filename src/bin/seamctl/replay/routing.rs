@@ -27,8 +27,8 @@ pub(crate) fn find(paths: &[PathBuf]) -> Result<RoutingLogs, Failure> {
 /// Says why the paths of some requests are unknown.
 pub(crate) fn not_reproduced(requests: u64) -> String {
     format!(
-        "this build does not reproduce the gateway's choices for {}; that takes a log of Seam 0.7 or later, and the \
-         seamctl of the build that wrote it",
+        "this build does not reproduce the gateway's choices for {}; that takes the seamctl of the build \
+         that wrote it",
         count(requests as usize, "request")
     )
 }

@@ -68,9 +68,8 @@ struct Bulk {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct BandwidthTrack {
     newest: VecDeque<Bulk>,
-    /// Marks the scale of the stored samples, which are used only if this value is 1. In snapshots up to Seam 0.7, this
-    /// field held the share of the declared bandwidth that counted as full speed. The samples in those snapshots are
-    /// relative to that share, so they are ignored.
+    /// Marks the scale of the stored samples, which are used only if this value is 1. A stored snapshot may have
+    /// another value: the share of the declared bandwidth that counted as full speed, to which its samples are relative.
     proven: Option<f64>,
     state: PathState,
     hold_ms: u64,

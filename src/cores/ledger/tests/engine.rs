@@ -56,7 +56,7 @@ fn lease_adopted_after_an_idle_report_or_possibly_queued_is_kept() {
     assert_eq!(harness.stage(&next), Some(Stage::Delivered));
 }
 
-/// Engines written for 0.1 do not send `started`, and keep their leases until they release them.
+/// An engine need not send `started`. It then keeps its leases until it releases them.
 #[test]
 fn engine_that_omits_start_or_reading_time_keeps_its_leases() {
     let idle = |as_of_ms| EngineWord { as_of_ms, ..report(0, Some(&[]), 0) };

@@ -1,10 +1,10 @@
 //! Members that are gone: whether each left or died, and when it is forgotten.
 //!
 //! Membership knows only "down", and keeps that tombstone for a day so that the halves of a partition find each other.
-//! A member leaves by declaring itself down. Versions after 0.2 use [`LEFT`] as the SWIM incarnation number, which
-//! every version relays unchanged, so a node that missed this *farewell* still learns that the member left cleanly.
+//! A member leaves by declaring itself down. It uses [`LEFT`] as the SWIM incarnation number, which every member
+//! relays unchanged, so a node that missed this *farewell* still learns that the member left cleanly.
 //!
-//! Forgetting a tombstone changes the packets that follow. To keep the journals of earlier releases replayable, a
+//! Forgetting a tombstone changes the packets that follow. To keep stored journals replayable, a
 //! tombstone is dropped early only after such a farewell, or when there are more tombstones than [`MAX_TOMBSTONES`].
 
 use std::collections::BTreeMap;

@@ -9,7 +9,7 @@
 //!   │── Push: the wanted records ─────────▶│
 //! ```
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use rand::RngExt;
@@ -34,9 +34,6 @@ const RECORD_BUDGET: usize = MAX_SYNC / 2;
 const DIGEST_BUDGET: usize = MAX_SYNC / 4;
 /// After this many bad signatures or certificates, the rest of a message is ignored.
 const MAX_FORGERIES: usize = 16;
-/// One in this many exchanges with a presumed 0.1 agent uses the encoding with field names (`Form::Named`), to test
-/// whether the agent understands it after all.
-const RETRY_NAMED_EVERY: u32 = 16;
 /// If an exchange updates more members than this, the updates are not gossiped; other nodes get them from their own
 /// exchanges.
 const MAX_GOSSIPED_UPDATES: usize = 16;
@@ -48,10 +45,6 @@ pub(super) struct Syncs {
     in_flight: BTreeMap<u64, Round>,
     due: Option<Mono>,
     hurry_until: Option<Mono>,
-    /// The members that did not respond to a request in the named form, and so are presumed to be 0.1 agents. They get
-    /// the positional form. One exchange in [`RETRY_NAMED_EVERY`] tries the named form again, since the request may
-    /// just have been lost.
-    first: BTreeSet<NodeName>,
 }
 
 /// A round that this node opened.
@@ -62,7 +55,6 @@ struct Round {
     until: Mono,
     /// Whether this is the first round of its exchange.
     first: bool,
-    form: Form,
 }
 
 impl Syncs {
@@ -73,11 +65,6 @@ impl Syncs {
     /// Drops rounds that have timed out, since both the response and the failure notice can be lost.
     fn drop_timed_out(&mut self, now: Now) {
         self.in_flight.retain(|_, round| round.until > now.mono);
-    }
-
-    /// Forgets a member's wire form, since its next incarnation may be another version.
-    pub(super) fn forget(&mut self, name: &NodeName) {
-        self.first.remove(name);
     }
 
     /// Runs exchanges more often for a while after a join or a new record, so that the records spread quickly.
@@ -116,15 +103,7 @@ impl MeshCore {
         // Jitter, so that nodes that started together do not stay in step.
         let pause = pause - pause / 8 + self.rng.random_range(0..=pause / 4);
         self.syncs.due = Some(now.mono.plus_ms(pause));
-        // Host records spread only among agents newer than 0.1, so in a mixed mesh prefer a newer agent as the peer.
-        let later = |member: &&Member| !self.syncs.first.contains(&member.name);
-        let all = self.live.len();
-        let few = self.live.values().filter(later).count();
-        let chosen = if few > 0 && few < all && self.rng.random_range(0..2) == 0 {
-            self.live.values().filter(later).nth(self.rng.random_range(0..few))
-        } else {
-            self.live.values().nth(self.rng.random_range(0..all))
-        };
+        let chosen = self.live.values().nth(self.rng.random_range(0..self.live.len()));
         if let Some((name, addr)) = chosen.map(|member| (member.name.clone(), member.addr)) {
             self.open(now, name, addr, out);
         }
@@ -138,50 +117,39 @@ impl MeshCore {
         bytes: &[u8],
         out: &mut Vec<Output>,
     ) {
-        let form = Form::of(bytes);
         let ask = match Form::decode::<SyncAsk>(bytes) {
             Ok(ask) => ask,
             Err(error) => return refuse(out, refusal_of(&error), from),
         };
         self.record_contact(now, out);
-        if form == Form::Named {
-            self.syncs.first.remove(from);
-        }
         let reply = match ask {
             SyncAsk::Roots { members, records } => {
                 let mine = self.members_summary();
                 let buckets = |differs: bool, summary: &Summary| if differs { summary.buckets() } else { Vec::new() };
-                match (mine.root() != members, self.records.summary(form).root() != records) {
+                match (mine.root() != members, self.records.summary().root() != records) {
                     (false, false) => SyncReply::Same,
                     (members, records) => SyncReply::Buckets {
                         members: buckets(members, &mine),
-                        records: buckets(records, self.records.summary(form)),
+                        records: buckets(records, self.records.summary()),
                     },
                 }
             }
             SyncAsk::Entries { member_buckets, members, record_buckets, digest } => {
                 self.learn(now, from, members, out);
                 let buckets = BucketSet(record_buckets);
-                let (records, want) = self.records.compare(now.mono, form, buckets, &digest, RECORD_BUDGET);
+                let (records, want) = self.records.compare(now.mono, buckets, &digest, RECORD_BUDGET);
                 SyncReply::Delta { members: self.members_in(BucketSet(member_buckets)), records, want }
             }
         };
-        match form.encode(&reply) {
+        // The request's form sets the size limit of its response, so respond in the same form.
+        match Form::of(bytes).encode(&reply) {
             Ok(bytes) => out.push(Output::SyncReply { exchange, bytes }),
             Err(error) => refuse(out, refusal_of(&error), from),
         }
     }
 
-    /// Handles a failed round. If it used the named form, the peer may be a 0.1 agent, so it is retried at once in the
-    /// positional form.
-    pub(super) fn on_sync_failure(&mut self, now: Now, exchange: u64, out: &mut Vec<Output>) {
-        let Some(round) = self.syncs.in_flight.remove(&exchange) else { return };
-        if round.first && round.form == Form::Named && !self.records.supports_named_form(&round.to) {
-            if self.live.contains_key(&round.to) {
-                self.syncs.first.insert(round.to.clone());
-            }
-            self.open_in(Form::First, now, round.to, round.addr, out);
-        }
+    pub(super) fn on_sync_failure(&mut self, exchange: u64) {
+        self.syncs.in_flight.remove(&exchange);
     }
 
     pub(super) fn on_sync_response(
@@ -209,7 +177,7 @@ impl MeshCore {
                 }
                 self.record_contact(now, out);
                 let differing =
-                    (self.members_summary().differing(&members), self.records.summary(round.form).differing(&records));
+                    (self.members_summary().differing(&members), self.records.summary().differing(&records));
                 self.open_second_round(now, round, differing, out);
             }
             (false, SyncReply::Delta { members, records, want }) => {
@@ -219,7 +187,7 @@ impl MeshCore {
                     return;
                 }
                 let push = SyncPush { records: self.records.take(now.mono, &want, RECORD_BUDGET) };
-                match round.form.encode(&push) {
+                match Form::Named.encode(&push) {
                     Ok(bytes) => out.push(Output::SyncPush { exchange, bytes }),
                     Err(error) => refuse(out, refusal_of(&error), from),
                 }
@@ -237,27 +205,20 @@ impl MeshCore {
         }
     }
 
-    /// Opens an exchange in the form that the peer is known or assumed to understand.
     fn open(&mut self, now: Now, to: NodeName, addr: SocketAddr, out: &mut Vec<Output>) {
-        let first = self.syncs.first.contains(&to) && !self.records.supports_named_form(&to);
-        let form = if first && self.rng.random_range(0..RETRY_NAMED_EVERY) > 0 { Form::First } else { Form::Named };
-        self.open_in(form, now, to, addr, out);
-    }
-
-    fn open_in(&mut self, form: Form, now: Now, to: NodeName, addr: SocketAddr, out: &mut Vec<Output>) {
         if self.syncs.in_flight.len() >= MAX_IN_FLIGHT {
             return;
         }
-        let records = self.records.summary(form).root();
+        let records = self.records.summary().root();
         let ask = SyncAsk::Roots { members: self.members_summary().root(), records };
-        self.send_request(Round { to, addr, until: now.mono.plus_ms(ROUND_TIMEOUT_MS), first: true, form }, &ask, out);
+        self.send_request(Round { to, addr, until: now.mono.plus_ms(ROUND_TIMEOUT_MS), first: true }, &ask, out);
     }
 
     /// Starts the second round, for the member and record buckets that differ.
     fn open_second_round(&mut self, now: Now, round: Round, differing: (BucketSet, BucketSet), out: &mut Vec<Output>) {
         // Start at a random bucket, so that buckets that do not fit this message are included in a later one.
         let first = self.rng.random_range(0..BUCKETS);
-        let (record_buckets, digest) = self.records.digest(round.form, differing.1, first, DIGEST_BUDGET);
+        let (record_buckets, digest) = self.records.digest(differing.1, first, DIGEST_BUDGET);
         let ask = SyncAsk::Entries {
             member_buckets: differing.0.0,
             members: self.members_in(differing.0),
@@ -268,7 +229,7 @@ impl MeshCore {
     }
 
     fn send_request(&mut self, round: Round, ask: &SyncAsk, out: &mut Vec<Output>) {
-        match round.form.encode(ask) {
+        match Form::Named.encode(ask) {
             Ok(bytes) => {
                 let exchange = self.syncs.next_exchange;
                 self.syncs.next_exchange += 1;

@@ -9,6 +9,7 @@ use super::super::identity::node_uri;
 use super::super::wire::{SyncAsk, SyncReply, first};
 use super::super::{MAX_MEMBERS, MAX_NAMED_SYNC, Member, RecordSigner, Refusal};
 use super::*;
+use crate::mesh::Form;
 
 const GENERATION: Generation = 7;
 const ALL: BucketSet = BucketSet(!0);
@@ -155,22 +156,18 @@ fn comparison_sends_each_side_only_the_records_that_it_lacks() {
         records.accept(at(0), Some(GENERATION), more.clone()).unwrap();
     }
     let wanted = (only_theirs.envelope.origin.clone(), RecordKind::Node);
-    let all = |records: &Records| records.digest(Form::Named, ALL, 0, 1 << 20).1;
-    let (lacked, want) = ours.compare(Mono(0), Form::Named, ALL, &all(&theirs), 1 << 20);
+    let all = |records: &Records| records.digest(ALL, 0, 1 << 20).1;
+    let (lacked, want) = ours.compare(Mono(0), ALL, &all(&theirs), 1 << 20);
     assert_eq!((lacked, &want), (vec![only_ours.clone()], &vec![wanted]));
     assert_eq!(theirs.take(Mono(0), &want, 1 << 20), [only_theirs]);
-    assert_eq!(ours.compare(Mono(0), Form::Named, ALL, &all(&theirs), 10).0, [], "nothing fits");
-    assert_eq!(ours.compare(Mono(0), Form::Named, ALL, &all(&ours), 1 << 20), (vec![], vec![]));
+    assert_eq!(ours.compare(Mono(0), ALL, &all(&theirs), 10).0, [], "nothing fits");
+    assert_eq!(ours.compare(Mono(0), ALL, &all(&ours), 1 << 20), (vec![], vec![]));
 
-    let differing = ours.summary(Form::Named).differing(&theirs.summary(Form::Named).buckets());
-    let (buckets, digest) = theirs.digest(Form::Named, differing, 0, 1 << 20);
+    let differing = ours.summary().differing(&theirs.summary().buckets());
+    let (buckets, digest) = theirs.digest(differing, 0, 1 << 20);
     assert_eq!(buckets, differing);
-    assert_eq!(ours.compare(Mono(0), Form::Named, buckets, &digest, 1 << 20), (vec![only_ours.clone()], want));
-    assert_eq!(
-        ours.compare(Mono(0), Form::Named, BucketSet(0), &[], 1 << 20),
-        (vec![], vec![]),
-        "nothing was compared"
-    );
+    assert_eq!(ours.compare(Mono(0), buckets, &digest, 1 << 20), (vec![only_ours.clone()], want));
+    assert_eq!(ours.compare(Mono(0), BucketSet(0), &[], 1 << 20), (vec![], vec![]), "nothing was compared");
 }
 
 #[test]
@@ -183,7 +180,7 @@ fn digest_too_large_for_one_message_is_sent_bucket_by_bucket() {
     let mut listed = BTreeSet::new();
     let mut covered = BucketSet::default();
     for first in (0..BUCKETS).step_by(4) {
-        let (buckets, digest) = records.digest(Form::Named, ALL, first, 400);
+        let (buckets, digest) = records.digest(ALL, first, 400);
         assert!(buckets.0 & 1 << first != 0, "the digest starts at the given bucket");
         let bytes: usize = digest.iter().map(|entry| entry.origin.as_str().len() + 12).sum();
         assert!(bytes <= 400, "{bytes}");
@@ -200,19 +197,19 @@ fn summary_covers_exactly_the_unexpired_records() {
     let one = cluster.node(0);
     let other = cluster.node(1);
     let mut records = cluster.records();
-    let empty = records.summary(Form::Named).clone();
+    let empty = records.summary().clone();
     records.accept(at(0), Some(GENERATION), one.1.clone()).unwrap();
-    let with_one = records.summary(Form::Named).clone();
+    let with_one = records.summary().clone();
     assert_ne!(with_one, empty);
     records.accept(at(0), Some(GENERATION), other.1.clone()).unwrap();
     records.drop_origin(&other.1.envelope.origin);
-    assert_eq!(*records.summary(Form::Named), with_one);
+    assert_eq!(*records.summary(), with_one);
     let newer = signed(&one.0, 0, RecordKind::Node, one.1.envelope.body.0.clone());
     let newer = resigned(&one.0, Envelope { seq: 2, ..newer.envelope });
     records.accept(at(0), Some(GENERATION), newer).unwrap();
-    assert_ne!(*records.summary(Form::Named), with_one);
+    assert_ne!(*records.summary(), with_one);
     records.expire(at(60_000).mono);
-    assert_eq!(*records.summary(Form::Named), empty);
+    assert_eq!(*records.summary(), empty);
 }
 
 #[test]
@@ -227,7 +224,7 @@ fn response_always_fits_its_message_and_wants_keys_first() {
         seqs: seqs.clone(),
     };
     let digest: Vec<_> = (0..MAX_ORIGINS).map(longest).collect();
-    let (lacked, want) = records.compare(Mono(0), Form::Named, ALL, &digest, 1 << 20);
+    let (lacked, want) = records.compare(Mono(0), ALL, &digest, 1 << 20);
     assert_eq!(lacked, []);
     assert!(want.len() > 900 && want.iter().all(|(_, kind)| *kind == RecordKind::Node), "{}", want.len());
     let member = Member {

@@ -1,9 +1,9 @@
-//! The positional wire types that 0.1 agents read, in this exact field order. They must never change, and tests pin
-//! their bytes.
+//! The positional wire types. Running agents and stored journals depend on this exact field order, so tests pin their
+//! bytes.
 //!
 //! When a model type gains a field or variant, do not add it here. The conversions will fail to compile, which forces
-//! you to choose what to send to a 0.1 agent and what to assume about one. Between newer agents, the new data travels
-//! in a [`HostRecord`](seam_types::model::HostRecord).
+//! you to choose what to send and what to assume. Send the new data in a
+//! [`HostRecord`](seam_types::model::HostRecord).
 
 use seam_types::codec::Wire;
 use seam_types::model::{
@@ -139,11 +139,11 @@ mirror!(
     Extent = Extent { offset: u64, bytes: u64 }
 );
 
-/// Maximum length of a request id that 0.1 agents read.
+/// Maximum length of a request id inside a call.
 pub const MAX_REQUEST: usize = 128;
 
-/// A request id, shortened with a hash if it is too long for 0.1 agents. For newer agents, the full id is appended
-/// after the encoded call.
+/// A request id, shortened with a hash if it is longer than [`MAX_REQUEST`]. The full id is then appended after the
+/// encoded call.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Request(RequestId);
 

@@ -54,7 +54,7 @@ fn positional_message_bytes_are_pinned() {
     assert_eq!(encode(&entries).unwrap(), [&[1, 1, 3][..], &member, &[8, 1, 1, b'p', 5, 1, 0, 1]].concat());
 }
 
-/// Records that use every field that 0.1 agents read.
+/// Records that use every field of the positional form.
 fn sample_records() -> (NodeRecord, LoadRecord, PathsRecord) {
     let rail = |backend| RailRecord {
         name: "r0".parse().unwrap(),

@@ -93,9 +93,9 @@ mod tests {
         LongestLease { ttl_ms, fence_max_ms }
     }
 
-    /// Version 0.1 reads the marker after a rollback, so it must have exactly two numbers.
+    /// The last release reads the marker after a rollback, so it must have exactly two numbers.
     #[test]
-    fn marker_format_matches_the_first_release() {
+    fn marker_format_matches_the_stored_fixture() {
         let stored = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/release-57d8bda/data_dir");
         assert_eq!(LeaseMarker::in_dir(&stored).longest_lease(), Some(longest(16_384, 30_000)));
         let dir = tempfile::tempdir().unwrap();

@@ -8,7 +8,7 @@ use seam_cores::mesh::Input;
 use seam_types::model::NodeName;
 use tokio::sync::oneshot;
 
-use super::frames::{StreamError, kind_of, read_bytes, sync_limit, with_timeout, write_message, write_request};
+use super::frames::{Kind, StreamError, read_bytes, sync_limit, with_timeout, write_message, write_request};
 use super::message::Message;
 use super::peers::Peers;
 use super::stats::{MeshStats, TrafficKind};
@@ -45,12 +45,12 @@ async fn attempt(
     let (connection, mut send, mut receive) = with_timeout(async {
         let connection = peers.to(to, addr).await?;
         let (mut send, receive) = connection.quinn().open_bi().await.map_err(StreamError::broken)?;
-        write_request(&mut send, kind_of(&bytes), &bytes).await?;
+        write_request(&mut send, Kind::Named, &bytes).await?;
         Ok((connection, send, receive))
     })
     .await?;
     stats.sent(TrafficKind::Sync, bytes.len());
-    let reply = read_bytes(&mut receive, sync_limit(kind_of(&bytes))).await?;
+    let reply = read_bytes(&mut receive, sync_limit(Kind::Named)).await?;
     stats.received(TrafficKind::Sync, reply.len());
 
     let (push, more) = oneshot::channel();

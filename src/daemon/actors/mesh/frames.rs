@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use seam_cores::mesh::{Form, MAX_NAMED_SYNC, MAX_SYNC, first};
+use seam_cores::mesh::{MAX_NAMED_SYNC, MAX_SYNC, first};
 use seam_io::net::frame::{FrameError, put_frame, read_frame, write_frame};
 use seam_types::codec::{self, Wire};
 use seam_types::model::{Generation, LeaseCall, LeaseCallReply, LeaseReply, NodeName};
@@ -18,23 +18,15 @@ pub(super) const MESSAGE_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Hello = 1,
+    /// An exchange in the positional form, which the last release opens after a named one has failed.
     Sync = 2,
     Lease = 3,
     /// See [`super::requests`].
     Json = 4,
-    /// Like [`Sync`](Self::Sync), but the messages are encoded with field names. Agents of version 0.1 close such a
-    /// stream.
+    /// Like [`Sync`](Self::Sync), but the messages are encoded with field names.
     Named = 5,
     /// See [`super::shared_stream`].
     SharedStream = 6,
-}
-
-/// The stream kind that matches an exchange message's encoding.
-pub(super) fn kind_of(message: &[u8]) -> Kind {
-    match Form::of(message) {
-        Form::First => Kind::Sync,
-        Form::Named => Kind::Named,
-    }
 }
 
 impl Kind {
@@ -127,7 +119,7 @@ pub(super) async fn read_message<T: Wire>(stream: &mut (impl AsyncRead + Unpin))
 }
 
 /// Encodes a lease call as a request, and returns it with the call's size. An overlong request ID is shortened in the
-/// first frame and sent in full in a second one, which agents of version 0.1 do not read.
+/// first frame and sent in full in a second one.
 pub(super) fn lease_call(call: &LeaseCall) -> Result<(Vec<u8>, usize), StreamError> {
     let message = codec::encode(&first::Call::from(call.clone())).map_err(StreamError::broken)?;
     let mut bytes = encode_request(Kind::Lease, &message)?;
@@ -302,7 +294,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn long_request_id_is_compatible_with_the_first_release() {
+    async fn a_long_request_id_follows_in_a_second_frame() {
         let ask = |name: &str| {
             LeaseCall::Ask(LeaseAsk {
                 holder: NodeName::new("p0").unwrap(),
@@ -320,10 +312,10 @@ mod tests {
             let mut stream = &sent[..];
             assert_eq!(read_kind(&mut stream).await.unwrap(), Kind::Lease);
 
-            let mut first_release = stream;
-            let LeaseCall::Ask(read) = read_message::<Call>(&mut first_release).await.unwrap().into() else { panic!() };
+            let mut rest = stream;
+            let LeaseCall::Ask(read) = read_message::<Call>(&mut rest).await.unwrap().into() else { panic!() };
             assert_eq!(read.request_id.as_str().len(), length.min(128));
-            assert_eq!(first_release.is_empty(), length <= 128);
+            assert_eq!(rest.is_empty(), length <= 128);
 
             assert_eq!(read_call(&mut stream).await.unwrap().0, call);
         }

@@ -74,9 +74,9 @@ mod tests {
         }
     }
 
-    /// Version 0.1 reads the file after a rollback.
+    /// The last release reads the file after a rollback.
     #[test]
-    fn file_format_matches_the_first_release() {
+    fn file_format_matches_the_stored_fixture() {
         let stored = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/release-57d8bda/data_dir").join(FILE);
         let dir = tempfile::tempdir().unwrap();
         std::fs::copy(&stored, dir.path().join(FILE)).unwrap();

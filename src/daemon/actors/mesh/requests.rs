@@ -1,8 +1,7 @@
-//! Extensible RPCs between agents, for everything that the protocol of version 0.1 lacks. A stream carries one JSON
+//! Extensible RPCs between agents, for everything but gossip and leases. A stream carries one JSON
 //! request frame and any number of response frames.
 //!
-//! An agent that does not know this stream kind closes only that stream. An agent that does not know the request closes
-//! the stream without a response.
+//! An agent that does not know the request closes the stream without a response.
 
 use std::sync::Arc;
 

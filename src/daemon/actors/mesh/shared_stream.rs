@@ -8,8 +8,7 @@
 //! server ◀── kind │ number, frame: the response, empty on failure │ …
 //! ```
 //!
-//! An agent that does not support the shared stream closes it without echoing the kind. Calls to such an agent, and
-//! calls beyond the stream's limits, use their own streams.
+//! A call uses its own stream if the shared stream is not open, or if the call is beyond that stream's limits.
 
 use std::collections::HashMap;
 use std::io;

@@ -105,7 +105,7 @@ async fn starting_node_reads_the_clock_of_its_seed() {
 }
 
 #[tokio::test]
-async fn calls_share_a_stream_only_if_the_peer_supports_it() {
+async fn calls_share_a_stream_only_while_the_peer_keeps_it_open() {
     for has_shared_streams in [true, false] {
         let dir = tempfile::tempdir().unwrap();
         let other = endpoint(dir.path(), "b");

@@ -2,8 +2,7 @@
 //!
 //! A query is an empty probe, followed by the length of a period in microseconds, as a u32. All numbers are
 //! little-endian. The response is the empty echo and two u32 values for that period: the microseconds for which the
-//! responder was stalled, and the number of bulk probes that it served for other hosts. Earlier releases see an
-//! ordinary probe, and send only the echo.
+//! responder was stalled, and the number of bulk probes that it served for other hosts.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
@@ -118,7 +117,7 @@ pub(super) async fn query(dialer: &Dialer, peer: &Peer, start: Instant, deadline
     let exchange = async |connection| {
         let (mut out, mut incoming) = open(&peer.node, &connection).await?;
         send_message(&peer.node, &mut out, &request).await?;
-        // Fails if an earlier release has already ended the stream.
+        // Only the response shows whether the query has succeeded.
         let _ = out.write_all(&micros(start.elapsed()).to_le_bytes()).await;
         out.done();
         let reply: Reply = read_message(&peer.node, &mut incoming).await?;

@@ -183,7 +183,7 @@ impl Playback {
 
 fn arrival(LogFile { header, .. }: LogFile<'_>, now: Now, input: &Input) -> Option<Request> {
     let Input::Begin { request, name, demand, class, workload, limits, .. } = input else { return None };
-    // Logs written by Seam 0.6 or earlier record only a class's priority, so fall back to the default limits.
+    // If the input has only the class's priority, use that priority's default limits.
     let limits = limits.unwrap_or_else(|| class.default_limits());
     let kind = if limits.is_strict() { "strict" } else { "tolerant" };
     let class = class_with(workload.clone().or_else(|| kind.parse().ok())?, limits);
