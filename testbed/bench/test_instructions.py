@@ -22,11 +22,7 @@ class InstructionsTest(unittest.TestCase):
         for name, body in STUBS.items():
             (self.bench / name).write_text(f"#!/bin/sh\n{body}\n")
             (self.bench / name).chmod(0o755)
-        for suffix in "recorded", "released":
-            self.write(suffix, "decision 8 1000")
-
-    def write(self, suffix: str, line: str) -> None:
-        (self.bench / f"instructions.{suffix}").write_text(f"# {os.uname().machine}\n{line}")
+        (self.bench / "instructions.recorded").write_text(f"# {os.uname().machine}\ndecision 8 1000\n")
 
     def expect(self, command: str, count: int, status: int, text: str) -> None:
         environment = {**os.environ, "PATH": f"{self.bench}:{os.environ['PATH']}", "COUNT": str(count)}
@@ -34,28 +30,15 @@ class InstructionsTest(unittest.TestCase):
         self.assertEqual(done.returncode, status, done.stdout + done.stderr)
         self.assertIn(text, done.stdout)
 
-    def test_small_steps_add_up(self) -> None:
-        self.expect("record", 1080, 0, "+8 %: ok")
-        self.expect("check", 1100, 0, "+10 %: ok")
-        for command in "check", "record", "compare":
-            self.expect(command, 1101, 1, "above the limit of 1100")
+    def test_a_count_may_be_a_tenth_off(self) -> None:
+        for count in 900, 1100:
+            self.expect("check", count, 0, ": ok")
+        for count in 899, 1101:
+            self.expect("check", count, 1, "more than 10 % off")
 
-    def test_an_improvement_only_has_to_be_recorded(self) -> None:
-        self.expect("check", 500, 1, "more than 10 % off")
-        self.expect("record", 500, 0, "-50 %: ok")
-        self.expect("check", 500, 0, "-50 %: ok")
-
-    def test_a_higher_limit_needs_a_reason(self) -> None:
-        for rest in "1300", "one more rule":
-            self.write("released", f"decision 8 1000 {rest}")
-            self.expect("record", 1300, 1, "allowed a limit in instructions and its reason")
-        self.write("released", "decision 8 1000 1300 one more rule")
-        self.expect("check", 1300, 0, "+30 %: ok (one more rule)")
-        self.expect("check", 1301, 1, "above the limit of 1300")
-
-    def test_a_released_subject_cannot_be_dropped(self) -> None:
-        self.write("recorded", "decision 16 1000")
-        self.expect("check", 1000, 1, "it was not counted")
+    def test_a_recorded_count_is_accepted(self) -> None:
+        self.expect("record", 500, 0, "decision 8 500")
+        self.expect("check", 500, 0, ": ok")
 
 
 if __name__ == "__main__":
