@@ -144,11 +144,10 @@ pub(crate) struct RouteRpc {
     /// Include the full decision record in the response.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub(crate) with_record: bool,
-    /// The gateway's cost of the request on each decode host. Agents of 0.2 ignore it.
-    #[serde(default, skip_serializing_if = "Costs::is_empty")]
+    /// The cost of the request on each decode host. It is not sent: the agent derives it from `forecast`.
+    #[serde(skip)]
     pub(crate) costs: Costs,
-    /// The gateway's forecast for the request. Agents of 0.7 and later use it instead of `exclude` and `costs`, which
-    /// older agents still read.
+    /// The gateway's forecast for the request. An agent with the profile `mesh` uses it instead of `exclude`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) forecast: Option<Forecast>,
 }
@@ -205,12 +204,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn costs_are_optional_and_unknown_fields_are_skipped() {
+    fn absent_fields_stay_absent_and_unknown_fields_are_skipped() {
         let again = |more: &str| {
             let text = format!(r#"{{"ask":"route","workload":"batch","kv_bytes":1,"request_id":"r"{more}}}"#);
             (serde_json::to_string(&serde_json::from_str::<Rpc>(&text).unwrap()).unwrap(), text)
         };
-        for more in ["", r#","costs":[["d0",80],["d1",50]]"#] {
+        for more in ["", r#","exclude":["d0","d1"]"#] {
             let (written, read) = again(more);
             assert_eq!(written, read);
         }

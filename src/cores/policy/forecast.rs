@@ -123,8 +123,8 @@ impl Forecast {
         self.hosts.get(at).map(|(_, estimate)| estimate)
     }
 
-    /// Returns the cost of each available host, in milliseconds, for agents older than Seam 0.7. The costs ignore the
-    /// limit on the propagation risk score (PRS), because those agents apply their own limit.
+    /// Returns the cost of each available host, in milliseconds. The costs ignore the limit on the propagation risk
+    /// score (PRS), because the agent applies its own limit.
     #[must_use]
     pub fn costs(&self) -> Vec<(NodeName, u32)> {
         let limits = self.limits();

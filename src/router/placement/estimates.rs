@@ -10,14 +10,11 @@ use super::pick::Pick;
 use super::search::Search;
 use crate::engines::{Endpoint, EndpointId, Engine};
 use crate::health::{EndpointHealth, Problem};
-use crate::paths::{Needs, PathCondition};
+use crate::paths::Needs;
 
 pub(crate) struct HostEstimate<'a> {
     pub(crate) host: &'a NodeName,
     pub(crate) estimate: PathEstimate,
-    /// The cost to send to agents older than Seam 0.7. Those agents are offered a path only if its condition (clear,
-    /// suspect or gray) matches that of the path that the router would choose.
-    pub(crate) offered_ms: Option<u32>,
 }
 
 fn millis(us: u64) -> u32 {
@@ -41,14 +38,11 @@ impl<'a> Placer<'a> {
                 && (!needs_session || rank.has_default_limit || rank.has_session(admission))
                 && (!is_copy || rank.makes_progress())
         };
-        let state = |decode: &Engine| self.state_between(search.prefill, decode);
-        let (wanted, own_ms) =
-            own_choice.map_or((PathCondition::Clear, 0), |it| (state(it.engine), millis(it.cost.total_us())));
         let mut all = Vec::new();
         for engine in self.engines.iter().filter(|it| it.has_role(Role::Decode)) {
             let is_candidate = candidates.next_if(|it| it.engine.id == engine.id).is_some();
             let Some(agent) = &engine.agent else { continue };
-            let mut estimate = match engine.live_agent() {
+            let estimate = match engine.live_agent() {
                 Some(_) if is_candidate => self.estimate(search, engine, best, &is_open).1,
                 Some(_) if engine.verdict() == EndpointHealth::Usable => {
                     self.unavailable(search, engine, Unavailable::Incompatible)
@@ -56,14 +50,7 @@ impl<'a> Placer<'a> {
                 Some(_) => self.unavailable(search, engine, cause(search, engine, engine.verdict())),
                 None => self.unavailable(search, engine, Unavailable::Unknown),
             };
-            let mut offered_ms = self.cost_for(&estimate, &search.excluded.limits);
-            // Offer an older agent only the engines whose path is in the same condition as the path of the router's own
-            // choice. If this leaves out an engine that is cheaper than that choice, mark the engine as full. Only the
-            // router knows that the engine's queue is at its limit.
-            if offered_ms.take_if(|_| state(engine) != wanted).is_some_and(|ms| ms < own_ms) {
-                estimate.unavailable = Some(Unavailable::Full);
-            }
-            all.push(HostEstimate { host: &agent.host, estimate, offered_ms });
+            all.push(HostEstimate { host: &agent.host, estimate });
         }
         all
     }

@@ -32,26 +32,24 @@ impl Placer<'_> {
     pub(crate) fn placement_query(self, search: DecodeSearch<'_>, best: Option<&Pick<'_>>) -> PlacementQuery {
         let mut hosts = self.host_estimates(search, best);
         let unknown = PathEstimate { unavailable: Some(Unavailable::Unknown), ..PathEstimate::default() };
-        hosts.extend(self.engines.unreported_hosts.iter().map(|host| HostEstimate {
-            host,
-            estimate: unknown,
-            offered_ms: None,
-        }));
-        let order = |it: &HostEstimate<'_>| {
-            (it.offered_ms.is_none(), self.cost_for(&it.estimate, &search.excluded.limits).unwrap_or(u32::MAX))
-        };
-        hosts.sort_unstable_by(|a, b| a.host.cmp(b.host).then_with(|| order(a).cmp(&order(b))));
-        hosts.dedup_by_key(|it| it.host);
-        let exclude = hosts.iter().filter(|it| it.offered_ms.is_none()).map(|it| it.host.clone());
-        let costs = hosts.iter().filter_map(|it| Some((it.host.clone(), it.offered_ms?)));
+        hosts.extend(self.engines.unreported_hosts.iter().map(|host| HostEstimate { host, estimate: unknown }));
+        let mut hosts = Vec::from_iter(
+            hosts.into_iter().map(|it| (it.host, self.cost_for(&it.estimate, &search.excluded.limits), it.estimate)),
+        );
+        // Of a host's several engines, keep the cheapest one that is available.
+        hosts.sort_unstable_by_key(|&(host, cost_ms, _)| (host, cost_ms.is_none(), cost_ms));
+        hosts.dedup_by_key(|(host, ..)| *host);
+        let exclude = hosts.iter().filter(|(_, cost_ms, _)| cost_ms.is_none()).map(|&(host, ..)| host.clone());
+        let cheapest = hosts.iter().filter_map(|&(host, cost_ms, _)| Some((cost_ms?, host))).min();
         // If there are too many hosts for one query, leave out the unavailable ones. That changes nothing, because an
         // agent never chooses a host for which it has no estimate.
-        let listed = hosts.iter().filter(|it| hosts.len() <= MAX_QUERY_HOSTS || it.estimate.unavailable.is_none());
+        let listed =
+            hosts.iter().filter(|(.., estimate)| hosts.len() <= MAX_QUERY_HOSTS || estimate.unavailable.is_none());
         PlacementQuery {
             kv_bytes: self.engines.kv_bytes(search.demand),
-            estimates: listed.take(MAX_QUERY_HOSTS).map(|it| (it.host.clone(), it.estimate)).collect(),
+            estimates: listed.take(MAX_QUERY_HOSTS).map(|&(host, _, estimate)| (host.clone(), estimate)).collect(),
             exclude: exclude.take(MAX_QUERY_HOSTS).collect(),
-            costs: costs.take(MAX_QUERY_HOSTS).collect(),
+            cheapest: cheapest.map(|(_, host)| host.clone()),
         }
     }
 

@@ -10,9 +10,8 @@ pub struct PlacementQuery {
     pub kv_bytes: u64,
     /// The estimate for each decode host's best endpoint. Sorted by host; at most 1,000.
     pub estimates: Vec<(NodeName, PathEstimate)>,
-    /// For agents older than Seam 0.7: the hosts that have no suitable endpoint, or whose path is in a different
-    /// condition from the best path. Sorted.
+    /// The hosts that have no suitable endpoint, for agents whose profile ignores `estimates`. Sorted.
     pub exclude: Vec<NodeName>,
-    /// For agents older than Seam 0.7: the cost on each host that is not in `exclude`, in milliseconds. Sorted by host.
-    pub costs: Vec<(NodeName, u32)>,
+    /// The available host with the lowest cost, which a replay chooses in the agent's place.
+    pub cheapest: Option<NodeName>,
 }

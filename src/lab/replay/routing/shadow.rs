@@ -148,7 +148,6 @@ impl Run<'_> {
 
 /// Picks the decode host with the lowest cost, as an agent would if all of its paths were healthy.
 fn cheapest(query: &PlacementQuery) -> Result<Placement, NoPlacement> {
-    let hosts = query.costs.iter().filter(|(host, _)| !query.exclude.contains(host));
-    let (node, _) = hosts.min_by_key(|(_, cost)| *cost).ok_or_else(|| NoPlacement::Refused(String::new()))?;
+    let node = query.cheapest.as_ref().ok_or_else(|| NoPlacement::Refused(String::new()))?;
     Ok(Placement { node: node.clone(), lease: None, decision: None, why: String::new() })
 }
