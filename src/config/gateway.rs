@@ -77,7 +77,7 @@ pub struct GatewayConfig {
     #[serde(default, skip_serializing_if = "is_default")]
     pub allow_worker_changes: bool,
     /// Whether the gateway's own Unix user and root may do so from this host.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub allow_local_worker_changes: bool,
     /// Models that are treated as known even while no engine lists them.
     #[serde(default, skip_serializing_if = "is_default")]

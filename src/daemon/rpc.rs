@@ -1,5 +1,5 @@
-//! Agent-to-agent RPCs added after version 0.1, encoded as JSON. For version skew, unknown fields are skipped, missing
-//! fields take defaults, and an unknown RPC gets no response.
+//! Agent-to-agent RPCs, encoded as JSON. For version skew, unknown fields are skipped, missing fields take
+//! defaults, and an unknown RPC gets no response.
 
 pub(crate) mod client;
 pub(crate) mod gray_pair;
@@ -9,7 +9,6 @@ use std::ops::Not;
 use std::sync::Arc;
 use std::time::Duration;
 
-use seam_cores::health::Handover;
 use seam_cores::policy::Costs;
 use seam_cores::policy::forecast::Forecast;
 use seam_cores::policy::objections::Objection;
@@ -45,16 +44,11 @@ pub(crate) enum Rpc {
     Cancel { request_id: RequestId },
     /// Reports that the requests of these leases have reached this decode host's engine: [`Ack`].
     Begun { leases: Vec<LeaseId> },
-    /// Reports the timings of KV transfers from this prefill host to decode hosts: [`Ack`]. Only gateways up to version
-    /// 0.5 send this RPC.
-    Handovers { to: Vec<(NodeName, Handover)> },
-    /// Reports all pairs of this prefill host that a gateway considers gray: [`Ack`]. Agents of 0.5 do not know this
-    /// RPC.
+    /// Reports all pairs of this prefill host that a gateway considers gray: [`Ack`].
     GrayPairs { gateway: NodeName, pairs: Vec<GrayPair> },
     /// Reports all decode hosts on which a request from this host may get wrong output: [`Ack`].
     WrongOutput { gateway: NodeName, hosts: Vec<NodeName> },
-    /// This decode host's KV ports: [`PortsResponse`](kv_ports::PortsResponse). Agents of 0.5 know
-    /// neither this RPC nor the next.
+    /// This decode host's KV ports: [`PortsResponse`](kv_ports::PortsResponse).
     KvPorts(PortsRequest),
     /// A queue pair for RDMA probes: [`ConnectResponse`](kv_ports::ConnectResponse).
     KvConnect(ConnectRequest),
@@ -69,11 +63,8 @@ pub(crate) enum Rpc {
         #[serde(default)]
         hash_version: u32,
     },
-    /// This gateway's polls of its direct engines, as a stream. Agents of 0.3 do not know this RPC.
+    /// This gateway's polls of its direct engines, as a stream.
     Polls,
-    /// The RPC with which older gateways ask for the prefix index of an engine with one rank. They hash prefixes
-    /// differently, so the response is always empty.
-    Cached,
     /// Asks for the prefix index that this gateway keeps for one rank of the engine named `node`. The response lists
     /// each block with its tokens.
     CachedOnRank {
@@ -95,16 +86,15 @@ pub(crate) enum Rpc {
     /// The orders to share with peers, each with its remaining milliseconds.
     Orders,
     /// Announces whether the calling host has a local drain. The response is an [`Ack`], which holds 1 if the
-    /// announcement ends such a drain. Agents of 0.6 do not know this RPC.
+    /// announcement ends such a drain.
     LocalDrain { host: NodeName, generation: Generation, is_on: bool },
     /// Moves the streams of a drained host or engine to other engines: [`Ack`], with 1 if the agent has a gateway and 0
-    /// if not. Agents of 0.2 do not know this RPC.
+    /// if not.
     Evacuate { host: NodeName },
     /// This gateway's traffic: a [`GatewayTraffic`](seam_findings::traffic::GatewayTraffic), or null if the agent
-    /// has no gateway. Agents of 0.2 do not know this RPC.
+    /// has no gateway.
     Traffic(TrafficQuery),
-    /// This gateway's pairs of engines, or the ranks of one pair: [`Pairs`](seam_findings::pairs::Pairs). Agents
-    /// of 0.6 do not know this RPC.
+    /// This gateway's pairs of engines, or the ranks of one pair: [`Pairs`](seam_findings::pairs::Pairs).
     Pairs { ranks_of: Option<(NodeName, NodeName)> },
 }
 
@@ -113,11 +103,7 @@ impl Rpc {
     pub(crate) fn is_brief(&self) -> bool {
         match self {
             Self::Route(rpc) => !rpc.with_record,
-            Self::Renew { .. }
-            | Self::Release { .. }
-            | Self::Cancel { .. }
-            | Self::Begun { .. }
-            | Self::Handovers { .. } => true,
+            Self::Renew { .. } | Self::Release { .. } | Self::Cancel { .. } | Self::Begun { .. } => true,
             Self::Engine
             | Self::GrayPairs { .. }
             | Self::WrongOutput { .. }
@@ -126,7 +112,6 @@ impl Rpc {
             | Self::Pulls { .. }
             | Self::News { .. }
             | Self::Polls
-            | Self::Cached
             | Self::CachedOnRank { .. }
             | Self::Requests { .. }
             | Self::Report
@@ -164,11 +149,10 @@ pub(crate) struct RouteRpc {
     /// Include the full decision record in the response.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub(crate) with_record: bool,
-    /// The gateway's cost of the request on each decode host. Agents of 0.2 ignore it.
-    #[serde(default, skip_serializing_if = "Costs::is_empty")]
+    /// The cost of the request on each decode host. It is not sent: the agent derives it from `forecast`.
+    #[serde(skip)]
     pub(crate) costs: Costs,
-    /// The gateway's forecast for the request. Agents of 0.7 and later use it instead of `exclude` and `costs`, which
-    /// older agents still read.
+    /// The gateway's forecast for the request. An agent with the profile `mesh` uses it instead of `exclude`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) forecast: Option<Forecast>,
 }
@@ -183,7 +167,7 @@ pub(crate) struct RouteResponse {
     pub(crate) lease: Option<LeaseId>,
     pub(crate) ttl_ms: u64,
     /// The agent's objections to decode hosts. They are set if the agent chose no host, or chose one that is not the
-    /// cheapest by the gateway's costs. Agents before 0.6 never set them.
+    /// cheapest by the gateway's costs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) objections: Option<Vec<(NodeName, Objection)>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -225,12 +209,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn costs_are_optional_and_unknown_fields_are_skipped() {
+    fn absent_fields_stay_absent_and_unknown_fields_are_skipped() {
         let again = |more: &str| {
             let text = format!(r#"{{"ask":"route","workload":"batch","kv_bytes":1,"request_id":"r"{more}}}"#);
             (serde_json::to_string(&serde_json::from_str::<Rpc>(&text).unwrap()).unwrap(), text)
         };
-        for more in ["", r#","costs":[["d0",80],["d1",50]]"#] {
+        for more in ["", r#","exclude":["d0","d1"]"#] {
             let (written, read) = again(more);
             assert_eq!(written, read);
         }

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use seam_cores::health::{Handover, Thresholds};
+use seam_cores::health::Thresholds;
 use seam_cores::policy::limits::Limits;
 use seam_cores::policy::objections::Objection;
 use seam_engines::{EngineStatus, Incarnation};
@@ -53,8 +53,7 @@ pub enum Input {
     /// The notes about engines that the gateway stored before its restart.
     StoredNotes(EngineNotes),
     /// The reasons why an agent has passed over decode hosts for a request. This input is sent before the result that
-    /// carries the agent's response. Agents before Seam 0.6 give no reasons, so a refusal from one of them rules out
-    /// all hosts.
+    /// carries the agent's response. A refusal without reasons rules out all hosts.
     Objections(u64, Vec<(NodeName, Objection)>),
     /// The gateway has checked an engine whose agent is gone, or has stopped reporting.
     Proof(EngineId, Proof),
@@ -71,13 +70,6 @@ pub enum Input {
     ConfiguredModels(BTreeSet<String>),
     /// The models of the mesh members whose engines are not up.
     MemberModels(BTreeSet<String>),
-    /// The result of a trial request, which only Seam 0.3 recorded.
-    Trial {
-        /// The endpoint.
-        endpoint: EndpointId,
-        /// Whether the endpoint responded before the timeout.
-        is_answered: bool,
-    },
     /// The result of an output check.
     Checked {
         /// The result.
@@ -107,15 +99,6 @@ pub enum Input {
     /// The prefix index that another gateway keeps for one endpoint. The fields are the engine's name, the rank, and
     /// the hash and token count of each block.
     PeerPrefixes(NodeName, u16, Vec<(u64, u64)>),
-    /// The time of a KV transfer between two engines, which only gateways up to Seam 0.5 recorded. It has no effect.
-    Transfer {
-        /// The name of the sending engine.
-        prefill: NodeName,
-        /// The name of the receiving engine.
-        decode: NodeName,
-        /// The transfer's duration and size.
-        handover: Handover,
-    },
     /// The progress of a test transfer, which no client waits for. The number identifies the test among those in
     /// flight.
     Test(u64, TestEvent),
@@ -145,7 +128,7 @@ pub enum Input {
         demand: RequestProfile,
         /// The request's priority.
         class: Class,
-        /// The name of the request's class, for replays. Logs from before Seam 0.7 have neither this nor `limits`.
+        /// The name of the request's class, for replays.
         #[serde(default)]
         workload: Option<WorkloadName>,
         /// The class's limits on its KV path.
@@ -421,7 +404,6 @@ impl Core for Router {
             Input::PodGone(socket) => fleet.engines.retire_pod(socket),
             Input::ConfiguredModels(models) => fleet.engines.catalog.configured = models,
             Input::MemberModels(models) => fleet.engines.catalog.of_members = models,
-            Input::Trial { endpoint, is_answered } => fleet.record_trial(now, endpoint, is_answered),
             Input::Checked { result, is_own } => fleet.record_check(&result, is_own),
             Input::CheckNow { engine, is_quick } => {
                 fleet.update_checks(|checker| checker.order_checks(engine.as_ref(), is_quick))
@@ -442,7 +424,6 @@ impl Core for Router {
             Input::KeyRejected(engine) => fleet.record_rejected_key(engine),
             Input::Peer(gateway, update) => fleet.apply_peer_update(&gateway, &update),
             Input::PeerPrefixes(engine, rank, blocks) => fleet.inherit_prefixes(&engine, rank, &blocks),
-            Input::Transfer { .. } => {}
             Input::Paused(pause) => fleet.update_paths(|paths, cx| paths.record_pause(cx, pause)),
             Input::Test(test, event) => fleet.record_test(test, event),
             Input::Overdue(request) => {

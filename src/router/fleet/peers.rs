@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use seam_cores::health::Handover;
 use seam_types::model::{NodeName, Role};
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +10,7 @@ use super::Fleet;
 use crate::cache::{BLOCKS_PER_SAMPLE, Blocks, PREFIX_HASH_VERSION, samples};
 use crate::engines::{Endpoint, EngineNotes, Engines, Work};
 use crate::health::{CheckMode, SharedCheck, SharedVerdict};
-use crate::paths::{SharedMember, SharedPair, SharedSample};
+use crate::paths::{SharedMember, SharedSample};
 use crate::placement::RecentPrompts;
 use crate::queue::Backlogs;
 
@@ -23,7 +22,7 @@ pub struct PeerUpdate {
     sent: Vec<(NodeName, Blocks)>,
     /// The definition of the hashes in `sent`.
     pub hash_version: u32,
-    /// The rank of each entry of `sent`. Gateways of Seam 0.2 do not track ranks, and send none.
+    /// The rank of each entry of `sent`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     sent_ranks: Vec<u16>,
     /// The work in flight on each engine. A total, not a delta, so a lost update causes no drift.
@@ -34,13 +33,6 @@ pub struct PeerUpdate {
     /// The requests queued in the gateway itself.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     backlogs: Backlogs,
-    /// The times of KV transfers, which only gateways up to Seam 0.5 send. The field remains so that routing logs from
-    /// those versions can be read.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    transfers: Vec<(NodeName, NodeName, Handover)>,
-    /// The verdicts on pairs that Seam 0.6 sends. This field also remains only for old routing logs.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub pairs: Vec<SharedPair>,
     /// The samples of KV transfers since the last update.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub samples: Vec<SharedSample>,
@@ -63,8 +55,7 @@ pub struct PeerUpdate {
     notes: EngineNotes,
 }
 
-/// `Eq` is part of the released API. It is sound because the floats come from clocks and from JSON, and so are never
-/// NaN.
+/// `Eq` is sound because the floats come from clocks and from JSON, and so are never NaN.
 impl Eq for PeerUpdate {}
 
 impl PeerUpdate {
@@ -141,12 +132,9 @@ impl Fleet {
         // An inherited verdict begins a cache epoch. The notes come second, so that this is not one beyond the peer's.
         self.engines.set_peer_notes(gateway, &update.notes);
         self.update_paths(|paths, cx| paths.adopt(cx, &update.samples, &update.members));
-        for (at, (name, blocks)) in update.sent.iter().enumerate() {
+        for ((name, blocks), rank) in update.sent.iter().zip(&update.sent_ranks) {
             let Some(engine) = self.engines.id_of(name).and_then(|id| self.engines.by_id_mut(id)) else { continue };
-            // If the peer names no rank, it has let the engine choose one. The rank is then known only if the engine
-            // has just one.
-            let rank = update.sent_ranks.get(at).copied().or((engine.endpoints.len() == 1).then_some(0));
-            if let Some(endpoint) = rank.and_then(|rank| engine.endpoints.get_mut(usize::from(rank))) {
+            if let Some(endpoint) = engine.endpoints.get_mut(usize::from(*rank)) {
                 // Stop counting these tokens as young here, because the peer counts them from now on.
                 samples(blocks).for_each(|(block, _)| endpoint.young.forget_if_idle(block));
                 endpoint.remember_prompt(blocks);

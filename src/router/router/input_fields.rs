@@ -49,14 +49,12 @@ impl Input {
             | Self::CacheFlushed(_)
             | Self::ConfiguredModels(_)
             | Self::MemberModels(_)
-            | Self::Trial { .. }
             | Self::Checked { .. }
             | Self::CheckNow { .. }
             | Self::TokenTime(..)
             | Self::Blamed(_)
             | Self::Unreachable(_)
             | Self::KeyRejected(_)
-            | Self::Transfer { .. }
             | Self::Test(..)
             | Self::Paused(_)
             | Self::PrefillDone(_)
@@ -124,7 +122,6 @@ impl Input {
             | Self::CacheFlushed(_)
             | Self::ConfiguredModels(_)
             | Self::MemberModels(_)
-            | Self::Trial { .. }
             | Self::Checked { .. }
             | Self::CheckNow { .. }
             | Self::TokenTime(..)
@@ -133,7 +130,6 @@ impl Input {
             | Self::KeyRejected(_)
             | Self::Peer(..)
             | Self::PeerPrefixes(..)
-            | Self::Transfer { .. }
             | Self::Test(..)
             | Self::Paused(_)
             | Self::LegEnded(..)
