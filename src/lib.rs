@@ -121,10 +121,3 @@ pub mod timeline {
 pub mod whatif {
     pub use seam_sim::whatif::{WhatIfError, decide_line};
 }
-
-/// Items that may change in any commit.
-#[cfg(feature = "agent")]
-#[doc(hidden)]
-pub mod unstable {
-    pub use seam_lab::replay::costs::gateway_costs;
-}

@@ -16,8 +16,7 @@ mod assessment;
 mod blame;
 mod candidate;
 mod core;
-mod costed;
-pub mod costs;
+mod costs;
 pub mod decide;
 mod demand;
 pub mod engine_transfer;
@@ -45,11 +44,11 @@ mod transfers;
 pub mod view;
 
 pub use self::core::{Policy, Settings};
-pub use costed::{CostedInput, CostedPolicy};
 pub use costs::Costs;
 pub use exclude::is_health_refusal;
 pub use messages::{Input, Output, Plan, RouteProblem, TransferProblem};
 pub use round::round4;
+pub use view::PathFault;
 
 #[cfg(test)]
 mod tests;

@@ -70,7 +70,7 @@ pub(super) async fn apply(parts: Arc<Parts>, executor: Arc<Executor>, config: wa
         };
         if paths != applied {
             applied.clone_from(&paths);
-            executor.report_gray_pairs(config.node.name.clone(), paths);
+            executor.report_gray_pairs(paths);
         }
     }
 }

@@ -27,8 +27,9 @@ use std::time::Duration;
 
 use seam_config::AgentConfig;
 use seam_cores::ledger;
+use seam_cores::policy::forecast::Forecast;
 use seam_cores::policy::record::DecisionRecord;
-use seam_cores::policy::{self, CostedInput, Costs, RouteProblem};
+use seam_cores::policy::{self, Costs, RouteProblem};
 use seam_io::transport::mock::Faults;
 use seam_types::api::{Done, RouteRequest};
 use seam_types::codec::normalize_integers;
@@ -120,7 +121,7 @@ impl Service {
             return self.forward_decision(request, traceparent).await;
         }
         inner.check_sends_kv(&request)?;
-        self.decide_here(request, traceparent, false, Costs::default()).await
+        self.decide_here(request, traceparent, false, Costs::default(), None).await
     }
 
     /// Decides among this host's own paths. With `in_any_case`, the least bad path is used when none is admissible,
@@ -131,6 +132,7 @@ impl Service {
         traceparent: Option<Arc<str>>,
         in_any_case: bool,
         costs: Costs,
+        forecast: Option<Arc<Forecast>>,
     ) -> Result<Arc<DecisionRecord>, ServiceError> {
         let inner = self.inner()?;
         if inner.closing.load(Ordering::Acquire) {
@@ -142,12 +144,11 @@ impl Service {
             None => inner.generate_id()?,
         };
         let make_input = move |key| {
-            let input = if in_any_case {
-                policy::Input::Serve { key, request_id, request, traceparent }
+            if in_any_case {
+                policy::Input::Serve { key, request_id, request, traceparent, costs, forecast }
             } else {
-                policy::Input::Route { key, request_id, request, traceparent }
-            };
-            CostedInput { input, costs }
+                policy::Input::Route { key, request_id, request, traceparent, costs, forecast }
+            }
         };
         let policy = inner.cores.policy.get().ok_or(ServiceError::ShuttingDown)?;
         let response = inner.policy_response(policy.request_cancellable(make_input).await)?;
@@ -315,7 +316,7 @@ impl ServiceInner {
         make_input: impl FnOnce(u64) -> policy::Input + Send + 'static,
     ) -> Result<PolicyResponse, ServiceError> {
         let policy = self.cores.policy.get().ok_or(ServiceError::ShuttingDown)?;
-        self.policy_response(policy.request(move |key| make_input(key).into()).await)
+        self.policy_response(policy.request(make_input).await)
     }
 
     fn policy_response(&self, response: Result<Option<PolicyResponse>, Full>) -> Result<PolicyResponse, ServiceError> {

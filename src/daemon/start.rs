@@ -8,7 +8,7 @@ use seam_config::{AgentConfig, ApiConfig, Config, Credentials, GatewayConfig};
 use seam_cores::health::HealthCore;
 use seam_cores::host::headroom::Headroom;
 use seam_cores::ledger::Ledger;
-use seam_cores::policy::{CostedPolicy, Policy};
+use seam_cores::policy::Policy;
 use seam_io::net::{NodeIdentity, ResetSecret, TlsError};
 use seam_types::core::Core as _;
 use seam_types::model::{Generation, HostEngine, HostRecord, NodeRecord, RailRecord};
@@ -193,16 +193,15 @@ pub(super) async fn start_cores(
     let clock = cores.clock;
     let cell = supervisor.get_cell();
     let policy = Policy::new(generation, settings::own(config, &own.rails), settings::policy(config));
-    let tape = cores.journal.get().and_then(journal::Journal::policy_input_log);
     let policy = Owner::spawn(
         cell.clone(),
         clock,
-        (CostedPolicy(policy), tape),
+        (policy, cores.input_log()),
         PolicyEffects::new(executor.clone()),
         MAILBOX_CAPACITY,
     )
     .await?;
-    policy.send(seam_cores::policy::Input::Peer { generation, record: Arc::new(own.clone()) }.into());
+    policy.send(seam_cores::policy::Input::Peer { generation, record: Arc::new(own.clone()) });
     let _ = cores.policy.set(policy);
     if let Some(ledger_settings) = settings::ledger(config, None) {
         let ledger = Ledger::new(config.node.name.clone(), generation, ledger_settings);

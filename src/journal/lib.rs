@@ -29,6 +29,7 @@ mod error;
 mod files;
 mod format1;
 mod frame;
+mod older;
 mod pack;
 mod read;
 pub mod routing;

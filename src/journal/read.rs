@@ -2,7 +2,6 @@
 
 use std::io::Read;
 
-use seam_cores::policy::Costs;
 use seam_types::codec::{self, Blob, CodecError};
 use serde::de::DeserializeOwned;
 
@@ -11,7 +10,7 @@ use super::frame::{FORMAT_1, Frames, read_prologue};
 use super::pack::Unpacker;
 use super::routing::RoutingEntry;
 use super::stored::Decoder;
-use super::{Damage, Entry, Header, JournalError, Skipped};
+use super::{Damage, Entry, Header, JournalError, Skipped, older};
 
 /// Reads one segment of any format, entry by entry, in memory bounded by one entry.
 pub struct Reader<R> {
@@ -117,11 +116,6 @@ impl<R: Read> Reader<R> {
         std::mem::take(&mut self.decoder.said)
     }
 
-    /// The gateway's cost estimates that were stored with the last step read.
-    pub fn take_costs(&mut self) -> Costs {
-        std::mem::take(&mut self.decoder.costs)
-    }
-
     fn read(&mut self) -> Result<Option<Entry>, Damage> {
         loop {
             let at = self.at();
@@ -136,7 +130,10 @@ impl<R: Read> Reader<R> {
                 }
             };
             // Entries of an unknown kind are skipped.
-            if let Some(entry) = entry.map_err(|source| Damage::Entry { at, source })? {
+            if let Some(mut entry) = entry.map_err(|source| Damage::Entry { at, source })? {
+                if !self.header.is_of_this_build() {
+                    older::faults::convert(&mut entry, &self.header.node);
+                }
                 return Ok(Some(entry));
             }
         }

@@ -7,7 +7,7 @@ use seam_cores::ledger::{self, Ledger, Stage};
 use seam_cores::mesh::{self, Member, MemberState, MeshCore, MeshEvent};
 use seam_cores::policy::overrides::OverrideTarget;
 use seam_cores::policy::record::DecisionRecord;
-use seam_cores::policy::{self, CostedInput, CostedPolicy, Policy};
+use seam_cores::policy::{self, Policy};
 use seam_types::codec;
 use seam_types::core::{Core, Now};
 use seam_types::model::{Generation, LeaseId, NodeName, PathId, PathState};
@@ -183,23 +183,6 @@ impl Taped for Policy {
             | policy::Output::Stop { .. }
             | policy::Output::Done { .. } => None,
         }
-    }
-}
-
-impl Taped for CostedPolicy {
-    const PART: Part = Policy::PART;
-
-    fn taped_snapshot(&self) -> Snapshot {
-        self.0.taped_snapshot()
-    }
-
-    /// Drops the gateway's costs, which the journal stores separately from the input.
-    fn taped_input(costed: CostedInput) -> Input {
-        Policy::taped_input(costed.input)
-    }
-
-    fn said(output: &policy::Output) -> Option<Said> {
-        Policy::said(output)
     }
 }
 

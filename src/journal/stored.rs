@@ -12,7 +12,7 @@ use seam_types::core::Now;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{Entry, Gap, Part, Said, Turn, Unknown};
+use super::{Entry, Gap, Part, Said, Turn, Unknown, older};
 
 /// The maximum number of distinct names under which skipped data is counted. Further names are counted as `others`.
 const MAX_NAMES: usize = 32;
@@ -37,10 +37,10 @@ pub(super) enum Stored<'a> {
         said: Vec<Piece<'a>>,
         #[serde(default, skip_serializing_if = "is_zero")]
         digest: u64,
-        /// The gateway's cost estimates, if this step is a request to the policy.
-        #[serde(default, skip_serializing_if = "Costs::is_empty")]
-        costs: Cow<'a, Costs>,
-        #[serde(default, skip_serializing_if = "Option::is_none")]
+        /// This field and the next are only read; see [`older::costs`].
+        #[serde(default, skip_serializing)]
+        costs: Costs,
+        #[serde(default, skip_serializing)]
         forecast: Option<Arc<Forecast>>,
     },
     Gap(Gap),
@@ -80,14 +80,9 @@ impl<'de: 'a, 'a> Deserialize<'de> for Piece<'a> {
     }
 }
 
-/// Appends the encoded entry to `bytes`. For a snapshot, only the head is appended, without the core's state. `costs`
-/// are stored only if the entry is a step. `pieces` is a scratch buffer, and is overwritten.
-pub(super) fn append(
-    entry: &Entry,
-    costs: &Costs,
-    pieces: &mut Vec<u8>,
-    bytes: &mut Vec<u8>,
-) -> Result<(), CodecError> {
+/// Appends the encoded entry to `bytes`. For a snapshot, only the head is appended, without the core's state.
+/// `pieces` is a scratch buffer, and is overwritten.
+pub(super) fn append(entry: &Entry, pieces: &mut Vec<u8>, bytes: &mut Vec<u8>) -> Result<(), CodecError> {
     pieces.clear();
     let mut ends = Vec::new();
     match entry {
@@ -122,8 +117,8 @@ pub(super) fn append(
                 input,
                 said: pieces.collect(),
                 digest: *digest,
-                costs: Cow::Borrowed(costs),
-                forecast: costs.forecast.clone(),
+                costs: Costs::default(),
+                forecast: None,
             }
         }
         Entry::Gap(gap) => Stored::Gap(gap.clone()),
@@ -185,13 +180,11 @@ pub(super) struct Decoder {
     /// The last step's outputs in their encoded form, without those that failed to decode. Kept only if another build
     /// wrote the step.
     pub(super) said: Vec<Blob>,
-    /// The gateway's cost estimates that were stored with the last step.
-    pub(super) costs: Costs,
 }
 
 impl Decoder {
     pub(super) fn new(foreign: bool, lenient: bool) -> Self {
-        Self { foreign, lenient, skipped: Skipped::default(), said: Vec::new(), costs: Costs::default() }
+        Self { foreign, lenient, skipped: Skipped::default(), said: Vec::new() }
     }
 
     /// Decodes an entry; `None` if its kind or core is from a later version.
@@ -205,7 +198,6 @@ impl Decoder {
     /// Decodes an entry's pieces; `body` is a snapshot's state.
     pub(super) fn decode_stored(&mut self, stored: Stored<'_>, body: &[u8]) -> Result<Option<Entry>, CodecError> {
         self.said.clear();
-        self.costs = Costs::default();
         let part = match &stored {
             Stored::Snapshot { part } | Stored::Turn { part, .. } | Stored::Panicked { part, .. } => {
                 match Part::ALL.iter().find(|known| known.as_str() == part) {
@@ -225,8 +217,6 @@ impl Decoder {
         let mut unknown = Unknown { part, now: None, said: Vec::new(), panicked: false };
         Ok(Some(match stored {
             Stored::Turn { now, input, said: pieces, digest, costs, forecast, .. } => {
-                self.costs = costs.into_owned();
-                self.costs.forecast = forecast;
                 let mut said = Vec::with_capacity(pieces.len());
                 for piece in pieces {
                     let Some(output) = self.piece::<Said>("output", &piece.0)? else { continue };
@@ -236,7 +226,10 @@ impl Decoder {
                     }
                 }
                 match self.piece("input", &input.0)? {
-                    Some(input) => Entry::Turn(Turn { now, input, said, digest }),
+                    Some(mut input) => {
+                        older::costs::move_into(&mut input, costs, forecast);
+                        Entry::Turn(Turn { now, input, said, digest })
+                    }
                     None => {
                         unknown.now = Some(now);
                         unknown.said = said;

@@ -2,7 +2,6 @@
 
 use std::io::{self, Write};
 
-use seam_cores::policy::Costs;
 use seam_types::codec;
 
 use super::frame::{write_entry, write_prologue};
@@ -42,13 +41,8 @@ impl<W: Write> Writer<W> {
     /// Writing to `out` fails. An entry of more than [`MAX_ENTRY`](super::MAX_ENTRY) bytes is
     /// [`InvalidInput`](io::ErrorKind::InvalidInput).
     pub fn append(&mut self, entry: &Entry) -> io::Result<u64> {
-        self.append_with_costs(entry, &Costs::default())
-    }
-
-    /// Like [`append`](Self::append), but for a policy step that came with the gateway's costs.
-    pub fn append_with_costs(&mut self, entry: &Entry, costs: &Costs) -> io::Result<u64> {
         self.bytes.clear();
-        stored::append(entry, costs, &mut self.pieces, &mut self.bytes)
+        stored::append(entry, &mut self.pieces, &mut self.bytes)
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         let before = self.packer.appended();
         let written = match entry {

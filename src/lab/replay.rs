@@ -8,7 +8,6 @@
 mod choices;
 mod class_changes;
 mod columns;
-pub mod costs;
 pub mod dynamo;
 pub mod journal;
 mod judge;

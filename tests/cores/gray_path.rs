@@ -164,7 +164,14 @@ impl Bench {
             transfer_budget_ms: None,
             dry_run: true,
         };
-        let route = policy::Input::Route { key: 1, request_id: "r".parse().unwrap(), request, traceparent: None };
+        let route = policy::Input::Route {
+            key: 1,
+            request_id: "r".parse().unwrap(),
+            request,
+            traceparent: None,
+            costs: Default::default(),
+            forecast: None,
+        };
         let mut out = Vec::new();
         self.policy.step(self.now, route, &mut out);
         let record = out.into_iter().find_map(|o| match o {

@@ -6,12 +6,11 @@ use seam_types::core::{Core, Mono, Now};
 use seam_types::model::{Generation, Lease, Mover, PathId, Profile, RequestId, Workload};
 use serde::{Deserialize, Serialize};
 
-use super::Costs;
 use super::messages::{Input, Output};
 use super::overrides::{MAX_OVERRIDE_TTL_MS, Overrides};
 use super::routes::{RouteCall, Routes};
 use super::rules::Rules;
-use super::view::{Own, View};
+use super::view::{Own, PathFault, View};
 use crate::health::Thresholds;
 
 /// The policy's part of the configuration.
@@ -79,27 +78,6 @@ impl Core for Policy {
     type Snapshot = Self;
 
     fn step(&mut self, now: Now, input: Input, out: &mut Vec<Output>) {
-        self.step_with_costs(now, input, Costs::default(), out);
-    }
-
-    fn deadline(&self) -> Option<Mono> {
-        [self.routes.deadline(), self.overrides.deadline()].into_iter().flatten().min()
-    }
-
-    fn snapshot(&self) -> Self {
-        self.clone()
-    }
-
-    fn restore(snapshot: Self) -> Self {
-        let Routes { requests, next_ask } = snapshot.routes;
-        let routes = Routes { requests: requests.restored(), next_ask };
-        Self { view: snapshot.view.restored(), routes, ..snapshot }
-    }
-}
-
-impl Policy {
-    /// Processes one input. Only [`Input::Route`] and [`Input::Serve`] use `costs`.
-    pub fn step_with_costs(&mut self, now: Now, input: Input, costs: Costs, out: &mut Vec<Output>) {
         self.turn += 1;
         self.fire_deadlines(now, out);
         out.extend(self.overrides.expire(now.mono).into_iter().map(Output::OverrideEnded));
@@ -118,18 +96,25 @@ impl Policy {
             Input::Load { node, generation, record } => self.view.load(now, &node, generation, record),
             Input::Host { node, generation, record } => self.view.host(&node, generation, record),
             Input::Paths { observer, record } => self.view.observed(&observer, &record),
+            Input::Faults { fault, paths } => self.view.set_faults(fault, paths),
             Input::Report(report) => self.view.report(now, &report),
-            Input::Route { key, request_id, request, traceparent } => {
+            Input::Route { key, request_id, request, traceparent, costs, forecast } => {
                 self.route(
                     now,
                     key,
                     request_id,
-                    RouteCall { request, traceparent, costs, force_least_bad: false },
+                    RouteCall { request, traceparent, costs, forecast, force_least_bad: false },
                     out,
                 );
             }
-            Input::Serve { key, request_id, request, traceparent } => {
-                self.route(now, key, request_id, RouteCall { request, traceparent, costs, force_least_bad: true }, out);
+            Input::Serve { key, request_id, request, traceparent, costs, forecast } => {
+                self.route(
+                    now,
+                    key,
+                    request_id,
+                    RouteCall { request, traceparent, costs, forecast, force_least_bad: true },
+                    out,
+                );
             }
             Input::LeaseAnswer { ask, reply } => self.on_lease_response(now, ask, reply, out),
             Input::TransferStart { key, lease, bytes } => self.transfer_start(now, key, &lease, bytes, out),
@@ -160,6 +145,22 @@ impl Policy {
         }
     }
 
+    fn deadline(&self) -> Option<Mono> {
+        [self.routes.deadline(), self.overrides.deadline()].into_iter().flatten().min()
+    }
+
+    fn snapshot(&self) -> Self {
+        self.clone()
+    }
+
+    fn restore(snapshot: Self) -> Self {
+        let Routes { requests, next_ask } = snapshot.routes;
+        let routes = Routes { requests: requests.restored(), next_ask };
+        Self { view: snapshot.view.restored(), routes, ..snapshot }
+    }
+}
+
+impl Policy {
     /// Creates the policy core for one incarnation of a node.
     #[must_use]
     pub fn new(generation: Generation, own: Own, settings: Settings) -> Self {
@@ -216,6 +217,12 @@ impl Policy {
     pub fn forget_requests(&mut self) {
         self.routes = Routes::default();
         self.view.reset_pending_requests();
+    }
+
+    /// Refiles the chunks of path reports that are stored under this node's own name as the faults that `fault_of`
+    /// gives for their numbers. Call it on a snapshot, before [`restore`](Core::restore).
+    pub fn refile_own_chunks(&mut self, fault_of: fn(u16) -> Option<PathFault>) {
+        self.view.refile_own_chunks(fault_of);
     }
 
     /// The overrides in effect.

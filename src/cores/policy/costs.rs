@@ -3,46 +3,22 @@
 //! Only the gateway knows where a prompt is cached, and only the agent knows its paths. So the agent first decides
 //! without costs, and then switches to the cheapest host whose path is as healthy as the one it chose.
 
-use std::sync::Arc;
-
-use seam_types::core::Now;
 use seam_types::model::{Mover, NodeName, PathId};
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 use super::decide::{Candidate, Decision};
-use super::forecast::Forecast;
 use super::record::{DecisionRecord, cost_text};
 use super::rules::{GFS_BAND, LiveRules, banded};
 use super::select::{Rank, Skipped};
 use super::slow::is_slow;
-use super::{Input, Output, Policy};
 
 /// Maximum number of hosts with a cost; the rest are dropped.
 const MAX_HOSTS: usize = 1_000;
 
-/// The cost of one request on each decode host, in milliseconds.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+/// The cost of one request on each decode host, in milliseconds, sorted by host.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(from = "Vec<(NodeName, u32)>")]
-pub struct Costs {
-    /// Sorted by host.
-    hosts: Vec<(NodeName, u32)>,
-    /// The forecast from which the costs were derived. Gateways send it since Seam 0.7. It is stored and sent
-    /// separately from `hosts`, because earlier releases read only that list.
-    pub forecast: Option<Arc<Forecast>>,
-}
-
-impl Serialize for Costs {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_newtype_struct("Costs", &self.hosts)
-    }
-}
-
-impl From<Forecast> for Costs {
-    fn from(forecast: Forecast) -> Self {
-        let costs = Self::from(forecast.costs());
-        Self { forecast: Some(Arc::new(forecast)), ..costs }
-    }
-}
+pub struct Costs(Vec<(NodeName, u32)>);
 
 impl From<Vec<(NodeName, u32)>> for Costs {
     /// Of several costs for one host, the lowest counts.
@@ -50,42 +26,28 @@ impl From<Vec<(NodeName, u32)>> for Costs {
         costs.sort_unstable();
         costs.dedup_by(|next, kept| next.0 == kept.0);
         costs.truncate(MAX_HOSTS);
-        Self { hosts: costs, forecast: None }
+        Self(costs)
     }
 }
 
 impl Costs {
     pub fn as_slice(&self) -> &[(NodeName, u32)] {
-        &self.hosts
+        &self.0
     }
 
     pub fn is_empty(&self) -> bool {
         self.as_slice().is_empty()
     }
 
-    /// The costs as they would be for another class.
-    pub fn with_class(&self, workload: Arc<seam_types::model::Workload>, transfer_sla_ms: f64) -> Self {
-        match &self.forecast {
-            Some(forecast) => Forecast { workload, transfer_sla_ms, hosts: forecast.hosts.clone() }.into(),
-            None => self.clone(),
-        }
-    }
-
     fn of(&self, host: &NodeName) -> Option<u32> {
-        let index = self.hosts.binary_search_by(|(known, _)| known.cmp(host)).ok()?;
-        self.hosts.get(index).map(|(_, ms)| *ms)
+        let index = self.0.binary_search_by(|(known, _)| known.cmp(host)).ok()?;
+        self.0.get(index).map(|(_, ms)| *ms)
     }
 
     /// The costs of two hosts, if both have one and they differ.
     pub(super) fn unequal(&self, one: &NodeName, other: &NodeName) -> Option<(u32, u32)> {
         self.of(one).zip(self.of(other)).filter(|(one, other)| one != other)
     }
-}
-
-/// Steps a simulated agent's policy with a gateway's forecast. This is a free function because a public method would
-/// become part of the released API.
-pub fn step_with_forecast(policy: &mut Policy, now: Now, input: Input, forecast: Forecast, out: &mut Vec<Output>) {
-    policy.step_with_costs(now, input, forecast.into(), out);
 }
 
 /// A candidate that may be chosen on cost. Its path has the same state as the path that was chosen without costs, and

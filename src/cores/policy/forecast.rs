@@ -6,6 +6,7 @@ use seam_types::model::{NodeName, PathHealth, Reason, Workload};
 use serde::{Deserialize, Serialize};
 
 use super::candidate::Verdict;
+use super::costs::Costs;
 use super::limits::Limits;
 
 /// Why a gateway cannot use a decode engine, whatever its path's health.
@@ -31,7 +32,7 @@ pub enum Unavailable {
 }
 
 impl Unavailable {
-    /// Returns the closest reason code in the released schema, and a text with the exact reason.
+    /// Returns the closest reason code, and a text with the exact reason.
     fn reason(self) -> (Reason, &'static str) {
         match self {
             Self::Full => (Reason::RejectedCapacity, "its engine is full, or has enough requests waiting"),
@@ -123,12 +124,13 @@ impl Forecast {
         self.hosts.get(at).map(|(_, estimate)| estimate)
     }
 
-    /// Returns the cost of each available host, in milliseconds, for agents older than Seam 0.7. The costs ignore the
-    /// limit on the propagation risk score (PRS), because those agents apply their own limit.
+    /// Returns the cost of each available host. The costs ignore the limit on the propagation risk score (PRS), because
+    /// the agent applies its own.
     #[must_use]
-    pub fn costs(&self) -> Vec<(NodeName, u32)> {
+    pub fn costs(&self) -> Costs {
         let limits = self.limits();
-        self.hosts.iter().filter_map(|(host, it)| Some((host.clone(), it.cost_for(&limits, 1.0)?))).collect()
+        let costs = self.hosts.iter().filter_map(|(host, it)| Some((host.clone(), it.cost_for(&limits, 1.0)?)));
+        Vec::from_iter(costs).into()
     }
 
     pub fn is_valid(&self) -> bool {

@@ -5,13 +5,14 @@ use std::sync::Arc;
 use seam_types::api::RouteRequest;
 use seam_types::model::{
     DecisionId, Generation, HostRecord, Lease, LeaseAsk, LeaseId, LeaseReply, LoadRecord, NodeName, NodeRecord,
-    PathSpec, PathsRecord, RequestId,
+    ObservedPath, PathSpec, PathsRecord, RequestId,
 };
 use serde::{Deserialize, Serialize};
 
-use super::Settings;
+use super::forecast::Forecast;
 use super::overrides::{Override, OverrideTarget};
 use super::record::DecisionRecord;
+use super::{Costs, PathFault, Settings};
 use crate::health::PathReport;
 
 /// An input from the core's caller (the I/O shell). `key` correlates a call with the output that answers it.
@@ -40,7 +41,7 @@ pub enum Input {
         /// The load record.
         record: LoadRecord,
     },
-    /// An observer's paths that are not healthy.
+    /// Another host's paths that are not healthy.
     Paths {
         /// The observing node.
         observer: NodeName,
@@ -59,6 +60,12 @@ pub enum Input {
         request: RouteRequest,
         /// The caller's W3C trace context, carried into the record.
         traceparent: Option<Arc<str>>,
+        /// The gateway's cost of the request on each decode host; empty if the caller is not a gateway.
+        #[serde(default, skip_serializing_if = "Costs::is_empty")]
+        costs: Costs,
+        /// The gateway's class and estimates, from which `costs` were derived.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        forecast: Option<Arc<Forecast>>,
     },
     /// A decode host responded to a lease request, or was unreachable.
     LeaseAnswer {
@@ -150,6 +157,12 @@ pub enum Input {
         request: RouteRequest,
         /// The caller's W3C trace context, carried into the record.
         traceparent: Option<Arc<str>>,
+        /// The gateway's cost of the request on each decode host; empty if the caller is not a gateway.
+        #[serde(default, skip_serializing_if = "Costs::is_empty")]
+        costs: Costs,
+        /// The gateway's class and estimates, from which `costs` were derived.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        forecast: Option<Arc<Forecast>>,
     },
     /// A caller disconnected before it received the decision.
     Unheard {
@@ -164,6 +177,13 @@ pub enum Input {
         generation: Generation,
         /// The host record.
         record: HostRecord,
+    },
+    /// The paths from this node that have a fault which their own probes do not show.
+    Faults {
+        /// The kind of fault.
+        fault: PathFault,
+        /// Every path that has it now, with the best health that the fault allows.
+        paths: Vec<ObservedPath>,
     },
 }
 

@@ -57,6 +57,7 @@ pub(super) struct RouteCall {
     pub(super) request: RouteRequest,
     pub(super) traceparent: Option<Arc<str>>,
     pub(super) costs: Costs,
+    pub(super) forecast: Option<Arc<Forecast>>,
     /// Use the least bad candidate if none is admissible, whatever the class specifies.
     pub(super) force_least_bad: bool,
 }
@@ -117,8 +118,7 @@ impl Policy {
         call: RouteCall,
         out: &mut Vec<Output>,
     ) -> Result<(), RouteProblem> {
-        let RouteCall { request, traceparent, mut costs, force_least_bad } = call;
-        let forecast = costs.forecast.take();
+        let RouteCall { request, traceparent, costs, forecast, force_least_bad } = call;
         let Some(mut workload) = self.class_of(&request, forecast.as_deref()) else {
             let known: Vec<&str> = self.settings.workloads.iter().map(|workload| workload.name.as_str()).collect();
             return Err(RouteProblem::UnknownWorkload {

@@ -130,7 +130,14 @@ impl Harness {
     }
 
     fn route(&mut self, key: u64, id: &str, request: RouteRequest) -> Vec<Output> {
-        self.step(Input::Route { key, request_id: RequestId::new(id).unwrap(), request, traceparent: None })
+        self.step(Input::Route {
+            key,
+            request_id: RequestId::new(id).unwrap(),
+            request,
+            traceparent: None,
+            costs: Default::default(),
+            forecast: None,
+        })
     }
 
     /// Routes a request and grants its lease. Returns the decision and the lease.
@@ -458,6 +465,8 @@ fn the_same_inputs_give_the_same_decisions_from_any_snapshot() {
         request_id: RequestId::new(id).unwrap(),
         request: request(class),
         traceparent: Some("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01".into()),
+        costs: Default::default(),
+        forecast: None,
     };
     let inputs = [
         route("a", "batch"),

@@ -9,6 +9,7 @@ mod blame_cache;
 mod candidates;
 mod limits;
 mod peer;
+mod reports;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,17 +26,16 @@ use super::decide::Target;
 use super::narrow::{Narrow, is_narrow};
 use crate::health::PathReport;
 use blame_cache::BlameCache;
-pub use limits::{BLAME_CHUNKS, OTHER_RAILS_CHUNK};
-use limits::{Limits, measured};
+use limits::Limits;
 pub(super) use peer::Demand;
 use peer::{Load, Peer};
+pub use reports::PathFault;
+use reports::{Observed, measured};
 
 /// Minimum number of hosts that must report a token time for a pool to have a median.
 const MEDIAN_HOSTS: usize = 2;
 /// Lower bound of the bandwidth ratio used in predictions.
 const MIN_BANDWIDTH_LEFT: f64 = 0.01;
-
-type Observed = BTreeMap<(NodeName, u16), Vec<ObservedPath>>;
 
 /// This node's identity and rails; fixed for one incarnation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -66,7 +66,10 @@ pub struct View {
     index: BTreeMap<PathId, usize>,
     /// Each observer's reports of unhealthy paths, by chunk number.
     observed: Observed,
-    /// Derived from `observed`.
+    /// The paths from this node that have each kind of fault.
+    #[serde(default)]
+    faults: BTreeMap<PathFault, Vec<ObservedPath>>,
+    /// Derived from `observed` and `faults`.
     #[serde(skip)]
     limits: Limits,
     /// Cached blame data, derived from the degraded paths.
@@ -125,6 +128,7 @@ impl View {
             rows: Vec::new(),
             index: BTreeMap::new(),
             observed: BTreeMap::new(),
+            faults: BTreeMap::new(),
             limits: Limits::default(),
             blame_cache: BlameCache::default(),
             token_medians: BTreeMap::new(),
@@ -136,7 +140,7 @@ impl View {
     /// Rebuilds the derived fields after deserialisation.
     pub(super) fn restored(mut self) -> Self {
         self.reindex();
-        self.limits = Limits::of(&self.observed, &self.own.node, &self.own.node);
+        self.limits = Limits::of(self.reports(), &self.own.node, &self.own.node);
         self.peers_changed();
         self
     }
@@ -177,6 +181,9 @@ impl View {
         self.peers.remove(node);
         self.drop_rows(node);
         self.observed.retain(|(observer, _), _| observer != node);
+        if *node == self.own.node {
+            self.faults.clear();
+        }
         self.fill_from_observers();
         self.peers_changed();
         true
@@ -361,14 +368,19 @@ impl View {
 
     /// As [`observers_of`](Self::observers_of), for the senders that `counts` accepts.
     pub fn scores_from(&self, node: &NodeName, counts: impl Fn(&NodeName) -> bool) -> Vec<f64> {
-        let summarize = |observer: &NodeName| {
-            let chunks = self.observed.range((observer.clone(), 0)..=(observer.clone(), u16::MAX));
-            let reports = chunks.flat_map(|(_, paths)| paths);
-            let worst = reports.filter(|seen| seen.path.destination == *node).map(|seen| seen.health.gfs);
-            worst.fold(0.0, f64::max)
-        };
         let senders = self.peers.values().filter(|peer| peer.record.sends() && counts(&peer.record.node));
-        senders.map(|peer| summarize(&peer.record.node)).collect()
+        senders.map(|peer| self.worst_gfs(&peer.record.node, node)).collect()
+    }
+
+    /// The worst GFS that `observer` reports for a path to `node`, or 0.
+    fn worst_gfs(&self, observer: &NodeName, node: &NodeName) -> f64 {
+        let chunks = self.observed.range((observer.clone(), 0)..=(observer.clone(), u16::MAX));
+        let mut lists = Vec::from_iter(chunks.map(|(_, paths)| paths));
+        if *observer == self.own.node {
+            lists.extend(self.faults.values());
+        }
+        let reports = lists.into_iter().flatten().filter(|seen| seen.path.destination == *node);
+        reports.map(|seen| seen.health.gfs).fold(0.0, f64::max)
     }
 
     /// Returns the senders that are blamed for a degraded path.
@@ -395,7 +407,7 @@ impl View {
     fn blame_data(&self) -> &(DegradedPairs, Narrow) {
         self.blame_cache.get_or_compute(|| {
             let own = self.rows.iter().filter(|row| row.evidence == Evidence::Own && row.health.state.is_degraded());
-            let others = measured(&self.observed, &self.own.node).filter(|seen| seen.health.state.is_degraded());
+            let others = measured(self.reports(), &self.own.node).filter(|seen| seen.health.state.is_degraded());
             own.map(|row| (&row.spec.id, &row.health)).chain(others.map(|seen| (&seen.path, &seen.health)))
         })
     }
@@ -489,8 +501,9 @@ impl View {
 
     /// Uses other observers' reports for paths on which this node has no samples.
     fn fill_from_observers(&mut self) {
-        self.limits = Limits::of(&self.observed, &self.own.node, &self.own.node);
-        let observed = worst(measured(&self.observed, &self.own.node), &self.own.node);
+        self.limits = Limits::of(self.reports(), &self.own.node, &self.own.node);
+        let reports = reports::all(&self.observed, &self.faults, &self.own.node);
+        let observed = worst(measured(reports, &self.own.node), &self.own.node);
         for row in self.rows.iter_mut().filter(|row| row.evidence != Evidence::Own) {
             (row.health, row.evidence) = match observed.get(&row.spec.id) {
                 Some(health) => (*health, Evidence::Observed),

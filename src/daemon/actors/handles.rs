@@ -10,7 +10,7 @@ use seam_cores::health::HealthCore;
 use seam_cores::host::Heard;
 use seam_cores::host::directory::Directory;
 use seam_cores::ledger::Ledger;
-use seam_cores::policy::CostedPolicy;
+use seam_cores::policy::Policy;
 use seam_cores::{health, ledger, policy};
 use seam_types::model::{Generation, NodeName, NodeRecord, PoolName};
 use tokio::runtime::Handle;
@@ -44,7 +44,7 @@ pub struct Cores {
     pub metrics: Arc<Metrics>,
     pub journal: OnceLock<Journal>,
     pub health: OwnerSlot<HealthCore, Infallible>,
-    pub policy: OwnerSlot<CostedPolicy, PolicyResponse>,
+    pub policy: OwnerSlot<Policy, PolicyResponse>,
     pub ledger: OwnerSlot<Ledger, LedgerResponse>,
     /// Empty unless this agent has a gateway or the role `router`.
     pub router: RouterHandle,
@@ -149,12 +149,12 @@ impl Cores {
 
     /// Sends the policy an input that must not be dropped.
     pub(crate) fn send_to_policy(&self, input: policy::Input) {
-        send("policy", &self.metrics, &self.policy, input.into());
+        send("policy", &self.metrics, &self.policy, input);
     }
 
     /// Sends the policy a report, which may be dropped because the next one repeats it.
     pub(crate) fn offer_to_policy(&self, input: policy::Input) {
-        offer("policy", &self.metrics, &self.policy, input.into());
+        offer("policy", &self.metrics, &self.policy, input);
     }
 
     /// As [`send_to_ledger`](Self::send_to_ledger), but does nothing if this host has no ledger.

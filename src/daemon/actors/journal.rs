@@ -38,7 +38,6 @@ use std::time::Duration;
 use seam_config::{JournalConfig, RecordsConfig};
 use seam_cores::host::Heard;
 use seam_cores::policy::record::DecisionRecord;
-use seam_cores::policy::{CostedPolicy, Costs};
 use seam_types::core::Now;
 use seam_types::model::{Generation, NodeName};
 
@@ -48,7 +47,7 @@ use crate::metrics::Metrics;
 use control::Control;
 pub(crate) use control::flush_all;
 use queue::{JOURNAL_QUEUE, RECORDS_QUEUE, Sender};
-use recorder::{Recorder, TakeCosts};
+use recorder::Recorder;
 use records::RecordFiles;
 use routing_files::RoutingFiles;
 pub(crate) use routing_recorder::RoutingRecorder;
@@ -181,17 +180,10 @@ impl Journal {
     /// The input log for one core, or `None` if the journal is disabled. Attach it before the core's first step.
     #[must_use]
     pub fn tape<C: Recorded>(&self) -> TapeOf<C> {
-        self.recorder::<C>(|_| Costs::default())
-    }
-
-    /// The policy's input log, which also records the per-host costs that the gateway sends with a route request.
-    pub(crate) fn policy_input_log(&self) -> TapeOf<CostedPolicy> {
-        self.recorder::<CostedPolicy>(|input| std::mem::take(&mut input.costs))
-    }
-
-    fn recorder<C: Recorded>(&self, take_costs: TakeCosts<C::Input>) -> TapeOf<C> {
-        let recorder = || Recorder::<C>::new(self.sender.clone(), self.metrics.clone(), take_costs);
-        self.has_input_logs.then(|| Box::new(recorder()) as Box<dyn Tape<C>>)
+        if !self.has_input_logs {
+            return None;
+        }
+        Some(Box::new(Recorder::<C>::new(self.sender.clone(), self.metrics.clone())))
     }
 
     /// The recorder for the router, or `None` without a routing log.

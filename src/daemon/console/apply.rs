@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use seam_config::AgentConfig;
 use seam_cores::policy::overrides::{Override, OverrideTarget};
-use seam_cores::policy::{CostedPolicy, Input};
+use seam_cores::policy::{Input, Policy};
 use seam_findings::Kind;
 use seam_types::core::Mono;
 use seam_types::model::{Action, Generation, NodeName, Order, PathState};
@@ -107,7 +107,7 @@ impl OrderApplier {
         let console = self.console.clone();
         let config = self.config.borrow().clone();
         let policy = self.cores.policy.get()?;
-        let read = policy.read(move |core: &CostedPolicy, now| {
+        let read = policy.read(move |core: &Policy, now| {
             let wanted =
                 Some(console.orders.policy_settings(&config)).filter(|it| it.workloads != core.settings().workloads);
             let book = console.orders.book();
@@ -126,14 +126,14 @@ impl OrderApplier {
         }
         let set = async |(entry, ends): (Override, Mono)| {
             let ttl_ms = ends.ms_since(self.cores.clock.now().mono).max(1);
-            let response = policy.request(move |key| Input::Override { key, said: entry, ttl_ms }.into()).await;
+            let response = policy.request(move |key| Input::Override { key, said: entry, ttl_ms }).await;
             matches!(response, Ok(Some(PolicyResponse::Done(true)))).then_some(())
         };
         for (path, displaced) in taken_out.clone().into_iter().filter(|(path, _)| !out.contains_key(path)) {
             let target = OverrideTarget::Path(path.clone());
             match displaced {
                 Some(entry) => set(entry).await?,
-                None => _ = policy.request(move |key| Input::Withdraw { key, target }.into()).await.ok()??,
+                None => _ = policy.request(move |key| Input::Withdraw { key, target }).await.ok()??,
             }
             taken_out.remove(&path);
         }

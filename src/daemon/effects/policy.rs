@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use seam_cores::host::errands::{policy_said, unheard};
 use seam_cores::policy::record::DecisionRecord;
-use seam_cores::policy::{CostedInput, CostedPolicy, Input, Output};
+use seam_cores::policy::{Input, Output, Policy};
 use seam_types::core::Now;
 
 use super::steps::Executor;
@@ -36,11 +36,11 @@ impl PolicyEffects {
 }
 
 impl Effects for PolicyEffects {
-    type Core = CostedPolicy;
+    type Core = Policy;
     type Response = PolicyResponse;
 
-    fn tick() -> CostedInput {
-        Input::Tick.into()
+    fn tick() -> Input {
+        Input::Tick
     }
 
     fn step_took(&mut self, elapsed: Duration) {
@@ -55,7 +55,7 @@ impl Effects for PolicyEffects {
         }
     }
 
-    fn perform(&mut self, _: &CostedPolicy, now: Now, output: Output) -> Option<(u64, PolicyResponse)> {
+    fn perform(&mut self, _: &Policy, now: Now, output: Output) -> Option<(u64, PolicyResponse)> {
         match &output {
             Output::Decided(record) => self.record_decision(record),
             Output::OverrideEnded(target) => {

@@ -6,8 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use seam_cores::host::directory::Directory;
 use seam_cores::host::{Step, Told};
 use seam_cores::mesh::{self, MeshEvent, chunk_paths};
-use seam_cores::policy;
-use seam_cores::policy::view::BLAME_CHUNKS;
+use seam_cores::policy::{self, PathFault};
 use seam_findings::Kind;
 use seam_types::model::{Blame, NodeName, ObservedPath, PathHealth, PathsRecord};
 use tokio::sync::{Semaphore, mpsc};
@@ -114,14 +113,13 @@ impl Executor {
     /// source host.
     pub(crate) fn report_nic_paths(&self, node: NodeName, paths: Vec<ObservedPath>) {
         let (outgoing, incoming) = paths.into_iter().partition(|report| report.path.source == node);
-        let record = PathsRecord { chunk: 0, paths: outgoing };
-        self.cores.send_to_policy(policy::Input::Paths { observer: node, record });
+        self.cores.send_to_policy(policy::Input::Faults { fault: PathFault::Nic, paths: outgoing });
         self.publish_paths(|all| all.over_faulty_nics = incoming);
     }
 
-    /// Reports the paths from this host, `node`, on which the engines' KV transfers are gray. The report goes to the
+    /// Reports the paths from this host on which the engines' KV transfers are gray. The report goes to the
     /// local policy, the metrics and the mesh.
-    pub(crate) fn report_gray_pairs(&self, node: NodeName, gray: Vec<(ObservedPath, Option<Blame>)>) {
+    pub(crate) fn report_gray_pairs(&self, gray: Vec<(ObservedPath, Option<Blame>)>) {
         let (mut paths, blames): (Vec<_>, Vec<_>) = gray.into_iter().unzip();
         self.cores.metrics.limit_paths(paths.iter().map(|it| (it.path.clone(), it.health)).collect());
         // Clear the transfers' latency and jitter. Otherwise the policies of this and other members would compare them
@@ -130,14 +128,12 @@ impl Executor {
             health.p99_latency_ms = 0.0;
             health.jitter_ms = 0.0;
         }
-        for (chunk, blame) in BLAME_CHUNKS {
+        for &blame in Blame::ALL {
             let blamed = paths.iter().zip(&blames).filter(|(_, of_path)| **of_path == Some(blame));
-            let record = PathsRecord { chunk, paths: blamed.map(|(path, _)| path.clone()).collect() };
-            self.cores.send_to_policy(policy::Input::Paths { observer: node.clone(), record });
+            let paths = blamed.map(|(path, _)| path.clone()).collect();
+            self.cores.send_to_policy(policy::Input::Faults { fault: PathFault::Blamed(blame), paths });
         }
-        // Use chunk 1, because chunk 0 holds the paths over faulty NICs.
-        let record = PathsRecord { chunk: 1, paths: paths.clone() };
-        self.cores.send_to_policy(policy::Input::Paths { observer: node, record });
+        self.cores.send_to_policy(policy::Input::Faults { fault: PathFault::GrayPair, paths: paths.clone() });
         self.publish_paths(|all| all.of_gray_pairs = paths);
     }
 

@@ -14,11 +14,10 @@ use seam_config::AgentConfig;
 use seam_cores::kv_network::fault::Fault;
 use seam_cores::kv_network::links::{Link, Scope};
 use seam_cores::policy;
-use seam_cores::policy::view::OTHER_RAILS_CHUNK;
 use seam_engines::LinkFault;
 use seam_findings::Kind;
 use seam_types::diagnosis::{Diagnosis, Topic};
-use seam_types::model::{DEFAULT_RAIL, NodeName, NodeRecord, ObservedPath, PathHealth, PathSpec, PathsRecord, Role};
+use seam_types::model::{DEFAULT_RAIL, NodeName, NodeRecord, ObservedPath, PathHealth, PathSpec, Role};
 use tokio::time::Instant;
 
 use super::messages::PortFault;
@@ -122,8 +121,8 @@ impl Verdicts {
         let rail_limits = Vec::from_iter(self.paths.iter().filter_map(limit));
         publish_pairs(parts, &of_pairs);
         if rail_limits != self.rail_limits {
-            let record = PathsRecord { chunk: OTHER_RAILS_CHUNK, paths: rail_limits.clone() };
-            parts.cores.send_to_policy(policy::Input::Paths { observer: node.clone(), record });
+            let paths = rail_limits.clone();
+            parts.cores.send_to_policy(policy::Input::Faults { fault: policy::PathFault::OtherRail, paths });
         }
         self.rail_limits = rail_limits;
         self.remote_faults = remote_faults;

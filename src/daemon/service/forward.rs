@@ -153,7 +153,7 @@ impl Service {
             }
             None => {
                 let request = RouteRequest { request_id: Some(request_id), ..request };
-                self.decide_here(request, traceparent, false, Costs::default()).await
+                self.decide_here(request, traceparent, false, Costs::default(), None).await
             }
         }
     }

@@ -174,7 +174,7 @@ async fn stream_engine_reports(parts: &Parts, responses: mpsc::Sender<Vec<u8>>) 
     }
 }
 
-/// Replaces the RPC's costs with the gateway's forecast, if it has a valid one. The forecast includes the gateway's
+/// Derives the RPC's costs from the gateway's forecast, or drops an invalid forecast. The forecast has the gateway's
 /// definition of the request's class. If an order sets the mode of that class, the order's mode replaces the one in
 /// that definition.
 fn with_forecast(inner: &ServiceInner, mut rpc: RouteRpc) -> RouteRpc {
@@ -183,7 +183,8 @@ fn with_forecast(inner: &ServiceInner, mut rpc: RouteRpc) -> RouteRpc {
         if let Some(mode) = inner.parts.console.orders.book().mode(now, &inner.node, &rpc.workload) {
             Arc::make_mut(&mut forecast.workload).mode = mode;
         }
-        rpc.costs = forecast.into();
+        rpc.costs = forecast.costs();
+        rpc.forecast = Some(forecast);
     }
     rpc
 }
@@ -229,7 +230,7 @@ async fn explain_choice(
 }
 
 async fn decide(service: &Service, rpc: RouteRpc) -> Result<Arc<DecisionRecord>, ServiceError> {
-    let RouteRpc { traceparent, in_any_case, costs, .. } = rpc;
+    let RouteRpc { traceparent, in_any_case, costs, forecast, .. } = rpc;
     let request = RouteRequest {
         workload: rpc.workload,
         kv_bytes: rpc.kv_bytes,
@@ -240,5 +241,5 @@ async fn decide(service: &Service, rpc: RouteRpc) -> Result<Arc<DecisionRecord>,
         transfer_budget_ms: rpc.transfer_budget_ms,
         dry_run: rpc.dry_run,
     };
-    service.decide_here(request, traceparent, in_any_case, costs).await
+    service.decide_here(request, traceparent, in_any_case, costs, forecast.map(Arc::new)).await
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use seam_config::PolicyText;
 use seam_cores::policy::limits::Limits;
-use seam_cores::policy::{Costs, Settings};
+use seam_cores::policy::{Input, Settings};
 use seam_types::model::{Workload, WorkloadName};
 
 const KEY_PREFIX: &str = "policy.workloads.";
@@ -117,11 +117,18 @@ impl ClassChanges {
         settings
     }
 
-    /// Rewrites `costs` to what the gateway would have sent to the agent if it had been configured with these classes.
-    pub(super) fn apply(&self, costs: &Costs) -> Costs {
-        let Some(forecast) = &costs.forecast else { return costs.clone() };
-        let Some(change) = self.get(&forecast.workload.name) else { return costs.clone() };
-        costs.with_class(Arc::new(change.class(&forecast.workload)), change.limits(forecast.limits()).transfer_sla_ms)
+    /// Rewrites a gateway's request to what the gateway would have sent if it had been configured with these classes.
+    pub(super) fn apply(&self, mut input: Input) -> Input {
+        if let Input::Route { costs, forecast: Some(forecast), .. }
+        | Input::Serve { costs, forecast: Some(forecast), .. } = &mut input
+            && let Some(change) = self.get(&forecast.workload.name)
+        {
+            let forecast = Arc::make_mut(forecast);
+            forecast.transfer_sla_ms = change.limits(forecast.limits()).transfer_sla_ms;
+            forecast.workload = Arc::new(change.class(&forecast.workload));
+            *costs = forecast.costs();
+        }
+        input
     }
 }
 

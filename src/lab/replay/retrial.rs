@@ -29,8 +29,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use seam_cores::health;
 use seam_cores::health::score::ThresholdError;
 use seam_cores::health::{SampleKind, SampleOutcome};
+use seam_cores::policy;
+use seam_cores::policy::forecast::Forecast;
 use seam_cores::policy::record::{CandidateRecord, DecisionRecord};
-use seam_cores::policy::{self, Costs};
 use seam_io::trace::TraceError;
 use seam_journal::{Entry, Input, Part, Said, Snapshot, Turn};
 use seam_sim::baselines::{Ask, Choosable, Finished, Policy, Rival, Sight};
@@ -39,6 +40,7 @@ use seam_types::model::{PathId, RequestId};
 use serde::Serialize;
 
 use super::class_changes::ClassChanges;
+use super::journal::{Item, What};
 use super::request_names::is_attempt;
 use import::{Arrivals, Stream};
 pub use import::{Import, Imported};
@@ -153,7 +155,7 @@ pub struct Retrial {
     baselines: Vec<(Policy, Box<dyn Rival + Send>)>,
     recorded: World,
     changed: Option<World>,
-    pub(super) classes: ClassChanges,
+    classes: ClassChanges,
     pending: PendingRequests,
     /// The lowest p99 latency seen on each path, in milliseconds.
     ideals: BTreeMap<String, f64>,
@@ -229,12 +231,24 @@ impl Retrial {
         Part::ALL.iter().for_each(|part| self.interrupt(*part));
     }
 
-    /// Processes the incarnation's next entry.
-    pub fn entry(&mut self, entry: Entry) {
-        self.entry_with_costs(entry, &Costs::default());
+    /// Sets the classes that the changed rules use, in place of the classes that a gateway sent with the recorded
+    /// requests. Call it before the first entry, because it starts a new incarnation.
+    pub fn change_classes(&mut self, classes: ClassChanges) {
+        self.classes = classes;
+        self.next_life();
     }
 
-    pub(super) fn entry_with_costs(&mut self, entry: Entry, costs: &Costs) {
+    /// Processes the next item of the incarnation's journal.
+    pub fn take(&mut self, item: Item) {
+        match item.what {
+            What::Segment(_) | What::Skipped(_) => {}
+            What::Entry(entry) => self.entry(entry),
+            What::Missing(_) | What::Broken(_) => self.interrupted(),
+        }
+    }
+
+    /// Processes the incarnation's next entry.
+    pub fn entry(&mut self, entry: Entry) {
         match entry {
             Entry::Snapshot(snapshot) => {
                 let now = self.pending.now();
@@ -246,7 +260,7 @@ impl Retrial {
                     world.begin(now, &snapshot);
                 }
             }
-            Entry::Turn(turn) => self.turn(turn, costs),
+            Entry::Turn(turn) => self.turn(turn),
             Entry::Gap(gap) => self.interrupt(gap.part),
             Entry::Unknown(unknown) => self.interrupt(unknown.part),
             Entry::Panicked(..) | Entry::Heard(..) | Entry::Closed(_) => {}
@@ -286,7 +300,7 @@ impl Retrial {
         }
     }
 
-    fn turn(&mut self, turn: Turn, costs: &Costs) {
+    fn turn(&mut self, turn: Turn) {
         let Turn { now, input, said, .. } = turn;
         self.began.get_or_insert(now);
         if self.imported.is_some()
@@ -315,7 +329,7 @@ impl Retrial {
             }
             Input::Policy(route @ (policy::Input::Route { .. } | policy::Input::Serve { .. })) => {
                 if self.imported.is_none() {
-                    self.decide_request(now, &route, costs);
+                    self.decide_request(now, &route);
                 }
             }
             Input::Policy(input) => {
@@ -347,23 +361,23 @@ impl Retrial {
         let Some(mut stream) = self.stream.take() else { return Ok(()) };
         while let Some((at, route)) = stream.next(now)? {
             self.pending.advance_to(at);
-            self.decide_request(at, &route, &Costs::default());
+            self.decide_request(at, &route);
             self.close_until(Some(at));
         }
         self.stream = Some(stream);
         Ok(())
     }
 
-    fn decide_request(&mut self, now: Now, route: &policy::Input, costs: &Costs) {
-        let (policy::Input::Route { request_id, request, .. } | policy::Input::Serve { request_id, request, .. }) =
-            route
+    fn decide_request(&mut self, now: Now, route: &policy::Input) {
+        let (policy::Input::Route { request_id, request, forecast, .. }
+        | policy::Input::Serve { request_id, request, forecast, .. }) = route
         else {
             return;
         };
         if request.dry_run || self.pending.contains(request_id) {
             return;
         }
-        let seam = match self.recorded.decide(now, route, costs) {
+        let seam = match self.recorded.decide(now, route.clone()) {
             Some(Ok(seam)) => seam,
             Some(Err(problem)) => return self.refused(&problem),
             None => {
@@ -372,7 +386,7 @@ impl Retrial {
             }
         };
         let changed = match &mut self.changed {
-            Some(world) => match world.decide(now, route, &self.classes.apply(costs)) {
+            Some(world) => match world.decide(now, self.classes.apply(route.clone())) {
                 Some(result) => Some(result.map_err(|problem| describe(&problem))),
                 None => {
                     self.not_tried += 1;
@@ -386,7 +400,7 @@ impl Retrial {
         if let Some(changed) = &changed {
             choices.push((Chooser::Changed, changed.as_deref().ok().and_then(chosen_path)));
         }
-        choices.extend(self.baseline_choices(now, &seam, costs));
+        choices.extend(self.baseline_choices(now, &seam, forecast.as_deref()));
         self.pending.add(Decided { at: now, request_id: request_id.clone(), seam, changed, choices });
     }
 
@@ -402,8 +416,13 @@ impl Retrial {
     }
 
     /// Each baseline's choice among the candidates of `seam`.
-    fn baseline_choices(&mut self, now: Now, seam: &DecisionRecord, costs: &Costs) -> Vec<(Chooser, Option<PathId>)> {
-        let hosts = costs.forecast.iter().flat_map(|forecast| &forecast.hosts);
+    fn baseline_choices(
+        &mut self,
+        now: Now,
+        seam: &DecisionRecord,
+        forecast: Option<&Forecast>,
+    ) -> Vec<(Chooser, Option<PathId>)> {
+        let hosts = forecast.iter().flat_map(|forecast| &forecast.hosts);
         let unavailable = BTreeSet::from_iter(hosts.filter(|(_, it)| it.unavailable.is_some()).map(|(host, _)| host));
         let up = |candidate: &CandidateRecord| {
             candidate.path_state.carries()

@@ -22,6 +22,5 @@ pub use tally::{ChosenPath, PathCounts, PathRow};
 pub use verify::{Difference, GatewayReport, Verification, verify};
 
 pub use super::class_changes::ClassChanges;
-pub use super::costs::change_classes;
 pub use super::request_names::{recorded_id, request_time};
 pub use seam_journal::routing::{ROUTING_EXTENSION, RoutingEntry};

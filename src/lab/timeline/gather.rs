@@ -225,6 +225,7 @@ impl Facts {
             policy::Input::Load { .. }
             | policy::Input::Host { .. }
             | policy::Input::Paths { .. }
+            | policy::Input::Faults { .. }
             | policy::Input::Report(_)
             | policy::Input::Route { .. }
             | policy::Input::Serve { .. }

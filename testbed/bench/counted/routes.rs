@@ -93,7 +93,15 @@ impl Hosts {
             transfer_budget_ms: None,
             dry_run: false,
         };
-        self.tell(Input::Route { key: 0, request_id: name.parse().unwrap(), request, traceparent: None }).unwrap()
+        self.tell(Input::Route {
+            key: 0,
+            request_id: name.parse().unwrap(),
+            request,
+            traceparent: None,
+            costs: Default::default(),
+            forecast: None,
+        })
+        .unwrap()
     }
 
     /// Feeds `input` to the policy and executes its outputs. Returns the lease reported to the caller, if any.

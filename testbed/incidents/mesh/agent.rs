@@ -14,7 +14,6 @@ use seam_cores::host::transfers::Measured;
 use seam_cores::host::{Step, Told};
 use seam_cores::ledger::{self, EngineWord, Ledger, LongestLease};
 use seam_cores::mesh::{self, MeshEvent};
-use seam_cores::policy::costs::step_with_forecast;
 use seam_cores::policy::forecast::Forecast;
 use seam_cores::policy::limits::Limits;
 use seam_cores::policy::objections::{Objection, has_objections, objections};
@@ -163,10 +162,12 @@ impl Agent {
         };
         let request_id = RequestId::new(&format!("r{key}")).unwrap();
         let (mut outputs, mut steps) = (Vec::new(), Vec::new());
-        let input = policy::Input::Serve { key, request_id, request, traceparent: None };
         let forecast = Forecast { workload: class.into(), transfer_sla_ms, hosts: query.estimates };
-        self.costs.insert(key, forecast.costs());
-        step_with_forecast(&mut self.policy, now, input, forecast, &mut outputs);
+        let costs = forecast.costs();
+        self.costs.insert(key, costs.as_slice().to_vec());
+        let forecast = Some(forecast.into());
+        let input = policy::Input::Serve { key, request_id, request, traceparent: None, costs, forecast };
+        self.policy.step(now, input, &mut outputs);
         self.on_policy_outputs(outputs, &mut steps);
         self.perform(now, steps);
     }
@@ -192,8 +193,8 @@ impl Agent {
             let (_, health) = pairs.iter().find(|(to, _)| *to == path.id.destination)?;
             Some(ObservedPath { path: path.id.clone(), health: *health })
         });
-        let record = PathsRecord { chunk: 1, paths: paths.collect() };
-        self.tell(now, Told::Policy(policy::Input::Paths { observer: self.record.node.clone(), record }));
+        let input = policy::Input::Faults { fault: policy::PathFault::GrayPair, paths: paths.collect() };
+        self.tell(now, Told::Policy(input));
     }
 
     /// Gives the ledger a poll of the engine, as `src/daemon/engine/hosted.rs` does.

@@ -104,6 +104,8 @@ fn second() -> Vec<Entry> {
             request_id: "r1".parse().unwrap(),
             request: RouteRequest::new("batch".parse().unwrap(), 9),
             traceparent: None,
+            costs: Default::default(),
+            forecast: None,
         }),
         Input::Policy(policy::Input::Host { node: "d0".parse().unwrap(), generation: 7, record: host.clone() }),
         Input::Ledger(ledger::Input::Begun(vec![lease.clone()])),

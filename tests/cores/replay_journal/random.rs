@@ -112,6 +112,8 @@ fn policy_input() -> impl Strategy<Value = policy::Input> {
             request_id: RequestId::new(&format!("r{id}")).unwrap(),
             request,
             traceparent: None,
+            costs: Default::default(),
+            forecast: None,
         }
     });
     let quote = |revision, active_sessions| Quote {

@@ -4,7 +4,8 @@ use std::io::{BufWriter, ErrorKind, Write};
 use std::path::PathBuf;
 
 use clap::Args;
-use seam_journal::{Entry, Part, Turn, Unknown};
+use seam_cores::policy;
+use seam_journal::{Entry, Input, Part, Turn, Unknown};
 use seam_lab::replay::journal::{Item, Life, What, missing, not_understood, to_json};
 use seam_lab::replay::routing::{FileReport, RoutingEntry, RoutingLogs, Snapshot};
 use serde::Serialize;
@@ -137,10 +138,11 @@ impl Cat {
     }
 
     fn line(&self, incarnation: &Life, item: &Item, entry: &Entry) -> Result<Value, Error> {
-        let mut entry = self.entry(entry)?;
-        let costs = seam_lab::replay::costs::gateway_costs(item);
-        if !costs.is_empty()
-            && let Some(fields) = entry.as_object_mut()
+        let mut json = self.entry(entry)?;
+        if let Entry::Turn(Turn { input: Input::Policy(input), .. }) = entry
+            && let policy::Input::Route { costs, .. } | policy::Input::Serve { costs, .. } = input
+            && !costs.is_empty()
+            && let Some(fields) = json.as_object_mut()
         {
             fields.insert("costs".to_owned(), json!(costs));
         }
@@ -149,7 +151,7 @@ impl Cat {
             "at": item.place.at,
             "node": incarnation.node,
             "generation": incarnation.generation,
-            "entry": entry,
+            "entry": json,
         }))
     }
 

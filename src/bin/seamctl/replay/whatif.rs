@@ -9,9 +9,7 @@ use seam_lab::replay::journal::{History, Overview, StrayReport, utc};
 use seam_lab::replay::retrial::{
     Change, Choice, Chooser, ClassRow, Explained, Report, Retrial, Row, Rules, Settings, ThresholdChange,
 };
-use seam_lab::replay::routing::{
-    Alternatives, ClassChanges, ComparedRequest, Comparison, RoutingLogs, change_classes, recorded_id,
-};
+use seam_lab::replay::routing::{Alternatives, ClassChanges, ComparedRequest, Comparison, RoutingLogs, recorded_id};
 use seam_lab::timeline::parse_time;
 use seam_sim::baselines::Choosable;
 use seam_types::model::{Profile, RequestId, Workload};
@@ -269,7 +267,7 @@ fn replay_journals(
     classes: ClassChanges,
 ) -> Result<(Report, Vec<Explained>, Seen), Failure> {
     let mut retrial = Retrial::new(settings).map_err(Failure::usage)?;
-    change_classes(&mut retrial, classes);
+    retrial.change_classes(classes);
     let mut progress = Progress::of_journals(history.bytes());
     let mut lives: Vec<Overview> = Vec::new();
     history.each_item(
@@ -286,7 +284,7 @@ fn replay_journals(
                     lives.push(seen);
                 }
             }
-            seam_lab::replay::costs::feed_retrial(&mut retrial, item);
+            retrial.take(item);
             // There is no need to read the rest.
             if retrial.is_broken() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         },

@@ -8,9 +8,16 @@ fn costs(of: &[(&str, u32)]) -> Costs {
 }
 
 pub(super) fn serve(harness: &mut Harness, id: &str, workload: &str, of: &[(&str, u32)]) -> Vec<Output> {
-    let input = Input::Serve { key: 1, request_id: id.parse().unwrap(), request: request(workload), traceparent: None };
+    let input = Input::Serve {
+        key: 1,
+        request_id: id.parse().unwrap(),
+        request: request(workload),
+        traceparent: None,
+        costs: costs(of),
+        forecast: None,
+    };
     let mut out = Vec::new();
-    harness.policy.step_with_costs(harness.now, input, costs(of), &mut out);
+    harness.policy.step(harness.now, input, &mut out);
     out
 }
 

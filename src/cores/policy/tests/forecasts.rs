@@ -29,9 +29,17 @@ fn serve(harness: &mut Harness, transfer_sla_ms: f64, jitter_tolerance: f64) -> 
         Arc::new(Workload { name: "own".parse().unwrap(), jitter_tolerance, ..builtin_workloads().remove(0) });
     let hosts = vec![(name("d0"), healthy), (name("d1"), jittery), (name("d2"), full)];
     let request = RouteRequest { exclude: vec![name("d1"), name("d2")], ..request("own") };
-    let input = Input::Serve { key: 1, request_id: "a".parse().unwrap(), request, traceparent: None };
+    let forecast = Forecast { workload, transfer_sla_ms, hosts };
+    let input = Input::Serve {
+        key: 1,
+        request_id: "a".parse().unwrap(),
+        request,
+        traceparent: None,
+        costs: forecast.costs(),
+        forecast: Some(forecast.into()),
+    };
     let mut out = Vec::new();
-    harness.policy.step_with_costs(harness.now, input, Forecast { workload, transfer_sla_ms, hosts }.into(), &mut out);
+    harness.policy.step(harness.now, input, &mut out);
     out
 }
 

@@ -12,7 +12,11 @@ fn report_fault(harness: &mut Harness, host: &str, bandwidth_ratio: Option<f64>)
     let own = hosts.iter().find(|record| record.node == name(host)).unwrap();
     let nic = Nic { bandwidth_ratio, ..Nic::default() };
     let paths = paths::reports(own, hosts.iter(), &[(&rail().name, &nic)], &Thresholds::default());
-    harness.step(Input::Paths { observer: name(host), record: PathsRecord { chunk: 0, paths } });
+    if host == "p0" {
+        harness.step(Input::Faults { fault: PathFault::Nic, paths });
+    } else {
+        harness.step(Input::Paths { observer: name(host), record: PathsRecord { chunk: 0, paths } });
+    }
 }
 
 fn states(policy: &Policy, now: Now) -> Vec<(PathState, Option<Blame>)> {
@@ -47,20 +51,24 @@ fn a_gateways_blame_counts_until_it_is_withdrawn_unless_a_nic_is_faulty() {
     let mut harness = harness(&["d0", "d1"]);
     let path = harness.policy.view().paths(harness.now).next().unwrap().spec.id;
     let health = PathHealth { state: PathState::DegradedUsable, sample_count: 1, ..PathHealth::UNKNOWN };
-    let report = |harness: &mut Harness, chunk: u16, is_gray: bool| {
+    let report = |harness: &mut Harness, fault: PathFault, is_gray: bool| {
         let paths = if is_gray { vec![ObservedPath { path: path.clone(), health }] } else { Vec::new() };
-        harness.step(Input::Paths { observer: name("p0"), record: PathsRecord { chunk, paths } });
+        harness.step(Input::Faults { fault, paths });
         states(&harness.policy, harness.now)[0].1
     };
-    assert_eq!(report(&mut harness, 1, true), None, "one sender has no witnesses");
-    for (chunk, blame) in [(3, Blame::Source), (4, Blame::Destination), (5, Blame::Between)] {
-        assert_eq!(report(&mut harness, chunk, true), Some(blame));
-        assert_eq!(report(&mut harness, chunk, false), None);
+    assert_eq!(report(&mut harness, PathFault::GrayPair, true), None, "one sender has no witnesses");
+    for &blame in Blame::ALL {
+        assert_eq!(report(&mut harness, PathFault::Blamed(blame), true), Some(blame));
+        assert_eq!(report(&mut harness, PathFault::Blamed(blame), false), None);
     }
     harness.report("d0", PathState::Quarantined, 0.9, 0.1);
-    assert_eq!(report(&mut harness, 5, true), None, "the probes have found something worse");
+    assert_eq!(
+        report(&mut harness, PathFault::Blamed(Blame::Between), true),
+        None,
+        "the probes have found something worse"
+    );
     report_fault(&mut harness, "d0", None);
-    assert_eq!(report(&mut harness, 5, true), Some(Blame::Destination));
+    assert_eq!(report(&mut harness, PathFault::Blamed(Blame::Between), true), Some(Blame::Destination));
 }
 
 fn named(policy: &Policy) -> Vec<u8> {

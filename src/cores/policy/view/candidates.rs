@@ -5,8 +5,9 @@ use std::sync::Arc;
 use seam_types::core::Now;
 use seam_types::model::{Evidence, NodeName, PathHealth, PathId, PathSpec, Role, paths_between};
 
-use super::limits::{Limits, measured};
+use super::limits::Limits;
 use super::peer::{Demand, Peer};
+use super::reports::measured;
 use super::{View, predicted_ms, target, worst};
 use crate::policy::decide::{Candidate, Target};
 
@@ -32,8 +33,8 @@ impl View {
     ) -> Option<Vec<Candidate>> {
         let rails = &self.peers.get(source)?.record.rails;
         let mut found = Vec::new();
-        let observed = worst(measured(&self.observed, &self.own.node), source);
-        let limits = Limits::of(&self.observed, &self.own.node, source);
+        let observed = worst(measured(self.reports(), &self.own.node), source);
+        let limits = Limits::of(self.reports(), &self.own.node, source);
         for peer in self.peers.values().filter(|peer| peer.record.has_role(Role::Decode)) {
             for spec in paths_between(source, rails, &peer.record).into_iter().take(self.max_paths - found.len()) {
                 // A source reports only its unhealthy paths.

@@ -1,22 +1,11 @@
-//! Caps the health of a source's paths when they are known to be worse than their probes show. This has two causes.
-//! First, a path may cross a faulty NIC, which the NIC's host reports (see `nics/paths.rs`). Second, a gateway may have
-//! found that the engines' transfers on the path are gray. The source passes that finding to its own policy core as a
-//! path report.
+//! Caps the health of a source's paths when they are known to be worse than their probes show: because of a faulty NIC
+//! at either end (see `nics/paths.rs`), or because of another [`PathFault`].
 
 use std::collections::BTreeMap;
 
 use seam_types::model::{Blame, NodeName, ObservedPath, PathHealth, PathId, PathState};
 
-use super::Observed;
-
-/// Path reports arrive in numbered chunks. In the chunk with this number, a source tells its own policy core about its
-/// worst KV rail to each host. That rail's health caps all paths to the host, because engines choose their own rails,
-/// so picking a path on a good rail would not avoid the bad rail.
-pub const OTHER_RAILS_CHUNK: u16 = 2;
-/// The numbers of the chunks in which a source tells its own policy about the paths that a gateway has found gray.
-/// There is one chunk for each part that the gateway can blame. A gateway sees the transfers of all senders, so its
-/// blame takes precedence over this host's blame by majority.
-pub const BLAME_CHUNKS: [(u16, Blame); 3] = [(3, Blame::Source), (4, Blame::Destination), (5, Blame::Between)];
+use super::reports::{PathFault, Report};
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Limits {
@@ -29,60 +18,29 @@ pub(super) struct Limits {
     blamed_by_gateways: BTreeMap<PathId, (Blame, PathState)>,
 }
 
-/// The blame that a chunk stands for, if it is one of [`BLAME_CHUNKS`].
-fn blame_of_chunk(own: &NodeName, observer: &NodeName, chunk: u16) -> Option<Blame> {
-    if observer != own {
-        return None;
-    }
-    BLAME_CHUNKS.iter().find(|(number, _)| *number == chunk).map(|(_, blame)| *blame)
-}
-
-/// If a report is about a faulty NIC, returns the end of the path that has the NIC. Returns `None` for a measurement. A
-/// source does not gossip its NIC faults, so a fault at the source is recognised only if the observer is this node,
-/// `own`.
-fn faulty_end(own: &NodeName, observer: &NodeName, report: &ObservedPath) -> Option<Blame> {
-    match observer {
-        _ if report.health.sample_count > 0 => None,
-        _ if *observer == report.path.destination => Some(Blame::Destination),
-        _ => (observer == own).then_some(Blame::Source),
-    }
-}
-
-/// Returns the reports that are measurements. NIC faults are left out, because the fault of one NIC says nothing about
-/// its host's other paths.
-pub(super) fn measured<'a>(
-    observed: &'a Observed,
-    own: &'a NodeName,
-) -> impl Iterator<Item = &'a ObservedPath> + Clone {
-    let chunks = observed.iter().filter(move |((observer, chunk), _)| blame_of_chunk(own, observer, *chunk).is_none());
-    chunks.flat_map(move |((observer, _), reports)| {
-        reports.iter().filter(move |report| faulty_end(own, observer, report).is_none())
-    })
-}
-
 impl Limits {
-    pub(super) fn of(observed: &Observed, own: &NodeName, source: &NodeName) -> Self {
-        let mut faults = Self::default();
-        for ((observer, chunk), reports) in observed {
-            for report in reports.iter().filter(|report| report.path.source == *source) {
-                if observer == own && *chunk == OTHER_RAILS_CHUNK {
-                    faults.of_other_rails.insert(report.path.clone(), report.health);
-                    continue;
+    /// The limits of the paths from `source`, as the node `own` knows them.
+    pub(super) fn of<'a>(reports: impl Iterator<Item = Report<'a>>, own: &NodeName, source: &NodeName) -> Self {
+        let mut limits = Self::default();
+        for report in reports.filter(|it| it.seen.path.source == *source) {
+            let ObservedPath { path, health } = report.seen;
+            match report.fault {
+                Some(PathFault::OtherRail) => {
+                    limits.of_other_rails.insert(path.clone(), *health);
                 }
-                if let Some(blame) = blame_of_chunk(own, observer, *chunk) {
-                    faults.blamed_by_gateways.insert(report.path.clone(), (blame, report.health.state));
-                    continue;
+                Some(PathFault::Blamed(blame)) => {
+                    limits.blamed_by_gateways.insert(path.clone(), (blame, health.state));
                 }
-                let end = faulty_end(own, observer, report);
-                if end.is_none() && observer != own {
-                    continue;
+                Some(PathFault::Nic | PathFault::GrayPair) | None => {
+                    let end = report.faulty_end(own);
+                    if end.is_some() || report.observer == own {
+                        let end = end.or(limits.faulty_end_of(path));
+                        limits.own.insert(path.clone(), (end, limits.limit(path, *health)));
+                    }
                 }
-                let end = end.or(faults.faulty_end_of(&report.path));
-                let health = faults.limit(&report.path, report.health);
-                faults.own.insert(report.path.clone(), (end, health));
             }
         }
-        faults
+        limits
     }
 
     /// Returns the part of a path that is to blame for `state`: the end with a faulty NIC, or else the part that a

@@ -8,7 +8,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, Receiver, SyncSender, TryRecvError, TrySendError};
 
 use seam_cores::host::Heard;
-use seam_cores::policy::Costs;
 use seam_cores::policy::record::DecisionRecord;
 use seam_journal::routing::RoutingEntry;
 use seam_journal::{Entry, Input, Part, Snapshot};
@@ -54,7 +53,7 @@ pub(super) trait RecordedStep: Send {
     fn now(&self) -> Now;
     /// Builds the journal entry. Also returns the per-host costs that a gateway sent with the input, which are stored
     /// next to the entry. The contents of `scratch` are overwritten.
-    fn entry(self: Box<Self>, scratch: &mut Vec<u8>) -> (Entry, Costs);
+    fn entry(self: Box<Self>, scratch: &mut Vec<u8>) -> Entry;
 }
 
 /// A core's state before its next step.

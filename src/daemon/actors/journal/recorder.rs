@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use seam_cores::policy::Costs;
 use seam_journal::{Entry, Part, Turn};
 use seam_types::core::Now;
 
@@ -13,15 +12,10 @@ use super::tape::Tape;
 use super::weight::Recorded;
 use crate::metrics::Metrics;
 
-/// A function that removes from an input the per-host costs that a gateway sent with it, and returns them. It is not a
-/// method of [`Recorded`], because that trait is stable API.
-pub(super) type TakeCosts<I> = fn(&mut I) -> Costs;
-
 /// Clones each step and queues it for the writer.
 pub(super) struct Recorder<C: Recorded> {
     sender: Sender,
     metrics: Arc<Metrics>,
-    take_costs: TakeCosts<C::Input>,
     /// The segment epoch at the core's last snapshot; 0 before the first.
     epoch: u64,
     /// The steps that were dropped because they did not fit the queue. While this is set, the recorder must send a
@@ -32,8 +26,8 @@ pub(super) struct Recorder<C: Recorded> {
 }
 
 impl<C: Recorded> Recorder<C> {
-    pub(super) fn new(sender: Sender, metrics: Arc<Metrics>, take_costs: TakeCosts<C::Input>) -> Self {
-        Self { sender, metrics, take_costs, epoch: 0, lost: None, open: None }
+    pub(super) fn new(sender: Sender, metrics: Arc<Metrics>) -> Self {
+        Self { sender, metrics, epoch: 0, lost: None, open: None }
     }
 
     /// Sends a snapshot if a segment has begun or steps were dropped since the last one. Returns false if a snapshot is
@@ -71,11 +65,10 @@ impl<C: Recorded> Tape<C> for Recorder<C> {
     }
 
     fn end(&mut self, outputs: &[C::Output]) {
-        let Some((now, mut input, reservation)) = self.open.take() else { return };
+        let Some((now, input, reservation)) = self.open.take() else { return };
         let Some(mut reservation) = reservation else { return self.drop_step(now) };
         reservation.grow(C::output_bytes(outputs));
-        let costs = (self.take_costs)(&mut input);
-        let step = RawStep::<C> { now, input, costs, outputs: outputs.to_vec() };
+        let step = RawStep::<C> { now, input, outputs: outputs.to_vec() };
         if !self.sender.send(reservation, Message::Step(Box::new(step))) {
             self.metrics.dropped(JOURNAL_QUEUE);
         }
@@ -104,7 +97,6 @@ impl<C: Recorded> Drop for Recorder<C> {
 struct RawStep<C: Recorded> {
     now: Now,
     input: C::Input,
-    costs: Costs,
     outputs: Vec<C::Output>,
 }
 
@@ -117,8 +109,8 @@ impl<C: Recorded> RecordedStep for RawStep<C> {
         self.now
     }
 
-    fn entry(self: Box<Self>, scratch: &mut Vec<u8>) -> (Entry, Costs) {
-        let Self { now, input, costs, outputs } = *self;
-        (Entry::Turn(Turn::of::<C>(now, input, &outputs, scratch)), costs)
+    fn entry(self: Box<Self>, scratch: &mut Vec<u8>) -> Entry {
+        let Self { now, input, outputs } = *self;
+        Entry::Turn(Turn::of::<C>(now, input, &outputs, scratch))
     }
 }

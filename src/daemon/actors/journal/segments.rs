@@ -22,7 +22,6 @@ use std::time::Instant;
 
 use seam_config::JournalConfig;
 use seam_cores::host::Heard;
-use seam_cores::policy::Costs;
 use seam_journal::{Entry, Header, Input, Part, Said, Writer, list, segment_name};
 use seam_types::core::Now;
 use seam_types::model::{Generation, NodeName};
@@ -112,8 +111,8 @@ impl Segments {
         if self.open.is_none() || self.lost.has(part) {
             return self.drop_step(part, now);
         }
-        let (entry, costs) = step.entry(&mut self.scratch);
-        if self.append_with_costs(&entry, &costs) {
+        let entry = step.entry(&mut self.scratch);
+        if self.append(&entry) {
             self.open.iter_mut().for_each(|open| open.unwritten.add(part, now))
         } else {
             self.drop_step(part, now)
@@ -256,12 +255,8 @@ impl Segments {
 
     /// Appends an entry to the open segment. Returns false if the entry is too large or no segment is open.
     fn append(&mut self, entry: &Entry) -> bool {
-        self.append_with_costs(entry, &Costs::default())
-    }
-
-    fn append_with_costs(&mut self, entry: &Entry, costs: &Costs) -> bool {
         let Some(open) = &mut self.open else { return false };
-        let appended = open.writer.append_with_costs(entry, costs);
+        let appended = open.writer.append(entry);
         appended.inspect_err(|error| tracing::error!(%error, "journal append failed; dropping the entry")).is_ok()
     }
 

@@ -5,7 +5,7 @@ use seam_cores::host::Heard;
 use seam_cores::ledger::{self, Ledger};
 use seam_cores::mesh::{self, MeshCore, MeshEvent};
 use seam_cores::policy::record::DecisionRecord;
-use seam_cores::policy::{self, CostedInput, CostedPolicy, Policy};
+use seam_cores::policy::{self, Policy};
 use seam_journal::Taped;
 use seam_types::model::{Extent, HostRecord, LeaseCallReply, LeaseReply, NodeRecord, PathsRecord};
 
@@ -87,8 +87,13 @@ impl Recorded for Policy {
             Input::Peer { record, .. } => node_bytes(record),
             Input::Host { record, .. } => host_bytes(record),
             Input::Paths { record, .. } => paths_bytes(record),
-            Input::Route { request, traceparent, .. } | Input::Serve { request, traceparent, .. } => {
-                size_of_val(request.exclude.as_slice()) + traceparent.as_ref().map_or(0, |text| text.len())
+            Input::Faults { paths, .. } => paths.len() * PATH_BYTES,
+            Input::Route { request, traceparent, costs, forecast, .. }
+            | Input::Serve { request, traceparent, costs, forecast, .. } => {
+                size_of_val(request.exclude.as_slice())
+                    + traceparent.as_ref().map_or(0, |text| text.len())
+                    + size_of_val(costs.as_slice())
+                    + forecast.as_ref().map_or(0, |it| size_of_val(it.hosts.as_slice()))
             }
             Input::TransferFailed { detail, .. } => detail.len(),
             Input::LeaseAnswer { reply, .. } => reply_bytes(reply),
@@ -136,21 +141,6 @@ impl Recorded for Policy {
 
     fn core_bytes(&self) -> usize {
         SETTINGS_BYTES + self.view().path_count() * 2 * PATH_BYTES + self.leases().count() * LEASE_BYTES
-    }
-}
-
-impl Recorded for CostedPolicy {
-    fn input_bytes(costed: &CostedInput) -> usize {
-        let forecast = costed.costs.forecast.as_ref().map_or(0, |it| size_of_val(it.hosts.as_slice()));
-        Policy::input_bytes(&costed.input) + size_of_val(costed.costs.as_slice()) + forecast
-    }
-
-    fn output_bytes(outputs: &[policy::Output]) -> usize {
-        Policy::output_bytes(outputs)
-    }
-
-    fn core_bytes(&self) -> usize {
-        self.0.core_bytes()
     }
 }
 
@@ -264,7 +254,14 @@ mod tests {
         let request: seam_types::api::RouteRequest = serde_json::from_str(body).unwrap();
         let names = size_of_val(request.exclude.as_slice());
         let request_id = "r1".parse().unwrap();
-        let route = policy::Input::Route { key: 1, request_id, request, traceparent: Some("x".repeat(55).into()) };
+        let route = policy::Input::Route {
+            key: 1,
+            request_id,
+            request,
+            traceparent: Some("x".repeat(55).into()),
+            costs: Default::default(),
+            forecast: None,
+        };
         assert_eq!(Policy::input_bytes(&route), names + 55);
         let said = policy::overrides::Override {
             target: policy::overrides::OverrideTarget::Path("p0>d0/r0/quic".parse().unwrap()),

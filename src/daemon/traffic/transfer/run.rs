@@ -246,7 +246,7 @@ async fn request_plan(
     make_input: impl FnOnce(u64) -> Input + Send + 'static,
 ) -> Result<Result<Plan, TransferProblem>, ServiceError> {
     let policy = traffic.cores.policy.get().ok_or(ServiceError::ShuttingDown)?;
-    let response = policy.request(move |key| make_input(key).into()).await.map_err(|full| {
+    let response = policy.request(make_input).await.map_err(|full| {
         traffic.cores.metrics.dropped("policy");
         ServiceError::Overloaded { what: "policy", limit: full.limit }
     });

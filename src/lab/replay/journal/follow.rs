@@ -7,7 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use seam_cores::health::HealthCore;
 use seam_cores::ledger::Ledger;
 use seam_cores::mesh::MeshCore;
-use seam_cores::policy::{CostedInput, CostedPolicy, Costs};
+use seam_cores::policy::Policy;
 use seam_journal::{Header, Input, Said, Snapshot, Taped, Turn, digest};
 use seam_types::codec::{self, Blob};
 use seam_types::core::{Core, Mono};
@@ -63,7 +63,7 @@ pub(super) trait Replayable: Taped {
     /// Restores the core from `snapshot`. Returns `None` if the snapshot is insufficient or belongs to another core.
     fn restored(snapshot: Snapshot) -> Option<Self>;
 
-    fn extract_input(input: Input, costs: Costs) -> Option<Self::Input>;
+    fn extract_input(input: Input) -> Option<Self::Input>;
 }
 
 /// The replay state of one core.
@@ -162,7 +162,6 @@ impl<C: Replayable> Track<C> {
         axis: Axis,
         place: &Place,
         turn: Turn,
-        costs: Costs,
         recorded: &[Blob],
         hash: &mut blake3::Hasher,
     ) -> Option<String> {
@@ -177,7 +176,7 @@ impl<C: Replayable> Track<C> {
                 return None;
             }
         };
-        let input = C::extract_input(turn.input, costs)?;
+        let input = C::extract_input(turn.input)?;
         self.out.clear();
         let stepped = guarded(|| core.step(turn.now, input.clone(), &mut self.out));
         if let Err(message) = stepped {
@@ -284,21 +283,21 @@ impl Replayable for HealthCore {
         Some(Self::restore(*snapshot))
     }
 
-    fn extract_input(input: Input, _: Costs) -> Option<Self::Input> {
+    fn extract_input(input: Input) -> Option<Self::Input> {
         let Input::Health(input) = input else { return None };
         Some(input)
     }
 }
 
-impl Replayable for CostedPolicy {
+impl Replayable for Policy {
     fn restored(snapshot: Snapshot) -> Option<Self> {
         let Snapshot::Policy(snapshot) = snapshot else { return None };
         Some(Self::restore(*snapshot))
     }
 
-    fn extract_input(input: Input, costs: Costs) -> Option<Self::Input> {
+    fn extract_input(input: Input) -> Option<Self::Input> {
         let Input::Policy(input) = input else { return None };
-        Some(CostedInput { input, costs })
+        Some(input)
     }
 }
 
@@ -308,7 +307,7 @@ impl Replayable for Ledger {
         Some(Self::restore(*snapshot))
     }
 
-    fn extract_input(input: Input, _: Costs) -> Option<Self::Input> {
+    fn extract_input(input: Input) -> Option<Self::Input> {
         let Input::Ledger(input) = input else { return None };
         Some(input)
     }
@@ -320,7 +319,7 @@ impl Replayable for MeshCore {
         Some(Self::restore(*snapshot))
     }
 
-    fn extract_input(input: Input, _: Costs) -> Option<Self::Input> {
+    fn extract_input(input: Input) -> Option<Self::Input> {
         let Input::Mesh(input) = input else { return None };
         Some(input)
     }

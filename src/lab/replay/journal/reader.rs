@@ -8,7 +8,6 @@ use std::path::Path;
 use std::slice;
 use std::sync::Arc;
 
-use seam_cores::policy::Costs;
 use seam_journal::{Damage, Entry, FORMAT, Header, JournalError, Reader, Skipped};
 use seam_types::codec::Blob;
 
@@ -26,13 +25,11 @@ pub struct Item {
     pub what: What,
     /// The step's recorded outputs, still encoded, if another build wrote it.
     pub(super) outputs: Vec<Blob>,
-    /// The gateway's per-host cost estimates, if this is a policy step that was given any.
-    pub costs: Costs,
 }
 
 impl Item {
     fn new(place: Place, what: What) -> Self {
-        Self { place, what, outputs: Vec::new(), costs: Costs::default() }
+        Self { place, what, outputs: Vec::new() }
     }
 }
 
@@ -223,8 +220,7 @@ impl<R: Read> Iterator for SegmentItems<R> {
         let what = match self.reader.next_entry().transpose() {
             Some(Ok(entry)) => {
                 let outputs = self.reader.take_raw_outputs();
-                let costs = self.reader.take_costs();
-                return Some(Item { place, what: What::Entry(entry), outputs, costs });
+                return Some(Item { place, what: What::Entry(entry), outputs });
             }
             Some(Err(damage)) => What::Broken(Broken { fault: Fault::Reading(damage), newest: self.newest }),
             None if self.skipped_reported || self.reader.skipped().is_empty() => return None,

@@ -3,7 +3,7 @@
 use seam_cores::health::HealthCore;
 use seam_cores::ledger::Ledger;
 use seam_cores::mesh::MeshCore;
-use seam_cores::policy::CostedPolicy;
+use seam_cores::policy::Policy;
 use seam_journal::{Entry, Header, Input, Part, Snapshot};
 use seam_types::model::{Generation, NodeName};
 
@@ -20,7 +20,7 @@ use super::report::LifeReport;
 pub struct Verifier {
     overview: Overview,
     health: Track<HealthCore>,
-    policy: Track<CostedPolicy>,
+    policy: Track<Policy>,
     ledger: Track<Ledger>,
     mesh: Track<MeshCore>,
     hash: blake3::Hasher,
@@ -46,7 +46,7 @@ impl Verifier {
     pub fn take(&mut self, item: Item) {
         self.overview.take(&item);
         let axis = self.overview.tally.axis();
-        let Item { place, what, outputs, costs } = item;
+        let Item { place, what, outputs } = item;
         match what {
             What::Segment(header) => self.segment(&header),
             What::Missing(_) => self.invalidate_all(Lost::Missing),
@@ -55,10 +55,10 @@ impl Verifier {
             What::Entry(Entry::Turn(turn)) => {
                 let hash = &mut self.hash;
                 let departure = match &turn.input {
-                    Input::Health(_) => self.health.replay_step(axis, &place, turn, costs, &outputs, hash),
-                    Input::Policy(_) => self.policy.replay_step(axis, &place, turn, costs, &outputs, hash),
-                    Input::Ledger(_) => self.ledger.replay_step(axis, &place, turn, costs, &outputs, hash),
-                    Input::Mesh(_) => self.mesh.replay_step(axis, &place, turn, costs, &outputs, hash),
+                    Input::Health(_) => self.health.replay_step(axis, &place, turn, &outputs, hash),
+                    Input::Policy(_) => self.policy.replay_step(axis, &place, turn, &outputs, hash),
+                    Input::Ledger(_) => self.ledger.replay_step(axis, &place, turn, &outputs, hash),
+                    Input::Mesh(_) => self.mesh.replay_step(axis, &place, turn, &outputs, hash),
                 };
                 if let Some(departure) = departure {
                     self.overview.add_note(Noted::OtherRules, &place, departure);

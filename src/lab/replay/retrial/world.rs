@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use seam_cores::health::{self, HealthCore};
 use seam_cores::policy::record::DecisionRecord;
-use seam_cores::policy::{self, Costs, Policy, RouteProblem};
+use seam_cores::policy::{self, Policy, RouteProblem};
 use seam_journal::{Part, Snapshot};
 use seam_types::core::{Core, Mono, Now};
 
@@ -110,6 +110,7 @@ impl World {
             | policy::Input::Load { .. }
             | policy::Input::Host { .. }
             | policy::Input::Paths { .. }
+            | policy::Input::Faults { .. }
             | policy::Input::Report(_)
             | policy::Input::Override { .. }
             | policy::Input::Withdraw { .. }
@@ -130,15 +131,14 @@ impl World {
     }
 
     /// Decides a request as a dry run, or returns why it is invalid. `None` while the policy core's state is unknown.
-    pub(super) fn decide(&mut self, now: Now, input: &policy::Input, costs: &Costs) -> Option<RouteResult> {
+    pub(super) fn decide(&mut self, now: Now, mut input: policy::Input) -> Option<RouteResult> {
         let now = self.monotonic(now);
-        let mut input = input.clone();
         let (policy::Input::Route { request, .. } | policy::Input::Serve { request, .. }) = &mut input else {
             return None;
         };
         request.dry_run = true;
         let core = self.policy.as_mut()?;
-        core.step_with_costs(now, input, costs.clone(), &mut self.policy_outputs);
+        core.step(now, input, &mut self.policy_outputs);
         self.policy_outputs.drain(..).find_map(|output| match output {
             policy::Output::Answer { result, .. } => Some(result),
             _ => None,

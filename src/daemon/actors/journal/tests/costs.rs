@@ -1,8 +1,7 @@
 use seam_config::AgentConfig;
 use seam_cores::health::PathReport;
-use seam_cores::policy::{self, CostedInput, CostedPolicy, Policy};
+use seam_cores::policy::{self, Policy};
 use seam_journal::{Part, Said};
-use seam_lab::replay::costs::{feed_retrial, gateway_costs};
 use seam_lab::replay::journal::{History, Verifier, What};
 use seam_lab::replay::retrial::{self, Retrial};
 use seam_types::model::{BackendKind, LoadRecord, NodeRecord, PathHealth, PathState, RailRecord, Role};
@@ -52,20 +51,27 @@ fn decode_host(name: &str) -> [policy::Input; 3] {
 fn decisions_by_the_gateways_costs_are_replayed_exactly() {
     let fixture = Fixture::new(|_| {});
     let config = AgentConfig::from_toml("node = {name = 'p0', roles = ['router']}\ntls.dev = true", "p0").unwrap();
-    let mut core = CostedPolicy(Policy::new(GENERATION, settings::own(&config, &[rail()]), settings::policy(&config)));
-    let mut tape = fixture.journal.policy_input_log();
-    let mut step = |input: CostedInput| {
+    let mut core = Policy::new(GENERATION, settings::own(&config, &[rail()]), settings::policy(&config));
+    let mut tape = fixture.journal.tape::<Policy>();
+    let mut step = |input: policy::Input| {
         let mut out = Vec::new();
         let turn = Turn::begin(&mut tape, &core, Now::default(), &input);
         core.step(Now::default(), input, &mut out);
         turn.end(&out);
         out
     };
-    ["d0", "d1"].into_iter().flat_map(decode_host).for_each(|input| drop(step(input.into())));
+    ["d0", "d1"].into_iter().flat_map(decode_host).for_each(|input| drop(step(input)));
     let costs: Vec<(NodeName, u32)> = vec![("d0".parse().unwrap(), 80), ("d1".parse().unwrap(), 50)];
     let request = serde_json::from_str(r#"{"workload": "interactive", "kv_bytes": 1}"#).unwrap();
-    let input = policy::Input::Serve { key: 1, request_id: "r1".parse().unwrap(), request, traceparent: None };
-    let out = step(CostedInput { input, costs: costs.clone().into() });
+    let input = policy::Input::Serve {
+        key: 1,
+        request_id: "r1".parse().unwrap(),
+        request,
+        traceparent: None,
+        costs: costs.into(),
+        forecast: None,
+    };
+    let out = step(input.clone());
     let [policy::Output::Ask { node: host, ask, .. }] = &out[..] else { panic!("{out:?}") };
     let id = seam_types::model::LeaseId { node: host.clone(), generation: 1, number: 1 };
     let lease = seam_types::model::Lease { id, kv_bytes: 1, extents: Vec::new(), ttl_ms: 1_000 };
@@ -77,17 +83,17 @@ fn decisions_by_the_gateways_costs_are_replayed_exactly() {
         inbound_bytes: 1,
         token_time_ms: None,
     };
-    step(
-        policy::Input::LeaseAnswer { ask: ask.ask, reply: seam_types::model::LeaseReply::Granted { lease, quote } }
-            .into(),
-    );
+    step(policy::Input::LeaseAnswer { ask: ask.ask, reply: seam_types::model::LeaseReply::Granted { lease, quote } });
     drop(tape);
     let folder = fixture.folder();
     let _kept = fixture.close();
 
     let history = History::open(&[folder]).unwrap();
     let items = || history.lives()[0].items();
-    assert_eq!(items().flat_map(|item| gateway_costs(&item).to_vec()).collect::<Vec<_>>(), costs);
+    assert!(items().any(|item| match item.what {
+        What::Entry(Entry::Turn(turn)) => matches!(turn.input, seam_journal::Input::Policy(read) if read == input),
+        _ => false,
+    }));
     let is_decided =
         |what: What| matches!(what, What::Entry(Entry::Turn(turn)) if matches!(turn.said[..], [Said::Decided(_)]));
     assert!(items().any(|item| is_decided(item.what)));
@@ -108,7 +114,7 @@ fn decisions_by_the_gateways_costs_are_replayed_exactly() {
     };
     let mut retrial = Retrial::new(settings).unwrap();
     retrial.next_life();
-    items().for_each(|item| feed_retrial(&mut retrial, item));
+    items().for_each(|item| retrial.take(item));
     let (_, explained) = retrial.finish().unwrap();
     assert!(policy::explain::explain(&explained[0].seam).contains("gateway cost 80 ms > 50 ms"));
 }

@@ -12,7 +12,18 @@ fn record(number: u64) -> Arc<DecisionRecord> {
     let request = serde_json::from_str(r#"{"workload": "batch", "kv_bytes": 1}"#).unwrap();
     let request_id = format!("r{number}").parse().unwrap();
     let mut out = Vec::new();
-    policy.step(Now::default(), policy::Input::Route { key: 1, request_id, request, traceparent: None }, &mut out);
+    policy.step(
+        Now::default(),
+        policy::Input::Route {
+            key: 1,
+            request_id,
+            request,
+            traceparent: None,
+            costs: Default::default(),
+            forecast: None,
+        },
+        &mut out,
+    );
     let decided = |output: policy::Output| match output {
         policy::Output::Decided(record) => Some(record),
         _ => None,
