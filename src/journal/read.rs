@@ -133,6 +133,7 @@ impl<R: Read> Reader<R> {
             if let Some(mut entry) = entry.map_err(|source| Damage::Entry { at, source })? {
                 if !self.header.is_of_this_build() {
                     older::faults::convert(&mut entry, &self.header.node);
+                    older::records::convert(&mut entry);
                 }
                 return Ok(Some(entry));
             }

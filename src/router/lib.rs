@@ -49,9 +49,9 @@ pub use placement::OfferedEndpoint;
 pub use placement::{LeaseTerms, PlacementQuery, Weights};
 pub use queue::WaitReason;
 pub use report::{
-    Attempt, Decision, DownReason, EndpointFault, EngineView, Estimated, KnownFaults, NotSplit, PairView, PathChoice,
-    PathFinding, Phase, RankView, RequestRecord, ServingMode, Span, Stage, StageKind, StageTimes, TimedRequest,
-    engine_path, explain,
+    Attempt, AttemptEnd, Decision, DownReason, EndpointFault, EngineView, Estimated, KnownFaults, NotSplit, PairView,
+    PathChoice, PathFinding, Phase, RankView, RequestRecord, ServingMode, Span, Stage, StageKind, StageTimes,
+    TimedRequest, engine_path, explain,
 };
 pub use report::{CacheView, Coverage, MatrixCell, is_id_of, loggable_id};
 pub use request::{

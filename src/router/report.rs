@@ -32,7 +32,7 @@ pub use path_findings::PathFinding;
 pub(crate) use path_findings::PathNames;
 pub use path_matrix::MatrixCell;
 pub use path_scores::PairView;
-pub use record::{Attempt, NotSplit, Phase, RequestRecord, ServingMode};
+pub use record::{Attempt, AttemptEnd, NotSplit, Phase, RequestRecord, ServingMode};
 pub use request_ids::{is_id_of, loggable_id};
 pub use span::Span;
 pub(super) use split_watch::UnsplitRuns;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use seam_cores::health::window::Point;
 use seam_cores::health::{Thresholds, health_of};
 use seam_cores::policy::decide::{Candidate, MAX_EXCLUDED_FRACTION, Target, Terms, decide};
-use seam_cores::policy::record::{Context, DecisionRecord};
+use seam_cores::policy::record::DecisionRecord;
 use seam_types::model::{Capacity, DecisionId, Evidence, NodeName, Profile, RiskGroup, Workload};
 
 /// The maximum number of bytes in a line.
@@ -63,8 +63,8 @@ pub fn decide_line(line: &str, profile: Profile, number: u64) -> Result<Decision
     let decision = decide(&terms, &candidates);
     let node = NodeName::new("what-if").map_err(|error| fields::invalid("id", &error))?;
     let id = DecisionId { node, generation: 0, input: number };
-    let context = Context::offline(id, Arc::new(query.workload), profile);
-    Ok(DecisionRecord::new(context, &candidates, &decision))
+    let undecided = DecisionRecord::undecided(id, Arc::new(query.workload), profile);
+    Ok(undecided.with_decision(&candidates, &decision))
 }
 
 /// A parsed line.

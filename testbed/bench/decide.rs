@@ -9,7 +9,6 @@ use std::time::Instant;
 
 use seam_cores::health::Thresholds;
 use seam_cores::policy::decide::{Terms, decide};
-use seam_cores::policy::record::DecisionRecord;
 use seam_types::model::Profile;
 
 fn main() {
@@ -19,7 +18,7 @@ fn main() {
     for count in [1, 8, 64, 256, 1024] {
         let candidates = fabric::candidates(count);
         let decided = || decide(&Terms::new(Profile::Reference, &thresholds, &workload), black_box(&candidates));
-        let recorded = || DecisionRecord::new(context.clone(), &candidates, &decided());
+        let recorded = || context.clone().with_decision(&candidates, &decided());
         time(&format!("decide/alone/{count}"), count, decided);
         time(&format!("decide/record/{count}"), count, recorded);
         time(&format!("decide/json/{count}"), count, || serde_json::to_vec(&recorded()));

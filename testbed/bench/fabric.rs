@@ -1,13 +1,12 @@
 //! Candidates and a context for the benchmarks: a fabric in which some paths are degraded and some
 //! hosts are full.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
 use seam_cores::health::window::Point;
 use seam_cores::health::{Thresholds, Track};
 use seam_cores::policy::decide::{Candidate, Target};
-use seam_cores::policy::record::Context;
+use seam_cores::policy::record::DecisionRecord;
 use seam_types::model::{Capacity, DecisionId, Mover, Profile, Workload, builtin_workloads};
 
 /// `count` candidates, each on a different host.
@@ -46,21 +45,16 @@ pub fn interactive() -> Arc<Workload> {
     Arc::new(builtin_workloads().into_iter().find(|class| class.name.as_str() == "interactive").unwrap())
 }
 
-/// The context that an agent adds to a decision record.
-pub fn context(workload: &Arc<Workload>) -> Context {
+/// A record with the context that an agent adds, and no decision yet.
+pub fn context(workload: &Arc<Workload>) -> DecisionRecord {
     let node: seam_types::model::NodeName = "prefill-0".parse().unwrap();
-    Context {
-        id: DecisionId { node: node.clone(), generation: 17, input: 42 },
+    let id = DecisionId { node: node.clone(), generation: 17, input: 42 };
+    DecisionRecord {
         ts: Some(1_700_000_000_000),
         node: Some(node),
         request_id: Some("request-42".parse().unwrap()),
-        attempt: 1,
-        parent: None,
-        traceparent: None,
-        workload: Arc::clone(workload),
-        profile: Profile::Reference,
-        policy: Cow::Borrowed("seam"),
         config_hash: Some("09af27c1".into()),
         mover: Some(Mover::Seam),
+        ..DecisionRecord::undecided(id, Arc::clone(workload), Profile::Reference)
     }
 }

@@ -97,7 +97,8 @@ async fn a_class_that_only_the_gateway_defines_is_split_and_recorded_with_and_wi
             let [attempt] = &request.tries[..] else { panic!("{request:?}") };
             let found = gateway.found(&request.request_id).await.decisions;
             let Some(record) = found.iter().find(|it| Some(&it.id) == attempt.decision.as_ref()) else { return false };
-            assert_eq!((record.workload.name.as_str(), record.workload.latency_sla_ms), ("own", 3_000.0));
+            assert_eq!((record.workload.name.as_str(), record.transfer_sla_ms), ("own", Some(3_000.0)));
+            assert_eq!(record.workload.latency_sla_ms, 1_000.0);
             assert!(attempt.prefill.is_some() && schema.is_valid(&json!(record)), "{record:?}");
             record.lease.is_some() == has_lease
         })

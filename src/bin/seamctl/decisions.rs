@@ -238,7 +238,7 @@ impl Explain {
         let Explanation { answer, details, .. } =
             Explanation::of(id, &found).map_err(|unknown| Failure::failed(anyhow::anyhow!(unknown)))?;
         if *json {
-            return print_json(&found.to_json().map_err(Failure::failed)?);
+            return print_json(&found);
         }
         let warning = match found.requests.first() {
             Some(request) => crate::check::warning(&client, &request.request_id).await,

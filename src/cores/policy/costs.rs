@@ -7,7 +7,7 @@ use seam_types::model::{Mover, NodeName, PathId};
 use serde::{Deserialize, Serialize};
 
 use super::decide::{Candidate, Decision};
-use super::record::{DecisionRecord, cost_text};
+use super::record::DecisionRecord;
 use super::rules::{GFS_BAND, LiveRules, banded};
 use super::select::{Rank, Skipped};
 use super::slow::is_slow;
@@ -106,12 +106,15 @@ pub(super) fn choose(
     record.choose(best.path, Skipped::SlowerQuote);
     for one in &contenders {
         let Some(candidate_record) = record.candidates.get_mut(one.index) else { continue };
-        candidate_record.detail = one.cost_ms.map(cost_text::describe);
+        candidate_record.gateway_cost_ms = one.cost_ms;
+        candidate_record.detail = None;
         if one.is_equal && one.index != best.index {
             let is_costlier = one.key() > best.key();
             candidate_record.skipped_reason =
                 Some(if is_costlier { Skipped::SlowerQuote } else { one.rank.behind(best.rank) });
-            candidate_record.detail.get_or_insert_with(|| "the gateway sent no cost for it".into());
+            if one.cost_ms.is_none() {
+                candidate_record.detail = Some("the gateway sent no cost for it".into());
+            }
         }
     }
     // Also ask a second host, if it costs no more than the best. If engines transfer the KV cache themselves, the

@@ -15,7 +15,7 @@ use super::decide::{Assessment, Candidate, Choice, Decision, Load, Terms, Verdic
 use super::demand::Demand;
 use super::forecast::{Forecast, PathEstimate, Unavailable};
 use super::limits::Limits;
-use super::record::{CandidateRecord, Context, DecisionRecord, cost_text, reason_of};
+use super::record::{CandidateRecord, DecisionRecord, reason_of};
 use super::rules::Rules;
 use super::select::{Rank, SelectionPolicy, Skipped};
 use super::{admit, score};
@@ -87,12 +87,17 @@ impl Judged {
     }
 }
 
-/// Builds the record of a decision that a gateway made itself. If `has_chosen` is set, the first candidate is the
+/// Completes the record of a decision that a gateway made itself. If `has_chosen` is set, the first candidate is the
 /// chosen one.
-pub fn record_of_gateway(context: Context, limits: Limits, all: &[Judged], has_chosen: bool) -> DecisionRecord {
+pub fn record_of_gateway(
+    undecided: DecisionRecord,
+    limits: Limits,
+    all: &[Judged],
+    has_chosen: bool,
+) -> DecisionRecord {
     let (candidates, assessments): (Vec<_>, _) = all.iter().map(|it| (it.candidate.clone(), it.assessment)).unzip();
     let choice = Choice { outcome: Outcome::NoAdmissiblePool, chosen: has_chosen.then_some(0) };
-    let mut record = DecisionRecord::new(context, &candidates, &Decision { choice, assessments });
+    let mut record = undecided.with_decision(&candidates, &Decision { choice, assessments });
     conclude(&mut record, limits, all, &[]);
     record
 }
@@ -161,6 +166,7 @@ impl<'a> EngineTransfer<'a> {
                 new.selection_policy = old.selection_policy;
                 new.selection_vector = old.selection_vector;
                 new.skipped_reason = old.skipped_reason;
+                new.gateway_cost_ms = old.gateway_cost_ms;
                 new.detail = old.detail.take();
             }
             *old = CandidateRecord { chosen: old.chosen, ..new };
@@ -181,9 +187,7 @@ fn ignore_noise(Candidate { target, health, .. }: &mut Candidate) {
 
 /// Sets the record's outcome, and the reason why each candidate that was not chosen lost.
 fn conclude(record: &mut DecisionRecord, limits: Limits, all: &[Judged], asked: &[PathId]) {
-    // The record's released schema has only one field for a limit on the p99, `latency_sla_ms`. Store the transfer
-    // limit in that field, because it is the limit that this decision applied.
-    Arc::make_mut(&mut record.workload).latency_sla_ms = limits.transfer_sla_ms;
+    record.transfer_sla_ms = Some(limits.transfer_sla_ms);
     let best = record.candidates.iter().zip(all).find(|(it, _)| it.chosen).map(|(_, it)| it);
     let tolerated = best.filter(|it| it.kind() == Kind::Tolerated);
     let best_ms = best.and_then(Judged::cost_ms);
@@ -203,9 +207,7 @@ fn conclude(record: &mut DecisionRecord, limits: Limits, all: &[Judged], asked: 
             candidate.selection_policy = Some(it.rank.policy);
             candidate.selection_vector = it.rank.vector;
         }
-        if candidate.detail.is_none() {
-            candidate.detail = it.cost_ms().map(cost_text::describe);
-        }
+        candidate.gateway_cost_ms = candidate.gateway_cost_ms.or(it.cost_ms());
         // Say why a candidate lost only if the chosen candidate has a cost. A routing policy that uses no costs does
         // not rank the candidates, so there is no reason to give.
         if !candidate.chosen && candidate.skipped_reason.is_none() && best_ms.is_some() {

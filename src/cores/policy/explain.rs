@@ -3,10 +3,10 @@
 use std::cmp::Ordering;
 use std::fmt::Write as _;
 
-use seam_types::model::{Blame, ENGINE_RAIL, Mode, Mover, Outcome, PathId, PathState, Profile, Reason, Workload};
+use seam_types::model::{Blame, ENGINE_RAIL, Mode, Mover, Outcome, PathId, PathState, Profile, Reason};
 use seam_types::page::Page;
 
-use super::record::{CandidateRecord, DecisionRecord, cost_text};
+use super::record::{CandidateRecord, DecisionRecord, describe_higher_cost};
 use super::round::round4;
 use super::select::{SelectionPolicy, Skipped};
 
@@ -18,8 +18,8 @@ pub fn explain(record: &DecisionRecord) -> String {
     let mut page = Page::default();
     page.line(0, &headline(record));
     page.line(2, &conclusion(record));
-    page.line(2, &demand(&record.workload));
-    let has_costs = record.candidates.iter().any(|candidate| cost_text::recorded_cost_ms(candidate).is_some());
+    page.line(2, &demand(record));
+    let has_costs = record.candidates.iter().any(|candidate| candidate.gateway_cost_ms.is_some());
     let policy = record.candidates.iter().find_map(|candidate| candidate.selection_policy);
     if !record.id.is_of_gateway()
         && let Some(policy) = policy
@@ -131,7 +131,7 @@ fn spared(record: &DecisionRecord) -> Option<String> {
 }
 
 fn has_lost_on_cost(candidate: &CandidateRecord, chosen: &CandidateRecord) -> bool {
-    let costs = cost_text::recorded_cost_ms(candidate).zip(cost_text::recorded_cost_ms(chosen));
+    let costs = candidate.gateway_cost_ms.zip(chosen.gateway_cost_ms);
     candidate.path_state == chosen.path_state
         && candidate.skipped_reason == Some(Skipped::SlowerQuote)
         && costs.is_some_and(|(own, best)| own > best)
@@ -142,6 +142,7 @@ fn is_last_resort_for_slow_engine(candidate: &CandidateRecord) -> bool {
     candidate.skipped_reason == Some(Skipped::LastResort)
         && candidate.code != Reason::AdmittedLeastBad
         && candidate.detail.is_none()
+        && candidate.gateway_cost_ms.is_none()
 }
 
 fn slower_tokens(candidate: &CandidateRecord) -> String {
@@ -169,12 +170,14 @@ fn rerouted(record: &DecisionRecord, chosen: &CandidateRecord) -> String {
     }
 }
 
-fn demand(workload: &Workload) -> String {
+fn demand(record: &DecisionRecord) -> String {
+    let workload = &record.workload;
+    let limit_ms = record.transfer_sla_ms.unwrap_or(workload.latency_sla_ms);
     let effective = workload.effective_criticality();
     let raised = if effective > workload.criticality { format!(" (counts as {effective:.2})") } else { String::new() };
     let mut text = format!(
         "{}: criticality {:.2}{raised}, p99 at most {} ms, jitter tolerance {:.2}",
-        workload.name, workload.criticality, workload.latency_sla_ms, workload.jitter_tolerance
+        workload.name, workload.criticality, limit_ms, workload.jitter_tolerance
     );
     if workload.is_release_path {
         text.push_str(", release path");
@@ -241,7 +244,7 @@ fn tolerated_limit(record: &DecisionRecord, candidate: &CandidateRecord) -> Stri
         (Some(observed), Some(limit))
             if candidate.code == Reason::AdmittedLeastBad && record.mover == Some(Mover::Engine) =>
         {
-            // The candidate was admitted as the least bad although it broke a rule, and the released record has no
+            // The candidate was admitted as the least bad although it broke a rule, and the record has no
             // field that names this rule. Infer the rule by finding which of these figures equals `observed`.
             let figures = [
                 (candidate.health.p99_latency_ms, Reason::RejectedLatencySlaViolation),
@@ -261,12 +264,12 @@ fn tolerated_limit(record: &DecisionRecord, candidate: &CandidateRecord) -> Stri
 /// Describes why the candidate ranks behind `best`, with the numbers compared.
 fn why_behind(skipped: Skipped, candidate: &CandidateRecord, best: Option<&CandidateRecord>) -> String {
     let Some(best) = best else { return skipped.to_string() };
-    let cost_ms = cost_text::recorded_cost_ms(candidate);
-    let best_ms = cost_text::recorded_cost_ms(best);
+    let cost_ms = candidate.gateway_cost_ms;
+    let best_ms = best.gateway_cost_ms;
     if let (Skipped::SlowerQuote, Some(cost_ms), Some(best_ms)) = (skipped, cost_ms, best_ms)
         && cost_ms > best_ms
     {
-        return cost_text::describe_loss(cost_ms, best_ms);
+        return describe_higher_cost(cost_ms, best_ms);
     }
     match skipped {
         // The candidate lost because of its load, yet `best` is at least as loaded. This happens if the candidate lost
@@ -308,8 +311,8 @@ fn why_behind(skipped: Skipped, candidate: &CandidateRecord, best: Option<&Candi
         },
         Skipped::SlowerTokens => slower_tokens(candidate),
         Skipped::SlowerQuote => match (&candidate.detail, candidate.predicted_ms, best.predicted_ms) {
-            (Some(detail), ..) if cost_ms.is_none() => detail.to_string(),
-            (None, ..) if best_ms.is_some() => {
+            (Some(detail), ..) => detail.to_string(),
+            (None, ..) if cost_ms.is_none() && best_ms.is_some() => {
                 "the request cost less on the chosen prefill and decode endpoints".to_owned()
             }
             (_, Some(this), Some(that)) if this <= that && cost_ms.is_some() => "its offer was no better".to_owned(),
@@ -409,8 +412,7 @@ fn evidence(candidate: &CandidateRecord) -> String {
             candidate.health.sample_count
         );
     }
-    // Do not show the session count of a recovering host. Such a host reports itself as full whatever its load, because
-    // agents of Seam 0.1 do not understand the recovering state.
+    // Do not show the session count of a recovering host. Such a host reports itself as full whatever its load.
     let sessions = match candidate.code {
         Reason::RejectedRecovering => "free sessions unknown".to_owned(),
         _ => format!("{} of {} sessions", candidate.capacity.active_sessions, candidate.capacity.max_capacity),
@@ -423,7 +425,7 @@ fn evidence(candidate: &CandidateRecord) -> String {
     if let Some(predicted_ms) = candidate.predicted_ms {
         let _ = write!(text, "; predicted {predicted_ms:.2} ms");
     }
-    if let Some(cost_ms) = cost_text::recorded_cost_ms(candidate) {
+    if let Some(cost_ms) = candidate.gateway_cost_ms {
         let _ = write!(text, "; gateway cost {cost_ms} ms");
     }
     if let Some(ratio) = candidate.health.bandwidth_ratio {

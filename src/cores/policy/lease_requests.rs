@@ -16,7 +16,7 @@ use seam_types::model::{
 };
 
 use super::decide::{Candidate, Decision, Verdict};
-use super::record::{DecisionRecord, cost_text};
+use super::record::DecisionRecord;
 use super::requests::{Asking, Bar, Ended, Entry, Offer, PendingLeaseRequest, Stage, Waiter};
 use super::select::{Rank, Skipped};
 use super::{Output, Policy};
@@ -210,9 +210,7 @@ impl Policy {
                 };
                 let (kept, released) = if is_better { (new, old) } else { (old, new) };
                 if let Some((one_ms, other_ms)) = by_gateway {
-                    asking
-                        .draft
-                        .outbid(&released.path, cost_text::describe_loss(one_ms.max(other_ms), one_ms.min(other_ms)));
+                    asking.draft.outbid_on_cost(&released.path, one_ms.max(other_ms), one_ms.min(other_ms));
                 } else if kept.token_time_ms.or(released.token_time_ms).is_some()
                     && !asking.draft.is_fuller(&released.path)
                 {

@@ -3,14 +3,18 @@
 //!
 //! In memory, numbers keep full precision and names are reference-counted. GFS, PRS and FAE are rounded to 4 decimals
 //! only when a record is written.
+//!
+//! To add a field, declare it in [`DecisionRecord`] with `#[serde(default)]`, give it its initial value in
+//! [`DecisionRecord::undecided`], and describe it in the schema. A candidate's fields are also listed in
+//! `record/written.rs`, which flattens and rounds them.
 
-pub(super) mod cost_text;
 mod path_text;
 mod written;
 
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use seam_engines::connector::Connector;
 use seam_types::model::{
     Blame, DecisionId, Evidence, Lease, Mode, Mover, NodeName, Outcome, PathId, PathState, PoolName, Profile, Reason,
     RequestId, RiskGroup, Workload,
@@ -19,7 +23,7 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use super::decide::{Assessment, Candidate, Decision, Load, Target};
 use super::select::{Rank, SelectionPolicy, SelectionVector, Skipped};
-use written::Written;
+use written::{Written, WrittenChosen};
 
 /// The `detail` of a candidate whose engine has stopped reporting its load. The text is journaled.
 const SILENT: &str = "its engine used to report its load, and has fallen silent";
@@ -33,10 +37,12 @@ pub enum Schema {
     V1,
 }
 
-/// The metadata of a decision record.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Context {
-    /// The decision's id.
+/// One routing decision with all the data that it was based on.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct DecisionRecord {
+    /// The schema version.
+    pub schema: Schema,
+    /// The decision's id: node, generation and input number.
     pub id: DecisionId,
     /// The time, in milliseconds since the Unix epoch; absent in a what-if query.
     pub ts: Option<u64>,
@@ -52,61 +58,13 @@ pub struct Context {
     pub traceparent: Option<Arc<str>>,
     /// The request's class.
     pub workload: Arc<Workload>,
+    /// The class's limit on the delay of an engine's KV transfer, in milliseconds. It is set if the decision applied it
+    /// to a gateway's estimates.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub transfer_sla_ms: Option<f64>,
     /// The rules that decided.
     pub profile: Profile,
     /// The policy that decided: `seam`, or the name of a baseline.
-    pub policy: Cow<'static, str>,
-    /// The configuration's fingerprint, hexadecimal.
-    pub config_hash: Option<Arc<str>>,
-    /// Whether Seam or the engines move the KV bytes.
-    pub mover: Option<Mover>,
-}
-
-impl Context {
-    /// Creates the context of a decision made outside an agent, where only the class and profile are known.
-    #[must_use]
-    pub fn offline(id: DecisionId, workload: Arc<Workload>, profile: Profile) -> Self {
-        Self {
-            id,
-            ts: None,
-            node: None,
-            request_id: None,
-            attempt: 1,
-            parent: None,
-            traceparent: None,
-            workload,
-            profile,
-            policy: Cow::Borrowed("seam"),
-            config_hash: None,
-            mover: None,
-        }
-    }
-}
-
-/// One routing decision with all the data that it was based on.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct DecisionRecord {
-    /// The schema version.
-    pub schema: Schema,
-    /// The decision's id: node, generation and input number.
-    pub id: DecisionId,
-    /// The time, in milliseconds since the Unix epoch.
-    pub ts: Option<u64>,
-    /// The deciding node.
-    pub node: Option<NodeName>,
-    /// The request's id.
-    pub request_id: Option<RequestId>,
-    /// The attempt number, from 1.
-    pub attempt: u32,
-    /// The previous attempt's decision.
-    pub parent: Option<DecisionId>,
-    /// The caller's trace context.
-    pub traceparent: Option<Arc<str>>,
-    /// The request's class.
-    pub workload: Arc<Workload>,
-    /// The rules that decided.
-    pub profile: Profile,
-    /// The policy that decided.
     pub policy: Cow<'static, str>,
     /// The configuration's fingerprint, hexadecimal.
     pub config_hash: Option<Arc<str>>,
@@ -127,15 +85,18 @@ pub struct DecisionRecord {
 }
 
 /// The chosen candidate's names.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct Chosen {
     /// The pool.
     pub pool: PoolName,
     /// The decode host.
     pub node: Option<NodeName>,
     /// The path.
-    #[serde(with = "path_text")]
+    #[serde(deserialize_with = "path_text::deserialize")]
     pub path: Option<PathId>,
+    /// The KV connector, if the path is between two engines.
+    #[serde(default)]
+    pub connector: Option<Connector>,
 }
 
 /// One candidate with its telemetry and its verdict.
@@ -144,6 +105,8 @@ pub struct Chosen {
 pub struct CandidateRecord {
     /// The destination; serialised as pool, node, path and backend.
     pub target: Arc<Target>,
+    /// The KV connector, if the path is between two engines. It is written in place of the path's backend.
+    pub connector: Option<Connector>,
     /// The path's state.
     pub path_state: PathState,
     /// Gray Failure Score in [0, 1].
@@ -176,7 +139,9 @@ pub struct CandidateRecord {
     pub selection_vector: SelectionVector,
     /// Whether it was chosen.
     pub chosen: bool,
-    /// Free text on this candidate: a refused lease, a failed attempt, a silent engine or the gateway's cost.
+    /// The gateway's cost of the request on this candidate, in milliseconds.
+    pub gateway_cost_ms: Option<u32>,
+    /// Free text on this candidate, such as a refused lease, a failed attempt or a silent engine.
     pub detail: Option<Arc<str>>,
     /// The reason that an admissible candidate ranked behind the chosen one.
     pub skipped_reason: Option<Skipped>,
@@ -256,46 +221,56 @@ impl DecisionRecord {
         self.request_id.as_ref().is_some_and(|id| id.as_str() == attempt)
     }
 
-    /// The record of `decision` on `candidates`, without a lease yet.
+    /// A record of which only the class and the profile are known. Set its other metadata, and then call
+    /// [`with_decision`](Self::with_decision).
     #[must_use]
-    pub fn new(context: Context, candidates: &[Candidate], decision: &Decision) -> Self {
+    pub fn undecided(id: DecisionId, workload: Arc<Workload>, profile: Profile) -> Self {
+        Self {
+            schema: Schema::V1,
+            id,
+            ts: None,
+            node: None,
+            request_id: None,
+            attempt: 1,
+            parent: None,
+            traceparent: None,
+            mode: workload.mode,
+            workload,
+            transfer_sla_ms: None,
+            profile,
+            policy: Cow::Borrowed("seam"),
+            config_hash: None,
+            mover: None,
+            outcome: Outcome::NoAdmissiblePool,
+            reason: Reason::NoAdmissiblePool,
+            chosen: None,
+            lease: None,
+            candidates: Vec::new(),
+        }
+    }
+
+    /// Records `decision` on `candidates`, without a lease yet.
+    #[must_use]
+    pub fn with_decision(mut self, candidates: &[Candidate], decision: &Decision) -> Self {
         let chosen = decision.choice.chosen;
         let best = chosen.and_then(|index| decision.assessments.get(index)?.rank.as_ref());
-        let pairs = || candidates.iter().zip(&decision.assessments);
+        let pairs = candidates.iter().zip(&decision.assessments);
         let mut records: Vec<_> =
-            pairs().map(|(candidate, assessment)| CandidateRecord::unranked(candidate, assessment)).collect();
-        for ((candidate, assessment), record) in pairs().zip(&mut records) {
+            pairs.clone().map(|(candidate, assessment)| CandidateRecord::unranked(candidate, assessment)).collect();
+        for ((candidate, assessment), record) in pairs.zip(&mut records) {
             record.rank(candidate, assessment.rank.as_ref(), best);
         }
         if let Some(record) = chosen.and_then(|index| records.get_mut(index)) {
             record.chosen = true;
             record.skipped_reason = None;
         }
-        Self {
-            schema: Schema::V1,
-            id: context.id,
-            ts: context.ts,
-            node: context.node,
-            request_id: context.request_id,
-            attempt: context.attempt,
-            parent: context.parent,
-            traceparent: context.traceparent,
-            mode: context.workload.mode,
-            workload: context.workload,
-            profile: context.profile,
-            policy: context.policy,
-            config_hash: context.config_hash,
-            mover: context.mover,
-            outcome: decision.choice.outcome,
-            reason: reason_of(decision.choice.outcome),
-            chosen: chosen.and_then(|index| candidates.get(index)).map(|candidate| Chosen::of(&candidate.target)),
-            lease: None,
-            candidates: records,
-        }
+        self.outcome = decision.choice.outcome;
+        self.reason = reason_of(self.outcome);
+        self.chosen = chosen.and_then(|index| candidates.get(index)).map(|candidate| Chosen::of(&candidate.target));
+        self.candidates = records;
+        self
     }
-}
 
-impl DecisionRecord {
     /// Returns the same bytes as `serde_json::to_vec`.
     #[must_use]
     pub fn to_json(&self) -> Vec<u8> {
@@ -306,20 +281,7 @@ impl DecisionRecord {
     /// Returns a copy with an empty list of candidates.
     #[must_use]
     pub fn without_candidates(&self) -> Self {
-        Self {
-            id: self.id.clone(),
-            node: self.node.clone(),
-            request_id: self.request_id.clone(),
-            parent: self.parent.clone(),
-            traceparent: self.traceparent.clone(),
-            workload: self.workload.clone(),
-            policy: self.policy.clone(),
-            config_hash: self.config_hash.clone(),
-            chosen: self.chosen.clone(),
-            lease: self.lease.clone(),
-            candidates: Vec::new(),
-            ..*self
-        }
+        Self { candidates: Vec::new(), ..self.clone() }
     }
 
     /// Records the transfer time predicted from a host's quote, in milliseconds.
@@ -334,6 +296,14 @@ impl DecisionRecord {
         if let Some(candidate) = self.on(path) {
             candidate.skipped_reason = Some(Skipped::SlowerQuote);
             candidate.detail = Some(why.into());
+        }
+    }
+
+    /// Records that the offer for `path` was released because it costs the gateway more than the one that was kept.
+    pub(super) fn outbid_on_cost(&mut self, path: &PathId, cost_ms: u32, kept_ms: u32) {
+        self.outbid(path, describe_higher_cost(cost_ms, kept_ms));
+        if let Some(candidate) = self.on(path) {
+            candidate.gateway_cost_ms = Some(cost_ms);
         }
     }
 
@@ -362,6 +332,11 @@ impl DecisionRecord {
     }
 }
 
+/// Describes why a host lost to a cheaper one.
+pub(super) fn describe_higher_cost(cost_ms: u32, best_ms: u32) -> String {
+    format!("gateway cost {cost_ms} ms > {best_ms} ms")
+}
+
 /// The outcome as a reason code.
 #[must_use]
 pub fn reason_of(outcome: Outcome) -> Reason {
@@ -376,7 +351,7 @@ pub fn reason_of(outcome: Outcome) -> Reason {
 
 impl Chosen {
     fn of(target: &Target) -> Self {
-        Self { pool: target.pool.clone(), node: target.node.clone(), path: target.path.clone() }
+        Self { pool: target.pool.clone(), node: target.node.clone(), path: target.path.clone(), connector: None }
     }
 }
 
@@ -390,6 +365,7 @@ impl CandidateRecord {
         let risk_group = candidate.risk_group.clone();
         Self {
             target,
+            connector: None,
             path_state: health.state,
             gfs: health.gfs,
             prs: assessment.prs,
@@ -420,6 +396,7 @@ impl CandidateRecord {
             selection_policy: None,
             selection_vector: SelectionVector::EMPTY,
             chosen: false,
+            gateway_cost_ms: None,
             detail: None,
             skipped_reason: None,
         }
@@ -445,8 +422,13 @@ impl CandidateRecord {
 
 impl Serialize for CandidateRecord {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let gateway_cost_ms = serializer.is_human_readable().then(|| cost_text::cost_ms(self)).flatten();
-        Written::from(self).with_cost(gateway_cost_ms).serialize(serializer)
+        Written::from(self).serialize(serializer)
+    }
+}
+
+impl Serialize for Chosen {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        WrittenChosen::from(self).serialize(serializer)
     }
 }
 

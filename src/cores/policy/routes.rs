@@ -20,7 +20,7 @@ use super::costs::{self, Costs};
 use super::decide::{Candidate, Terms, Verdict, decide};
 use super::engine_transfer::EngineTransfer;
 use super::forecast::Forecast;
-use super::record::{Context, DecisionRecord};
+use super::record::DecisionRecord;
 use super::requests::{Asking, Ended, Entry, Refusals, Requests, Stage, Waiter};
 use super::rules::Rules;
 use super::view::Demand;
@@ -230,21 +230,19 @@ impl Policy {
         };
         let mut asked =
             lease_requests::paths_to_request(self.settings.profile, self.settings.mover, &candidates, &decision);
-        let context = Context {
-            id: DecisionId { node: self.own.node.clone(), generation: self.generation, input: self.decided },
+        let decision_id = DecisionId { node: self.own.node.clone(), generation: self.generation, input: self.decided };
+        let undecided = DecisionRecord {
             ts: Some(now.wall_ms),
             node: Some(self.own.node.clone()),
             request_id: Some(id.clone()),
             attempt: entry.attempt,
             parent: entry.last.clone(),
             traceparent: entry.traceparent.clone(),
-            workload: entry.workload.clone(),
-            profile: self.settings.profile,
-            policy: "seam".into(),
             config_hash: Some(self.settings.config_hash.clone()),
             mover: Some(self.settings.mover),
+            ..DecisionRecord::undecided(decision_id, entry.workload.clone(), self.settings.profile)
         };
-        let mut record = DecisionRecord::new(context, &candidates, &decision);
+        let mut record = undecided.with_decision(&candidates, &decision);
         if !entry.costs.is_empty()
             && let Some(live) = Rules::of(self.settings.profile, &self.settings.thresholds).live
         {

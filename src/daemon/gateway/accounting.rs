@@ -11,8 +11,8 @@ use seam_engines::aborts::ABORTED;
 use seam_engines::connector::Connector;
 use seam_findings::traffic::Counts;
 use seam_router::{
-    Attempt, Cause, RequestProfile, RequestRecord, ServingMode, Span, Stage, StageKind, StageTimes, TimedRequest,
-    Trace, Unsplittable,
+    Attempt, AttemptEnd, Cause, RequestProfile, RequestRecord, ServingMode, Span, Stage, StageKind, StageTimes,
+    TimedRequest, Trace, Unsplittable,
 };
 use tokio::time::Instant;
 
@@ -207,9 +207,9 @@ impl Accounting {
     }
 
     /// Records why the attempt with this name did not deliver the end of the response.
-    pub(super) fn end_attempt(&self, name: &str, why: String) {
+    pub(super) fn end_attempt(&self, name: &str, end: AttemptEnd, why: &str) {
         if let Some(attempt) = self.record().tries.iter_mut().rfind(|attempt| attempt.name == name) {
-            attempt.failed = Some(why);
+            attempt.end(end, why);
         }
     }
 

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use seam_cores::health::window::Point;
 use seam_cores::health::{Thresholds, health_of};
 use seam_cores::policy::decide::{Candidate, MAX_EXCLUDED_FRACTION, Target, Terms, decide};
-use seam_cores::policy::record::{CandidateRecord, Context, DecisionRecord};
+use seam_cores::policy::record::{CandidateRecord, DecisionRecord};
 use seam_cores::policy::round4;
 use seam_cores::policy::select::Skipped;
 use seam_types::fault::FaultPattern;
@@ -264,8 +264,8 @@ pub fn run(scenario: &Scenario, profile: Profile, seed: u64) -> ScenarioResult {
         };
         let decision = decide(&terms, &candidates);
         let id = DecisionId { node: scenario.node.clone(), generation: 0, input: number };
-        let context = Context::offline(id, Arc::clone(&ask.workload), profile);
-        records.push(DecisionRecord::new(context, &candidates, &decision));
+        let undecided = DecisionRecord::undecided(id, Arc::clone(&ask.workload), profile);
+        records.push(undecided.with_decision(&candidates, &decision));
     }
     let pools = scenario.pools.iter().zip(&candidates).map(|(setup, found)| PoolSummary::of(setup, found));
     let routes = scenario.asks.iter().zip(&records).map(|(ask, record)| RouteSummary::of(scenario, ask, record));

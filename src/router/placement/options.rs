@@ -154,6 +154,7 @@ impl Placer<'_> {
         Some(PathOption {
             from: name(prefill, from),
             to: name(decode, to),
+            connector: prefill.status.pairing.connector,
             estimate,
             samples: self.paths.transfers.pair((from.engine, to.engine)).map_or(0, |it| it.timely_samples(self.now)),
             blame,

@@ -75,11 +75,10 @@ fn lines(attempt: &Attempt) -> Vec<String> {
         None => {}
     }
     if let Some(engine) = &attempt.decode {
-        // `decode_why` has the agent's outcome, then the router's choice among the endpoints of that host.
-        let why = match (agents_decision(attempt), attempt.decode_why.split_once("; ")) {
-            (Some(decision), Some((_, endpoint))) => format!("decision {decision}; {endpoint}"),
-            (Some(decision), None) => format!("decision {decision}"),
-            (None, _) => attempt.decode_why.clone(),
+        let why = match agents_decision(attempt) {
+            Some(decision) if attempt.endpoint_why.is_empty() => format!("decision {decision}"),
+            Some(decision) => format!("decision {decision}; {}", attempt.endpoint_why),
+            None => attempt.decode_why.clone(),
         };
         lines.push(format!("{} on {engine}: {why}", last_leg(attempt)));
     }

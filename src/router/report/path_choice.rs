@@ -9,7 +9,8 @@ use seam_cores::policy::decide::{Candidate, Target, Terms};
 use seam_cores::policy::engine_transfer::{Judged, record_of_gateway};
 use seam_cores::policy::forecast::PathEstimate;
 use seam_cores::policy::limits::Limits;
-use seam_cores::policy::record::{Context, DecisionRecord};
+use seam_cores::policy::record::DecisionRecord;
+use seam_engines::connector::Connector;
 use seam_types::model::{
     BackendKind, Blame, Capacity, DecisionId, Evidence, Mover, PathHealth, PathId, PoolName, Profile, RailName,
     RequestId, Workload,
@@ -18,8 +19,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::engines::EndpointName;
 
-/// The id of the path between two endpoints. The published schema requires a backend, so `nixl` stands for any
-/// connector.
+/// The id of the path between two endpoints. Its backend is `nixl` whatever their connector, so that an order or a
+/// metric names the path in one way.
 #[must_use]
 pub fn engine_path(from: &EndpointName, to: &EndpointName) -> PathId {
     let rail = RailName::between_ranks(from.rank, to.rank);
@@ -31,6 +32,8 @@ pub fn engine_path(from: &EndpointName, to: &EndpointName) -> PathId {
 pub struct PathOption {
     pub from: EndpointName,
     pub to: EndpointName,
+    #[serde(default)]
+    pub connector: Connector,
     pub estimate: PathEstimate,
     /// The number of the pair's recent timely transfers.
     pub samples: u32,
@@ -71,15 +74,23 @@ impl PathChoice {
             let (total, available) = it.alternates;
             Judged::new(&terms, self.limits, candidate, (it.estimate, Alternates { total, available }))
         };
-        let context = Context {
+        let undecided = DecisionRecord {
             ts: Some(self.wall_ms),
             node: Some(id.node.clone()),
             request_id: RequestId::new(&self.attempt).ok(),
             attempt: self.number,
             policy: self.policy.clone(),
             mover: Some(Mover::Engine),
-            ..Context::offline(id, Arc::new(workload.clone()), Profile::Mesh)
+            ..DecisionRecord::undecided(id, Arc::new(workload.clone()), Profile::Mesh)
         };
-        record_of_gateway(context, self.limits, &Vec::from_iter(self.options.iter().map(judge)), self.has_chosen)
+        let all = Vec::from_iter(self.options.iter().map(judge));
+        let mut record = record_of_gateway(undecided, self.limits, &all, self.has_chosen);
+        for (candidate, option) in record.candidates.iter_mut().zip(&self.options) {
+            candidate.connector = Some(option.connector);
+        }
+        if let Some(chosen) = &mut record.chosen {
+            chosen.connector = self.options.first().map(|option| option.connector);
+        }
+        record
     }
 }

@@ -1,7 +1,9 @@
 //! The record of one request: each attempt, its engines, and why they were chosen.
 
+use std::ops::Not;
+
 use seam_types::model::{DecisionId, LeaseId, NodeName, WorkloadName, coded};
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 coded!(
     /// The mode in which a request was served.
@@ -89,18 +91,18 @@ pub struct RequestRecord {
 impl RequestRecord {
     /// The last attempt, apart from continuations that were not used.
     pub fn responder(&self) -> Option<&Attempt> {
-        self.tries.iter().rfind(|attempt| !attempt.is_unused())
+        self.tries.iter().rfind(|attempt| !attempt.unused)
     }
 }
 
-/// One attempt to serve a request. Its JSON also has `moved_after_tokens` if another attempt has continued its stream,
-/// and `unused` if it is a continuation or a copy of which nothing reached the client.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+/// One attempt to serve a request.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Attempt {
     /// The attempt's id in engines, leases and decisions.
     pub name: String,
     /// The index of the choice that this attempt generates, if the request was divided into one request per choice.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub choice: Option<usize>,
     /// The engine of the prefill leg.
     pub prefill: Option<NodeName>,
@@ -111,102 +113,92 @@ pub struct Attempt {
     pub decode: Option<NodeName>,
     /// The outcome of the agent's decision if there was one, then the rank and why it was chosen.
     pub decode_why: String,
+    /// If an agent chose the decode host, the router's reason for the endpoint on that host. It is empty if there was
+    /// only one.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub endpoint_why: String,
     /// The decision on its KV path: that of the prefill host's agent, or else the gateway's own.
     pub decision: Option<DecisionId>,
     /// The lease that the attempt held.
     pub lease: Option<LeaseId>,
     /// The reason why the attempt did not deliver the end of the response: an error, or a move of its stream.
     pub failed: Option<String>,
+    /// The tokens that it had generated when another attempt continued its stream.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub moved_after_tokens: Option<u64>,
+    /// It is a continuation or a copy of which nothing reached the client.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub unused: bool,
 }
 
-/// Whether an attempt was moved or went unused is encoded in the text of `failed`, because the released type cannot
-/// gain fields and older gateways send only that text. Only these methods know the encoding.
+/// How an attempt has ended without delivering the end of the response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AttemptEnd {
+    Failed,
+    /// Another attempt continues its stream.
+    Moved {
+        after_tokens: usize,
+    },
+    /// It is a continuation or a copy of which nothing reached the client.
+    Unused,
+}
+
 impl Attempt {
-    const MOVED: &'static str = "moved after ";
-    const NOT_USED: &'static str = "not used: ";
-
-    /// The `failed` of an attempt whose stream another attempt has continued.
-    pub fn describe_move(after_tokens: usize, why: &str) -> String {
-        format!("{}{after_tokens} tokens: {why}", Self::MOVED)
+    /// Records why the decode endpoint was chosen: the agent's outcome if it chose the host, and the router's reason.
+    pub(crate) fn explain_decode(&mut self, agents_outcome: Option<&str>, why: String) {
+        match agents_outcome {
+            Some(outcome) => {
+                self.decode_why = if why.is_empty() { outcome.to_owned() } else { format!("{outcome}; {why}") };
+                self.endpoint_why = why;
+            }
+            None => {
+                self.decode_why = why;
+                self.endpoint_why.clear();
+            }
+        }
     }
 
-    /// Builds the text of the `failed` field for a continuation or a copy that was not used.
-    pub fn describe_unused(why: impl std::fmt::Display) -> String {
-        format!("{}{why}", Self::NOT_USED)
-    }
-
-    fn moved_after_tokens(&self) -> Option<u64> {
-        self.failed.as_ref()?.strip_prefix(Self::MOVED)?.split(' ').next()?.parse().ok()
+    /// Records how and why the attempt has ended, in place of any earlier reason.
+    pub fn end(&mut self, end: AttemptEnd, why: &str) {
+        self.moved_after_tokens = None;
+        self.unused = end == AttemptEnd::Unused;
+        self.failed = Some(match end {
+            AttemptEnd::Failed => why.to_owned(),
+            AttemptEnd::Moved { after_tokens } => {
+                self.moved_after_tokens = Some(after_tokens as u64);
+                format!("moved after {after_tokens} tokens: {why}")
+            }
+            AttemptEnd::Unused => format!("not used: {why}"),
+        });
     }
 
     pub fn was_moved(&self) -> bool {
-        self.moved_after_tokens().is_some()
-    }
-
-    fn is_unused(&self) -> bool {
-        self.failed.as_ref().is_some_and(|why| why.starts_with(Self::NOT_USED))
+        self.moved_after_tokens.is_some()
     }
 
     /// The error, unless the attempt has ended only because of a move.
     pub fn error(&self) -> Option<&str> {
-        if self.was_moved() || self.is_unused() { None } else { self.failed.as_deref() }
+        if self.was_moved() || self.unused { None } else { self.failed.as_deref() }
     }
-}
-
-impl Serialize for Attempt {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Self { name, choice, prefill, prefill_why, decode, decode_why, decision, lease, failed } = self;
-        let moved_after_tokens = self.moved_after_tokens();
-        let unused = self.is_unused().then_some(true);
-        Written {
-            name,
-            choice,
-            prefill,
-            prefill_why,
-            decode,
-            decode_why,
-            decision,
-            lease,
-            failed,
-            moved_after_tokens,
-            unused,
-        }
-        .serialize(serializer)
-    }
-}
-
-#[derive(Serialize)]
-struct Written<'a> {
-    name: &'a str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    choice: &'a Option<usize>,
-    prefill: &'a Option<NodeName>,
-    prefill_why: &'a str,
-    decode: &'a Option<NodeName>,
-    decode_why: &'a str,
-    decision: &'a Option<DecisionId>,
-    lease: &'a Option<LeaseId>,
-    failed: &'a Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    moved_after_tokens: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    unused: Option<bool>,
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn fields(end: AttemptEnd, why: &str) -> (Option<u64>, Option<bool>) {
+        let mut attempt = Attempt::default();
+        attempt.end(end, why);
+        let json = serde_json::to_value(&attempt).unwrap();
+        assert_eq!(serde_json::from_value::<Attempt>(json.clone()).unwrap(), attempt);
+        (json["moved_after_tokens"].as_u64(), json["unused"].as_bool())
+    }
+
     #[test]
     fn the_json_has_fields_for_a_move_and_for_an_unused_attempt() {
-        let fields = |failed: String| {
-            let attempt = Attempt { failed: Some(failed), ..Attempt::default() };
-            let json = serde_json::to_value(&attempt).unwrap();
-            assert_eq!(serde_json::from_value::<Attempt>(json.clone()).unwrap(), attempt);
-            (json["moved_after_tokens"].as_u64(), json["unused"].as_bool())
-        };
-        assert_eq!(fields(Attempt::describe_move(56, "d1 is stopping")), (Some(56), None));
-        assert_eq!(fields(Attempt::describe_unused("it was late")), (None, Some(true)));
-        assert_eq!(fields("d1: connection refused".to_owned()), (None, None));
+        assert_eq!(fields(AttemptEnd::Moved { after_tokens: 56 }, "d1 is stopping"), (Some(56), None));
+        assert_eq!(fields(AttemptEnd::Unused, "it was late"), (None, Some(true)));
+        assert_eq!(fields(AttemptEnd::Failed, "d1: connection refused"), (None, None));
+        assert_eq!(fields(AttemptEnd::Failed, "not used: an engine's own words"), (None, None));
     }
 }

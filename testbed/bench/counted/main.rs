@@ -12,7 +12,6 @@ use std::hint::black_box;
 
 use seam_cores::health::Thresholds;
 use seam_cores::policy::decide::{Terms, decide};
-use seam_cores::policy::record::DecisionRecord;
 use seam_types::model::Profile;
 
 const ROUNDS: usize = 100;
@@ -65,7 +64,7 @@ fn decisions(profile: Profile, count: usize) -> Work {
     let (context, candidates) = (fabric::context(&workload), fabric::candidates(count));
     Box::new(move |_| {
         let decision = decide(&Terms::new(profile, &thresholds, &workload), black_box(&candidates));
-        black_box(DecisionRecord::new(context.clone(), &candidates, &decision));
+        black_box(context.clone().with_decision(&candidates, &decision));
     })
 }
 

@@ -4,10 +4,12 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use seam_types::model::{BackendKind, Blame, NodeName, PathId, PathState, PoolName, Reason};
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use seam_engines::connector::Connector;
+use seam_types::model::{BackendKind, Blame, NodeName, PathState, PoolName, Reason};
+use serde::{Deserialize, Serialize, Serializer};
 
-use super::{CandidateRecord, CapacityRecord, HealthRecord, TopologyRecord, path_text};
+use super::path_text::PathText;
+use super::{CandidateRecord, CapacityRecord, Chosen, HealthRecord, TopologyRecord};
 use crate::policy::decide::Target;
 use crate::policy::round::round4;
 use crate::policy::select::{SelectionPolicy, SelectionVector, Skipped};
@@ -17,9 +19,10 @@ use crate::policy::select::{SelectionPolicy, SelectionVector, Skipped};
 pub(super) struct Written<'a> {
     pool: Cow<'a, PoolName>,
     node: Cow<'a, Option<NodeName>>,
-    #[serde(serialize_with = "path_text::serialize", deserialize_with = "owned_path")]
-    path: Cow<'a, Option<PathId>>,
+    path: Option<PathText<'a>>,
     backend: Option<BackendKind>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    connector: Option<Connector>,
     path_state: PathState,
     #[serde(serialize_with = "four_decimals")]
     gfs: f64,
@@ -42,25 +45,36 @@ pub(super) struct Written<'a> {
     #[serde(default)]
     detail: Cow<'a, Option<Arc<str>>>,
     skipped_reason: Option<Skipped>,
-    /// The gateway's cost. It appears only in JSON, because the stored and the positional formats cannot gain a field.
-    #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     gateway_cost_ms: Option<u32>,
 }
 
-impl Written<'_> {
-    pub(super) fn with_cost(self, gateway_cost_ms: Option<u32>) -> Self {
-        Self { gateway_cost_ms, ..self }
+/// The fields of a [`Chosen`].
+#[derive(Serialize)]
+pub(super) struct WrittenChosen<'a> {
+    pool: &'a PoolName,
+    node: &'a Option<NodeName>,
+    path: Option<PathText<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    connector: Option<Connector>,
+}
+
+impl<'a> From<&'a Chosen> for WrittenChosen<'a> {
+    fn from(Chosen { pool, node, path, connector }: &'a Chosen) -> Self {
+        Self { pool, node, path: PathText::of(path.as_ref(), *connector), connector: *connector }
     }
 }
 
 impl<'a> From<&'a CandidateRecord> for Written<'a> {
     fn from(record: &'a CandidateRecord) -> Self {
         let target = &record.target;
+        let path = PathText::of(target.path.as_ref(), record.connector);
         Self {
             pool: Cow::Borrowed(&target.pool),
             node: Cow::Borrowed(&target.node),
-            path: Cow::Borrowed(&target.path),
-            backend: target.path.as_ref().map(|path| path.backend),
+            backend: path.as_ref().and_then(PathText::backend),
+            path,
+            connector: record.connector,
             path_state: record.path_state,
             gfs: record.gfs,
             prs: record.prs,
@@ -79,7 +93,7 @@ impl<'a> From<&'a CandidateRecord> for Written<'a> {
             chosen: record.chosen,
             detail: Cow::Borrowed(&record.detail),
             skipped_reason: record.skipped_reason,
-            gateway_cost_ms: None,
+            gateway_cost_ms: record.gateway_cost_ms,
         }
     }
 }
@@ -90,8 +104,9 @@ impl From<Written<'_>> for CandidateRecord {
             target: Arc::new(Target {
                 pool: written.pool.into_owned(),
                 node: written.node.into_owned(),
-                path: written.path.into_owned(),
+                path: written.path.map(|text| text.path.into_owned()),
             }),
+            connector: written.connector,
             path_state: written.path_state,
             gfs: written.gfs,
             prs: written.prs,
@@ -108,14 +123,11 @@ impl From<Written<'_>> for CandidateRecord {
             selection_policy: written.selection_policy,
             selection_vector: written.selection_vector,
             chosen: written.chosen,
+            gateway_cost_ms: written.gateway_cost_ms,
             detail: written.detail.into_owned(),
             skipped_reason: written.skipped_reason,
         }
     }
-}
-
-fn owned_path<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Cow<'static, Option<PathId>>, D::Error> {
-    path_text::deserialize(deserializer).map(Cow::Owned)
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "the signature that serde calls")]

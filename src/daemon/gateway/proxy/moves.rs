@@ -6,7 +6,7 @@ use axum::http::StatusCode;
 use bytes::Bytes;
 use seam_engines::EngineKind;
 use seam_engines::aborts::LastToken;
-use seam_router::{Attempt, Cause, Input, MoveCause, Output, Request, RequestProfile};
+use seam_router::{AttemptEnd, Cause, Input, MoveCause, Output, Request, RequestProfile};
 use seam_types::sse;
 
 use super::super::call::Started;
@@ -111,14 +111,19 @@ impl Proxy {
 
     /// Records why the current attempt will not complete the response.
     pub(in crate::gateway) fn end_attempt(&self, why: String) {
-        self.accounting.end_attempt(&self.attempt, why);
+        self.accounting.end_attempt(&self.attempt, AttemptEnd::Failed, &why);
+    }
+
+    /// Records why nothing of this continuation will reach the client.
+    pub(in crate::gateway) fn record_unused(&self, why: impl std::fmt::Display) {
+        self.accounting.end_attempt(&self.attempt, AttemptEnd::Unused, &why.to_string());
     }
 
     /// Records and counts that another attempt continues the stream.
     pub(in crate::gateway) fn record_moved(&self, cause: MoveCause, after_tokens: usize, why: &str) {
         self.gateway.cores.metrics.gateway_moved(cause.label(), "moved");
         self.accounting.count_move();
-        self.end_attempt(Attempt::describe_move(after_tokens, why));
+        self.accounting.end_attempt(&self.attempt, AttemptEnd::Moved { after_tokens }, why);
     }
 
     /// Logs and records that a stream has failed and will not be resumed. The failure is counted in the metric for
@@ -145,8 +150,8 @@ impl Proxy {
         let Some(Output::Routed(_, mut trace)) = output else { return };
         if self.is_over && self.accounting.is_continuation() {
             for attempt in trace.attempts.iter_mut() {
-                let why = attempt.failed.as_deref().unwrap_or("its response had not begun");
-                attempt.failed = Some(Attempt::describe_unused(why));
+                let why = attempt.failed.take();
+                attempt.end(AttemptEnd::Unused, why.as_deref().unwrap_or("its response had not begun"));
             }
         }
         self.gateway.decisions.record(&self.gateway.config.borrow(), &self.caller, self.id, &mut trace);

@@ -8,7 +8,7 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use seam_router::{Attempt, Cause, Input, Mismatch, Move, MoveCause, glance};
+use seam_router::{Cause, Input, Mismatch, Move, MoveCause, glance};
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -71,7 +71,7 @@ impl ResumableStream {
         let started = Continuation::start(proxy, (&self.transcript, &self.plan), &cut, self.prefers_text);
         let task = proxy.gateway.cores.runtime.spawn(async move {
             let started = timeout(limit, started).await.map_err(|_| "the prompt took too long")??;
-            started.upstream.proxy.end_attempt(Attempt::describe_unused("it only filled the cache for the move"));
+            started.upstream.proxy.record_unused("it only filled the cache for the move");
             Ok(())
         });
         self.warm_up = Some(Box::new(WarmUp { granted, task: AbortOnDropHandle::new(task) }));
@@ -145,7 +145,7 @@ impl ResumableStream {
         };
         self.is_pinned |= mismatch.is_some_and(|why| !self.falls_back_to_text(why));
         if let (Err(why), Some(continuation)) = (&result, &continuation) {
-            continuation.upstream.proxy.end_attempt(Attempt::describe_unused(why));
+            continuation.upstream.proxy.record_unused(why);
         }
         result.and_then(|()| continuation.ok_or_else(String::new))
     }

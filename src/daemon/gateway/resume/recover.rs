@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use seam_config::GatewayOptions;
-use seam_router::{Attempt, Cause, Cut, Mismatch, MoveCause, Verdict};
+use seam_router::{Cause, Cut, Mismatch, MoveCause, Verdict};
 use tokio::time::{Instant, sleep};
 
 use super::super::accounting::Ending;
@@ -103,7 +103,7 @@ impl ResumableStream {
             };
             let cause = match unusable {
                 Unusable::Mismatch(why @ (Mismatch::Text | Mismatch::Channel | Mismatch::Parser)) => {
-                    continuation.upstream.proxy.end_attempt(Attempt::describe_unused(why));
+                    continuation.upstream.proxy.record_unused(why);
                     samples += 1;
                     drop(continuation);
                     match why {
@@ -115,7 +115,7 @@ impl ResumableStream {
                     continue;
                 }
                 Unusable::Mismatch(why @ Mismatch::Prompt) if self.falls_back_to_text(why) => {
-                    continuation.upstream.proxy.end_attempt(Attempt::describe_unused(why));
+                    continuation.upstream.proxy.record_unused(why);
                     continue;
                 }
                 Unusable::Mismatch(Mismatch::Prompt) => Cause::Unsupported,

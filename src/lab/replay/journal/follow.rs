@@ -192,7 +192,8 @@ impl<C: Replayable> Track<C> {
         let outputs: Vec<Said> = self.out.iter().filter_map(C::said).collect();
         if let Some(header) = &self.foreign {
             // Ignore kinds of output that the other build could not record.
-            let outputs: Vec<Said> = outputs.into_iter().filter(|output| header.says(output.kind())).collect();
+            let known = outputs.into_iter().filter(|output| header.says(output.kind()));
+            let outputs: Vec<Said> = known.map(|output| header.in_stored_form(output)).collect();
             if let Some((recorded_text, replayed_text)) = departure(recorded, &outputs) {
                 return self.record_departure((&recorded_text, &replayed_text));
             }

@@ -235,7 +235,6 @@ impl PendingRequest {
 #[cfg(test)]
 mod tests {
     use seam_cores::policy::decide::{Terms, decide};
-    use seam_cores::policy::record::Context;
     use seam_types::core::Mono;
     use seam_types::model::{Profile, builtin_workloads};
 
@@ -245,11 +244,12 @@ mod tests {
         let workload = Arc::new(builtin_workloads().remove(0));
         let thresholds = seam_cores::health::Thresholds::of(Profile::Mesh);
         let decision = decide(&Terms::new(Profile::Mesh, &thresholds, &workload), &[]);
-        let context = Context::offline("p0.1.1".parse().unwrap(), workload, Profile::Mesh);
-        let mut record = DecisionRecord::new(context, &[], &decision);
+        let undecided = DecisionRecord::undecided("p0.1.1".parse().unwrap(), workload, Profile::Mesh);
+        let mut record = undecided.with_decision(&[], &decision);
         record.chosen = chosen.map(|path| seam_cores::policy::record::Chosen {
             pool: "pool".parse().unwrap(),
             node: Some(path.destination.clone()),
+            connector: None,
             path: Some(path.clone()),
         });
         Arc::new(record)

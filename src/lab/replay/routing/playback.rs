@@ -196,6 +196,7 @@ fn class_with(name: WorkloadName, limits: Limits) -> Workload {
     Workload {
         name,
         criticality: limits.criticality,
+        // `transfer_sla` defaults to `latency_sla`, so it is the best guess.
         latency_sla_ms: limits.transfer_sla_ms,
         jitter_tolerance: limits.jitter_tolerance,
         sync_frequency: 0.0,

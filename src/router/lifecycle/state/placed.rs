@@ -67,7 +67,7 @@ impl RequestState {
         &self,
         fleet: &Fleet,
         prefill: &Target,
-        mut placement: Placement,
+        placement: Placement,
     ) -> Result<DecodeChoice, String> {
         let excluded = self.unusable_decodes(fleet, prefill.endpoint.engine);
         let search = self.decode_search(prefill.endpoint, &excluded, Scope::Host(&placement.node));
@@ -89,13 +89,14 @@ impl RequestState {
         {
             return Err(format!("the agent chose {}, which has since shown a fault", placement.node));
         }
-        let outcome = std::mem::take(&mut placement.why);
         // Add the router's own explanation only if it had several endpoints to choose from, or some KV path has a
         // fault. The agent's record already covers the other hosts, but only the gateway can describe the faults of
         // their KV paths.
         let has_news = pick.has_alternatives() || !fleet.paths.is_all_clear();
         let mut why = if has_news { self.explain(&pick) } else { Explanation::default() };
-        why.text = if pick.has_alternatives() { format!("{outcome}; {}", why.text) } else { outcome };
+        if !pick.has_alternatives() {
+            why.text.clear();
+        }
         Ok(DecodeChoice { choice: pick.choice(&self.demand), why, placement: Some(placement) })
     }
 

@@ -325,7 +325,7 @@ impl RequestState {
         self.faults.extend(why.faults);
         self.update_attempt(|attempt| {
             attempt.decode = Some(target.engine.name.clone());
-            attempt.decode_why = why.text;
+            attempt.explain_decode(placement.as_ref().map(|it| it.why.as_str()), why.text);
             (attempt.decision, attempt.lease) = placement.map_or((None, None), |it| (it.decision, it.lease));
         });
         (target, is_placed)
