@@ -4,7 +4,7 @@
 use std::sync::{Arc, OnceLock};
 
 use seam_cores::nics::Nic;
-use seam_findings::found::TimedFound;
+use seam_findings::found::Found;
 use tokio::sync::watch;
 
 use crate::actors::handles::Cores;
@@ -61,9 +61,9 @@ impl Parts {
     }
 
     /// Finds this node's request records and decisions, by client request ID or attempt ID.
-    pub(crate) fn find_requests(&self, names: &[String]) -> TimedFound {
+    pub(crate) fn find_requests(&self, names: &[String]) -> Found {
         let requests = self.gateway_log.find(names);
         let decisions = self.store.named(names);
-        TimedFound { requests, decisions, not_asked: Vec::new() }
+        Found { requests, decisions, not_asked: Vec::new() }
     }
 }

@@ -1,11 +1,12 @@
 //! Presents the engines of a gateway as members of the mesh.
 
+use std::collections::BTreeSet;
+
 use seam_router::{EngineRole, EngineView, Fleet, PathFinding, RankView};
 use seam_types::api::MemberLine;
 use seam_types::core::Now;
 use seam_types::model::{NodeName, Role};
 
-use super::Evidence;
 use super::failures::Failures;
 use super::{Happening, Heard, Kind, Overview, Report, Traffic};
 
@@ -68,6 +69,9 @@ pub fn gateway_overview(
     let own = Report {
         now_ms: now.wall_ms,
         traffic: Traffic { requests, failed, ..Traffic::default() },
+        failures: Some(Failures { requests, failed, last: None }),
+        diagnoses: fleet.diagnoses(gateway, fleet.checker().findings(), |_| None, PathFinding::diagnosis),
+        coverage: Some(fleet.coverage()),
         ..Report::default()
     };
     let mut members = vec![(member(gateway, Role::Router, "alive"), Heard::Report(Box::new(own)))];
@@ -83,18 +87,5 @@ pub fn gateway_overview(
         text: String::new(),
         path: None,
     };
-    let evidence = Evidence {
-        failures: [(gateway.clone(), Failures { requests, failed, last: None })].into(),
-        diagnoses: fleet.diagnoses(gateway, fleet.checker().findings(), |_| None, PathFinding::diagnosis),
-        coverage: vec![fleet.coverage()],
-        ..Evidence::default()
-    };
-    Overview::with_evidence(
-        (gateway.clone(), now.wall_ms),
-        members,
-        &evidence,
-        Vec::new(),
-        down.iter().map(gone).collect(),
-    )
-    .0
+    Overview::of((gateway.clone(), now.wall_ms), members, BTreeSet::new(), Vec::new(), down.iter().map(gone).collect())
 }

@@ -1,5 +1,6 @@
 //! Turns host reports into findings: one for each problem, the most harmful first, with advice that fits the set-up.
 
+pub(crate) mod listed;
 mod network;
 mod shared;
 
@@ -45,6 +46,9 @@ pub struct Finding {
     pub next: Option<OrderRequest>,
     /// The matching alert, whose runbook is in docs/alerts.md.
     pub alert: Option<String>,
+    /// The parts of `text`, and what is at fault. An overview's JSON has them in a list of their own.
+    #[serde(skip)]
+    pub diagnosis: Diagnosis,
 }
 
 /// The sort key for findings of the same level. A fault of a single pair does less harm than an engine that is down, so
@@ -60,7 +64,7 @@ fn harm_rank(diagnosis: &Diagnosis) -> (Topic, Option<Topic>) {
 pub(super) struct Findings<'a> {
     mesh: &'a Overview,
     evidence: &'a Evidence,
-    all: Vec<(Diagnosis, Finding)>,
+    all: Vec<Finding>,
 }
 
 impl<'a> Findings<'a> {
@@ -68,7 +72,7 @@ impl<'a> Findings<'a> {
         mesh: &'a Overview,
         reports: &BTreeMap<&NodeName, &Report>,
         evidence: &'a Evidence,
-    ) -> Vec<(Diagnosis, Finding)> {
+    ) -> Vec<Finding> {
         let mut found = Self { mesh, evidence, all: Vec::new() };
         let failures = found.failures(reports);
         let are_clients_failing = failures.as_ref().is_some_and(|it| it.is_critical);
@@ -82,14 +86,13 @@ impl<'a> Findings<'a> {
             found.raise_likely_cause();
         }
         failures.into_iter().for_each(|it| found.warn(it));
-        found.all.sort_by_key(|(diagnosis, finding)| (finding.level, harm_rank(diagnosis)));
+        found.all.sort_by_key(|finding| (finding.level, harm_rank(&finding.diagnosis)));
         found.all.truncate(MAX_FINDINGS);
         found.all
     }
 
     fn add(&mut self, level: Level, diagnosis: Diagnosis, next: Option<OrderRequest>) {
-        let finding = Finding { level, text: diagnosis.to_string(), next, alert: diagnosis.alert.clone() };
-        self.all.push((diagnosis, finding));
+        self.all.push(Finding { level, text: diagnosis.to_string(), next, alert: diagnosis.alert.clone(), diagnosis });
     }
 
     fn is_drained(&self, node: &NodeName) -> bool {
@@ -149,7 +152,7 @@ impl<'a> Findings<'a> {
     fn has_replacement(&self, host: &Host) -> bool {
         let is_alike = |other: &&Host| other.node != host.node && other.roles == host.roles && other.pool == host.pool;
         let is_to_be_drained = |node: &NodeName| {
-            let mut orders = self.all.iter().filter_map(|(_, finding)| finding.next.as_ref());
+            let mut orders = self.all.iter().filter_map(|finding| finding.next.as_ref());
             orders.any(|order| order.action == Action::Drain && order.host.as_ref() == Some(node))
         };
         let mut others = self.mesh.hosts.iter().filter(is_alike);
@@ -165,11 +168,10 @@ impl<'a> Findings<'a> {
     /// Marks as critical the finding that most likely explains the failed requests. That cause is then listed before
     /// the finding that only says how many requests failed.
     fn raise_likely_cause(&mut self) {
-        let faults =
-            self.all.iter_mut().filter(|(it, finding)| it.topic <= Topic::Host && finding.level != Level::Notice);
+        let faults = self.all.iter_mut().filter(|it| it.diagnosis.topic <= Topic::Host && it.level != Level::Notice);
         // A bad network mostly delays requests, so a dead engine is the likelier cause.
         let is_network = |topic| matches!(topic, Topic::KvNetwork | Topic::Paths);
-        if let Some((_, finding)) = faults.min_by_key(|(it, finding)| (finding.level, is_network(it.topic), it.topic)) {
+        if let Some(finding) = faults.min_by_key(|it| (it.level, is_network(it.diagnosis.topic), it.diagnosis.topic)) {
             finding.level = Level::Critical;
         }
     }
@@ -256,11 +258,13 @@ impl<'a> Findings<'a> {
                     && !it.parts.is_empty()
                     && it.parts.iter().all(|part| diagnosis.parts.contains(part))
             };
-            match self.all.iter_mut().take(known).find(|(it, _)| is_same(it)) {
-                Some((same, finding)) if same.topic == Topic::Paths && same.parts == diagnosis.parts => {
+            match self.all.iter_mut().take(known).find(|it| is_same(&it.diagnosis)) {
+                Some(Finding { diagnosis: same, text, .. })
+                    if same.topic == Topic::Paths && same.parts == diagnosis.parts =>
+                {
                     let separator = if same.evidence.is_empty() { "" } else { "; " };
                     same.evidence = format!("{}: {}{separator}{}", diagnosis.line, diagnosis.evidence, same.evidence);
-                    finding.text = same.to_string();
+                    *text = same.to_string();
                 }
                 Some(_) => {}
                 None => self.warn(diagnosis.clone()),
@@ -383,7 +387,7 @@ impl<'a> Findings<'a> {
 
     /// Reports the engines and paths that have no recent measurements, and whose health is therefore unknown.
     fn unmeasured(&mut self) {
-        let is_unexplained = |node: &NodeName| self.all.iter().all(|(it, _)| !it.parts.contains(node));
+        let is_unexplained = |node: &NodeName| self.all.iter().all(|it| !it.diagnosis.parts.contains(node));
         let engines = self.evidence.coverage.iter().flat_map(|it| &it.unmeasured).filter(|node| is_unexplained(node));
         let engines = names(BTreeSet::from_iter(engines));
         let doubted = self

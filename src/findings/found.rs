@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use seam_cores::policy::record::DecisionRecord;
-use seam_router::{RequestRecord, TimedRequest};
+use seam_router::RequestRecord;
 use seam_types::model::NodeName;
 use serde::{Deserialize, Serialize};
 
@@ -15,46 +15,15 @@ pub struct Found {
     pub requests: Vec<RequestRecord>,
     /// The decisions that were made for those requests, in order.
     pub decisions: Vec<Arc<DecisionRecord>>,
-    /// Members that did not respond, or run version 0.1.
-    pub not_asked: Vec<NodeName>,
-}
-
-/// Like [`Found`], but with additional figures for each request. `Found` is a released type, and has no fields for
-/// them.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct TimedFound {
-    /// The gateways' records of requests with this id, newest first.
-    pub requests: Vec<TimedRequest>,
-    /// The decisions that were made for those requests, in order.
-    pub decisions: Vec<Arc<DecisionRecord>>,
-    /// Members that did not respond, or run version 0.1.
+    /// Members that did not respond.
     pub not_asked: Vec<NodeName>,
 }
 
 impl Found {
     /// Merges another member's results, skipping duplicates.
     pub fn merge(&mut self, other: Self) {
-        let mut all = TimedFound::of(std::mem::take(self));
-        all.merge(TimedFound::of(other));
-        *self = all.into_released();
-    }
-}
-
-impl TimedFound {
-    pub fn of(Found { requests, decisions, not_asked }: Found) -> Self {
-        Self { requests: requests.into_iter().map(TimedRequest::from).collect(), decisions, not_asked }
-    }
-
-    pub fn into_released(self) -> Found {
-        let Self { requests, decisions, not_asked } = self;
-        Found { requests: requests.into_iter().map(|it| it.record).collect(), decisions, not_asked }
-    }
-
-    /// Merges another member's results, skipping duplicates.
-    pub fn merge(&mut self, other: Self) {
         for request in other.requests {
-            let known = |one: &TimedRequest| {
+            let known = |one: &RequestRecord| {
                 (&one.gateway, one.ts, &one.request_id) == (&request.gateway, request.ts, &request.request_id)
             };
             if !self.requests.iter().any(known) {

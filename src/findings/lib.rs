@@ -29,7 +29,7 @@ pub mod traffic;
 pub mod unknown;
 pub mod why;
 
-pub use evidence::Evidence;
+use evidence::Evidence;
 pub use findings::{Finding, Level};
 pub use host::{Condition, Host};
 pub use order::{BadOrder, MAX_REASON, OrderLine, OrderRequest, Ordered};

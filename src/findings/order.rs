@@ -226,4 +226,10 @@ pub struct Ordered {
     /// Target hosts that have not confirmed the order. A stalled host applies it when it resumes; a host whose version
     /// does not support orders never does.
     pub unconfirmed: Vec<NodeName>,
+    /// The orders that it ends or replaces, in whole or in part.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replaced: Vec<OrderLine>,
+    /// What else the operator should know.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }

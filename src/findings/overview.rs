@@ -1,16 +1,19 @@
 //! Merges all host reports into one overview: hosts, the path matrix, the last hour's events, and findings.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use seam_cores::nics::NicsByHost;
 use seam_types::api::MemberLine;
-use seam_types::diagnosis::names;
-use seam_types::diagnosis::{Diagnosis, Topic};
+use seam_types::diagnosis::{Topic, names};
 use seam_types::model::{Action, NodeName, Role};
 use serde::{Deserialize, Serialize};
 
-use super::findings::Findings;
+use super::findings::{Findings, listed};
 use super::text::{clock, counted};
-use super::{Cell, Condition, Evidence, Finding, HISTORY_MS, Happening, Host, Kind, Level, OrderLine, Report, Traffic};
+use super::unknown::AssumedGbps;
+use super::{
+    Cell, Condition, Evidence, Finding, HISTORY_MS, Happening, Host, Kind, Level, OrderLine, Readings, Report, Traffic,
+};
 
 /// The history shows at most this many path events, and at most this many other events.
 const MAX_SHOWN: usize = 1_000;
@@ -61,15 +64,32 @@ pub struct Overview {
     /// A one-sentence summary: the first finding, or "all well".
     pub headline: String,
     /// The problems, most severe first.
+    #[serde(flatten, with = "listed")]
     pub findings: Vec<Finding>,
     /// Common incident questions, each with a one-line answer.
     pub answers: Vec<Answer>,
+    /// The questions whose answers report no problem.
+    pub all_clear: Vec<String>,
+    /// Whether Seam's gateways only watch the engines, while the clients use a different router.
+    pub is_watching: bool,
     /// The last minute's traffic, summed over all hosts.
     pub traffic: Traffic,
     /// The members, sorted by name.
     pub hosts: Vec<Host>,
     /// The matrix: a row for each host that sends.
     pub rows: Vec<Row>,
+    /// The figures behind the cells of the matrix.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub readings: Readings,
+    /// The bandwidth that hosts assume for rails that have no known one.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub assumed_gbps: AssumedGbps,
+    /// Each host's NICs.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub nics: NicsByHost,
+    /// For each host, one line on what carries its KV caches and what is probed.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub kv_network: BTreeMap<NodeName, String>,
     /// The orders in effect.
     pub orders: Vec<OrderLine>,
     /// The last hour's events, newest first.
@@ -107,34 +127,50 @@ impl Answer {
 
 impl Overview {
     /// Builds the overview from the members' reports, the orders in effect and the local history. `asked` is the name
-    /// of the agent that queried the members, and its current time.
+    /// of the agent that queried the members, and its current time. `drained` has the hosts that are known to be drained,
+    /// even if they send no report.
     #[must_use]
     pub fn of(
         asked: (NodeName, u64),
-        members: Vec<(MemberLine, Heard)>,
+        mut members: Vec<(MemberLine, Heard)>,
+        drained: BTreeSet<NodeName>,
         orders: Vec<OrderLine>,
         history: Vec<Happening>,
     ) -> Self {
-        Self::with_evidence(asked, members, &Evidence::default(), orders, history).0
+        let mut evidence = Evidence { drained, ..Evidence::default() };
+        for (member, heard) in &mut members {
+            if let Heard::Report(report) = heard {
+                evidence.take_from(&member.node, report);
+            }
+        }
+        let mesh = Self::with_evidence(asked, members, &evidence, orders, history);
+        Self { nics: evidence.nics, readings: evidence.readings, ..mesh }
     }
 
-    /// As [`of`](Self::of), but also uses the members' additional `evidence`. Also returns the diagnosis behind each
-    /// finding.
-    pub fn with_evidence(
+    /// As [`of`](Self::of), once the evidence has been taken from the reports.
+    pub(crate) fn with_evidence(
         (by, now_ms): (NodeName, u64),
         mut members: Vec<(MemberLine, Heard)>,
         evidence: &Evidence,
         mut orders: Vec<OrderLine>,
         mut history: Vec<Happening>,
-    ) -> (Self, Vec<Diagnosis>) {
+    ) -> Self {
         members.sort_by(|one, other| one.0.node.cmp(&other.0.node));
         let mut rows = Vec::new();
         let mut traffic = Traffic::default();
+        let mut assumed_gbps = AssumedGbps::new();
+        let mut kv_network = BTreeMap::new();
         for (member, heard) in &mut members {
             let Heard::Report(report) = heard else { continue };
             **report = std::mem::take(&mut **report).shifted_to_clock(now_ms);
             history.append(&mut report.history);
             traffic = traffic.with(report.traffic, u64::saturating_add);
+            if !report.assumed_gbps.is_empty() {
+                assumed_gbps.insert(member.node.clone(), std::mem::take(&mut report.assumed_gbps));
+            }
+            if let Some(line) = report.kv_network.take() {
+                kv_network.insert(member.node.clone(), line);
+            }
             // Leave out the paths from a host that only decodes. It may measure them, but sends no KV caches on them.
             if member.roles != [Role::Decode] && !report.cells.is_empty() {
                 rows.push(Row { source: member.node.clone(), cells: std::mem::take(&mut report.cells) });
@@ -162,9 +198,15 @@ impl Overview {
             headline: String::new(),
             findings: Vec::new(),
             answers: Vec::new(),
+            all_clear: Vec::new(),
+            is_watching: evidence.is_watching(),
             traffic,
             hosts: members.iter().filter_map(host).collect(),
             rows,
+            readings: Readings::new(),
+            assumed_gbps,
+            nics: NicsByHost::new(),
+            kv_network,
             orders,
             older: older.collect(),
             history,
@@ -181,9 +223,9 @@ impl Overview {
         }
         mesh.answers = mesh.answers(&findings);
         mesh.headline = mesh.headline(&findings, evidence);
-        let (diagnoses, findings) = findings.into_iter().unzip();
+        mesh.all_clear = mesh.answers.iter().filter(|it| it.is_all_clear()).map(|it| it.question.clone()).collect();
         mesh.findings = findings;
-        (mesh, diagnoses)
+        mesh
     }
 
     /// A member by its name.
@@ -192,15 +234,15 @@ impl Overview {
         self.hosts.get(self.hosts.binary_search_by(|host| host.node.cmp(node)).ok()?)
     }
 
-    fn headline(&self, findings: &[(Diagnosis, Finding)], evidence: &Evidence) -> String {
-        if let Some((_, finding)) = findings.iter().find(|(_, finding)| finding.level != Level::Notice) {
+    fn headline(&self, findings: &[Finding], evidence: &Evidence) -> String {
+        if let Some(finding) = findings.iter().find(|finding| finding.level != Level::Notice) {
             return finding.text.clone();
         }
         // A fully drained host outranks other notices, because an operator is probably waiting to stop it.
         if let Some(host) = self.hosts.iter().find(|host| host.condition == Condition::Empty) {
             return format!("{} is {}", host.node, host.words);
         }
-        if let Some((_, finding)) = findings.iter().find(|(it, _)| matches!(it.topic, Topic::Paths | Topic::Unmeasured))
+        if let Some(finding) = findings.iter().find(|it| matches!(it.diagnosis.topic, Topic::Paths | Topic::Unmeasured))
         {
             return finding.text.clone();
         }
@@ -226,10 +268,10 @@ impl Overview {
         if hosts.is_empty() { hosts } else { format!("; {NO_REPORT}: {hosts}") }
     }
 
-    fn answers(&self, findings: &[(Diagnosis, Finding)]) -> Vec<Answer> {
+    fn answers(&self, findings: &[Finding]) -> Vec<Answer> {
         let first = |is: &dyn Fn(Topic, &Finding) -> bool| {
-            let mut found = findings.iter().filter(|(it, finding)| is(it.topic, finding));
-            let text = &found.next()?.1.text;
+            let mut found = findings.iter().filter(|finding| is(finding.diagnosis.topic, finding));
+            let text = &found.next()?.text;
             Some(match found.count() {
                 0 => text.clone(),
                 more => format!("{text} (and {more} more)"),
@@ -249,7 +291,7 @@ impl Overview {
         let decodes = || self.hosts.iter().filter(|host| host.is(Role::Decode));
         let taking = decodes().filter(|host| host.takes_work()).count();
         let all = decodes().count();
-        let has_cause = findings.iter().any(|(it, _)| it.topic == Topic::Output);
+        let has_cause = findings.iter().any(|it| it.diagnosis.topic == Topic::Output);
         let is_refusal =
             |topic| matches!(topic, Topic::PathScoring | Topic::Admission) || topic == Topic::Failures && !has_cause;
         let admitted = first(&|topic, _| is_refusal(topic)).unwrap_or_else(|| {

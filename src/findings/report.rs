@@ -1,11 +1,17 @@
 //! The report that each host sends to a console. Later versions may add fields.
 
+use std::collections::BTreeMap;
+
+use seam_cores::nics::Nic;
 use seam_cores::policy::record::{CandidateRecord, DecisionRecord};
+use seam_router::Coverage;
 use seam_types::api::EngineLine;
-use seam_types::model::{DecisionId, NodeName, Outcome, PathState, Reason, RequestId, WorkloadName};
+use seam_types::diagnosis::Diagnosis;
+use seam_types::model::{DecisionId, NodeName, Outcome, PathState, RailName, Reason, RequestId, WorkloadName};
 use serde::{Deserialize, Serialize};
 
-use super::Cell;
+use super::failures::{Failures, WrongOutput};
+use super::{Cell, CellReading};
 
 /// Milliseconds for which an agent keeps its events.
 pub const HISTORY_MS: u64 = 3_600_000;
@@ -54,6 +60,27 @@ pub struct Report {
     pub refusal: Option<Refusal>,
     /// Its events, newest first.
     pub history: Vec<Happening>,
+    /// The gateway's recent request failures; `None` if this host has no gateway.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failures: Option<Failures>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub wrong_output: Vec<WrongOutput>,
+    /// The rails whose bandwidth is neither configured nor known from their device, and the default assumed for each.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub assumed_gbps: BTreeMap<RailName, f64>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub nics: Vec<Nic>,
+    /// One line on what carries this host's KV caches and what is probed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kv_network: Option<String>,
+    /// The problems that this host has diagnosed.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub diagnoses: Vec<Diagnosis>,
+    /// `None` if this host has no gateway.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub coverage: Option<Coverage>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub readings: BTreeMap<NodeName, CellReading>,
 }
 
 impl Report {

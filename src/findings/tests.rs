@@ -47,7 +47,7 @@ fn mesh(members: impl IntoIterator<Item = (&'static str, Value)>) -> Overview {
 
 fn mesh_with(members: impl IntoIterator<Item = (&'static str, Value)>, evidence: &Evidence) -> Overview {
     let members = members.into_iter().map(|(name, report)| member(name, report)).collect();
-    Overview::with_evidence((node("p0"), NOW_MS), members, evidence, Vec::new(), Vec::new()).0
+    Overview::with_evidence((node("p0"), NOW_MS), members, evidence, Vec::new(), Vec::new())
 }
 
 fn gray(to: &str, blame: &str) -> Value {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use seam_router::{EngineView, TimedRequest};
+use seam_router::{EngineView, RequestRecord};
 use seam_types::model::{NodeName, WorkloadName};
 use serde::{Deserialize, Serialize};
 
@@ -56,7 +56,7 @@ pub struct GatewayTraffic {
     /// The engines that the gateway routes to.
     pub engines: Vec<EngineView>,
     /// The result of [`TrafficQuery::notable`].
-    pub requests: Vec<TimedRequest>,
+    pub requests: Vec<RequestRecord>,
 }
 
 /// The figures of some interval. A time or a share is `None` if nothing was measured.
@@ -113,7 +113,7 @@ pub struct MeshTraffic {
     /// The engines of all gateways.
     pub engines: Vec<EngineView>,
     /// The newest failed requests, and then others in the query's order.
-    pub requests: Vec<TimedRequest>,
+    pub requests: Vec<RequestRecord>,
     /// The gateways that responded.
     pub gateways: Vec<NodeName>,
     /// Members that did not respond, or whose version does not record traffic.
@@ -136,7 +136,7 @@ impl TrafficQuery {
     /// Returns whether a request has failed, and its sort key; `None` if the request is in flight or does not match the
     /// query.
     #[must_use]
-    pub fn rank(&self, request: &TimedRequest, now_ms: u64) -> Option<(bool, f64)> {
+    pub fn rank(&self, request: &RequestRecord, now_ms: u64) -> Option<(bool, f64)> {
         let ended_ms = request.ts.saturating_add(request.total_ms.unwrap_or(0.0) as u64);
         let is_wanted = (self.model.is_none() || self.model == request.model)
             && self.class.as_ref().is_none_or(|class| *class == request.workload);
@@ -246,7 +246,6 @@ impl MeshTraffic {
 
 #[cfg(test)]
 mod tests {
-    use seam_router::RequestRecord;
     use serde_json::json;
 
     use super::*;
@@ -289,7 +288,7 @@ mod tests {
         let request = |(age_ms, status, first_byte_ms): (u64, u16, u64)| {
             let record = json!({"request_id": "r", "ts": NOW_MS - age_ms, "gateway": "g0", "route": "/", "tokens": 1,
                 "workload": "batch", "status": status, "ended": "", "first_byte_ms": first_byte_ms, "total_ms": 0});
-            TimedRequest::from(serde_json::from_value::<RequestRecord>(record).unwrap())
+            RequestRecord { is_failed: status >= 500, ..serde_json::from_value(record).unwrap() }
         };
         let too_old = [(61_000, 200, 9_000), (61_000, 502, 1)];
         let all = (1..=50).flat_map(|number| [(number, 502, 1), (number, 200, number)]).chain(too_old).map(request);

@@ -6,7 +6,7 @@ use seam_cores::policy;
 use seam_types::diagnosis::names;
 use serde::{Deserialize, Serialize};
 
-use super::found::{Found, TimedFound};
+use super::found::Found;
 
 /// `GET /v1/mesh/why`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,16 +15,6 @@ pub struct Why {
     pub line: String,
     /// Every attempt and candidate, as `seamctl explain --verbose` prints them.
     pub text: String,
-}
-
-impl Why {
-    /// Explains the requests and decisions found for `id`.
-    ///
-    /// # Errors
-    /// A message for the operator, if nothing was found.
-    pub fn of(id: &str, found: &Found) -> Result<Self, String> {
-        Explanation::of(id, &TimedFound::of(found.clone())).map(Explanation::into_why)
-    }
 }
 
 /// A request or a decision, in three degrees of detail.
@@ -43,7 +33,7 @@ impl Explanation {
     ///
     /// # Errors
     /// A message for the operator, if nothing was found.
-    pub fn of(id: &str, found: &TimedFound) -> Result<Self, String> {
+    pub fn of(id: &str, found: &Found) -> Result<Self, String> {
         let not_asked = format!("not searched (no response, or an older version): {}", names(&found.not_asked));
         let (sentence, mut lines) = match (found.requests.first(), found.decisions.last()) {
             (Some(request), _) => (answer::sentence(request), answer::of_request(request, &found.decisions)),

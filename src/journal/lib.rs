@@ -19,7 +19,8 @@
 //! Older journals must stay readable, so the types in a journal, except the router's snapshot, follow these rules:
 //!
 //! - A new field has `#[serde(default)]`, or a default function.
-//! - No type has `deny_unknown_fields`, `untagged`, `flatten`, or `skip_serializing_if` without `default`.
+//! - No type has `deny_unknown_fields`, `untagged`, or `skip_serializing_if` without `default`.
+//! - Only the routing log uses `flatten`, because a reader cannot count the fields that it skips in such a type.
 //! - A name is never reused, and a renamed one keeps an `alias`. A variant may be added, but not changed.
 //! - Derived state has `#[serde(skip)]`, and `restore` rebuilds it.
 //! - The format's number rises only for a change that an older reader cannot skip.

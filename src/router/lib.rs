@@ -51,12 +51,12 @@ pub use queue::WaitReason;
 pub use report::{
     Attempt, AttemptEnd, Decision, DownReason, EndpointFault, EngineView, Estimated, KnownFaults, NotSplit, PairView,
     PathChoice, PathFinding, Phase, RankView, RequestRecord, ServingMode, Span, Stage, StageKind, StageTimes,
-    TimedRequest, engine_path, explain,
+    engine_path, explain,
 };
 pub use report::{CacheView, Coverage, MatrixCell, is_id_of, loggable_id};
 pub use request::{
-    Additions, BadBody, Class, Extras, Leg, Lookup, Pieces, QueueTerms, RejectReason, Rejection, Request,
-    RequestProfile, ResumePlan, Route, Unsplittable,
+    Additions, BadBody, Class, Extras, Leg, Lookup, Pieces, RejectReason, Rejection, Request, RequestProfile,
+    ResumePlan, Route, Unsplittable,
 };
 pub use request::{CACHE_SALT, ClientSalt, Outline, Parts};
 pub use response::{

@@ -37,6 +37,6 @@ pub use request_ids::{is_id_of, loggable_id};
 pub use span::Span;
 pub(super) use split_watch::UnsplitRuns;
 pub use stage_times::StageTimes;
-pub use timing::{Estimated, Stage, StageKind, TimedRequest};
+pub use timing::{Estimated, Stage, StageKind};
 pub use view::CacheView;
 pub use view::{DownReason, EngineView, RankView};

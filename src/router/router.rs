@@ -21,7 +21,7 @@ use super::fleet::{Fleet, PeerUpdate};
 use super::health::{CheckResult, CheckTarget};
 use super::lifecycle::{LegEnd, Progress, Remedy, RequestState, Step, StepResult, Trace, Verdict};
 use super::paths::{Ending, Owner, TestEvent};
-use super::request::{Class, QueueTerms, RequestProfile};
+use super::request::{Class, RequestProfile, logged_class};
 use super::response::{Cause, Usage};
 use super::rules::{Rules, TestMode};
 
@@ -141,7 +141,8 @@ pub enum Input {
         name: String,
         /// The request's properties that routing depends on.
         demand: RequestProfile,
-        /// The request's priority.
+        /// The request's priority and its terms in the queue.
+        #[serde(flatten, with = "logged_class")]
         class: Class,
         /// The name of the request's class, for replays. Logs from before Seam 0.7 have neither this nor `limits`.
         #[serde(default)]
@@ -149,9 +150,6 @@ pub enum Input {
         /// The class's limits on its KV path.
         #[serde(default)]
         limits: Option<Limits>,
-        /// The request's queue settings.
-        #[serde(default, skip_serializing_if = "QueueTerms::is_default")]
-        terms: QueueTerms,
         /// The time by which the response must begin.
         deadline: Option<Mono>,
     },
@@ -456,10 +454,10 @@ impl Core for Router {
                 }
             }
             Input::LegEnded(leg, end) => fleet.dispatcher(None).end_abandoned_leg(leg, end),
-            Input::Begin { request, name, demand, class, limits, terms, deadline, workload: _ } => {
+            Input::Begin { request, name, demand, class, limits, deadline, workload: _ } => {
                 let mut state = RequestState::new(demand, self.rules, name, class, deadline);
                 limits.into_iter().for_each(|limits| state.set_limits(limits));
-                state.set_terms(terms);
+                state.use_class_timeout();
                 out.extend(self.begin(request, Some(state)));
             }
             Input::Result(request, result) => {

@@ -70,15 +70,16 @@ struct Gateway {
     /// The current attempt and step of each request.
     steps: BTreeMap<u64, (String, Step)>,
     traces: BTreeMap<u64, Trace>,
-    /// The limits and the queue terms that new requests get.
+    /// The limits that new requests get.
     limits: Option<seam_cores::policy::limits::Limits>,
-    terms: QueueTerms,
+    /// New requests get the share and the timeouts of this class.
+    terms: Class,
 }
 
 impl Gateway {
     fn empty() -> Self {
         let (reports, steps, traces) = Default::default();
-        Self { router: Router::new(1), now: NOW, reports, steps, traces, limits: None, terms: QueueTerms::default() }
+        Self { router: Router::new(1), now: NOW, reports, steps, traces, limits: None, terms: Class::FIRST }
     }
 
     /// Each engine is reported by an agent with the same name.
@@ -164,10 +165,9 @@ impl Gateway {
                 request,
                 name: format!("g.{request}"),
                 demand: demand.clone(),
-                class,
+                class: Class { urgency: class.urgency, leaves: class.leaves, ..self.terms },
                 workload: None,
                 limits: self.limits,
-                terms: self.terms,
                 deadline,
             },
         )

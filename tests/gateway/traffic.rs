@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use seam_findings::traffic::MeshTraffic;
 use seam_router::EngineRole::{Both, Decode, Prefill};
-use seam_router::TimedRequest;
+use seam_router::RequestRecord;
 use serde_json::json;
 
 use crate::direct::aggregated;
@@ -26,13 +26,13 @@ async fn traffic(host: &Host, query: &str, requests: usize) -> MeshTraffic {
     found.unwrap()
 }
 
-fn stages(request: &TimedRequest) -> Vec<&str> {
+fn stages(request: &RequestRecord) -> Vec<&str> {
     assert!(request.stages.iter().all(|it| it.start_ms <= it.end_ms && Some(it.end_ms) <= request.total_ms));
     request.stages.iter().map(|stage| stage.kind.as_str()).filter(|kind| *kind != "queue").collect()
 }
 
 #[track_caller]
-fn assert_stages_add_up(request: &TimedRequest) {
+fn assert_stages_add_up(request: &RequestRecord) {
     let stages: BTreeMap<String, f64> = serde_json::from_value(json!(request.stage_ms)).unwrap();
     assert!((stages.values().sum::<f64>() - request.first_byte_ms.unwrap()).abs() < 0.1, "{request:?}");
 }

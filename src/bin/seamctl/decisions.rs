@@ -4,7 +4,7 @@ use clap::Args;
 use seam_config::parse_size;
 use seam_cores::policy::explain::explain;
 use seam_cores::policy::record::DecisionRecord;
-use seam_findings::found::TimedFound;
+use seam_findings::found::Found;
 use seam_findings::why::Explanation;
 use seam_tools::client::{Client, segment};
 use seam_types::api::{RouteRequest, Status};
@@ -229,10 +229,10 @@ impl Explain {
                 Err(error) => return Err(error.into()),
             }
         }
-        let found = match (client.get::<TimedFound>(&format!("/v1/requests/{}", segment(id))).await, own_decision) {
+        let found = match (client.get::<Found>(&format!("/v1/requests/{}", segment(id))).await, own_decision) {
             (Ok(found), _) => found,
             // A 0.1 agent knows only its own decisions.
-            (Err(_), Some(record)) => TimedFound { decisions: vec![record], ..TimedFound::default() },
+            (Err(_), Some(record)) => Found { decisions: vec![record], ..Found::default() },
             (Err(error), None) => return Err(unknown_here.unwrap_or(error).into()),
         };
         let Explanation { answer, details, .. } =

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use clap::Args;
 use seam_findings::unknown::AssumedGbps;
-use seam_findings::{Condition, Decisions, Host, Paths, Why, clock};
+use seam_findings::{Condition, Decisions, Host, Overview, Paths, Why, clock};
 use seam_tools::client::{Client, ClientError, segment};
 use seam_types::api::Status;
 use seam_types::diagnosis::names;
@@ -16,7 +16,7 @@ use seam_types::model::{Blame, NodeName, Role};
 use serde_json::Value;
 
 use crate::exit::{Failure, print, print_json};
-use crate::findings::Diagnosed;
+use crate::findings::{first_and_others, repeats_a_finding};
 use crate::paint::printable;
 use crate::query::{Agent, QueryFlags};
 use crate::table::{count, or_dash, paragraph, role_name, span, table, unwrapped};
@@ -66,9 +66,8 @@ pub(crate) async fn status(flags: QueryFlags) -> Result<(), Failure> {
 
 /// Formats the overview, with `traffic` under its headline. Sentences are not wrapped, so that `grep` finds each one;
 /// terminals wrap them anyway.
-fn overview(diagnosed: &Diagnosed, traffic: &str) -> String {
-    let mesh = &diagnosed.mesh;
-    let (first, others) = diagnosed.findings();
+fn overview(mesh: &Overview, traffic: &str) -> String {
+    let (first, others) = first_and_others(mesh);
     let mut text = first.map_or_else(|| format!("{}\n", mesh.headline), |it| format!("{}\n{}", it.line, it.details));
     text.push('\n');
     text.push_str(traffic);
@@ -78,7 +77,7 @@ fn overview(diagnosed: &Diagnosed, traffic: &str) -> String {
     let answers = mesh.answers.iter().skip(if has_agents { 0 } else { mesh.answers.len().saturating_sub(1) });
     text.extend(
         answers
-            .filter(|one| !one.is_all_clear() && !diagnosed.is_repeated_by(&one.answer))
+            .filter(|one| !one.is_all_clear() && !repeats_a_finding(mesh, &one.answer))
             .map(|one| format!("{} {}\n", one.question, one.answer)),
     );
     let orders = mesh.orders.iter().map(|line| format!("order: {}\n", line.text));
@@ -103,7 +102,7 @@ fn overview(diagnosed: &Diagnosed, traffic: &str) -> String {
     let hosts = table(["host", "state", "roles", "sessions", "waiting", "kv used", "token time"], rows);
     let shown = if mesh.hosts.len() > MAX_HOSTS { format!("{MAX_HOSTS} of ") } else { String::new() };
     let all = count(mesh.hosts.len(), "host");
-    let network = kv_network(&diagnosed.kv_network);
+    let network = kv_network(&mesh.kv_network);
     format!("{text}\n{hosts}\n{network}{shown}{all}, as {} saw them at {} UTC.\n", mesh.by, clock(mesh.now_ms))
 }
 
@@ -135,14 +134,13 @@ pub(crate) async fn top(agent: Agent) -> Result<(), Failure> {
                 "the agent stopped sending updates, so the output above is stale; try another member with --agent"
             )));
         };
-        let diagnosed: Diagnosed = event.json().map_err(Failure::failed)?;
-        let mesh = &diagnosed.mesh;
+        let mesh: Overview = event.json().map_err(Failure::failed)?;
         // Agents of Seam 0.2 lack this route, so ignore a failure.
         let traffic = with_timeout(client.get("/v1/mesh/traffic?minutes=1")).await.ok();
         let traffic = traffic.as_ref().map(traffic::text).unwrap_or_default();
         event_timeout = REQUEST_TIMEOUT.saturating_add(Duration::from_millis(mesh.next_in_ms));
         let head = format!("{} UTC, cut to fit the window; Ctrl-C to quit", clock(mesh.now_ms));
-        print(&screen(&format!("{head}\n{}", printable(&overview(&diagnosed, &traffic)))))?;
+        print(&screen(&format!("{head}\n{}", printable(&overview(&mesh, &traffic)))))?;
     }
 }
 

@@ -7,7 +7,6 @@ use clap::{ArgGroup, Args, ValueEnum};
 use seam_config::parse_duration;
 use seam_cores::policy::overrides::MAX_OVERRIDE_TTL_MS;
 use seam_daemon::service::evacuation::Evacuation;
-use seam_daemon::service::orders::OrderOutcome;
 use seam_findings::{Condition, OrderRequest, Ordered, Overview};
 use seam_tools::client::{Client, ClientError};
 use seam_types::api::{Done, Status};
@@ -18,7 +17,7 @@ use serde_json::json;
 
 use crate::engines::NameOrUrl;
 use crate::exit::{Failure, print, print_json};
-use crate::findings::Diagnosed;
+use crate::findings::faults_of_drained;
 use crate::mesh::{is_unknown_route, with_timeout};
 use crate::query::QueryFlags;
 
@@ -56,17 +55,17 @@ impl OrderFlags {
 
 /// Sends the order and prints its effect. Fails if an affected host did not confirm it.
 async fn send_order(flags: &QueryFlags, request: &OrderRequest) -> Result<(), Failure> {
-    let outcome: OrderOutcome = with_timeout(flags.agent.client()?.post("/v1/orders", request)).await?;
+    let outcome: Ordered = with_timeout(flags.agent.client()?.post("/v1/orders", request)).await?;
     if flags.json {
         print_json(&outcome)?
     } else {
         print_order(&outcome)?
     }
-    check_confirmed(&outcome.ordered)
+    check_confirmed(&outcome)
 }
 
-fn print_order(outcome: &OrderOutcome) -> Result<(), Failure> {
-    let order = &outcome.ordered.order;
+fn print_order(outcome: &Ordered) -> Result<(), Failure> {
+    let order = &outcome.order;
     print(&format!("{}\n", order.text))?;
     print_side_effects(outcome)?;
     match &order.end {
@@ -76,8 +75,7 @@ fn print_order(outcome: &OrderOutcome) -> Result<(), Failure> {
 }
 
 /// Prints the earlier orders that a new order has changed, and the agent's warnings.
-fn print_side_effects(OrderOutcome { ordered, replaced, warnings }: &OrderOutcome) -> Result<(), Failure> {
-    let new = &ordered.order;
+fn print_side_effects(Ordered { order: new, replaced, warnings, .. }: &Ordered) -> Result<(), Failure> {
     for old in replaced {
         let effect = if !new.order.covers(&old.order) {
             "overrides a part of"
@@ -243,7 +241,7 @@ impl Drain {
         };
         let host = host.resolve(&client).await?;
         let request = OrderRequest { host: Some(host.clone()), ..self.common.request(Action::Drain) };
-        let outcome: OrderOutcome = with_timeout(client.post("/v1/orders", &request)).await?;
+        let outcome: Ordered = with_timeout(client.post("/v1/orders", &request)).await?;
         if !json {
             print_order(&outcome)?;
         }
@@ -251,7 +249,7 @@ impl Drain {
         if json {
             print_json(&Drained { drain: &outcome, evacuation: evacuation.as_ref() })?;
         }
-        check_confirmed(&outcome.ordered)?;
+        check_confirmed(&outcome)?;
         check_evacuation(evacuation.as_ref(), self.wait)?;
         if self.wait {
             wait_until_drained(self.within, async || remaining_work(&client, &host).await).await?;
@@ -364,10 +362,10 @@ impl Undrain {
         let Some(host) = self.host else {
             // Fetch the overview only to warn about faults, and undrain even if that fails. Agents of Seam 0.1 have no
             // overview.
-            let before = with_timeout(client.get::<Diagnosed>("/v1/mesh")).await;
+            let before = with_timeout(client.get::<Overview>("/v1/mesh")).await;
             let done: Done = client.delete("/v1/drain").await?;
             if let Ok(before) = before {
-                warn_of_faults(&before, &before.mesh.by);
+                warn_of_faults(&before, &before.by);
             }
             return if self.flags.json {
                 print_json(&done)
@@ -376,10 +374,10 @@ impl Undrain {
             };
         };
         let host = host.resolve(&client).await?;
-        let before: Diagnosed = with_timeout(client.get("/v1/mesh")).await?;
+        let before: Overview = with_timeout(client.get("/v1/mesh")).await?;
         let request = OrderRequest { host: Some(host.clone()), ..OrderRequest::of(Action::Undrain) };
-        let outcome: OrderOutcome = with_timeout(client.post("/v1/orders", &request)).await?;
-        match (self.flags.json, is_drained(&before.mesh, &host)) {
+        let outcome: Ordered = with_timeout(client.post("/v1/orders", &request)).await?;
+        match (self.flags.json, is_drained(&before, &host)) {
             (true, _) => print_json(&outcome)?,
             (false, true) => {
                 print(&format!("{host} is no longer drained\n"))?;
@@ -388,12 +386,12 @@ impl Undrain {
             (false, false) => print(&format!("{host} was not drained, so nothing has changed\n"))?,
         }
         warn_of_faults(&before, &host);
-        check_confirmed(&outcome.ordered)
+        check_confirmed(&outcome)
     }
 }
 
-fn warn_of_faults(mesh: &Diagnosed, host: &NodeName) {
-    for fault in mesh.faults_of_drained(host) {
+fn warn_of_faults(mesh: &Overview, host: &NodeName) {
+    for fault in faults_of_drained(mesh, host) {
         eprintln!("seamctl: warning: {host} still has a fault: {fault}");
     }
 }

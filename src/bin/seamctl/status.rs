@@ -4,7 +4,7 @@ use anyhow::anyhow;
 use clap::Args;
 use seam_engines::State;
 use seam_findings::traffic::MeshTraffic;
-use seam_findings::{Condition, Level};
+use seam_findings::{Condition, Level, Overview};
 use seam_router::{CheckReport, EngineView, Finding, NotExcluded};
 use seam_tools::client::Client;
 use seam_types::api::Status;
@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use crate::engines;
 use crate::exit::{Failure, print, print_json};
-use crate::findings::Diagnosed;
+use crate::findings::{first_and_others, repeats_a_finding};
 use crate::mesh::{self, Scope, with_timeout};
 use crate::paint::printable;
 use crate::query::QueryFlags;
@@ -71,9 +71,9 @@ async fn show(flags: QueryFlags) -> Result<(), Failure> {
     } else {
         pairs(gateway_rows(&status))
     };
-    let (mesh, traffic) = tokio::join!(with_timeout(client.get::<Diagnosed>("/v1/mesh")), traffic(&client));
+    let (mesh, traffic) = tokio::join!(with_timeout(client.get::<Overview>("/v1/mesh")), traffic(&client));
     let mesh = mesh.ok();
-    let (first, mut problems) = mesh.as_ref().map(Diagnosed::findings).unwrap_or_default();
+    let (first, mut problems) = mesh.as_ref().map(first_and_others).unwrap_or_default();
     let mut cause = String::new();
     let mut below = String::new();
     match first {
@@ -89,9 +89,9 @@ async fn show(flags: QueryFlags) -> Result<(), Failure> {
     }
     // Print only the notes that the mesh's findings do not already cover. The findings cover all notes of a member that
     // is only a gateway, unless that member answered too late to be included in the overview.
-    let own = mesh.as_ref().and_then(|it| it.mesh.host(&status.node));
+    let own = mesh.as_ref().and_then(|it| it.host(&status.node));
     let is_covered = !is_host && own.is_some_and(|host| host.condition != Condition::Unanswered);
-    let is_news = |note: &&String| mesh.as_ref().is_none_or(|mesh| !is_covered && !mesh.is_repeated_by(note));
+    let is_news = |note: &&String| mesh.as_ref().is_none_or(|mesh| !is_covered && !repeats_a_finding(mesh, note));
     problems.extend(status.notes.iter().filter(is_news).map(|note| note_line(note)));
     let is_watching = mesh.is_some_and(|mesh| mesh.is_watching);
     let traffic = if is_watching { "" } else { &traffic };
@@ -103,13 +103,13 @@ async fn show(flags: QueryFlags) -> Result<(), Failure> {
 /// Shows an agent that has no gateway.
 async fn show_agent(client: &Client, status: &Status) -> Result<(), Failure> {
     // An agent of 0.1 has no overview.
-    let mesh = with_timeout(client.get::<Diagnosed>("/v1/mesh")).await.ok();
+    let mesh = with_timeout(client.get::<Overview>("/v1/mesh")).await.ok();
     let mut text = String::new();
     if let Some(mesh) = &mesh {
-        let (first, others) = mesh.findings();
+        let (first, others) = first_and_others(mesh);
         text = match first {
             Some(first) => format!("{}\n{}\n", first.line, first.details),
-            None => format!("{}\n\n", printable(&mesh.mesh.headline)),
+            None => format!("{}\n\n", printable(&mesh.headline)),
         };
         if !others.is_empty() {
             text += &format!("{others}\n");
@@ -117,7 +117,7 @@ async fn show_agent(client: &Client, status: &Status) -> Result<(), Failure> {
     }
     text += &pairs(agent_rows(status).into_iter().chain(host_rows(status)));
     text.push('\n');
-    let is_news = |note: &&String| mesh.as_ref().is_none_or(|mesh| !mesh.is_repeated_by(note));
+    let is_news = |note: &&String| mesh.as_ref().is_none_or(|mesh| !repeats_a_finding(mesh, note));
     text.extend(status.notes.iter().filter(is_news).map(|note| note_line(note)));
     print(&format!("{text}Next: seamctl members, seamctl paths, seamctl decisions\n"))
 }

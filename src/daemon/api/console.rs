@@ -10,7 +10,7 @@ use axum::response::{Html, IntoResponse, Response};
 use seam_findings::pairs::Pairs;
 use seam_findings::traffic::{MAX_MINUTES, MeshTraffic, Sort, TrafficQuery};
 use seam_findings::why::Explanation;
-use seam_findings::{Decisions, Paths, Why};
+use seam_findings::{Decisions, Ordered, Paths, Why};
 use seam_types::model::{NodeName, WorkloadName};
 use serde::Deserialize;
 
@@ -20,7 +20,6 @@ use super::problem::Refusal;
 use super::state::ApiState;
 use crate::service::ServiceError;
 use crate::service::evacuation::Evacuation;
-use crate::service::orders::OrderOutcome;
 
 type Api = State<Arc<ApiState>>;
 
@@ -111,12 +110,12 @@ struct WhyQuery {
 
 pub(super) async fn why(State(api): Api, uri: Uri) -> Result<Json<Why>, Refusal> {
     let WhyQuery { id } = query(&uri)?;
-    let found = api.service.timed_request(id.trim()).await?;
+    let found = api.service.request(id.trim()).await?;
     Explanation::of(id.trim(), &found).map(|it| Json(it.into_why())).map_err(Refusal::not_found)
 }
 
-pub(super) async fn order(State(api): Api, request: Request) -> Result<Json<OrderOutcome>, Refusal> {
-    Ok(Json(api.service.give_order(json(&api, request).await?).await?))
+pub(super) async fn order(State(api): Api, request: Request) -> Result<Json<Ordered>, Refusal> {
+    Ok(Json(api.service.order(json(&api, request).await?).await?))
 }
 
 /// The body of `POST /v1/evacuations`.

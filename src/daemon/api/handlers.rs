@@ -111,7 +111,7 @@ pub(super) async fn cancel_request(State(api): Api, Path(id): Path<String>) -> J
 }
 
 pub(super) async fn request(State(api): Api, Path(id): Path<String>) -> JsonResult<impl Serialize> {
-    Ok(Json(api.service.timed_request(&id).await?))
+    Ok(Json(api.service.request(&id).await?))
 }
 
 pub(super) async fn transfer(State(api): Api, request: Request) -> Result<Response, Refusal> {

@@ -11,8 +11,8 @@ use seam_engines::aborts::ABORTED;
 use seam_engines::connector::Connector;
 use seam_findings::traffic::Counts;
 use seam_router::{
-    Attempt, AttemptEnd, Cause, RequestProfile, RequestRecord, ServingMode, Span, Stage, StageKind, StageTimes,
-    TimedRequest, Trace, Unsplittable,
+    Attempt, AttemptEnd, Cause, RequestProfile, RequestRecord, ServingMode, Span, Stage, StageKind, StageTimes, Trace,
+    Unsplittable,
 };
 use tokio::time::Instant;
 
@@ -134,24 +134,15 @@ impl Accounting {
         span: Option<Span>,
         received: Instant,
     ) -> Self {
+        let route = caller.line.as_ref().map_or_else(|| demand.route.path().to_owned(), |line| shortened(&line.path));
+        let ts = caller.arrived.wall_ms;
         let entry = gateway.log.add(RequestRecord {
-            request_id: id.to_owned(),
-            ts: caller.arrived.wall_ms,
-            gateway: gateway.node.clone(),
             client: caller.label.clone(),
-            route: caller.line.as_ref().map_or_else(|| demand.route.path().to_owned(), |line| shortened(&line.path)),
-            workload: caller.workload.clone(),
             model: demand.model.as_deref().map(str::to_owned),
             tokens: demand.tokens,
-            status: 0,
-            way: None,
-            why: None,
-            ended: None,
-            first_byte_ms: None,
-            total_ms: None,
-            tries: Vec::new(),
+            is_streamed: demand.is_streamed,
+            ..RequestRecord::new(id.to_owned(), ts, gateway.node.clone(), route, caller.workload.clone())
         });
-        log::lock(&entry).is_streamed = demand.is_streamed;
         let arrived = gateway.cores.clock.instant(caller.arrived.mono);
         Self {
             gateway: gateway.clone(),
@@ -281,7 +272,7 @@ impl Accounting {
     }
 
     /// Adds a request that has ended to its model's figures.
-    fn count_ended(&self, request: &mut TimedRequest) {
+    fn count_ended(&self, request: &mut RequestRecord) {
         request.is_failed = self.gateway.log.count(request);
         let decode_ms = request.total_ms.zip(request.first_byte_ms).map(|(total, first)| total - first);
         let gaps = request.output_tokens.saturating_sub(1);
@@ -446,7 +437,7 @@ impl Accounting {
         );
     }
 
-    fn record(&self) -> MutexGuard<'_, TimedRequest> {
+    fn record(&self) -> MutexGuard<'_, RequestRecord> {
         log::lock(&self.entry)
     }
 }
@@ -478,28 +469,19 @@ pub(super) fn refuse_uncounted(
     error: GatewayError,
 ) -> Response {
     let status = error.status.as_u16();
+    let ts = gateway.cores.clock.now().wall_ms;
     gateway.log.add(RequestRecord {
-        request_id: id.to_owned(),
-        ts: gateway.cores.clock.now().wall_ms,
-        gateway: gateway.node.clone(),
         client,
-        route: shortened(path),
-        workload: gateway.default_workload(),
-        model: None,
-        tokens: 0,
         status,
-        way: None,
-        why: None,
+        is_failed: status >= 500,
         ended: Some(Ending::Rejected(&error.message).text(status)),
-        first_byte_ms: None,
-        total_ms: None,
-        tries: Vec::new(),
+        ..RequestRecord::new(id.to_owned(), ts, gateway.node.clone(), shortened(path), gateway.default_workload())
     });
     error.into_response()
 }
 
 /// The tokens of a request. It has none unless its response has begun successfully.
-fn usage(request: &TimedRequest) -> RequestTokens {
+fn usage(request: &RequestRecord) -> RequestTokens {
     if !(200..300).contains(&request.status) {
         return RequestTokens::default();
     }

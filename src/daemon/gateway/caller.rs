@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::http::HeaderMap;
 use seam_cores::policy::limits::Limits;
-use seam_router::{Class, QueueTerms};
+use seam_router::Class;
 use seam_types::core::{Mono, Now};
 use seam_types::model::{Workload, WorkloadName};
 use tokio::sync::Notify;
@@ -34,7 +34,6 @@ pub(super) struct Caller {
     pub(super) id: Option<String>,
     pub(super) workload: WorkloadName,
     pub(super) class: Class,
-    pub(super) terms: QueueTerms,
     /// The definition and limits of the request's class; `None` for the gateway's own checks.
     pub(super) definition: Option<(Arc<Workload>, Limits)>,
     pub(super) arrived: Now,

@@ -8,7 +8,7 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use seam_config::GatewayOptions;
-use seam_router::{Class, ClientSalt, QueueTerms, Request, RequestProfile, Route, loggable_id};
+use seam_router::{Class, ClientSalt, Request, RequestProfile, Route, loggable_id};
 use seam_types::model::Workload;
 use tokio::time::Instant;
 
@@ -90,7 +90,7 @@ pub(super) async fn serve(
 /// Holds a request until the gateway knows which engines are drained, but no longer than the request may wait in the
 /// queue.
 async fn await_drains(gateway: &Gateway, caller: &Caller) -> Result<(), GatewayError> {
-    let wait_ms = caller.terms.wait_ms.into_iter().chain(caller.terms.ttl_ms).min();
+    let wait_ms = caller.class.wait_ms.into_iter().chain(caller.class.ttl_ms).min();
     let end_of_wait = wait_ms.map(|ms| caller.arrived.mono.plus_ms(ms));
     let known = gateway.handle.await_drains();
     let Some(limit) = end_of_wait.into_iter().chain(caller.deadline).min() else {
@@ -147,7 +147,7 @@ async fn accept(
     let deadline = headers.get(DEADLINE).map(deadline_ms).transpose()?.map(|ms| arrived.mono.plus_ms(ms));
     let id = headers::request_id(&headers).as_deref().map(loggable_id);
     let limits = gateway.config.borrow().limits(&workload);
-    let terms = queue_terms(gateway, &headers, &workload, class);
+    let class = with_queue_terms(gateway, &headers, &workload, class);
     Ok((
         Caller {
             headers,
@@ -160,7 +160,6 @@ async fn accept(
             workload: workload.name.clone(),
             definition: Some((workload, limits)),
             class,
-            terms,
             arrived,
             deadline,
             has_salt: salt.is_some() && request.is_json() && route.fills_cache(),
@@ -263,14 +262,14 @@ fn class(
     })
 }
 
-fn queue_terms(gateway: &Gateway, headers: &HeaderMap, workload: &Workload, class: Class) -> QueueTerms {
+fn with_queue_terms(gateway: &Gateway, headers: &HeaderMap, workload: &Workload, class: Class) -> Class {
     let config = gateway.config.borrow().clone();
     let share = match &config.gateway {
-        Some(section) if config.has_reserve => QueueTerms::share_of(class, &gateway.classes(), &section.reserve),
+        Some(section) if config.has_reserve => class.pooled_share(&gateway.classes(), &section.reserve),
         _ => None,
     };
     let ttl_ms = llm_d::ttl_ms(headers, &gateway.handle.ignored_headers);
-    QueueTerms { wait_ms: config.class_wait_ms(&workload.name), ttl_ms, share }
+    Class { wait_ms: config.class_wait_ms(&workload.name), ttl_ms, share, ..class }
 }
 
 fn deadline_ms(declared: &HeaderValue) -> Result<u64, GatewayError> {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use seam_findings::failures::{Failures, LastFailure};
 use seam_findings::pairs::TransferTimes;
 use seam_findings::traffic::{Counts, GatewayTraffic, Series, TrafficQuery};
-use seam_router::{Attempt, Finding, Part, RequestRecord, TimedRequest, is_id_of};
+use seam_router::{Attempt, Finding, Part, RequestRecord, is_id_of};
 use seam_types::model::NodeName;
 use tokio::time::Instant;
 
@@ -26,7 +26,7 @@ const TRANSFERS_WINDOW: Duration = Duration::from_secs(300);
 const MAX_ERROR_CHARS: usize = 300;
 
 /// The record of one request, which is updated until the request ends.
-pub(crate) type Entry = Arc<Mutex<TimedRequest>>;
+pub(crate) type Entry = Arc<Mutex<RequestRecord>>;
 
 #[derive(Default)]
 pub struct Log {
@@ -38,7 +38,7 @@ pub struct Log {
 
 impl Log {
     pub(super) fn add(&self, record: RequestRecord) -> Entry {
-        let entry = Arc::new(Mutex::new(record.into()));
+        let entry = Arc::new(Mutex::new(record));
         let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
         entries.push_back(Arc::clone(&entry));
         let oldest = (entries.len() > MAX_REQUESTS).then(|| entries.pop_front());
@@ -48,7 +48,7 @@ impl Log {
     }
 
     /// The requests with one of these request, response or attempt ids, newest first.
-    pub fn find(&self, names: &[String]) -> Vec<TimedRequest> {
+    pub fn find(&self, names: &[String]) -> Vec<RequestRecord> {
         let entries = self.newest_first();
         let records = entries.iter().filter_map(|entry| {
             let record = lock(entry);
@@ -83,7 +83,7 @@ impl Log {
     /// The ids of the requests that the endpoints of a finding have served since they last passed the output check,
     /// newest first.
     pub fn served_by(&self, finding: &Finding) -> Vec<String> {
-        let is_affected = |request: &TimedRequest| {
+        let is_affected = |request: &RequestRecord| {
             let ended_ms = request.total_ms.map_or(u64::MAX, |ms| request.ts.saturating_add(ms as u64));
             // A failed attempt counts too if it streamed output, because a resumed stream keeps the text from its first
             // engine.
@@ -146,7 +146,7 @@ impl Log {
     }
 }
 
-pub(super) fn lock(entry: &Entry) -> MutexGuard<'_, TimedRequest> {
+pub(super) fn lock(entry: &Entry) -> MutexGuard<'_, RequestRecord> {
     entry.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

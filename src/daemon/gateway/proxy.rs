@@ -149,8 +149,7 @@ impl Proxy {
         let demand = RequestProfile { body_bytes: request.len() as u64, ..request.demand.clone() };
         let (workload, limits) =
             proxy.caller.definition.as_ref().map(|(it, limits)| (it.name.clone(), *limits)).unzip();
-        let terms = proxy.caller.terms;
-        let input = Input::Begin { request: proxy.id, name, demand, class, workload, limits, terms, deadline };
+        let input = Input::Begin { request: proxy.id, name, demand, class, workload, limits, deadline };
         match proxy.route_with_copies(input, &request).await {
             Ok(started) => {
                 proxy.begin_client_response(&started);

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
 
 use seam_config::{AgentConfig, GatewayConfig, GatewayOptions};
-use seam_router::{EngineId, RequestProfile, ResumeMode, Span, TimedRequest};
+use seam_router::{EngineId, RequestProfile, RequestRecord, ResumeMode, Span};
 use seam_types::model::{NodeName, Workload, WorkloadName};
 use tokio::sync::{Notify, Semaphore, mpsc, watch};
 use tokio::time::Instant;
@@ -60,7 +60,7 @@ pub(super) struct Gateway {
     /// Limits the memory that is kept in order to resume streams, in KiB.
     pub(super) transcript_memory: Arc<Pool>,
     pub(super) requests: AtomicU64,
-    pub(super) spans: mpsc::Sender<(Span, TimedRequest)>,
+    pub(super) spans: mpsc::Sender<(Span, RequestRecord)>,
     /// The results of the output check's prompts during a survey. `None` in a gateway that serves clients.
     pub(super) probes: Option<Mutex<ProbeLog>>,
 }

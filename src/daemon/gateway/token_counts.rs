@@ -1,6 +1,6 @@
 //! The token counts of one response. They are the gateway's estimates until an engine reports its own.
 
-use seam_router::{Estimated, TimedRequest, Usage};
+use seam_router::{Estimated, RequestRecord, Usage};
 use seam_types::sse;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -66,20 +66,20 @@ impl TokenCounts {
     }
 
     /// Makes this the only prompt in a request's record.
-    pub(super) fn write_prompt(&self, record: &mut TimedRequest) {
+    pub(super) fn write_prompt(&self, record: &mut RequestRecord) {
         record.prompt_and_cached_tokens = Some((self.prompt, self.cached));
         record.estimated = Estimated { output: record.estimated.output, ..self.estimated };
     }
 
     /// Adds this prompt to the others in a request's record.
-    pub(super) fn add_prompt(&self, record: &mut TimedRequest) {
+    pub(super) fn add_prompt(&self, record: &mut RequestRecord) {
         let (prompt, cached) = record.prompt_and_cached_tokens.unwrap_or_default();
         record.prompt_and_cached_tokens = Some((prompt + self.prompt, cached + self.cached));
         record.estimated.prompt |= self.estimated.prompt;
         record.estimated.cached |= self.estimated.cached;
     }
 
-    pub(super) fn add_output(&self, record: &mut TimedRequest) {
+    pub(super) fn add_output(&self, record: &mut RequestRecord) {
         record.output_tokens = record.output_tokens.saturating_add(self.output);
         record.estimated.output |= self.estimated.output;
     }

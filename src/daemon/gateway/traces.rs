@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, Method};
 use http_body_util::Full;
-use seam_router::{Span, TimedRequest};
+use seam_router::{RequestRecord, Span};
 use tokio::sync::mpsc;
 
 use super::state::Gateway;
@@ -37,14 +37,14 @@ pub(super) fn begin(gateway: &Gateway, headers: &mut HeaderMap) -> Option<Span> 
 }
 
 /// Finishes a request's span and queues it for export.
-pub(super) fn end(gateway: &Gateway, span: Span, request: &TimedRequest) {
+pub(super) fn end(gateway: &Gateway, span: Span, request: &RequestRecord) {
     if gateway.spans.try_send((span, request.clone())).is_err() {
         gateway.cores.metrics.dropped("gateway_spans");
     }
 }
 
 /// Exports spans until the gateway is dropped.
-pub(super) async fn export(gateway: Weak<Gateway>, mut unsent: mpsc::Receiver<(Span, TimedRequest)>) {
+pub(super) async fn export(gateway: Weak<Gateway>, mut unsent: mpsc::Receiver<(Span, RequestRecord)>) {
     let mut has_warned = false;
     loop {
         let mut spans = Vec::new();
@@ -68,11 +68,11 @@ pub(super) async fn export(gateway: Weak<Gateway>, mut unsent: mpsc::Receiver<(S
     }
 }
 
-async fn post(gateway: &Gateway, spans: &[(Span, TimedRequest)]) -> Result<(), String> {
+async fn post(gateway: &Gateway, spans: &[(Span, RequestRecord)]) -> Result<(), String> {
     let Some(url) = gateway.configured(|config| config.otlp.clone()) else { return Ok(()) };
     let request = http::request(Method::POST, &format!("{url}/v1/traces"), None)
         .header(CONTENT_TYPE, "application/json")
-        .body(Full::from(Span::export_timed(&gateway.node, spans).into_bytes()));
+        .body(Full::from(Span::export(&gateway.node, spans).into_bytes()));
     let response = http::fetch((&gateway.pool, None), request, MAX_RESPONSE, TIMEOUT).await;
     let (status, _) = response.map_err(|error| error.to_string())?;
     if status.is_success() { Ok(()) } else { Err(status.to_string()) }

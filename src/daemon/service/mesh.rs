@@ -4,16 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::Stream;
-use seam_cores::nics::NicsByHost;
-use seam_findings::unknown::AssumedGbps;
-use seam_findings::{Decided, Decisions, Evidence, Heard, OrderLine, Overview, PathDetail, Paths, Readings};
-use seam_types::diagnosis::Diagnosis;
+use seam_findings::{Decided, Decisions, Heard, OrderLine, Overview, PathDetail, Paths, Report};
 use seam_types::model::{NodeName, NodeRecord};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
-use super::report::HostReport;
 use super::{DecisionFilter, Service, ServiceError, ServiceInner};
 use crate::console::Seen;
 use crate::rpc::Rpc;
@@ -26,26 +21,6 @@ const CACHE_TTL: Duration = Duration::from_millis(200);
 /// cell are a few hundred times the CPU time needed to collect their data.
 const PACE: (Duration, Duration, Duration) =
     (Duration::from_millis(15), Duration::from_micros(200), Duration::from_secs(1));
-
-/// The body of `GET /v1/mesh`: an [`Overview`], and the fields that were added since 0.2.
-#[derive(Serialize)]
-struct MeshBody {
-    #[serde(flatten)]
-    mesh: Overview,
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    assumed_gbps: AssumedGbps,
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    nics: NicsByHost,
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    kv_network: BTreeMap<NodeName, String>,
-    /// The overview's questions whose answers report no problem.
-    all_clear: Vec<String>,
-    /// For each finding in the overview, in the same order, its text split into parts.
-    diagnoses: Vec<Diagnosis>,
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    readings: Readings,
-    is_watching: bool,
-}
 
 impl Service {
     /// A current overview. An unresponsive member delays it by at most a second.
@@ -80,31 +55,10 @@ impl Service {
         }
         let members = self.members().await?;
         let alive: Vec<_> = members.iter().filter(|it| it.state != "down").map(|it| it.node.clone()).collect();
-        let mut results =
-            BTreeMap::from_iter(call_all::<Box<HostReport>>(cores, &inner.node, alive, &Rpc::Report).await);
-        let mut evidence = Evidence::default();
-        let mut assumed_gbps = AssumedGbps::new();
-        evidence.drained = inner.parts.console.orders.drained_hosts();
-        let mut kv_network = BTreeMap::new();
+        let mut results = BTreeMap::from_iter(call_all::<Box<Report>>(cores, &inner.node, alive, &Rpc::Report).await);
         let members = members.into_iter().map(|member| {
             let outcome = match results.remove(&member.node) {
-                Some(RpcResult::Response(host)) => {
-                    evidence.wrong.extend(host.wrong_output);
-                    evidence.add_diagnoses(host.diagnoses);
-                    evidence.coverage.extend(host.coverage);
-                    evidence.failures.extend(host.failures.map(|failures| (member.node.clone(), failures)));
-                    kv_network.extend(host.kv_network.map(|line| (member.node.clone(), line)));
-                    if !host.nics.is_empty() {
-                        evidence.nics.insert(member.node.clone(), host.nics);
-                    }
-                    if !host.readings.is_empty() {
-                        evidence.readings.insert(member.node.clone(), host.readings);
-                    }
-                    if !host.assumed_gbps.is_empty() {
-                        assumed_gbps.insert(member.node.clone(), host.assumed_gbps);
-                    }
-                    Heard::Report(Box::new(host.report))
-                }
+                Some(RpcResult::Response(report)) => Heard::Report(report),
                 Some(RpcResult::Declined) if member.version.as_deref() != Some(seam_journal::BUILD) => Heard::Older,
                 _ => Heard::Nothing,
             };
@@ -116,18 +70,14 @@ impl Service {
         let now_ms = cores.clock.now().wall_ms;
         let orders = OrderLine::all(&inner.parts.console.orders.shared(), now_ms);
         let history = inner.parts.console.history.shared();
-        let (mut mesh, diagnoses) =
-            Overview::with_evidence((inner.node.clone(), now_ms), members, &evidence, orders, history);
+        let drained = inner.parts.console.orders.drained_hosts();
+        let mut mesh = Overview::of((inner.node.clone(), now_ms), members, drained, orders, history);
         inner.add_routing_state(&mut mesh.hosts);
         let times = |each: Duration, count: usize| each.saturating_mul(u32::try_from(count).unwrap_or(u32::MAX));
         let cells = mesh.rows.iter().map(|row| row.cells.len()).sum();
         let pace = (times(PACE.0, mesh.hosts.len()) + times(PACE.1, cells)).max(PACE.2);
         mesh.next_in_ms = super::millis(pace);
-        let all_clear = mesh.answers.iter().filter(|it| it.is_all_clear()).map(|it| it.question.clone()).collect();
-        let is_watching = evidence.is_watching();
-        let Evidence { nics, readings, .. } = evidence;
-        let body = MeshBody { mesh, assumed_gbps, nics, kv_network, all_clear, diagnoses, readings, is_watching };
-        let json = serde_json::to_string(&body).map_err(|error| ServiceError::Conflict(error.to_string()))?;
+        let json = serde_json::to_string(&mesh).map_err(|error| ServiceError::Conflict(error.to_string()))?;
         Ok(newest.insert(Seen { json: json.into(), begun, at: Instant::now(), pace }).clone())
     }
 

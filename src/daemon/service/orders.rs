@@ -9,7 +9,6 @@ use seam_router::{EngineRole, EngineView};
 use seam_types::api::MemberLine;
 use seam_types::diagnosis::names;
 use seam_types::model::{Action, NodeName, Order, Role, WorkloadName};
-use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::{Service, ServiceError, ServiceInner, millis};
@@ -21,30 +20,12 @@ const MAX_GIVEN_BYTES: usize = 12 * 1024;
 /// Extra bytes reserved for cancellations, so that an order can always be cancelled.
 const ENDS_BYTES: usize = 1_024;
 
-/// The response to `POST /v1/orders`: an [`Ordered`], and the fields that were added since 0.6.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OrderOutcome {
-    /// The order, and the hosts that have not confirmed it.
-    #[serde(flatten)]
-    pub ordered: Ordered,
-    /// The orders that it ends or replaces, in whole or in part.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub replaced: Vec<OrderLine>,
-    /// What else the operator should know.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub warnings: Vec<String>,
-}
-
 impl Service {
     /// Gives an order, and waits briefly for its target hosts to confirm it.
     ///
     /// # Errors
     /// Bad input, an unknown host or class, or too many orders in effect.
     pub async fn order(&self, request: OrderRequest) -> Result<Ordered, ServiceError> {
-        Ok(self.give_order(request).await?.ordered)
-    }
-
-    pub(crate) async fn give_order(&self, request: OrderRequest) -> Result<OrderOutcome, ServiceError> {
         let (inner, cores) = self.inner().map(|inner| (inner, &inner.cores))?;
         let ttl = request.ttl.as_deref().map(parse_duration).transpose();
         let ttl = ttl.map_err(|detail| ServiceError::BadInput { field: "ttl", detail: detail.to_string() })?;
@@ -109,8 +90,8 @@ impl Service {
         let unconfirmed =
             confirmed.into_iter().filter(|(_, is_confirmed)| !is_confirmed).map(|(host, _)| host).collect();
         inner.parts.console.given.send_replace(Some(Instant::now()));
-        let ordered = Ordered { order: OrderLine::of(&order, now.wall_ms, order.for_ms), unconfirmed };
-        Ok(OrderOutcome { ordered, replaced, warnings: Vec::from_iter(inner.store_order(&order).await) })
+        let warnings = Vec::from_iter(inner.store_order(&order).await);
+        Ok(Ordered { order: OrderLine::of(&order, now.wall_ms, order.for_ms), unconfirmed, replaced, warnings })
     }
 }
 

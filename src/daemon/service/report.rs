@@ -1,17 +1,12 @@
 //! Builds this host's report for consoles.
 
-use std::collections::BTreeMap;
-
-use seam_cores::nics::Nic;
 use seam_cores::policy::explain::explain_candidate;
 use seam_engines::State;
-use seam_findings::failures::{Failures, WrongOutput};
+use seam_findings::failures::WrongOutput;
 use seam_findings::{Cell, CellReading, Doubt, PathDetail, Refusal, Report, reading};
-use seam_router::Coverage;
 use seam_types::api::EngineLine;
 use seam_types::diagnosis::{Diagnosis, Topic};
 use seam_types::model::{NodeName, PathHealth, PathId, RailName, Reason};
-use serde::{Deserialize, Serialize};
 
 use super::overrides::override_line;
 use super::{DecisionFilter, Service, ServiceError, ServiceInner, overloaded};
@@ -22,36 +17,8 @@ use crate::pair_reports;
 const REFUSED_FOR_MS: u64 = 10_000;
 const MINUTE_MS: u64 = 60_000;
 
-/// A [`Report`] as sent between agents, with the fields that were added since 0.2.
-#[derive(Serialize, Deserialize)]
-pub struct HostReport {
-    #[serde(flatten)]
-    pub(super) report: Report,
-    /// The gateway's recent request failures; `None` if this host has no gateway.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) failures: Option<Failures>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(super) wrong_output: Vec<WrongOutput>,
-    /// The rails whose bandwidth is neither configured nor known from their device, and the default assumed for each.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(super) assumed_gbps: BTreeMap<RailName, f64>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(super) nics: Vec<Nic>,
-    /// One line on what carries this host's KV caches and what is probed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) kv_network: Option<String>,
-    /// The problems that this host has diagnosed. They are repeated in the report's notes, which older consoles show.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(super) diagnoses: Vec<Diagnosis>,
-    /// `None` if this host has no gateway.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) coverage: Option<Coverage>,
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(super) readings: BTreeMap<NodeName, CellReading>,
-}
-
 impl Service {
-    pub async fn report(&self) -> Result<HostReport, ServiceError> {
+    pub async fn report(&self) -> Result<Report, ServiceError> {
         let (inner, cores) = self.inner().map(|inner| (inner, &inner.cores))?;
         let now_ms = cores.clock.now().wall_ms;
         let history = &inner.parts.console.history;
@@ -116,8 +83,7 @@ impl Service {
         let unset = config.rails.iter().filter(|rail| !config.rails_with_bandwidth.contains(&rail.name));
         let unset = unset.filter(|rail| device_gbps(&rail.name).is_none());
         let nics = inner.parts.nics.borrow().clone();
-        Ok(HostReport {
-            report,
+        Ok(Report {
             failures: inner.parts.gateway.get().map(|_| inner.parts.gateway_log.failures()),
             wrong_output,
             assumed_gbps: unset.map(|rail| (rail.name.clone(), rail.bandwidth_gbps)).collect(),
@@ -126,6 +92,7 @@ impl Service {
             readings: CellReading::all(&paths, &inner.reported_transfers(), &config.policy.thresholds),
             kv_network: inner.parts.kv_network.summary(&inner.node, &nics),
             nics,
+            ..report
         })
     }
 

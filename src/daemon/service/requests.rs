@@ -2,27 +2,21 @@
 
 use std::collections::BTreeSet;
 
-use seam_findings::found::{Found, TimedFound};
+use seam_findings::found::Found;
 
 use super::{Service, ServiceError};
 use crate::rpc::Rpc;
 use crate::rpc::client::{RpcResult, call_all};
 
 impl Service {
-    /// Finds a request by its request id or by the name of one of its attempts. Queries every member; an unresponsive
-    /// member is waited for only once.
+    /// Finds a request by its request id, the name of one of its attempts or the id of one of its decisions. Queries
+    /// every member; an unresponsive member is waited for only once.
     ///
     /// # Errors
     /// The agent is shutting down.
     pub async fn request(&self, name: &str) -> Result<Found, ServiceError> {
-        self.timed_request(name).await.map(TimedFound::into_released)
-    }
-
-    /// Like [`request`](Self::request), but includes the request's stages. `name` may also be the id of one of its
-    /// decisions.
-    pub(crate) async fn timed_request(&self, name: &str) -> Result<TimedFound, ServiceError> {
         let (inner, cores) = self.inner().map(|inner| (inner, &inner.cores))?;
-        let mut found = TimedFound::default();
+        let mut found = Found::default();
         let mut known: Vec<String> = Vec::new();
         let mut pending = vec![name.to_owned()];
         // Search in rounds, because one result can lead to another: a gateway returns the names of the request's

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use seam_cores::policy::explain::{conclusion, headline, name, refusal};
 use seam_cores::policy::is_health_refusal;
 use seam_cores::policy::record::{CandidateRecord, DecisionRecord};
-use seam_router::{Attempt, EndpointFault, TimedRequest};
+use seam_router::{Attempt, EndpointFault, RequestRecord};
 use seam_types::diagnosis::names;
 
 use crate::refusals::passed_over;
@@ -14,7 +14,7 @@ use crate::refusals::passed_over;
 const MAX_REFUSED: usize = 3;
 
 /// Where a request went, and the stage that took most of its time.
-pub(super) fn sentence(request: &TimedRequest) -> String {
+pub(super) fn sentence(request: &RequestRecord) -> String {
     let id = &request.request_id;
     let took = match (request.first_byte_ms.or(request.total_ms), longest_stage(request)) {
         (Some(ms), Some((stage, _))) => {
@@ -40,7 +40,7 @@ pub(super) fn sentence(request: &TimedRequest) -> String {
 }
 
 /// At most five lines: the route, the times, the longest stage, what was avoided, and what went wrong.
-pub(super) fn of_request(request: &TimedRequest, decisions: &[Arc<DecisionRecord>]) -> Vec<String> {
+pub(super) fn of_request(request: &RequestRecord, decisions: &[Arc<DecisionRecord>]) -> Vec<String> {
     let attempt = request.timed();
     let is_its_own = |record: &&DecisionRecord| attempt.is_some_and(|it| record.is_for(&it.name));
     let decisions = Vec::from_iter(decisions.iter().map(Arc::as_ref).filter(is_its_own));
@@ -68,7 +68,7 @@ pub(super) fn of_decision(record: &DecisionRecord) -> Vec<String> {
     lines
 }
 
-fn route(request: &TimedRequest) -> String {
+fn route(request: &RequestRecord) -> String {
     let route = match request.timed() {
         Some(Attempt { prefill: Some(prefill), decode: Some(decode), .. }) => {
             format!("prefill on {prefill}, decode on {decode}")
@@ -85,14 +85,13 @@ fn route(request: &TimedRequest) -> String {
     };
     let status = if request.status == 0 { String::new() } else { format!("status {}, ", request.status) };
     let ended = request.ended.as_deref().unwrap_or("in flight");
-    let TimedRequest { record, .. } = request;
     format!(
         "request {} ({}) at gateway {}: {route}; {status}{ended}",
-        record.request_id, record.workload, record.gateway
+        request.request_id, request.workload, request.gateway
     )
 }
 
-fn times(request: &TimedRequest) -> Option<String> {
+fn times(request: &RequestRecord) -> Option<String> {
     let total_ms = request.first_byte_ms.or(request.total_ms)?;
     let event = match request.status {
         0 => "the client left",
@@ -115,12 +114,12 @@ fn times(request: &TimedRequest) -> Option<String> {
     Some(text)
 }
 
-fn longest_stage(request: &TimedRequest) -> Option<(&'static str, f64)> {
+fn longest_stage(request: &RequestRecord) -> Option<(&'static str, f64)> {
     request.stage_ms.iter().max_by(|(_, one), (_, other)| one.total_cmp(other))
 }
 
 /// What a request waits for in a stage.
-fn subject(request: &TimedRequest, stage: &str) -> &'static str {
+fn subject(request: &RequestRecord, stage: &str) -> &'static str {
     match stage {
         "receive" => "its upload to the gateway",
         "queue" => "the gateway's queue",
@@ -137,7 +136,7 @@ fn subject(request: &TimedRequest, stage: &str) -> &'static str {
 }
 
 /// The longest stage, the engines that it depends on, and what was known to be wrong with them.
-fn cause(request: &TimedRequest, decisions: &[&DecisionRecord]) -> Option<String> {
+fn cause(request: &RequestRecord, decisions: &[&DecisionRecord]) -> Option<String> {
     let (stage, ms) = longest_stage(request)?;
     let percent = 100.0 * ms / request.stage_ms.total_ms().max(f64::MIN_POSITIVE);
     let mut text = format!("{percent:.0} % of that time went to {}", subject(request, stage));
@@ -201,7 +200,7 @@ fn refused_candidates<'a>(decisions: &[&'a DecisionRecord]) -> Vec<(&'a Decision
 
 /// Lists the endpoints that the request avoided. Each endpoint's fault comes from the gateway's record, and the
 /// exceeded limit comes from a decision record.
-fn avoided(request: &TimedRequest, decisions: &[&DecisionRecord]) -> String {
+fn avoided(request: &RequestRecord, decisions: &[&DecisionRecord]) -> String {
     let mut refused = refused_candidates(decisions);
     let mut all = Vec::new();
     for EndpointFault { endpoint, fault } in &request.faults.avoided {
@@ -225,7 +224,7 @@ fn avoided(request: &TimedRequest, decisions: &[&DecisionRecord]) -> String {
 }
 
 /// Describes the first attempt that failed or moved, and says how many more did.
-fn mishaps(request: &TimedRequest) -> Option<String> {
+fn mishaps(request: &RequestRecord) -> Option<String> {
     let mut ended = (1..).zip(&request.tries).filter(|(_, it)| it.error().is_some() || it.was_moved());
     let (number, attempt): (u32, _) = ended.next()?;
     let verb = if attempt.was_moved() { "" } else { "failed: " };
@@ -249,7 +248,7 @@ mod tests {
 
     use super::*;
 
-    fn request(changes: Value) -> TimedRequest {
+    fn request(changes: Value) -> RequestRecord {
         let mut request = json!({
             "request_id": "r", "ts": 0, "gateway": "g0", "route": "/", "workload": "voice", "tokens": 2000,
             "status": 200, "ended": "answered", "first_byte_ms": 1000.2, "total_ms": 1500.0, "is_streamed": true,

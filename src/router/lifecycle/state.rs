@@ -47,7 +47,7 @@ use crate::paths::Needs;
 use crate::placement::{Exclusions, Explanation, Pick};
 use crate::queue::{Charge, ShareClaim, Ticket, WaitReason};
 use crate::report::{Attempt, KnownFaults, NotSplit, PathChoice, ServingMode};
-use crate::request::{Class, QueueTerms, RejectReason, Rejection, RequestProfile, Unsplittable};
+use crate::request::{Class, RejectReason, Rejection, RequestProfile, Unsplittable};
 use crate::response::Usage;
 use crate::rules::{QueueMode, Rules};
 use moves::MoveHistory;
@@ -75,7 +75,6 @@ pub(crate) struct RequestState {
     class: Class,
     deadline: Option<Mono>,
     stage: Stage,
-    terms: QueueTerms,
     /// The share of capacity that the next attempt must leave free. This is the class's setting, unless the class is
     /// below its minimum share.
     leaves: f64,
@@ -244,7 +243,6 @@ impl RequestState {
             class,
             deadline,
             stage: Stage::New,
-            terms: QueueTerms::default(),
             leaves: class.leaves,
             counted_since: None,
             attempts: Vec::with_capacity(1),
@@ -297,10 +295,10 @@ impl RequestState {
         self.failed_decode.limits = limits;
     }
 
-    pub(crate) fn set_terms(&mut self, terms: QueueTerms) {
-        self.rules.wait_ms = terms.wait_ms.unwrap_or(self.rules.wait_ms);
-        self.rules.awaits_models |= terms.wait_ms.is_some();
-        self.terms = terms;
+    /// Replaces the gateway's queue timeout with that of the request's class, if it has one.
+    pub(crate) fn use_class_timeout(&mut self) {
+        self.rules.wait_ms = self.class.wait_ms.unwrap_or(self.rules.wait_ms);
+        self.rules.awaits_models |= self.class.wait_ms.is_some();
     }
 
     fn needs(&self) -> Needs {

@@ -109,13 +109,9 @@ mod tests {
             decode_why: "lowest cost of 1: 20 ms = batch 20".to_owned(),
             ..Attempt::default()
         };
+        let route = "/v1/completions".to_owned();
         let request = RequestRecord {
-            request_id: "mine".to_owned(),
-            ts: 1,
-            gateway: "g0".parse().unwrap(),
             client: Some("ann".to_owned()),
-            route: "/v1/completions".to_owned(),
-            workload: "batch".parse().unwrap(),
             model: Some("tiny".to_owned()),
             tokens: 400,
             status: 200,
@@ -125,6 +121,7 @@ mod tests {
             first_byte_ms: Some(12.5),
             total_ms: Some(90.0),
             tries: vec![first, second],
+            ..RequestRecord::new("mine".to_owned(), 1, "g0".parse().unwrap(), route, "batch".parse().unwrap())
         };
         let waiting = RequestRecord { ended: None, tries: Vec::new(), ..request.clone() };
         assert!(explain(&waiting).contains("it is queued or has no first byte yet"));

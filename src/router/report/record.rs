@@ -2,8 +2,13 @@
 
 use std::ops::Not;
 
+use seam_engines::connector::Connector;
 use seam_types::model::{DecisionId, LeaseId, NodeName, WorkloadName, coded};
 use serde::{Deserialize, Serialize};
+
+use super::known_faults::KnownFaults;
+use super::stage_times::StageTimes;
+use super::timing::{Estimated, Stage, StageKind};
 
 coded!(
     /// The mode in which a request was served.
@@ -86,12 +91,98 @@ pub struct RequestRecord {
     /// The attempts, in order.
     #[serde(default)]
     pub tries: Vec<Attempt>,
+    /// The request got a 5xx status, or its stream broke.
+    #[serde(default)]
+    pub is_failed: bool,
+    /// The number of tokens in the prompt, and how many of them were cached.
+    pub prompt_and_cached_tokens: Option<(u64, u64)>,
+    /// The tokens of the response, over all its choices.
+    #[serde(default)]
+    pub output_tokens: u64,
+    /// Which of these counts are the gateway's estimates. The others are the engine's.
+    #[serde(default)]
+    pub estimated: Estimated,
+    /// The mean time between the tokens of a stream with one choice, in milliseconds.
+    pub per_token_ms: Option<f64>,
+    /// The stages of all attempts, in the order in which they ended. Those of a copy overlap with its original's.
+    #[serde(default)]
+    pub stages: Vec<Stage>,
+    /// The client has asked for a stream, so the first byte is its first token.
+    #[serde(default)]
+    pub is_streamed: bool,
+    /// The time to the first byte, broken down by stage. If there was no first byte, it covers the time to the
+    /// request's end.
+    #[serde(default)]
+    pub stage_ms: StageTimes,
+    /// The name of the attempt that gave the first byte, or else of the last one; empty if there was none.
+    #[serde(default)]
+    pub timed_attempt: String,
+    /// The KV connector of `timed_attempt`, if it was split.
+    #[serde(default)]
+    pub connector: Option<Connector>,
+    /// What was known to be faulty when the endpoints of `timed_attempt` were chosen.
+    #[serde(default)]
+    pub faults: KnownFaults,
+    /// The id in the body of the response, unless it is derived from an attempt's name. It can give access to a stored
+    /// response, so it is used only to look up the request.
+    #[serde(skip)]
+    pub response_id: Option<String>,
 }
 
 impl RequestRecord {
+    /// The record of a request that has just arrived, at `ts`.
+    pub fn new(request_id: String, ts: u64, gateway: NodeName, route: String, workload: WorkloadName) -> Self {
+        Self {
+            request_id,
+            ts,
+            gateway,
+            client: None,
+            route,
+            workload,
+            model: None,
+            tokens: 0,
+            status: 0,
+            way: None,
+            why: None,
+            ended: None,
+            first_byte_ms: None,
+            total_ms: None,
+            tries: Vec::new(),
+            is_failed: false,
+            prompt_and_cached_tokens: None,
+            output_tokens: 0,
+            estimated: Estimated::default(),
+            per_token_ms: None,
+            stages: Vec::new(),
+            is_streamed: false,
+            stage_ms: StageTimes::default(),
+            timed_attempt: String::new(),
+            connector: None,
+            faults: KnownFaults::default(),
+            response_id: None,
+        }
+    }
+
     /// The last attempt, apart from continuations that were not used.
     pub fn responder(&self) -> Option<&Attempt> {
         self.tries.iter().rfind(|attempt| !attempt.unused)
+    }
+
+    /// The attempt that [`stage_ms`](Self::stage_ms) describes.
+    pub fn timed(&self) -> Option<&Attempt> {
+        self.tries.iter().find(|attempt| attempt.name == self.timed_attempt).or_else(|| self.responder())
+    }
+
+    /// Whether the stage `prefill` includes the KV transfer, because the prefill leg waits for the transfer and the
+    /// engine did not report its duration.
+    pub fn has_transfer_in_prefill(&self) -> bool {
+        let is_timed = self.stage_ms.first_step.or(self.stage_ms.decode).is_some();
+        !is_timed && self.connector.is_some_and(|it| it.protocol().prefill_awaits_transfer)
+    }
+
+    /// Whether the attempt with this name has streamed output to the client.
+    pub fn attempt_has_streamed(&self, name: &str) -> bool {
+        self.stages.iter().any(|stage| stage.kind == StageKind::Decode && stage.attempt == name)
     }
 }
 

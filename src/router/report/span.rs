@@ -4,7 +4,6 @@ use seam_types::model::NodeName;
 use serde_json::{Value, json};
 
 use super::record::RequestRecord;
-use super::timing::TimedRequest;
 
 /// OTLP's enum value for the span kind "server".
 const SERVER: u8 = 2;
@@ -49,18 +48,13 @@ impl Span {
     /// The body of `POST /v1/traces` for these finished requests.
     #[must_use]
     pub fn export(gateway: &NodeName, spans: &[(Self, RequestRecord)]) -> String {
-        Self::export_timed(gateway, &Vec::from_iter(spans.iter().map(|(span, it)| (*span, it.clone().into()))))
-    }
-
-    /// As [`export`](Self::export), with the time of each stage.
-    pub fn export_timed(gateway: &NodeName, spans: &[(Self, TimedRequest)]) -> String {
         let resource = [text("service.name", "seam"), text("service.instance.id", gateway.as_str())];
         let spans: Vec<Value> = spans.iter().map(|(span, request)| span.of(request)).collect();
         let scope = json!({"scope": {"name": "seam", "version": env!("CARGO_PKG_VERSION")}, "spans": spans});
         json!({"resourceSpans": [{"resource": {"attributes": resource}, "scopeSpans": [scope]}]}).to_string()
     }
 
-    fn of(&self, request: &TimedRequest) -> Value {
+    fn of(&self, request: &RequestRecord) -> Value {
         let last = request.responder().cloned().unwrap_or_default();
         let decision = last.decision.map(|id| id.to_string());
         let texts = [

@@ -3,8 +3,8 @@
 use super::*;
 use crate::lifecycle::QUEUE_FULL;
 
-const BATCH: Class = Class { urgency: 20, leaves: 0.25 };
-const INTERACTIVE: Class = Class { urgency: 70, leaves: 0.0 };
+const BATCH: Class = Class { urgency: 20, leaves: 0.25, ..Class::FIRST };
+const INTERACTIVE: Class = Class { urgency: 70, leaves: 0.0, ..Class::FIRST };
 
 /// Begins short requests that are all served.
 fn fill(gateway: &mut Gateway, class: Class, count: usize) -> Vec<u64> {

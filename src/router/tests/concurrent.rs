@@ -2,7 +2,7 @@
 
 use super::*;
 
-const BATCH: Class = Class { urgency: 20, leaves: 0.2 };
+const BATCH: Class = Class { urgency: 20, leaves: 0.2, ..Class::FIRST };
 
 fn one_session(mut status: EngineStatus) -> EngineStatus {
     status.load.max_sessions = 1;

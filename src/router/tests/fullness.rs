@@ -2,7 +2,7 @@
 
 use super::*;
 
-const BATCH: Class = Class { urgency: 20, leaves: 0.2 };
+const BATCH: Class = Class { urgency: 20, leaves: 0.2, ..Class::FIRST };
 
 fn reporting<const N: usize>(engines: [&str; N]) -> Gateway {
     let mut status = EngineStatus { has_default_limit: true, ..worker() };

@@ -3,8 +3,8 @@
 use super::*;
 
 /// Classes with their reserves.
-const INTERACTIVE: (Class, f64) = (Class { urgency: 70, leaves: 0.0 }, 0.2);
-const BATCH: (Class, f64) = (Class { urgency: 20, leaves: 0.2 }, 0.2);
+const INTERACTIVE: (Class, f64) = (Class { urgency: 70, leaves: 0.0, ..Class::FIRST }, 0.2);
+const BATCH: (Class, f64) = (Class { urgency: 20, leaves: 0.2, ..Class::FIRST }, 0.2);
 
 fn with_sessions(sessions: u32) -> Gateway {
     let mut status = EngineStatus { is_pooled: true, ..worker() };
@@ -105,7 +105,8 @@ fn shares_of_time<const N: usize>(classes: [(u8, u64); N]) -> [f64; N] {
     for now in 0..600 {
         let mut started = Vec::new();
         for class in arriving.drain(..) {
-            let (request, step) = gateway.begin_as(&short(), Class { urgency: classes[class].0, leaves: 0.0 }, None);
+            let (request, step) =
+                gateway.begin_as(&short(), Class { urgency: classes[class].0, leaves: 0.0, ..Class::FIRST }, None);
             class_of.insert(request, class);
             if step != "wait" {
                 started.push(request);

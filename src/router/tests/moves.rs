@@ -11,7 +11,7 @@ const NO_ENGINE: Verdict = Verdict::Refuse("no other engine is up that could con
 impl Gateway {
     /// Begins an aggregated request of a class with this urgency, and reports the first byte of its response.
     fn open_stream(&mut self, urgency: u8) -> u64 {
-        let (request, _) = self.begin_as(&short(), Class { urgency, leaves: 0.0 }, None);
+        let (request, _) = self.begin_as(&short(), Class { urgency, leaves: 0.0, ..Class::FIRST }, None);
         self.send(Input::FirstByte(request));
         request
     }

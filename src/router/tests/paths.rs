@@ -20,7 +20,7 @@ use seam_engines::{Fetches, TransferFailures};
 
 use super::*;
 
-const BATCH: Class = Class { urgency: 20, leaves: 0.0 };
+const BATCH: Class = Class { urgency: 20, leaves: 0.0, ..Class::FIRST };
 /// Each prompt has this many tokens, which take `PREFILL_MS` to compute and usually `USUAL_MS` to transfer.
 const TOKENS: u64 = 2_048;
 const PREFILL_MS: u64 = 400;

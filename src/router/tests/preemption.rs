@@ -2,8 +2,8 @@
 
 use super::*;
 
-const BATCH: Class = Class { urgency: 20, leaves: 0.0 };
-const INTERACTIVE: Class = Class { urgency: 70, leaves: 0.0 };
+const BATCH: Class = Class { urgency: 20, leaves: 0.0, ..Class::FIRST };
+const INTERACTIVE: Class = Class { urgency: 70, leaves: 0.0, ..Class::FIRST };
 
 fn preempting() -> EngineStatus {
     EngineStatus { is_pooled: true, has_default_limit: true, preemption_threshold: Some(10), ..worker() }
@@ -28,7 +28,10 @@ fn started(mut gateway: Gateway, demand: &RequestProfile, class: Class) -> usize
 #[test]
 fn a_full_engine_gets_one_request_for_each_that_it_would_preempt() {
     for (urgency, expected) in [(70, 4), (31, 4), (30, 0), (20, 0)] {
-        assert_eq!(started(full_of_batch(preempting(), None), &short(), Class { urgency, leaves: 0.0 }), expected);
+        assert_eq!(
+            started(full_of_batch(preempting(), None), &short(), Class { urgency, leaves: 0.0, ..Class::FIRST }),
+            expected
+        );
     }
 }
 

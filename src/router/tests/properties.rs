@@ -148,7 +148,7 @@ impl Simulation {
 
     fn arrival(&mut self) -> Input {
         let demand = self.pick(&self.demands.clone());
-        let class = self.pick(&[Class::FIRST, Class::FIRST, Class { urgency: 20, leaves: 0.25 }]);
+        let class = self.pick(&[Class::FIRST, Class::FIRST, Class { urgency: 20, leaves: 0.25, ..Class::FIRST }]);
         let deadline = (self.below(5) == 0).then(|| self.gateway.now.plus_ms(1_500));
         let (request, input) = self.gateway.begin_input(&demand, class, deadline);
         self.in_flight.insert(request);

@@ -3,7 +3,7 @@
 
 use super::*;
 
-const BATCH: Class = Class { urgency: 10, leaves: 0.0 };
+const BATCH: Class = Class { urgency: 10, leaves: 0.0, ..Class::FIRST };
 
 /// An engine with a cache of 10,000 tokens, which it would compute in a second.
 fn small_cache(mut status: EngineStatus) -> EngineStatus {

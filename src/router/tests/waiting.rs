@@ -51,7 +51,8 @@ fn a_backlog_goes_into_the_engine_on_request_unless_a_limit_is_set() {
 fn the_limit_on_requests_sheds_the_least_urgent_waiter() {
     let mut gateway = full(worker(), Rules::default());
     gateway.send(Input::RequestLimit(6));
-    let [_, last] = [(); 2].map(|()| gateway.begin_as(&short(), Class { urgency: 20, leaves: 0.0 }, None).0);
+    let [_, last] =
+        [(); 2].map(|()| gateway.begin_as(&short(), Class { urgency: 20, leaves: 0.0, ..Class::FIRST }, None).0);
     gateway.begin(&short(), "wait");
     assert_eq!(gateway.hand_off(), [last]);
     assert_eq!(gateway.message(last), QUEUE_FULL);
@@ -62,9 +63,11 @@ fn a_full_queue_leaves_a_class_its_reserve() {
     let mut gateway = full(worker(), Rules::default());
     gateway.send(Input::RequestLimit(9));
     gateway.terms.share = Some(0.2);
-    let [_, second] = [(); 2].map(|()| gateway.begin_as(&short(), Class { urgency: 20, leaves: 0.0 }, None).0);
+    let [_, second] =
+        [(); 2].map(|()| gateway.begin_as(&short(), Class { urgency: 20, leaves: 0.0, ..Class::FIRST }, None).0);
     gateway.terms.share = Some(0.0);
-    let urgent = [(); 5].map(|()| gateway.begin_as(&short(), Class { urgency: 70, leaves: 0.0 }, None).0);
+    let urgent =
+        [(); 5].map(|()| gateway.begin_as(&short(), Class { urgency: 70, leaves: 0.0, ..Class::FIRST }, None).0);
     assert_eq!(gateway.hand_off(), [second, urgent[4]]);
 }
 
@@ -108,7 +111,7 @@ fn a_cached_prompt_waits_for_the_reserve_beside_engines_that_serve_only_in_pairs
     gateway.stream(&long('a'), 10);
     gateway.poll("p0", sglang(prefill()));
     gateway.poll("d0", sglang(decode()));
-    assert_eq!(gateway.begin_as(&long('a'), Class { urgency: 20, leaves: 0.9 }, None).1, "wait");
+    assert_eq!(gateway.begin_as(&long('a'), Class { urgency: 20, leaves: 0.9, ..Class::FIRST }, None).1, "wait");
 }
 
 #[test]

@@ -80,7 +80,6 @@ fn start_response(router: &mut Router, (request, name): (u64, String), body: Str
         class: Class::FIRST,
         workload: None,
         limits: None,
-        terms: Default::default(),
         deadline: None,
     };
     let Some(Output::Step { step: Step::Prefill { query, .. }, .. }) = step(router, begin) else { panic!("not split") };

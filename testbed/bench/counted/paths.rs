@@ -98,7 +98,6 @@ impl Fleet {
             class: Class::FIRST,
             workload: None,
             limits: None,
-            terms: Default::default(),
             deadline: None,
         });
     }

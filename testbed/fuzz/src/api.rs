@@ -44,7 +44,8 @@ fn overview(report: Report) {
         (serde_json::from_value(line).expect("a member"), Heard::Report(Box::new(report.clone())))
     };
     let by = ("d0".parse().expect("a name"), 1_800_000_000_000);
-    assert!(!Overview::of(by, ["d0", "d1"].map(member).into(), Vec::new(), Vec::new()).headline.is_empty());
+    let members = ["d0", "d1"].map(member).into();
+    assert!(!Overview::of(by, members, Default::default(), Vec::new(), Vec::new()).headline.is_empty());
 }
 
 fn read<T: Serialize + DeserializeOwned>(body: &[u8]) {

@@ -5,7 +5,7 @@ use std::iter::successors;
 
 use seam_cores::policy::limits::Limits;
 use seam_router::{
-    Cause, Class, Decision, Failure, Input, Output, QueueTerms, Remedy, RequestProfile, Route, Step, StepResult, Target,
+    Cause, Class, Decision, Failure, Input, Output, Remedy, RequestProfile, Route, Step, StepResult, Target,
 };
 use seam_types::core::Mono;
 
@@ -120,31 +120,25 @@ impl Seam {
     pub(super) fn begin(&mut self, world: &World<'_>, gateway: usize, request: usize, body: Request) {
         let id = self.add_flow(gateway, request, body);
         self.flow_of.insert(request, id);
-        let mut terms = QueueTerms::default();
+        let mut class = Class::FIRST;
         let mut reserve = if world.incident.has(Setting::Reserve) { 0.3 } else { 0.0 };
         if world.incident.has(Setting::BatchShare) {
             reserve = 0.2;
-            terms.share = Some(0.2);
+            class.share = Some(0.2);
         }
         if world.incident.has(Setting::ClassWait) && !body.is_batch {
-            terms.wait_ms = Some(CLASS_WAIT / MS);
+            class.wait_ms = Some(CLASS_WAIT / MS);
         }
         if world.incident.has(Setting::LongAnswers) {
             self.flow(id).demand.max_output_tokens = None;
         }
-        let class = if body.is_batch { Class { urgency: 20, leaves: reserve } } else { Class::FIRST };
+        if body.is_batch {
+            class = Class { urgency: 20, leaves: reserve, ..class };
+        }
         let demand = self.flow(id).demand.clone();
         let limits = Limits::builtin(if body.is_batch { "batch" } else { "interactive" }).map(|(_, limits)| limits);
-        let begin = Input::Begin {
-            request: id,
-            name: String::new(),
-            demand,
-            class,
-            workload: None,
-            limits,
-            terms,
-            deadline: None,
-        };
+        let begin =
+            Input::Begin { request: id, name: String::new(), demand, class, workload: None, limits, deadline: None };
         self.report(world, id, begin);
     }
 

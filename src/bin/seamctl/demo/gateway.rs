@@ -13,7 +13,7 @@ use std::io::Write;
 use std::time::Duration;
 
 use anyhow::anyhow;
-use seam_findings::found::TimedFound;
+use seam_findings::found::Found;
 use seam_findings::why::Explanation;
 use seam_router::EngineView;
 use tokio::time::Instant;
@@ -149,7 +149,7 @@ async fn narrate(
 async fn explain(seam: &Deployment, ids: &[String]) -> Option<Explained> {
     let mut first = None;
     for id in ids {
-        let Ok(found) = seam.api.get::<TimedFound>(&format!("/v1/requests/{id}")).await else { continue };
+        let Ok(found) = seam.api.get::<Found>(&format!("/v1/requests/{id}")).await else { continue };
         let Ok(why) = Explanation::of(id, &found) else { continue };
         // Check which engine failed, because `failed` is also set on an attempt whose stream was moved off the slow
         // engine.

@@ -98,7 +98,6 @@ impl<'a> Exchange<'a> {
             id: Some(name.clone()),
             workload: gateway.default_workload(),
             class: Class::FIRST,
-            terms: Default::default(),
             definition: None,
             arrived: gateway.cores.clock.now(),
             deadline: None,

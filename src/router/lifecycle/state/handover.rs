@@ -283,7 +283,6 @@ impl RequestState {
             copy_of: Some(self.number),
             is_hedged: true,
             was_admitted: true,
-            terms: self.terms,
             suspended_limits: Some((self.rules.retries, self.rules.wait_ms)),
             not_split,
             ..copy

@@ -14,7 +14,7 @@ impl RequestState {
             return None;
         }
         let pool = fleet.engines.pool_of(&self.demand)?;
-        Some(ShareClaim { pool, urgency: self.class.urgency, share: self.terms.share, leaves: self.class.leaves })
+        Some(ShareClaim { pool, urgency: self.class.urgency, share: self.class.share, leaves: self.class.leaves })
     }
 
     /// Decides how much capacity the next attempt must leave free. `lane` is the request's lane, or `None` if the queue

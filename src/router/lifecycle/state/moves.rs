@@ -316,7 +316,6 @@ impl RequestState {
             failed_at: fleet.now,
             was_admitted: true,
             is_accepted: cause == MoveCause::Failure,
-            terms: self.terms,
             history,
             ..Self::new(demand, self.rules, name, self.class, None)
         })

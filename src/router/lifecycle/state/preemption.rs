@@ -33,6 +33,6 @@ impl RequestState {
             // Give the request the lowest urgency to match.
             return EnginePriority { urgency: 0, is_protected: true };
         }
-        EnginePriority { urgency: self.class.urgency, is_protected: self.terms.share.is_some_and(|share| share > 0.0) }
+        EnginePriority { urgency: self.class.urgency, is_protected: self.class.share.is_some_and(|share| share > 0.0) }
     }
 }

@@ -181,7 +181,7 @@ impl RequestState {
             }
         }
         let copy = Self::new(self.demand.clone(), Rules { retries: 0, ..self.rules }, name, self.class, self.deadline);
-        let copy = Self { copy_of: Some(self.number), terms: self.terms, ..copy };
+        let copy = Self { copy_of: Some(self.number), ..copy };
         Some(Self { failed_prefill, failed_decode: excluded, was_admitted: true, ..copy })
     }
 

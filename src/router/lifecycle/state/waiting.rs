@@ -49,7 +49,7 @@ impl RequestState {
     /// The limit on the request's wait, in milliseconds. The client's time to live applies only until the request is
     /// first admitted, so that it does not cut short a retry or the move of a stream.
     pub(super) fn wait_ms(&self) -> u64 {
-        match self.terms.ttl_ms {
+        match self.class.ttl_ms {
             Some(ttl_ms) if !self.was_admitted => ttl_ms.min(self.rules.wait_ms),
             _ => self.rules.wait_ms,
         }
