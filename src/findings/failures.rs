@@ -35,8 +35,7 @@ pub struct LastFailure {
 pub struct WrongOutput {
     /// A summary of the problem. Gateways that have found the same problem send the same headline.
     pub headline: String,
-    /// The headline together with the evidence and the next step. The report's notes repeat this text for older
-    /// consoles.
+    /// The headline together with the evidence and the next step.
     pub text: String,
     /// The engine that is excluded from routing because of this finding, if any.
     pub excluded: Option<NodeName>,

@@ -48,7 +48,7 @@ pub struct EnginePair {
     /// The hosts of the two engines, if both have agents.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hosts: Option<(NodeName, NodeName)>,
-    /// The engines' KV connector; `None` from gateways up to Seam 0.7.
+    /// The engines' KV connector, if it is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connector: Option<Connector>,
     /// The durations of the two engines' recent transfers; `None` in an entry for specific ranks.

@@ -70,8 +70,7 @@ pub struct Figures {
     pub first_token_p50_ms: Option<f64>,
     /// Its 99th percentile.
     pub first_token_p99_ms: Option<f64>,
-    /// The percentiles of the time to the first token, for each class that had a response. Traffic of gateways up to
-    /// Seam 0.6 is not included.
+    /// The percentiles of the time to the first token, for each class that had a response.
     #[serde(default)]
     pub first_token_by_class: BTreeMap<WorkloadName, Percentiles>,
     /// The median of streams' mean times between tokens.
@@ -107,7 +106,7 @@ pub struct MeshTraffic {
     /// Each model's figures in the last minute. `""` stands for requests without a known model.
     pub models: BTreeMap<String, Figures>,
     /// For each class, the mean time that its streams spent in each stage before their first token, in milliseconds. It
-    /// covers the queried time range, and does not include the traffic of gateways up to Seam 0.7.
+    /// covers the queried time range.
     #[serde(default)]
     pub stage_ms_by_class: BTreeMap<WorkloadName, BTreeMap<String, f64>>,
     /// The engines of all gateways.

@@ -6,6 +6,7 @@ use flate2::read::GzDecoder;
 use jsonschema::Validator;
 use seam_cores::policy::record::DecisionRecord;
 use seam_cores::policy::select::{SelectionPolicy, Skipped};
+use seam_engines::connector::Connector;
 use seam_sim::whatif::decide_line;
 use seam_types::model::Mover;
 use seam_types::model::Profile;
@@ -94,6 +95,32 @@ fn a_record_without_any_null_is_valid_and_reads_back() {
     let back: DecisionRecord = serde_json::from_str(&serde_json::to_string(&record).unwrap()).unwrap();
     assert_eq!((&back.lease, &back.parent, &back.mover), (&record.lease, &record.parent, &record.mover));
     assert_eq!(back.candidates[0].target, record.candidates[0].target);
+}
+
+#[test]
+fn a_path_between_engines_names_their_connector() {
+    let line = r#"{"workload": "batch", "pools": [
+        {"pool_id": "a", "node": "d0", "path": "p0>d0/engine/nixl", "samples": [[2.0, 0.0]]}
+    ]}"#;
+    let mut record = decide_line(line, Profile::Reference, 1).unwrap();
+    record.transfer_sla_ms = Some(3_000.0);
+    record.candidates[0].gateway_cost_ms = Some(80);
+    for (connector, name, backend) in
+        [(Connector::Nixl, "nixl", json!("nixl")), (Connector::Mooncake, "mooncake", Value::Null)]
+    {
+        record.candidates[0].connector = Some(connector);
+        record.chosen.as_mut().unwrap().connector = Some(connector);
+        assert_valid(&validator(), &record);
+        let json = serde_json::to_value(&record).unwrap();
+        for named in [&json["chosen"], &json["candidates"][0]] {
+            assert_eq!(named["path"], format!("p0>d0/engine/{name}"));
+            assert_eq!(named["connector"], name);
+        }
+        assert_eq!(json["candidates"][0]["backend"], backend);
+        let back: DecisionRecord = serde_json::from_value(json.clone()).unwrap();
+        assert_eq!(back.chosen, record.chosen);
+        assert_eq!(serde_json::to_value(&back).unwrap(), json);
+    }
 }
 
 #[test]

@@ -91,3 +91,12 @@ fn a_report_that_its_gateway_has_withdrawn_blames_no_network() {
         assert_eq!(findings.iter().any(|it| it.text.starts_with("the network to d1")), is_blamed, "{findings:?}");
     }
 }
+
+#[test]
+fn the_json_lists_the_diagnoses_beside_the_findings() {
+    let mesh = fleet(json!({}), &hanging());
+    let json = serde_json::to_value(&mesh).unwrap();
+    assert_eq!(json["diagnoses"][0]["line"], mesh.findings[0].diagnosis.line);
+    assert!(json["findings"][0].get("diagnosis").is_none());
+    assert_eq!(serde_json::from_value::<Overview>(json).unwrap(), mesh);
+}

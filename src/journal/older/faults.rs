@@ -33,3 +33,27 @@ pub(crate) fn convert(entry: &mut Entry, node: &NodeName) {
         _ => {}
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use seam_types::core::Now;
+    use seam_types::model::PathsRecord;
+
+    use super::*;
+
+    fn converted(observer: &str, chunk: u16) -> policy::Input {
+        let record = PathsRecord { chunk, paths: Vec::new() };
+        let input = policy::Input::Paths { observer: observer.parse().unwrap(), record };
+        let mut entry = Entry::Panicked(Input::Policy(input), Now::default());
+        convert(&mut entry, &"p0".parse().unwrap());
+        let Entry::Panicked(Input::Policy(input), _) = entry else { panic!("{entry:?}") };
+        input
+    }
+
+    #[test]
+    fn only_the_chunks_of_the_node_itself_become_faults() {
+        let fault = PathFault::Blamed(Blame::Destination);
+        assert_eq!(converted("p0", 4), policy::Input::Faults { fault, paths: Vec::new() });
+        assert!(matches!(converted("p1", 4), policy::Input::Paths { .. }));
+    }
+}

@@ -51,3 +51,35 @@ impl Header {
         output
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use seam_cores::policy;
+
+    use crate::{Input, Reader};
+
+    use super::*;
+
+    const JOURNAL: &[u8] = include_bytes!("../../../tests/data/journal-2743c37/p0-1799153936828-000000.journal");
+
+    #[test]
+    fn stored_costs_are_read_into_the_inputs_and_the_records() {
+        let mut requests = 0;
+        let mut costs_in_records = 0;
+        for entry in Reader::open(JOURNAL).unwrap() {
+            let Entry::Turn(turn) = entry.unwrap() else { continue };
+            if let Input::Policy(policy::Input::Serve { costs, forecast, .. }) = &turn.input {
+                assert_eq!(*costs, forecast.as_ref().unwrap().costs());
+                requests += 1;
+            }
+            for output in &turn.said {
+                let Said::Decided(record) = output else { continue };
+                for candidate in &record.candidates {
+                    assert!(candidate.detail.as_deref().and_then(split_cost).is_none_or(|(_, rest)| !rest.is_empty()));
+                    costs_in_records += usize::from(candidate.gateway_cost_ms.is_some());
+                }
+            }
+        }
+        assert!(requests > 0 && costs_in_records > 0, "{requests} {costs_in_records}");
+    }
+}

@@ -123,3 +123,19 @@ fn a_time_to_live_does_not_limit_the_wait_of_a_retry() {
     assert_eq!(gateway.next(request, failed(Cause::ServerError)), "wait");
     assert_eq!(gateway.step(request), &Step::Wait(NOW.plus_ms(30_000)));
 }
+
+#[test]
+fn a_class_is_logged_as_its_priority_and_its_terms() {
+    let mut gateway = Gateway::empty();
+    for (wait_ms, terms) in [(None, serde_json::Value::Null), (Some(9), serde_json::json!({"wait_ms": 9}))] {
+        gateway.terms.wait_ms = wait_ms;
+        let (_, begin) = gateway.begin_input(&short(), BATCH, None);
+        let mut bytes = Vec::new();
+        seam_types::codec::append_named("input", &begin, &mut bytes).unwrap();
+        let read: Input = seam_types::codec::decode_named("input", &bytes).unwrap();
+        assert!(matches!(read, Input::Begin { class, .. } if class == Class { wait_ms, ..BATCH }));
+        let json = serde_json::to_value(&read).unwrap();
+        assert_eq!(json["Begin"]["class"], serde_json::json!({"urgency": 20, "leaves": 0.25}));
+        assert_eq!(json["Begin"]["terms"], terms);
+    }
+}

@@ -101,3 +101,17 @@ fn retransmissions_count_against_no_path_because_one_peer_can_cause_them() {
     let nic = Nic { may_be_remote: true, ..Nic::default() };
     assert_eq!(paths::reports(&own, [&peer].into_iter(), &[(&rail().name, &nic)], &Thresholds::default()), []);
 }
+
+#[test]
+fn refiled_chunks_of_a_snapshot_count_as_faults() {
+    let mut harness = harness(&["d0", "d1"]);
+    let path = harness.policy.view().paths(harness.now).next().unwrap().spec.id;
+    let health = PathHealth { state: PathState::DegradedUsable, sample_count: 1, ..PathHealth::UNKNOWN };
+    let paths = vec![ObservedPath { path, health }];
+    harness.step(Input::Faults { fault: PathFault::GrayPair, paths: paths.clone() });
+    harness.step(Input::Paths { observer: name("p0"), record: PathsRecord { chunk: 5, paths } });
+    let mut snapshot = harness.policy.snapshot();
+    snapshot.refile_own_chunks(|_| Some(PathFault::Blamed(Blame::Between)));
+    let restored = Policy::restore(decode_named("policy", &named(&snapshot)).unwrap());
+    assert_eq!(states(&restored, harness.now)[0], (PathState::DegradedUsable, Some(Blame::Between)));
+}
