@@ -9,7 +9,7 @@ use seam_cores::policy::record::DecisionRecord;
 use seam_io::trace::Traffic;
 use seam_journal::{Entry, Gap, Part, Said, Taped, Turn};
 use seam_lab::replay::retrial::{Chooser, ClassRow, Explained, Import, Report, Retrial, RetrialError, Rules, Settings};
-use seam_lab::replay::routing::{ClassChanges, change_classes};
+use seam_lab::replay::routing::ClassChanges;
 use seam_sim::baselines::{Choosable, Policy as Rival};
 use seam_sim::{Action, Arrivals, Fault, World};
 use seam_types::core::{Core, Now};
@@ -406,7 +406,7 @@ fn one_changed_limit_applies_to_requests_that_no_gateway_has_sent() {
         classes.set(setting).unwrap();
         let rules = Rules { workloads: Some(Vec::new()), named: Some(Vec::new()), ..Rules::default() };
         let mut retrial = Retrial::new(Settings { rules, ..settings() }).unwrap();
-        change_classes(&mut retrial, classes);
+        retrial.change_classes(classes);
         entries.iter().cloned().for_each(|entry| retrial.entry(entry));
         let (report, _) = retrial.finish().unwrap();
         let changed = report.classes.iter().filter(|it| it.row.chooser == Chooser::Changed && it.row.differs > 0);

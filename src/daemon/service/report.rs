@@ -1,8 +1,9 @@
 //! Builds this host's report for consoles.
 
+use std::collections::BTreeMap;
+
 use seam_cores::policy::explain::explain_candidate;
 use seam_engines::State;
-use seam_findings::failures::WrongOutput;
 use seam_findings::{Cell, CellReading, Doubt, PathDetail, Refusal, Report, reading};
 use seam_types::api::EngineLine;
 use seam_types::diagnosis::{Diagnosis, Topic};
