@@ -84,7 +84,7 @@ impl PairReports {
             };
             if paths != applied {
                 applied.clone_from(&paths);
-                executor.report_gray_pairs(config.node.name.clone(), paths);
+                executor.report_gray_pairs(paths);
             }
         }
     }

@@ -3,14 +3,16 @@
 use std::io::Read;
 
 use seam_cores::policy::Costs;
+use seam_types::codec;
 use seam_types::codec::{Blob, CodecError};
+use serde::de::DeserializeOwned;
 
 use super::frame::{FORMAT_1, Frames, read_prologue};
 use super::older::format1::{self, Format1};
 use super::pack::Unpacker;
 use super::routing::{self, StoredEntry};
 use super::stored::Decoder;
-use super::{Damage, Entry, Header, JournalError, Skipped};
+use super::{Damage, Entry, Header, JournalError, Skipped, older};
 
 /// Reads one segment of any format, entry by entry, in memory bounded by one entry.
 pub struct Reader<R> {
@@ -115,11 +117,6 @@ impl<R: Read> Reader<R> {
         std::mem::take(&mut self.decoder.said)
     }
 
-    /// The gateway's cost estimates that were stored with the last step read.
-    pub fn take_costs(&mut self) -> Costs {
-        std::mem::take(&mut self.decoder.costs)
-    }
-
     fn read(&mut self) -> Result<Option<Entry>, Damage> {
         loop {
             let at = self.at();
@@ -134,7 +131,11 @@ impl<R: Read> Reader<R> {
                 }
             };
             // Entries of an unknown kind are skipped.
-            if let Some(entry) = entry.map_err(|source| Damage::Entry { at, source })? {
+            if let Some(mut entry) = entry.map_err(|source| Damage::Entry { at, source })? {
+                if !self.header.is_of_this_build() {
+                    older::faults::convert(&mut entry, &self.header.node);
+                    older::records::convert(&mut entry);
+                }
                 return Ok(Some(entry));
             }
         }

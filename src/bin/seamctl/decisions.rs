@@ -4,7 +4,7 @@ use clap::Args;
 use seam_config::parse_size;
 use seam_cores::policy::explain::explain;
 use seam_cores::policy::record::DecisionRecord;
-use seam_findings::found::TimedFound;
+use seam_findings::found::Found;
 use seam_findings::why::Explanation;
 use seam_tools::client::{Client, segment};
 use seam_types::api::{RouteRequest, Status};
@@ -228,16 +228,16 @@ impl Explain {
                 Err(error) => return Err(error.into()),
             }
         }
-        let found = match (client.get::<TimedFound>(&format!("/v1/requests/{}", segment(id))).await, own_decision) {
+        let found = match (client.get::<Found>(&format!("/v1/requests/{}", segment(id))).await, own_decision) {
             (Ok(found), _) => found,
             // The agent's own decision can be explained even if the search of the mesh has failed.
-            (Err(_), Some(record)) => TimedFound { decisions: vec![record], ..TimedFound::default() },
+            (Err(_), Some(record)) => Found { decisions: vec![record], ..Found::default() },
             (Err(error), None) => return Err(unknown_here.unwrap_or(error).into()),
         };
         let Explanation { answer, details, .. } =
             Explanation::of(id, &found).map_err(|unknown| Failure::failed(anyhow::anyhow!(unknown)))?;
         if *json {
-            return print_json(&found.to_json().map_err(Failure::failed)?);
+            return print_json(&found);
         }
         let warning = match found.requests.first() {
             Some(request) => crate::check::warning(&client, &request.request_id).await,

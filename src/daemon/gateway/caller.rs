@@ -34,7 +34,6 @@ pub(super) struct Caller {
     pub(super) id: Option<String>,
     pub(super) workload: WorkloadName,
     pub(super) class: Class,
-    pub(super) terms: QueueTerms,
     /// The definition and limits of the request's class; `None` for the gateway's own checks.
     pub(super) definition: Option<(Arc<Workload>, Limits)>,
     pub(super) arrived: Now,

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
-use seam_config::{Config};
+use seam_config::Config;
 use seam_router::{Phase, Router};
 use seam_types::api::Unready;
 use seam_types::diagnosis::Diagnosis;

@@ -75,11 +75,10 @@ fn lines(attempt: &Attempt) -> Vec<String> {
         None => {}
     }
     if let Some(engine) = &attempt.decode {
-        // `decode_why` has the agent's outcome, then the router's choice among the endpoints of that host.
-        let why = match (agents_decision(attempt), attempt.decode_why.split_once("; ")) {
-            (Some(decision), Some((_, endpoint))) => format!("decision {decision}; {endpoint}"),
-            (Some(decision), None) => format!("decision {decision}"),
-            (None, _) => attempt.decode_why.clone(),
+        let why = match agents_decision(attempt) {
+            Some(decision) if attempt.endpoint_why.is_empty() => format!("decision {decision}"),
+            Some(decision) => format!("decision {decision}; {}", attempt.endpoint_why),
+            None => attempt.decode_why.clone(),
         };
         lines.push(format!("{} on {engine}: {why}", last_leg(attempt)));
     }
@@ -110,13 +109,9 @@ mod tests {
             decode_why: "lowest cost of 1: 20 ms = batch 20".to_owned(),
             ..Attempt::default()
         };
+        let route = "/v1/completions".to_owned();
         let request = RequestRecord {
-            request_id: "mine".to_owned(),
-            ts: 1,
-            gateway: "g0".parse().unwrap(),
             client: Some("ann".to_owned()),
-            route: "/v1/completions".to_owned(),
-            workload: "batch".parse().unwrap(),
             model: Some("tiny".to_owned()),
             tokens: 400,
             status: 200,
@@ -126,6 +121,7 @@ mod tests {
             first_byte_ms: Some(12.5),
             total_ms: Some(90.0),
             tries: vec![first, second],
+            ..RequestRecord::new("mine".to_owned(), 1, "g0".parse().unwrap(), route, "batch".parse().unwrap())
         };
         let waiting = RequestRecord { ended: None, tries: Vec::new(), ..request.clone() };
         assert!(explain(&waiting).contains("it is queued or has no first byte yet"));

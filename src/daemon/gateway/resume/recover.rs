@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use seam_config::GatewayConfig;
+use seam_config::{GatewayConfig, GatewayOptions};
 use seam_router::{Attempt, Cause, Cut, Mismatch, MoveCause, Verdict};
 use tokio::time::{Instant, sleep};
 
@@ -103,7 +103,7 @@ impl ResumableStream {
             };
             let cause = match unusable {
                 Unusable::Mismatch(why @ (Mismatch::Text | Mismatch::Channel | Mismatch::Parser)) => {
-                    continuation.upstream.proxy.end_attempt(Attempt::describe_unused(why));
+                    continuation.upstream.proxy.record_unused(why);
                     samples += 1;
                     drop(continuation);
                     match why {
@@ -115,7 +115,7 @@ impl ResumableStream {
                     continue;
                 }
                 Unusable::Mismatch(why @ Mismatch::Prompt) if self.falls_back_to_text(why) => {
-                    continuation.upstream.proxy.end_attempt(Attempt::describe_unused(why));
+                    continuation.upstream.proxy.record_unused(why);
                     continue;
                 }
                 Unusable::Mismatch(Mismatch::Prompt) => Cause::Unsupported,

@@ -8,8 +8,9 @@ use std::slice::from_ref;
 use seam_cores::health::HealthCore;
 use seam_cores::ledger::Ledger;
 use seam_cores::mesh::MeshCore;
-use seam_cores::policy::{CostedInput, CostedPolicy, Costs};
-use seam_journal::{Header, Input, Said, Snapshot, Taped, Turn};
+use seam_cores::policy::{CostedInput, CostedPolicy, Costs, Policy};
+use seam_journal::{Header, Input, Said, Snapshot, Taped, Turn, digest};
+use seam_types::codec;
 use seam_types::codec::Blob;
 use seam_types::core::{Core, Mono};
 use seam_types::model::coded;
@@ -64,7 +65,7 @@ pub(super) trait Replayable: Taped {
     /// Restores the core from `snapshot`. Returns `None` if the snapshot is insufficient or belongs to another core.
     fn restored(snapshot: Snapshot) -> Option<Self>;
 
-    fn extract_input(input: Input, costs: Costs) -> Option<Self::Input>;
+    fn extract_input(input: Input) -> Option<Self::Input>;
 }
 
 /// The replay state of one core.
@@ -163,7 +164,6 @@ impl<C: Replayable> Track<C> {
         axis: Axis,
         place: &Place,
         turn: Turn,
-        costs: Costs,
         recorded: &[Blob],
         hash: &mut blake3::Hasher,
     ) -> Option<String> {
@@ -178,7 +178,7 @@ impl<C: Replayable> Track<C> {
                 return None;
             }
         };
-        let input = C::extract_input(turn.input, costs)?;
+        let input = C::extract_input(turn.input)?;
         self.out.clear();
         let stepped = guarded(|| core.step(turn.now, input.clone(), &mut self.out));
         if let Err(message) = stepped {
@@ -194,7 +194,8 @@ impl<C: Replayable> Track<C> {
         let outputs: Vec<Said> = self.out.iter().filter_map(C::said).collect();
         if let Some(header) = &self.foreign {
             // Ignore kinds of output that the other build could not record.
-            let outputs: Vec<Said> = outputs.into_iter().filter(|output| header.says(output.kind())).collect();
+            let known = outputs.into_iter().filter(|output| header.says(output.kind()));
+            let outputs: Vec<Said> = known.map(|output| header.in_stored_form(output)).collect();
             if let Some((recorded_text, replayed_text)) = departure(recorded, &outputs) {
                 return self.record_departure((&recorded_text, &replayed_text));
             }
@@ -285,21 +286,21 @@ impl Replayable for HealthCore {
         Some(Self::restore(*snapshot))
     }
 
-    fn extract_input(input: Input, _: Costs) -> Option<Self::Input> {
+    fn extract_input(input: Input) -> Option<Self::Input> {
         let Input::Health(input) = input else { return None };
         Some(input)
     }
 }
 
-impl Replayable for CostedPolicy {
+impl Replayable for Policy {
     fn restored(snapshot: Snapshot) -> Option<Self> {
         let Snapshot::Policy(snapshot) = snapshot else { return None };
         Some(Self::restore(*snapshot))
     }
 
-    fn extract_input(input: Input, costs: Costs) -> Option<Self::Input> {
+    fn extract_input(input: Input) -> Option<Self::Input> {
         let Input::Policy(input) = input else { return None };
-        Some(CostedInput { input, costs })
+        Some(input)
     }
 }
 
@@ -309,7 +310,7 @@ impl Replayable for Ledger {
         Some(Self::restore(*snapshot))
     }
 
-    fn extract_input(input: Input, _: Costs) -> Option<Self::Input> {
+    fn extract_input(input: Input) -> Option<Self::Input> {
         let Input::Ledger(input) = input else { return None };
         Some(input)
     }
@@ -321,7 +322,7 @@ impl Replayable for MeshCore {
         Some(Self::restore(*snapshot))
     }
 
-    fn extract_input(input: Input, _: Costs) -> Option<Self::Input> {
+    fn extract_input(input: Input) -> Option<Self::Input> {
         let Input::Mesh(input) = input else { return None };
         Some(input)
     }
