@@ -56,7 +56,7 @@ pub(super) fn read_file(path: &Path) -> Result<(String, String), ConfigError> {
     if size > MAX_FILE_BYTES {
         return Err(unreadable(format!("found {size} bytes, allowed at most {MAX_FILE_BYTES}")));
     }
-    let text = std::fs::read_to_string(path).map_err(|error| unreadable(format!("cannot be read: {error}")))?;
+    let text = seam_io::text::read_text(path).map_err(|error| unreadable(format!("cannot be read: {error}")))?;
     Ok((text, origin))
 }
 

@@ -4,5 +4,6 @@ pub mod arena;
 pub mod net;
 pub mod nics;
 pub mod secret_files;
+pub mod text;
 pub mod trace;
 pub mod transport;

@@ -1,10 +1,13 @@
 //! Reads files that hold secrets, and describes their faults without quoting a secret.
 
 use std::borrow::Cow;
-use std::io;
+use std::fs::File;
+use std::io::{self, Read};
 use std::path::Path;
 
 use pki_types::pem;
+
+use crate::text::{decode, read_text};
 
 /// The minimum length at which a word can be considered a generated key.
 const MIN_RANDOM_CHARS: usize = 16;
@@ -12,14 +15,13 @@ const MIN_RANDOM_CHARS: usize = 16;
 /// has five, and 32 random letters and digits have about fourteen.
 const MIN_CLASS_CHANGES: usize = 6;
 
-/// Reads a text file, and removes the byte order mark that some editors add.
+/// Reads a text file that holds keys or certificates.
 ///
 /// # Errors
-/// The file cannot be read, or is not UTF-8.
+/// The file cannot be read, or is not text.
 pub fn read_secret_file(path: &Path) -> io::Result<String> {
-    let text = String::from_utf8(std::fs::read(path)?)
-        .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "the file is not valid UTF-8; save it as UTF-8"))?;
-    Ok(text.trim_start_matches('\u{feff}').to_owned())
+    // A file that was converted twice has a second byte order mark, which would become part of its first key.
+    Ok(read_text(path)?.trim_start_matches('\u{feff}').to_owned())
 }
 
 /// Formats a secret file's path for an error message. The path is redacted if it looks like a key that was passed in
@@ -60,10 +62,11 @@ pub fn pem_problem(error: &pem::Error) -> &'static str {
     }
 }
 
-/// Reads a PEM file without its byte order mark. The text between its sections may have any encoding.
+/// Reads a PEM file. The text between its sections need not be UTF-8.
 pub fn read_pem_file(path: &Path) -> io::Result<Vec<u8>> {
-    let bytes = std::fs::read(path)?;
-    Ok(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).to_vec())
+    let mut bytes = Vec::new();
+    decode(File::open(path)?).read_to_end(&mut bytes)?;
+    Ok(bytes)
 }
 
 #[cfg(test)]
@@ -71,13 +74,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_byte_order_mark_is_removed_and_utf16_is_refused() {
+    fn key_files_are_decoded() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(&file, "\u{feff}key").unwrap();
+        for bytes in ["\u{feff}key".as_bytes(), b"\xff\xfek\0e\0y\0"] {
+            std::fs::write(&file, bytes).unwrap();
+            assert_eq!(read_secret_file(file.path()).unwrap(), "key");
+            assert_eq!(read_pem_file(file.path()).unwrap(), b"key");
+        }
+        std::fs::write(&file, "\u{feff}\u{feff}key").unwrap();
         assert_eq!(read_secret_file(file.path()).unwrap(), "key");
-        assert_eq!(read_pem_file(file.path()).unwrap(), b"key");
-        std::fs::write(&file, b"\xff\xfek\0").unwrap();
-        assert!(read_secret_file(file.path()).unwrap_err().to_string().contains("save it as UTF-8"));
+        std::fs::write(&file, b"\xef\xbb\xbfM\xfcller").unwrap();
+        assert_eq!(read_pem_file(file.path()).unwrap(), b"M\xfcller");
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::io::{BufRead, BufReader, Read};
 use std::path::PathBuf;
 
 use clap::Args;
+use seam_io::text::decode;
 use seam_sim::whatif::{MAX_LINE_BYTES, decide_line};
 use seam_types::model::Profile;
 
@@ -24,17 +25,18 @@ pub(crate) struct Decide {
 impl Decide {
     pub(crate) fn run(self) -> Result<(), Failure> {
         if self.input.as_os_str() == "-" {
-            return decide(&mut std::io::stdin().lock(), self.profile, "standard input");
+            return decide(&mut std::io::stdin(), self.profile, "standard input");
         }
         let name = self.input.display().to_string();
-        let file = File::open(&self.input).map_err(|error| Failure::usage(anyhow::anyhow!("{name}: {error}")))?;
-        decide(&mut BufReader::new(file), self.profile, &name)
+        let mut file = File::open(&self.input).map_err(|error| Failure::usage(anyhow::anyhow!("{name}: {error}")))?;
+        decide(&mut file, self.profile, &name)
     }
 }
 
 /// Prints a decision for each input line, and stops at the first invalid line. The records already printed remain valid
 /// for the lines before it.
-fn decide(input: &mut impl BufRead, profile: Profile, name: &str) -> Result<(), Failure> {
+fn decide(input: &mut dyn Read, profile: Profile, name: &str) -> Result<(), Failure> {
+    let input = &mut BufReader::new(decode(input));
     let mut bytes = Vec::new();
     let mut number = 0;
     loop {
@@ -47,9 +49,7 @@ fn decide(input: &mut impl BufRead, profile: Profile, name: &str) -> Result<(), 
         if read == 0 {
             return Ok(());
         }
-        let line = std::str::from_utf8(&bytes).map_err(|error| refuse(format!("not UTF-8: {error}")))?;
-        // Some editors put a byte order mark before the first line.
-        let line = if number == 1 { line.trim_start_matches('\u{feff}') } else { line }.trim();
+        let line = std::str::from_utf8(&bytes).map_err(|error| refuse(format!("not UTF-8: {error}")))?.trim();
         if line.is_empty() {
             continue;
         }

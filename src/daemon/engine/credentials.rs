@@ -65,7 +65,7 @@ pub(crate) fn parse_key(text: &str) -> Result<Secret, String> {
 }
 
 fn parse_bearer(text: &str, max_bytes: usize) -> Result<Secret, String> {
-    let key = text.trim_start_matches('\u{feff}').trim();
+    let key = text.trim();
     if key.is_empty() || key.len() > max_bytes || !key.bytes().all(|byte| byte.is_ascii_graphic()) {
         let bytes = text.len();
         return Err(format!(

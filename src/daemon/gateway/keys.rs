@@ -157,7 +157,7 @@ struct Entry<'a> {
 fn parse(text: &str) -> Result<Vec<Entry<'_>>, String> {
     let mut entries = Vec::new();
     let mut by_secret = BTreeMap::new();
-    let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim).enumerate();
+    let lines = text.lines().map(str::trim).enumerate();
     let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#') && !line.starts_with("sep="));
     for (index, (number, line)) in lines.enumerate() {
         // Strip a trailing comment, which begins with a space followed by `#`.
@@ -296,7 +296,7 @@ mod tests {
     fn key_files_are_accepted_in_common_formats() {
         let files = [
             "ann 0123456789abcdef\nbob fedcba9876543210\n",
-            "\u{feff}# who has a key\r\nann\t0123456789abcdef\r\n\r\nbob   fedcba9876543210",
+            "# who has a key\r\nann\t0123456789abcdef\r\n\r\nbob   fedcba9876543210",
             "Name,Key\nann,0123456789abcdef\nbob,\"fedcba9876543210\"\n",
             "sep=;\nann;0123456789abcdef;\n\"bob\";fedcba9876543210;",
             "# clients\rann 0123456789abcdef\rbob fedcba9876543210\r",

@@ -20,6 +20,7 @@ use seam_types::model::NodeName;
 
 use super::certs::{Ca, CertsError};
 use super::{ResetSecret, TlsError};
+use crate::text::decode;
 
 /// The prefix of every secret's text.
 const PREFIX: &str = "seam1_";
@@ -59,14 +60,14 @@ impl Secrets {
     pub fn load(path: &Path) -> Result<Self, TlsError> {
         let mut bytes = Vec::new();
         File::open(path)
-            .and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes))
+            .and_then(|file| decode(file).take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes))
             .map_err(|source| TlsError::Unreadable { path: path.to_owned(), source })?;
         let parsed = match std::str::from_utf8(&bytes) {
             _ if bytes.len() as u64 > MAX_FILE_BYTES => {
                 Err(InvalidSecret(format!("found more than {MAX_FILE_BYTES} bytes")))
             }
-            Ok(text) if !text.contains('\0') => text.parse(),
-            _ => Err(InvalidSecret("found binary data or UTF-16, not UTF-8 text".to_owned())),
+            Ok(text) => text.parse(),
+            Err(_) => Err(InvalidSecret("found binary data, not text".to_owned())),
         };
         parsed.map_err(|error| TlsError::Content { path: path.to_owned(), detail: error.to_string() })
     }
@@ -106,7 +107,8 @@ impl FromStr for Secrets {
     type Err = InvalidSecret;
 
     fn from_str(text: &str) -> Result<Self, InvalidSecret> {
-        // Ignore byte order marks, which some editors add, and quotes, which some environment file loaders leave in.
+        // Two files that were joined for a rotation may each bring a byte order mark, and some loaders of environment
+        // files leave quotes in.
         let words = text.split(|c: char| c.is_whitespace() || matches!(c, '\u{feff}' | '"' | '\''));
         let parsed: Result<Vec<_>, _> = words.filter(|word| !word.is_empty()).map(Secret::parse).collect();
         match parsed.map_err(InvalidSecret)?.as_slice() {
@@ -213,6 +215,12 @@ mod tests {
         for text in [format!("\u{feff}{A}\r\n{b}\r\n"), format!("\"{A} {b}\"\n"), format!(" '{A}'\t'{b}'\n\n")] {
             assert_eq!(text.parse(), Ok(clean.clone()));
         }
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let utf16 = Vec::from_iter(format!("\u{feff}{A}\r\n{b}").encode_utf16().flat_map(u16::to_le_bytes));
+        for bytes in [utf16, format!("\u{feff}{A}\n\u{feff}{b}\n").into_bytes()] {
+            std::fs::write(&file, bytes).unwrap();
+            assert_eq!(Secrets::load(file.path()).unwrap(), clean);
+        }
         assert_eq!(format!("{A} {A}").parse::<Secrets>(), A.parse());
         assert!(!format!("{clean} {clean:?}").contains("0a0b0c"));
     }
@@ -220,7 +228,6 @@ mod tests {
     #[test]
     fn any_other_text_is_refused_with_the_cause_and_not_quoted() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let utf16: Vec<u8> = A.bytes().flat_map(|byte| [byte, 0]).collect();
         for (bytes, cause) in [
             (b"\n".to_vec(), "found no secret"),
             (b"0a0b0c horse battery staple".to_vec(), "guessed offline"),
@@ -229,7 +236,7 @@ mod tests {
             (format!("{A},{A}").into_bytes(), "other than 0-9 and a-f"),
             (format!("SEAM_SECRET={A}").into_bytes(), "other text before seam1_"),
             (format!("{A} {A} {A}").into_bytes(), "found 3 secrets"),
-            (utf16, "UTF-16"),
+            (b"\x80\x81".to_vec(), "binary data"),
             (A.repeat(100).into_bytes(), "more than 4096 bytes"),
         ] {
             std::fs::write(&file, bytes).unwrap();

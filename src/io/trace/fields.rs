@@ -1,15 +1,16 @@
-//! Splits CSV lines into fields and parses the numbers in them.
+//! Finds a CSV file's header and separator, splits its lines into fields, and parses the numbers in them.
 //!
-//! The `csv` crate is not used here because it never rejects a line: it accepts an unclosed quote, and text after a
-//! closing one. It also takes a quote that follows a blank as plain text, and has no limit on a record's length.
+//! The `csv` crate's parser splits the fields. It is called once for each field, so that blanks may precede a quote.
 
 use std::borrow::Cow;
 use std::ops::Range;
 
+use csv_core::{ReadFieldResult, Reader, ReaderBuilder};
+
 use super::{Lines, TraceError};
 
 /// The supported separators and their names.
-const SEPARATORS: [(char, &str); 3] = [('\t', "tab"), (';', "semicolon"), (',', "comma")];
+const SEPARATORS: [(u8, &str); 3] = [(b'\t', "tab"), (b';', "semicolon"), (b',', "comma")];
 
 /// The maximum number of title and comment lines that are skipped before the header.
 const MAX_LINES_ABOVE_HEADER: usize = 1_000;
@@ -19,11 +20,11 @@ const MAX_LINES_ABOVE_HEADER: usize = 1_000;
 pub struct Fields {
     line: String,
     /// The separator, detected from the header.
-    separator: char,
-    /// The fields' text with quotes resolved, used if the line has quotes.
-    unquoted: String,
+    separator: u8,
+    parser: Reader,
+    /// The fields' text, with quotes resolved.
+    text: String,
     spans: Vec<Range<usize>>,
-    quoted: bool,
 }
 
 impl Fields {
@@ -65,8 +66,9 @@ impl Fields {
     /// Chooses the one of `SEPARATORS` that occurs most often in the line. The others may occur too, inside column
     /// names.
     fn detect_separator(&mut self) {
-        let count = |(separator, _): &(char, &str)| self.line.matches(*separator).count();
-        self.separator = SEPARATORS.into_iter().max_by_key(count).map_or(',', |(separator, _)| separator);
+        let commonest = SEPARATORS.into_iter().max_by_key(|(byte, _)| self.line.matches(char::from(*byte)).count());
+        self.separator = commonest.map_or(b',', |(byte, _)| byte);
+        self.parser = ReaderBuilder::new().delimiter(self.separator).build();
     }
 
     /// Counts the columns in `names` that are missing from this line.
@@ -83,7 +85,7 @@ impl Fields {
     pub fn read(&mut self, lines: &mut Lines) -> Result<bool, TraceError> {
         while lines.read_line(&mut self.line)? {
             // Skip a line of only separators, which is how spreadsheets write an empty row.
-            if self.line.contains(|letter: char| letter != self.separator && !letter.is_whitespace()) {
+            if self.line.contains(|letter: char| letter != char::from(self.separator) && !letter.is_whitespace()) {
                 self.split(lines)?;
                 return Ok(true);
             }
@@ -100,17 +102,45 @@ impl Fields {
     /// Splits the current line into fields.
     pub fn split(&mut self, lines: &Lines) -> Result<(), TraceError> {
         self.spans.clear();
-        self.quoted = self.line.contains('"');
-        if self.quoted {
-            self.unquote(lines)?;
-        } else {
-            let mut start = 0;
-            for field in self.line.split(self.separator) {
-                self.spans.push(start..start + field.len());
-                start += field.len() + 1;
+        self.parser.reset();
+        let mut text = std::mem::take(&mut self.text).into_bytes();
+        text.resize(self.line.len(), 0);
+        let separator = char::from(self.separator);
+        let mut rest = self.line.as_str();
+        let mut end = 0;
+        loop {
+            // A tab that separates fields is not a blank.
+            rest = rest.trim_start_matches(|letter: char| letter.is_whitespace() && letter != separator);
+            let output = text.get_mut(end..).unwrap_or_default();
+            let (result, read, written) = self.parser.read_field(rest.as_bytes(), output);
+            if rest.starts_with('"') {
+                self.check_quotes(lines, rest, read)?;
+            }
+            self.spans.push(end..end + written);
+            end += written;
+            rest = rest.get(read..).unwrap_or_default();
+            if result != (ReadFieldResult::Field { record_end: false }) {
+                break;
             }
         }
+        text.truncate(end);
+        self.text = String::from_utf8(text).map_err(|_| lines.malformed("the line", "invalid UTF-8", "UTF-8 text"))?;
         Ok(())
+    }
+
+    /// Checks the quoted field in the first `length` bytes of `rest`, because the parser accepts any input.
+    fn check_quotes(&self, lines: &Lines, rest: &str, length: usize) -> Result<(), TraceError> {
+        // Blank out the escaped quotes, so that the next quote is the closing one.
+        let inside = rest.get(1..length).unwrap_or_default().replace("\"\"", "  ");
+        let Some((quoted, tail)) = inside.split_once('"') else {
+            return Err(lines.malformed("the line", "an unclosed quote", "quotes in pairs"));
+        };
+        if tail.trim_end_matches(char::from(self.separator)).trim().is_empty() {
+            return Ok(());
+        }
+        let found = shown(rest.get(quoted.len() + 2..).unwrap_or_default().trim());
+        let name = SEPARATORS.iter().find(|(byte, _)| *byte == self.separator).map_or("comma", |(_, name)| name);
+        Err(lines.malformed("the line", &found, &format!("a {name} after a quoted field")))
     }
 
     /// Whether the line is the beginning of a JSON object or array.
@@ -125,62 +155,15 @@ impl Fields {
 
     /// One field, trimmed; empty if `index` is past the last.
     pub fn get(&self, index: usize) -> &str {
-        let text = if self.quoted { &self.unquoted } else { &self.line };
-        self.spans.get(index).and_then(|span| text.get(span.clone())).unwrap_or_default().trim()
+        self.spans.get(index).and_then(|span| self.text.get(span.clone())).unwrap_or_default().trim()
     }
 
     /// One field, prepared for parsing as a number. In a semicolon-separated file, a comma is the decimal mark.
     pub fn decimal(&self, index: usize) -> Cow<'_, str> {
         let text = self.get(index);
         match text.split_once(',') {
-            Some((whole, rest)) if self.separator == ';' && !text.contains('.') => format!("{whole}.{rest}").into(),
+            Some((whole, rest)) if self.separator == b';' && !text.contains('.') => format!("{whole}.{rest}").into(),
             _ => text.into(),
-        }
-    }
-
-    /// Splits a line with quoted fields, in which a doubled quote stands for one.
-    fn unquote(&mut self, lines: &Lines) -> Result<(), TraceError> {
-        self.unquoted.clear();
-        // Do not treat the separator as white space, even if it is a tab.
-        let separator = self.separator;
-        let is_blank = |letter: char| letter.is_whitespace() && letter != separator;
-        let mut rest = self.line.as_str();
-        loop {
-            let start = self.unquoted.len();
-            let mut after = rest;
-            if let Some(mut inside) = rest.trim_start_matches(is_blank).strip_prefix('"') {
-                loop {
-                    let Some((text, next)) = inside.split_once('"') else {
-                        return Err(lines.malformed("the line", "an unclosed quote", "quotes in pairs"));
-                    };
-                    self.unquoted.push_str(text);
-                    match next.strip_prefix('"') {
-                        Some(next) => {
-                            self.unquoted.push('"');
-                            inside = next;
-                        }
-                        None => {
-                            after = next;
-                            break;
-                        }
-                    }
-                }
-                if after.trim_start_matches(is_blank).chars().next().is_some_and(|next| next != separator) {
-                    let name = SEPARATORS.iter().find(|(one, _)| *one == separator).map_or("comma", |(_, name)| name);
-                    let allowed = format!("a {name} after a quoted field");
-                    return Err(lines.malformed("the line", &shown(after.trim()), &allowed));
-                }
-            }
-            let (text, next) = match after.split_once(separator) {
-                Some((text, next)) => (text, Some(next)),
-                None => (after, None),
-            };
-            self.unquoted.push_str(text);
-            self.spans.push(start..self.unquoted.len());
-            match next {
-                Some(next) => rest = next,
-                None => return Ok(()),
-            }
         }
     }
 }
@@ -248,6 +231,7 @@ mod tests {
             (r#" "a" , "b,b" ,c"#, vec!["a", "b,b", "c"]),
             (r#""a ""quoted"" a",b"c,"""""#, vec![r#"a "quoted" a"#, r#"b"c"#, "\""]),
             ("\"\",", vec!["", ""]),
+            ("größe,\u{a0}\"ü, é\",≥", vec!["größe", "ü, é", "≥"]),
         ] {
             assert_eq!(fields(line).unwrap(), expected, "{line}");
         }
@@ -260,6 +244,7 @@ mod tests {
             (r#"""",b"#, "found an unclosed quote"),
             (r#"a,"b"c,d"#, r#"found "c,d", allowed a comma"#),
             ("\"a\" \u{1b}[31mred", r#"found "\u{1b}[31mred", allowed a comma"#),
+            (r#""a"b"c""#, r#"found "b\"c\"", allowed a comma"#),
             (r#""a"b;"c""#, r#"found "b;\"c\"", allowed a semicolon"#),
         ] {
             let error = fields(line).unwrap_err();

@@ -1,4 +1,6 @@
 //! Reads plain or gzip input as length-limited lines. Errors carry the line number.
+//!
+//! The CSV parser gets one line at a time from here, because it has no limit on a record's length.
 
 use std::io::{BufRead, BufReader, Cursor, Error, ErrorKind, Read};
 
@@ -6,6 +8,7 @@ use flate2::bufread::MultiGzDecoder;
 use memchr::memchr2;
 
 use super::{MAX_TOKENS, TraceError};
+use crate::text::decode;
 
 /// The longest line of a trace, in bytes.
 pub const MAX_LINE_BYTES: u64 = 1024 * 1024;
@@ -15,8 +18,7 @@ const READ_BYTES: usize = 64 * 1024;
 /// The uncompressed input, as every format reads it.
 type Input = Box<dyn BufRead + Send>;
 
-/// Reads lines of UTF-8 text without their terminators. Skips blank lines and a byte order mark. A line may end
-/// in LF, CRLF or CR.
+/// Reads lines of text without their terminators, and skips blank lines. A line may end in LF, CRLF or CR.
 pub struct Lines {
     file: String,
     input: Input,
@@ -71,9 +73,6 @@ impl Lines {
                 Ok(text) => text,
                 Err(_) => return Err(self.malformed("the line", "invalid UTF-8", "UTF-8 text")),
             };
-            if self.line == 1 && text.starts_with('\u{feff}') {
-                text.drain(..'\u{feff}'.len_utf8());
-            }
             if !text.trim_start().is_empty() {
                 return Ok(true);
             }
@@ -116,9 +115,11 @@ impl Lines {
         }
     }
 
-    /// An error about the line that was read last.
+    /// An error about the line that was read last. Control characters in `found` are replaced, because a terminal would
+    /// obey them.
     pub fn malformed(&self, field: &str, found: &str, allowed: &str) -> TraceError {
-        self.malformed_untruncated(field, found.chars().take(80).collect(), allowed)
+        let found: String = found.chars().take(80).collect();
+        self.malformed_untruncated(field, found.replace(char::is_control, "\u{fffd}"), allowed)
     }
 
     /// Like `malformed`, but does not truncate `found`, which is Seam's own description rather than input.
@@ -150,7 +151,7 @@ pub fn open_lines(name: &str, input: impl Read + Send + 'static) -> Result<Lines
     let gzip = head == [0x1f, 0x8b];
     let plain: Box<dyn Read + Send> =
         if gzip { Box::new(MultiGzDecoder::new(BufReader::new(input))) } else { Box::new(input) };
-    Ok(Lines::new(name, Box::new(BufReader::with_capacity(READ_BYTES, plain)), gzip))
+    Ok(Lines::new(name, Box::new(BufReader::with_capacity(READ_BYTES, decode(plain))), gzip))
 }
 
 /// Returns the first `count` bytes of `input` (fewer if it ends), and a reader that still yields them.

@@ -133,6 +133,13 @@ mod tests {
     }
 
     #[test]
+    fn an_error_shows_no_control_characters() {
+        let text = "arrival_s,input_tokens,output_tokens\n\u{1b}[2J,1,1\n";
+        let error = TraceReader::from_reader("t.csv", text.as_bytes()).unwrap().next().unwrap().unwrap_err();
+        assert!(error.to_string().contains("arrival_s: found \u{fffd}[2J, allowed"), "{error}");
+    }
+
+    #[test]
     fn openai_column_names_are_read_and_a_missing_column_is_named() {
         let open = |text: &'static str| TraceReader::from_reader("t.csv", text.as_bytes());
         let request = open("timestamp,prompt_tokens,completion_tokens\n0,7,3\n").unwrap().next().unwrap().unwrap();

@@ -29,6 +29,7 @@ fn line_ends_byte_order_mark_gzip_quotes_and_further_columns_change_nothing() {
     let emptied = TRACE.replacen('\n', &format!("\n{}\n", ",".repeat(15)), 3);
     for (what, bytes) in [
         ("CRLF and BOM", windows.clone().into_bytes()),
+        ("UTF-16", windows.encode_utf16().flat_map(u16::to_le_bytes).collect()),
         ("gzip", gzip(TRACE)),
         ("gzip of CRLF and BOM", gzip(&windows)),
         ("two gzip members", [gzip(&TRACE[..700]), gzip(&TRACE[700..])].concat()),

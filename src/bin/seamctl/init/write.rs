@@ -11,6 +11,7 @@ use rustix::fs::Mode;
 use seam_config::{Config, LocalEngineKind};
 use seam_io::net::DEFAULT_MESH_PORT;
 use seam_io::net::certs::{CA_CERT, file_names};
+use seam_io::text::read_text;
 use seam_tools::setup::{CONFIG_FILE, UNIT_FILE, is_hidden};
 
 use super::hosts::DEFAULT_CLUSTER;
@@ -40,11 +41,11 @@ pub(super) fn write(resolved: &Resolved, out: &Path, force: bool) -> Result<Stri
         for name in [CA_CERT, &cert, &key] {
             let path = certs.join(name);
             let unread = |error| Failure::usage(anyhow!("--certs: {}: {error}", path.display()));
-            contents.push((name, std::fs::read_to_string(&path).map_err(unread)?));
+            contents.push((name, read_text(&path).map_err(unread)?));
         }
     }
     let differs = |(name, text): &&(&str, String)| {
-        out.join(name).exists() && std::fs::read(out.join(name)).ok().as_deref() != Some(text.as_bytes())
+        out.join(name).exists() && read_text(&out.join(name)).ok().as_ref() != Some(text)
     };
     if !force && let Some((name, _)) = contents.iter().find(differs) {
         return Err(exists(&out.join(name)));
