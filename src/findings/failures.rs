@@ -91,10 +91,8 @@ impl Failures {
 /// Quotes a request id for a shell. Clients choose these ids, and operators paste the suggested command.
 fn shell_argument(id: &str) -> String {
     let separator = if id.starts_with('-') { "-- " } else { "" };
-    if id.chars().all(|c| c.is_ascii_alphanumeric() || "._:-".contains(c)) {
-        return format!("{separator}{id}");
-    }
-    format!("{separator}'{}'", id.replace('\'', r"'\''"))
+    // Quoting fails only for a NUL byte, which no header has.
+    format!("{separator}{}", shlex::try_quote(id).unwrap_or_default())
 }
 
 #[cfg(test)]
@@ -105,6 +103,6 @@ mod tests {
     fn request_ids_are_safe_to_paste() {
         assert_eq!(shell_argument("g0.17.g3"), "g0.17.g3");
         assert_eq!(shell_argument("--agent"), "-- --agent");
-        assert_eq!(shell_argument("a'; $(b)"), r"'a'\''; $(b)'");
+        assert_eq!(shell_argument("a'; $(b)"), r#""a'; "'$(b)'"#);
     }
 }

@@ -2,11 +2,12 @@
 
 mod lines;
 
-use std::io::{self, IsTerminal, Stderr, Write};
+use std::io::{self, Stderr, Write};
 use std::sync::LazyLock;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use anstream::{AutoStream, ColorChoice};
 use anyhow::Context;
 use clap::ValueEnum;
 use seam_daemon::metrics::Metrics;
@@ -56,16 +57,10 @@ pub(crate) fn start(format: Format, level: Option<Level>) -> anyhow::Result<()> 
     };
     let logs = tracing_subscriber::fmt().with_env_filter(filter).with_writer(&*LINES);
     match format {
-        Format::Text => logs.with_ansi(colour()).init(),
+        Format::Text => logs.with_ansi(AutoStream::choice(&io::stderr()) != ColorChoice::Never).init(),
         Format::Json => logs.json().init(),
     }
     Ok(())
-}
-
-/// Whether to colour logs: standard error is a terminal, `TERM` is not `dumb`, and `NO_COLOR` is empty or unset.
-fn colour() -> bool {
-    let env_var = |name: &str| std::env::var_os(name).unwrap_or_default();
-    io::stderr().is_terminal() && env_var("NO_COLOR").is_empty() && env_var("TERM") != "dumb"
 }
 
 /// Writes one line to standard error before logging has started. Write errors are ignored.

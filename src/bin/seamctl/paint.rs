@@ -4,12 +4,17 @@
 use std::ffi::OsStr;
 use std::io::IsTerminal as _;
 
+use anstream::{AutoStream, ColorChoice};
+use anstyle::{AnsiColor, Style};
 use seam_types::model::PathState;
 
-/// Whether to use colour: standard output is a capable terminal, and `NO_COLOR` is empty or unset.
+const GOOD: Style = AnsiColor::Green.on_default();
+const WARNING: Style = AnsiColor::Yellow.on_default();
+const BAD: Style = AnsiColor::Red.on_default().bold();
+
+/// Whether to use colour on standard output, by the same rules as `--help`: `NO_COLOR`, `CLICOLOR` and `TERM`.
 pub(crate) fn colour() -> bool {
-    let no_colour = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
-    std::io::stdout().is_terminal() && !no_colour && term_supports_escapes()
+    AutoStream::choice(&std::io::stdout()) != ColorChoice::Never
 }
 
 /// Whether `TERM` supports control sequences.
@@ -47,8 +52,8 @@ pub(crate) fn states(text: &str) -> String {
         let (before, from) = rest.split_at(start);
         let (word, after) = from.split_at(from.find(|c| !is_word(c)).unwrap_or(from.len()));
         painted.push_str(before);
-        match code(word) {
-            Some(code) => painted.push_str(&format!("\u{1b}[{code}m{word}\u{1b}[0m")),
+        match style(word) {
+            Some(style) => painted.push_str(&format!("{style}{word}{style:#}")),
             None => painted.push_str(word),
         }
         rest = after;
@@ -61,14 +66,14 @@ fn is_word(letter: char) -> bool {
     letter.is_ascii_alphanumeric() || letter == '_' || letter == '-'
 }
 
-fn code(word: &str) -> Option<&'static str> {
+fn style(word: &str) -> Option<Style> {
     let state = PathState::ALL.iter().find(|state| state.as_str() == word);
     match (state, word) {
-        (Some(PathState::Healthy), _) | (None, "held" | "ok") => Some("32"),
+        (Some(PathState::Healthy), _) | (None, "held" | "ok") => Some(GOOD),
         (Some(PathState::Restored | PathState::DegradedUsable | PathState::DegradedRestricted), _) | (None, "warn") => {
-            Some("33")
+            Some(WARNING)
         }
-        (Some(PathState::QuarantineCandidate | PathState::Quarantined), _) | (None, "missed" | "fail") => Some("1;31"),
+        (Some(PathState::QuarantineCandidate | PathState::Quarantined), _) | (None, "missed" | "fail") => Some(BAD),
         _ => None,
     }
 }
@@ -89,7 +94,7 @@ mod tests {
     #[test]
     fn only_whole_words_are_painted_and_nothing_else_changes() {
         assert_eq!(states("clean   healthy  0.03\n"), "clean   \u{1b}[32mhealthy\u{1b}[0m  0.03\n");
-        assert_eq!(states("(missed)"), "(\u{1b}[1;31mmissed\u{1b}[0m)");
+        assert_eq!(states("(missed)"), "(\u{1b}[1m\u{1b}[31mmissed\u{1b}[0m)");
         for text in ["", "unhealthy", "healthy_spared", "a-healthy", "p99 2.0 ≥ 1"] {
             assert_eq!(states(text), text);
         }

@@ -30,7 +30,7 @@ use crate::table::{count, numbers, paragraph};
 use config::With;
 use files::Files;
 pub(crate) use journal::{OTHER_FORMATS, find_segments, open_beside};
-use progress::{Counted, Progress};
+use progress::Progress;
 
 /// The default for `--seed`.
 const DEFAULT_SEED: u64 = 1;
@@ -206,7 +206,7 @@ impl Replay {
                 let file = File::open(path).map_err(|error| cannot_open(path, error))?;
                 (name, Box::new(file))
             };
-            replay.feed(&name, Counted::new(input, &watch.progress), watch).map_err(failure)?;
+            replay.feed(&name, watch.progress.track(input), watch).map_err(failure)?;
         }
         Ok(replay.finish())
     }
@@ -302,7 +302,8 @@ fn paint(summary: &Summary, number: usize, line: &str) -> String {
     const HEAD_LINES: usize = 2;
     let policy = number.checked_sub(HEAD_LINES).and_then(|row| summary.policy_metrics.get(row));
     let stands_out = policy.is_none_or(|(policy, _)| *policy == Policy::Seam);
-    if colour() && stands_out { format!("\x1b[1m{line}\x1b[0m") } else { line.to_owned() }
+    let bold = anstyle::Style::new().bold();
+    if colour() && stands_out { format!("{bold}{line}{bold:#}") } else { line.to_owned() }
 }
 
 /// Checks that a trace can be opened, before any output is written. Skips pipes and other special files, which cannot

@@ -10,8 +10,8 @@ pub(crate) fn quote(path: &Path) -> String {
     let text = path.display().to_string();
     // Keep a leading dash from being read as an option or as standard input.
     let text = if text.starts_with('-') { format!("./{text}") } else { text };
-    let plain = |letter: char| letter.is_alphanumeric() || "_-./,:=@%+".contains(letter);
-    if !text.is_empty() && text.chars().all(plain) { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
+    // Quoting fails only for a NUL byte, which no path has.
+    shlex::try_quote(&text).unwrap_or_default().into_owned()
 }
 
 /// Formats the `given` journal paths, which contain `segments`, as shell arguments.
@@ -45,7 +45,7 @@ mod tests {
     fn a_path_is_quoted_and_never_looks_like_an_option() {
         let words =
             ["journals/p0", "last night", "it's", "-", "$HOME;", "", "größe.svg"].map(|path| quote(Path::new(path)));
-        assert_eq!(words, ["journals/p0", "'last night'", r"'it'\''s'", "./-", "'$HOME;'", "''", "größe.svg"]);
+        assert_eq!(words, ["journals/p0", "'last night'", r#""it's""#, "./-", "'$HOME;'", "''", "'größe.svg'"]);
     }
 
     #[test]

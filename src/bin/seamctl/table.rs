@@ -1,8 +1,10 @@
 //! Text tables and formatting helpers. Output is normally at most 100 columns wide.
 
+use bytesize::ByteSize;
 use comfy_table::{CellAlignment, ColumnConstraint, ContentArrangement, Table, Width, presets};
 use seam_cores::policy::select::Skipped;
 use seam_types::model::{Outcome, PathState, Reason, Role};
+use seam_types::page::wrap;
 
 /// Maximum table width, in characters.
 const WIDTH: u16 = 100;
@@ -100,16 +102,7 @@ pub(crate) fn pairs(rows: impl IntoIterator<Item = (&'static str, String)>) -> S
 
 /// Wraps text to the table width minus `indent`.
 pub(crate) fn paragraph(text: &str, indent: usize) -> String {
-    let mut table = Table::new();
-    table
-        .load_preset(presets::NOTHING)
-        .set_content_arrangement(ContentArrangement::Dynamic)
-        .set_width(WIDTH - indent as u16);
-    table.add_row([text]);
-    table.column_iter_mut().for_each(|column| {
-        column.set_padding((0, 0));
-    });
-    lines(&table)
+    wrap(text, usize::from(WIDTH) - indent, "", 0)
 }
 
 fn lines(table: &Table) -> String {
@@ -134,19 +127,7 @@ pub(crate) fn count(number: usize, what: &str) -> String {
 
 /// Formats a size in the largest unit that fits: `1.5 GiB`.
 pub(crate) fn bytes(count: u64) -> String {
-    const UNITS: [&str; 6] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
-    let mut value = count as f64;
-    let mut unit = "B";
-    for next in UNITS {
-        unit = next;
-        if value < 1024.0 {
-            break;
-        }
-        if next != "PiB" {
-            value /= 1024.0;
-        }
-    }
-    if unit == "B" { format!("{count} B") } else { format!("{value:.1} {unit}") }
+    ByteSize(count).display().iec().to_string()
 }
 
 /// Formats a duration given in milliseconds, to the second.
@@ -163,9 +144,10 @@ mod tests {
         assert_eq!(bytes(0), "0 B");
         assert_eq!(bytes(1023), "1023 B");
         assert_eq!(bytes(1536), "1.5 KiB");
+        assert_eq!([1 << 10, 1 << 20, 1 << 30].map(bytes), ["1.0 KiB", "1.0 MiB", "1.0 GiB"]);
         assert_eq!(bytes(64 << 20), "64.0 MiB");
         assert_eq!(bytes(3 << 50), "3.0 PiB");
-        assert_eq!(bytes(3 << 60), "3072.0 PiB");
+        assert_eq!(bytes(3 << 60), "3.0 EiB");
     }
 
     #[test]

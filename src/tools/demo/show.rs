@@ -2,7 +2,9 @@
 
 use std::fmt::Write as _;
 
+use anstyle::{AnsiColor, Style};
 use comfy_table::{CellAlignment, Table, presets};
+use seam_types::page::wrap;
 
 use super::SPEEDUP;
 use super::plan::Class;
@@ -21,16 +23,16 @@ const LEGEND: &str = "The classes interactive and release (results that go out t
 struct Paint(bool);
 
 impl Paint {
-    fn with(self, code: &str, text: &str) -> String {
-        if self.0 { format!("\u{1b}[{code}m{text}\u{1b}[0m") } else { text.to_owned() }
+    fn with(self, style: Style, text: &str) -> String {
+        if self.0 { format!("{style}{text}{style:#}") } else { text.to_owned() }
     }
 
     fn bold(self, text: &str) -> String {
-        self.with("1", text)
+        self.with(Style::new().bold(), text)
     }
 
     fn verdict(self, good: bool, text: &str) -> String {
-        self.with(if good { "32" } else { "1;31" }, text)
+        self.with(if good { AnsiColor::Green.on_default() } else { AnsiColor::Red.on_default().bold() }, text)
     }
 }
 
@@ -82,8 +84,8 @@ impl Report {
         }
         paragraph(out, LEGEND)?;
         if !self.refusals.is_empty() {
-            let words = self.refusals.iter().map(|(code, count)| format!("{code} {count},")).collect::<Vec<_>>();
-            wrap(out, "Rejected candidates, by reason: ", &without_last_comma(words))?;
+            let words = self.refusals.iter().map(|(code, count)| format!("{code} {count}")).collect::<Vec<_>>();
+            write_list(out, "Rejected candidates, by reason: ", &words)?;
         }
         self.write_paths(out, paint)?;
         self.write_result(out, paint, ending)
@@ -176,7 +178,7 @@ impl Report {
         }
         writeln!(out, "Other paths that did not stay healthy:")?;
         for other in self.other_paths.iter().take(MAX_PATHS) {
-            wrap(out, &format!("  {}: ", other.path), &timeline(&other.timeline))?;
+            write_list(out, &format!("  {}: ", other.path), &timeline(&other.timeline))?;
         }
         match self.other_paths.len().saturating_sub(MAX_PATHS) {
             0 => Ok(()),
@@ -239,7 +241,7 @@ fn write_head(out: &mut String, scale: &ScaleReport, requests: u64, stream_ms: f
 }
 
 fn paragraph(out: &mut String, text: &str) -> std::fmt::Result {
-    wrap(out, "", &text.split(' ').map(str::to_owned).collect::<Vec<_>>())
+    out.write_str(&wrap(text, WIDTH, "", 0))
 }
 
 fn write_gray(out: &mut String, paint: Paint, path: &str, gray: &GrayReport, is_slow: bool) -> std::fmt::Result {
@@ -255,7 +257,7 @@ fn write_gray(out: &mut String, paint: Paint, path: &str, gray: &GrayReport, is_
         (Some(at), None) => writeln!(out, "  cleared at {}, but not healthy again before the demo ended", seconds(at))?,
         (None, _) => {}
     }
-    wrap(out, "  states: ", &timeline(&gray.timeline))?;
+    write_list(out, "  states: ", &timeline(&gray.timeline))?;
     let (before, after) = match gray.detected_after_ms {
         Some(_) => ("before detection", "after detection"),
         None => ("before the fault", "since the fault"),
@@ -295,38 +297,15 @@ fn timeline(states: &[StateAt]) -> Vec<String> {
     if states.len() > MAX_STATES {
         words.push(format!("and {} more", states.len() - MAX_STATES));
     }
-    without_last_comma(words.into_iter().map(|word| format!("{word},")).collect())
-}
-
-fn without_last_comma(mut words: Vec<String>) -> Vec<String> {
-    if let Some(last) = words.last_mut() {
-        last.pop();
-    }
     words
 }
 
-/// Writes `head` and the words, wrapped at [`WIDTH`] and indented to the end of `head`.
-fn wrap(out: &mut String, head: &str, words: &[String]) -> std::fmt::Result {
-    out.push_str(head);
-    let indent = head.chars().count().min(WIDTH / 2);
-    let mut column = head.chars().count();
-    let mut first = true;
-    for word in words {
-        let width = word.chars().count();
-        if !first && column + 1 + width > WIDTH {
-            write!(out, "\n{:indent$}", "")?;
-            column = indent;
-            first = true;
-        }
-        if !first {
-            out.push(' ');
-            column += 1;
-        }
-        out.push_str(word);
-        column += width;
-        first = false;
-    }
-    writeln!(out)
+/// Writes `head` and a list, which wraps only between its items and is indented to the end of `head`.
+fn write_list(out: &mut String, head: &str, items: &[String]) -> std::fmt::Result {
+    const NO_BREAK_SPACE: &str = "\u{a0}";
+    let items = Vec::from_iter(items.iter().map(|item| item.replace(' ', NO_BREAK_SPACE)));
+    let text = wrap(&items.join(", "), WIDTH, head, head.chars().count().min(WIDTH / 2));
+    out.write_str(&text.replace(NO_BREAK_SPACE, " "))
 }
 
 fn number(ms: Option<f64>) -> String {

@@ -1,36 +1,27 @@
-//! A replay's progress line, updated in place on a terminal.
+//! A replay's progress line, which appears on standard error if that is a terminal.
 
-use std::io::{Read, Write};
-use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::io::Read;
+use std::path::{Path, PathBuf};
 
-use crate::paint::can_overwrite_line;
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
-/// Minimum interval between updates.
-const UPDATE_INTERVAL: Duration = Duration::from_millis(250);
-/// Rows or entries between two reads of the clock.
-const CLOCK_CHECK_ROWS: u64 = 1_024;
+const UPDATES_PER_SECOND: u8 = 4;
+/// Rows or entries between two updates of their count, each of which formats it and reads the clock.
+const UPDATE_ROWS: u64 = 1_024;
 
 /// The progress of a replay.
 pub(super) struct Progress {
-    shown: bool,
+    /// Its position and length are bytes of input.
+    bar: ProgressBar,
     /// The unit that is counted: `rows` or `entries`.
     unit: &'static str,
-    /// Total size of the files on disk in bytes, if known.
-    size: Option<u64>,
-    read: Arc<AtomicU64>,
     rows: u64,
-    looked_at_rows: u64,
-    started: Instant,
-    written: Instant,
+    shown_rows: u64,
 }
 
 impl Progress {
     pub(super) fn of(files: &[PathBuf]) -> Self {
-        let size = |path: &PathBuf| path.metadata().ok().filter(std::fs::Metadata::is_file).map(|found| found.len());
-        Self::new("rows", files.iter().map(size).sum())
+        Self::new("rows", files.iter().map(|path| file_size(path)).sum())
     }
 
     /// Tracks progress through `bytes` of journals, counting entries.
@@ -39,85 +30,43 @@ impl Progress {
     }
 
     fn new(unit: &'static str, size: Option<u64>) -> Self {
-        let started = Instant::now();
-        Self {
-            shown: can_overwrite_line(),
-            unit,
-            size,
-            read: Arc::default(),
-            rows: 0,
-            looked_at_rows: 0,
-            started,
-            written: started,
+        let bar = ProgressBar::with_draw_target(size, ProgressDrawTarget::stderr_with_hz(UPDATES_PER_SECOND));
+        let template = if size.is_some() { "{msg}, {percent} % of the input, {eta} left" } else { "{msg}" };
+        if let Ok(style) = ProgressStyle::with_template(template) {
+            bar.set_style(style);
         }
+        Self { bar: bar.with_message(format!("0 {unit}")), unit, rows: 0, shown_rows: 0 }
+    }
+
+    /// Counts the bytes that are read from `input`.
+    pub(super) fn track(&self, input: Box<dyn Read + Send>) -> impl Read + Send + use<> {
+        self.bar.wrap_read(input)
     }
 
     /// Counts one more entry; `bytes` is the amount of input read so far.
     pub(super) fn passed(&mut self, bytes: u64) {
-        self.read.store(bytes, Ordering::Relaxed);
         self.advance(1);
+        if self.rows == self.shown_rows {
+            self.bar.set_position(bytes);
+        }
     }
 
     pub(super) fn advance(&mut self, rows: usize) {
         self.rows += rows as u64;
-        if !self.shown || self.rows - self.looked_at_rows < CLOCK_CHECK_ROWS {
-            return;
-        }
-        self.looked_at_rows = self.rows;
-        let now = Instant::now();
-        if now - self.written >= UPDATE_INTERVAL {
-            self.written = now;
-            let line = line(self.unit, self.rows, self.read.load(Ordering::Relaxed), self.size, now - self.started);
-            let mut out = std::io::stderr().lock();
-            // A failure to write progress does not stop the replay.
-            let _ = write!(out, "\r\x1b[K{line}").and_then(|()| out.flush());
+        if self.rows - self.shown_rows >= UPDATE_ROWS {
+            self.shown_rows = self.rows;
+            self.bar.set_message(format!("{} {}", self.rows, self.unit));
         }
     }
 
     /// Clears the line.
     pub(super) fn end(&self) {
-        if self.shown && self.written > self.started {
-            eprint!("\r\x1b[K");
-        }
+        self.bar.finish_and_clear();
     }
 }
 
-fn line(unit: &str, rows: u64, read: u64, size: Option<u64>, elapsed: Duration) -> String {
-    let Some(size) = size.filter(|size| *size > 0 && read > 0) else { return format!("{rows} {unit}") };
-    let share = (read as f64 / size as f64).min(1.0);
-    let left_s = elapsed.as_secs_f64() * (1.0 - share) / share;
-    format!("{rows} {unit}, {:.0} % of the input, {left_s:.0} s left", share * 100.0)
-}
-
-/// An input whose bytes are counted.
-pub(super) struct Counted {
-    input: Box<dyn Read + Send>,
-    read: Arc<AtomicU64>,
-}
-
-impl Counted {
-    pub(super) fn new(input: Box<dyn Read + Send>, progress: &Progress) -> Self {
-        Self { input, read: Arc::clone(&progress.read) }
-    }
-}
-
-impl Read for Counted {
-    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
-        let read = self.input.read(buffer)?;
-        self.read.fetch_add(read as u64, Ordering::Relaxed);
-        Ok(read)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_line_shows_the_remaining_time_if_known() {
-        let after = Duration::from_secs(3);
-        assert_eq!(line("rows", 3_000, 250, Some(1_000), after), "3000 rows, 25 % of the input, 9 s left");
-        assert_eq!(line("rows", 3_000, 250, None, after), "3000 rows");
-        assert_eq!(line("rows", 3_000, 0, Some(1_000), after), "3000 rows");
-    }
+/// The size of a regular file. A pipe has none.
+fn file_size(path: &Path) -> Option<u64> {
+    let metadata = path.metadata().ok()?;
+    metadata.is_file().then_some(metadata.len())
 }

@@ -143,7 +143,7 @@ fn lines_fit_a_hundred_columns_and_colour_is_opt_in() {
     }
     assert!(report().to_text(true, true, None).contains("\u{1b}[32m298 transfers"));
     let bad = Report { over_commits: 1, ..report() };
-    assert!(bad.to_text(true, false, None).contains("\u{1b}[1;31m1 over-commits"));
+    assert!(bad.to_text(true, false, None).contains("\u{1b}[1m\u{1b}[31m1 over-commits"));
     assert!(bad.to_text(false, false, None).contains("\nNext: seamctl demo --keep leaves the agents running"));
 }
 
