@@ -1,5 +1,7 @@
 //! A small client for an agent's HTTP API, used by `seamctl` and the demo. It sends JSON over HTTP/1.1 on TCP, TLS or a
 //! Unix socket, pools connections, limits response sizes, and names the URL in its errors.
+//!
+//! The pool is `hyper-util`'s; `reqwest` would add 29 crates, and leave the checks of URLs, sizes and errors here.
 
 mod connections;
 mod delivery;
@@ -14,6 +16,7 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use hyper::{Method, Request, Response};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use seam_types::api::Problem;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -273,13 +276,6 @@ async fn collect(url: &str, response: Response<Incoming>) -> Result<Bytes, Clien
 /// Percent-encodes one path segment.
 #[must_use]
 pub fn segment(text: &str) -> String {
-    let mut escaped = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b'~') {
-            escaped.push(char::from(byte));
-        } else {
-            escaped.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    escaped
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+    utf8_percent_encode(text, RESERVED).to_string()
 }

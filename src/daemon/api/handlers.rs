@@ -71,8 +71,8 @@ pub(super) async fn route(State(api): Api, request: Request) -> Result<Response,
 
 /// Whether the route response should include the candidates. Other query keys are ignored.
 fn with_candidates(uri: &Uri) -> Result<bool, Refusal> {
-    let mut pairs = uri.query().unwrap_or_default().split('&');
-    match pairs.find_map(|pair| pair.strip_prefix("candidates=")) {
+    let mut pairs = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
+    match pairs.find(|(name, _)| name == "candidates").map(|(_, value)| value) {
         None => Ok(true),
         Some(value) if value.eq_ignore_ascii_case("true") || value == "1" => Ok(true),
         Some(value) if value.eq_ignore_ascii_case("false") || value == "0" => Ok(false),

@@ -8,6 +8,8 @@
 //!
 //! Only a response of the API server changes the set of engines, so the last known engines keep serving while the API
 //! server is unreachable.
+//!
+//! The backoff does not use `backon`, whose jitter would lengthen a delay beyond its limit.
 
 mod api;
 mod guard;

@@ -1,4 +1,6 @@
 //! Reads the model name from a request's form body or query string.
+//!
+//! Multipart bodies are searched in place, because `multer` would copy each upload outside the gateway's memory limit.
 
 use std::borrow::Cow;
 
@@ -19,10 +21,11 @@ pub(super) fn is_form(content_type: &str) -> bool {
 /// The name of a field that clients may not set.
 pub(super) fn model_of_form(content_type: &str, body: &[u8]) -> Result<Option<String>, String> {
     if starts_with(content_type, URL_ENCODED) {
-        let text = String::from_utf8_lossy(body);
-        let mut names = text.split('&').map(|pair| decode_pair(pair).0);
-        let reserved = names.find(|name| is_reserved_field(name) && name != "request_id");
-        return reserved.map_or_else(|| Ok(model_of_query(&text)), Err);
+        let mut fields = form_urlencoded::parse(body);
+        return match fields.find(|(name, _)| is_reserved_field(name) && name != "request_id") {
+            Some((name, _)) => Err(name.into_owned()),
+            None => Ok(model_of_query(body)),
+        };
     }
     match reserved_form_field(body) {
         Some(name) => Err(name.to_owned()),
@@ -31,13 +34,17 @@ pub(super) fn model_of_form(content_type: &str, body: &[u8]) -> Result<Option<St
 }
 
 /// The model that a query names. If the field is repeated, the last value is used, as in the engines.
-pub(super) fn model_of_query(query: &str) -> Option<String> {
-    query.rsplit('&').map(decode_pair).find(|(name, _)| name == MODEL).map(|(_, model)| decode(model))
+pub(super) fn model_of_query(query: &[u8]) -> Option<String> {
+    form_urlencoded::parse(query).filter(|(name, _)| name == MODEL).last().map(|(_, model)| model.into_owned())
 }
 
 /// A query without the fields that clients may not set. The others stay as they were written.
 pub(super) fn without_reserved(query: &str) -> String {
-    Vec::from_iter(query.split('&').filter(|pair| !is_reserved_field(&decode_pair(pair).0))).join("&")
+    Vec::from_iter(query.split('&').filter(|pair| !is_reserved_pair(pair))).join("&")
+}
+
+fn is_reserved_pair(pair: &str) -> bool {
+    form_urlencoded::parse(pair.as_bytes()).any(|(name, _)| is_reserved_field(&name))
 }
 
 /// The value of the last part of a multipart body that is named `model`.
@@ -66,16 +73,6 @@ fn starts_with(text: &str, start: &str) -> bool {
     text.trim_start().get(..start.len()).is_some_and(|own| own.eq_ignore_ascii_case(start))
 }
 
-/// The decoded name of a field, and its value as it was written.
-fn decode_pair(pair: &str) -> (String, &str) {
-    let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-    (decode(name), value)
-}
-
-fn decode(text: &str) -> String {
-    percent_encoding::percent_decode_str(&text.replace('+', " ")).decode_utf8_lossy().into_owned()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -100,7 +97,7 @@ mod tests {
 
     #[test]
     fn escapes_in_a_query_hide_neither_the_model_nor_a_reserved_field() {
-        assert_eq!(model_of_query("model=a&x&%6dodel=org%2Fb+c").as_deref(), Some("org/b c"));
+        assert_eq!(model_of_query(b"model=a&x&%6dodel=org%2Fb+c").as_deref(), Some("org/b c"));
         assert_eq!(without_reserved("a=%2F&api%5Fbase=x&b"), "a=%2F&b");
         assert_eq!(model_of_form(URL_ENCODED, b"prompt=a&model=m"), Ok(Some("m".to_owned())));
         assert_eq!(model_of_form(URL_ENCODED, b"api%5Fbase=x"), Err("api_base".to_owned()));

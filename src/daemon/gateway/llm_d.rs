@@ -1,6 +1,8 @@
 //! The headers with which clients of llm-d's endpoint picker name a request's objective and its time to live.
 //!
 //! A value that the gateway cannot use never fails a request. It is ignored, and shown as a finding.
+//!
+//! `jiff` does not parse the durations, because it rejects some that Go accepts, such as `0`, `.5m` and `1.5h30m`.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;

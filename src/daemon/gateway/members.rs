@@ -1,4 +1,6 @@
 //! Subscribes to the engine reports of every agent in the mesh, and passes them to the router.
+//!
+//! The backoff does not use `backon`, because its limit changes between attempts.
 
 mod reach;
 

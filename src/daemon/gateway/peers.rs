@@ -1,4 +1,6 @@
 //! Exchanges recent prompts, load, the state of KV paths and the results of output checks with the other gateways of the mesh.
+//!
+//! The backoff is reset inside an attempt that never returns a success, so `backon` would not shorten the loop.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

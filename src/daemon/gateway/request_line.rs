@@ -47,7 +47,7 @@ impl RequestLine {
     }
 
     pub(super) fn model(&self) -> Option<String> {
-        forms::model_of_query(self.query.strip_prefix('?')?)
+        forms::model_of_query(self.query.strip_prefix('?')?.as_bytes())
     }
 
     /// The values that distinguish this request from others with the same body. For a WebSocket, they include the

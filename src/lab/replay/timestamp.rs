@@ -1,4 +1,6 @@
 //! Parses a trace's timestamps: RFC 3339 dates, or Unix time in seconds or milliseconds.
+//!
+//! `jiff` is not used, because it rejects RFC 3339 times with more than nine decimals, and accepts a bare hour as a time.
 
 use std::time::UNIX_EPOCH;
 

@@ -1,4 +1,6 @@
 //! Interactive prompts for the settings that flags did not provide. Enter accepts the detected default.
+//!
+//! `dialoguer` is not used, because it reads only from a terminal, so the tests could not answer its prompts.
 
 use std::io::{BufRead, Read, Write};
 use std::path::PathBuf;

@@ -1,4 +1,6 @@
 //! Seed discovery: the queries that a node sends to its seeds at startup, and the loop that keeps it connected to them.
+//!
+//! The backoff does not use `backon`, because its limit changes between attempts.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,4 +1,6 @@
 //! A streaming chat client that times and checks each response. It never retries.
+//!
+//! It uses `hyper-util`'s client, because `reqwest` would add 29 crates to save five lines.
 
 use std::time::Duration;
 
