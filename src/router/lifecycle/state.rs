@@ -22,6 +22,7 @@ mod hanging;
 mod least_share;
 mod moves;
 mod outage;
+mod parts;
 mod placed;
 mod poison;
 mod preemption;
@@ -40,18 +41,18 @@ use serde::{Deserialize, Serialize};
 use super::dispatcher::Dispatcher;
 use super::step::{Placement, Step, StepResult, Trace};
 use crate::cache::{Blocks, PinnedPrompt};
-use crate::engines::{Admission, EndpointId, EngineId, Target};
+use crate::engines::{Admission, EndpointId, Target};
 use crate::fleet::Fleet;
-use crate::health::{BreakerKey, BrokenStreams};
+use crate::health::BrokenStreams;
 use crate::paths::Needs;
 use crate::placement::{Exclusions, Explanation, Pick};
-use crate::queue::{Charge, ShareClaim, Ticket, WaitReason};
-use crate::report::{Attempt, KnownFaults, NotSplit, PathChoice, ServingMode};
+use crate::report::{Attempt, NotSplit, ServingMode};
 use crate::request::{Class, RejectReason, Rejection, RequestProfile, Unsplittable};
 use crate::response::Usage;
 use crate::rules::{QueueMode, Rules};
 use moves::MoveHistory;
 pub use moves::{Move, MoveCause, Progress, Verdict};
+use parts::{Deferral, Excluded, Hedge, QueuePlace, Retries, Trail};
 use retry::FailedLeg;
 pub use stalls::Remedy;
 #[cfg(test)]
@@ -75,89 +76,30 @@ pub(crate) struct RequestState {
     class: Class,
     deadline: Option<Mono>,
     stage: Stage,
-    /// The share of capacity that the next attempt must leave free. This is the class's setting, unless the class is
-    /// below its minimum share.
-    leaves: f64,
-    /// Set while the request counts toward the minimum share of its class, with the time at which it started.
-    counted_since: Option<(ShareClaim, Mono)>,
-    attempts: Vec<Attempt>,
-    /// The path choices made in those attempts, except choices that an agent has already recorded in full.
-    choices: Vec<PathChoice>,
-    /// What was known to be faulty when the endpoints of the last attempt were chosen.
-    faults: KnownFaults,
-    attempt_count: u32,
-    is_traced: bool,
     not_split: Option<NotSplit>,
     /// The costs of serving locally and of splitting, in milliseconds. Set if the request is not split because serving
     /// locally is cheaper.
     local_costs: Option<(u64, u64)>,
     /// All the request's engines are aggregated engines.
     is_pooled: bool,
-    /// The endpoints on which the prefill leg has failed.
-    failed_prefill: Exclusions,
-    /// The endpoints on which the decode leg, or the aggregated request, has failed.
-    failed_decode: Exclusions,
-    /// The prefill/decode pairs that have failed the request, where either engine may be at fault.
-    failed_pairs: Vec<(EngineId, EngineId)>,
-    failures: u32,
-    /// Excluded engines that come up after this time may be tried again.
-    failed_at: Mono,
-    /// The breakers that the request's failures were counted against. Their faults are confirmed if another engine
-    /// serves the request.
-    suspects: Vec<BreakerKey>,
-    /// The number of overload responses from engines.
-    overloads: u32,
-    /// An engine has responded that it does not have the model.
-    is_model_missing: bool,
-    /// The engine whose error response the client gets if there is no further attempt, and the time of the first such
-    /// error.
-    error_from: Option<(EngineId, Mono)>,
     outcome: Outcome,
-    /// No attempt starts before this time.
-    not_before: Mono,
-    /// The number of consecutive attempts that got no decode endpoint although some had capacity.
-    unplaced: u32,
     /// The decode endpoint on which the request counts as load while an agent is choosing its decode host.
     expected_on: Option<EndpointId>,
     /// See [`Input::Objections`](super::Input::Objections). They apply to the current attempt.
     pub(crate) objections: Option<Vec<(NodeName, Objection)>>,
-    /// The endpoint that has aborted the request, and when.
-    aborted: Option<(Target, Mono)>,
-    /// The request's place while it is in the queue.
-    ticket: Option<Ticket>,
-    /// The amount that fair queueing charged to the request's client. Set when the request leaves the queue to start.
-    charge: Option<Charge>,
-    waiting_since: Option<Mono>,
-    /// The reason for the request's current wait in the queue. `queued_at` is when that wait began.
-    waited_for: Option<WaitReason>,
-    queued_at: Mono,
-    /// The request has already been admitted once.
-    was_admitted: bool,
     /// The start of its last attempt.
     sent_at: Mono,
     /// The request waits for engines that restart. See `outage.rs`.
     is_accepted: bool,
-    /// The last crash came during the request's trial, but another suspect was its likelier cause. Only a stream is
-    /// spared for that reason, because the run time of another request includes its wait in the engine.
-    is_excused: bool,
-    /// The time of the last failure, if that was a broken or refused connection.
-    connection_lost_at: Option<Mono>,
     /// The legs of the current attempt stay open, although the request no longer waits for them.
     has_abandoned_legs: bool,
-    copy_of: Option<u64>,
-    /// The request has had a copy because its handover was overdue, or is such a copy.
-    is_hedged: bool,
-    /// A hedged copy may neither retry nor wait. This field keeps the original `retries` and `wait_ms`, which are
-    /// restored if the copy responds, so that its stream can be resumed.
-    suspended_limits: Option<(u32, u64)>,
-    /// The key by which a retry from the client is recognised. It is stored because `demand.blocks` is freed when the
-    /// response begins.
-    retry_key: u64,
-    /// The engine that the first attempt avoids, because the client's previous stream broke on it.
-    avoided: Option<EngineId>,
     history: MoveHistory,
     pinned: Option<PinnedPrompt>,
-    deferral: Deferral,
+    excluded: Excluded,
+    retries: Retries,
+    place: QueuePlace,
+    trail: Trail,
+    hedge: Hedge,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -181,16 +123,6 @@ enum Outcome {
     Responding,
     /// The response has failed after it began.
     Broken,
-}
-
-/// A cold prompt's wait for room in a cache.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum Deferral {
-    None,
-    /// The request waits in a lane for cold prompts of similar size, and other requests may overtake it.
-    Waiting,
-    /// The wait has reached its limit, so the request goes ahead of its client's other requests.
-    Over,
 }
 
 /// The source of the decode endpoint for a request that is being prefilled.
@@ -243,56 +175,28 @@ impl RequestState {
             class,
             deadline,
             stage: Stage::New,
-            leaves: class.leaves,
-            counted_since: None,
-            attempts: Vec::with_capacity(1),
-            choices: Vec::new(),
-            faults: KnownFaults::default(),
-            attempt_count: 0,
-            is_traced: false,
             not_split: None,
             local_costs: None,
             is_pooled: false,
-            failed_prefill: excluded.clone(),
-            failed_decode: excluded,
-            failed_pairs: Vec::new(),
-            failures: 0,
-            failed_at: Mono(u64::MAX),
-            suspects: Vec::new(),
-            overloads: 0,
-            is_model_missing: false,
-            error_from: None,
             outcome: Outcome::Pending,
-            not_before: Mono(0),
-            unplaced: 0,
             expected_on: None,
             objections: None,
-            aborted: None,
-            ticket: None,
-            charge: None,
-            waiting_since: None,
-            waited_for: None,
-            queued_at: Mono(0),
-            was_admitted: false,
             sent_at: Mono(0),
             is_accepted: false,
-            is_excused: false,
-            connection_lost_at: None,
             has_abandoned_legs: false,
-            copy_of: None,
-            is_hedged: false,
-            suspended_limits: None,
-            retry_key: 0,
-            avoided: None,
             history: MoveHistory::default(),
             pinned: None,
-            deferral: Deferral::None,
+            excluded: Excluded::for_both_legs(excluded),
+            retries: Retries::default(),
+            place: QueuePlace { leaves: class.leaves, ..QueuePlace::default() },
+            trail: Trail::default(),
+            hedge: Hedge::default(),
         }
     }
 
     pub(crate) fn set_limits(&mut self, limits: Limits) {
-        self.failed_prefill.limits = limits;
-        self.failed_decode.limits = limits;
+        self.excluded.prefill.limits = limits;
+        self.excluded.decode.limits = limits;
     }
 
     /// Replaces the gateway's queue timeout with that of the request's class, if it has one.
@@ -302,11 +206,11 @@ impl RequestState {
     }
 
     fn needs(&self) -> Needs {
-        self.failed_decode.needs()
+        self.excluded.decode.needs()
     }
 
     fn limits(&self) -> Limits {
-        self.failed_decode.limits
+        self.excluded.decode.limits
     }
 
     /// Returns the first step.
@@ -336,7 +240,7 @@ impl RequestState {
         self.not_split = match self.demand.unsplittable {
             _ if self.is_pooled => Some(NotSplit::NoPrefill),
             Some(_) => Some(NotSplit::CannotSplit),
-            None if self.is_hedged => self.not_split,
+            None if self.hedge.is_hedged => self.not_split,
             None => (is_short && self.rules.allows_aggregated(fleet, &self.demand)).then_some(NotSplit::Short),
         };
         self.avoid_broken_engine(fleet);
@@ -349,7 +253,7 @@ impl RequestState {
             self.discard_prompt(fleet);
         }
         if !matches!(result, StepResult::Placed(Ok(_)) | StepResult::Prefilled(_)) {
-            self.avoided.take().into_iter().for_each(|engine| self.failed_decode.remove_engine(engine));
+            self.excluded.avoided.take().into_iter().for_each(|engine| self.excluded.decode.remove_engine(engine));
         }
         if !matches!(result, StepResult::Placed(Ok(_))) {
             self.release_expectation(fleet);
@@ -403,7 +307,7 @@ impl RequestState {
 
     /// Records that the first bytes of the response have arrived.
     pub(crate) fn start_response(&mut self, fleet: &mut Dispatcher<'_>) {
-        if let Some(limits) = self.suspended_limits.take() {
+        if let Some(limits) = self.hedge.suspended_limits.take() {
             (self.rules.retries, self.rules.wait_ms) = limits;
         }
         match &self.stage {
@@ -425,12 +329,12 @@ impl RequestState {
                 self.history.author = self.author(fleet);
             }
             self.record_mode(fleet);
-            fleet.confirm(&std::mem::take(&mut self.suspects));
+            fleet.confirm(&std::mem::take(&mut self.retries.suspects));
             if let Some(target) = self.responder() {
                 fleet.record_model(&self.demand, target);
             }
         }
-        self.retry_key = BrokenStreams::key(&self.demand);
+        self.retries.retry_key = BrokenStreams::key(&self.demand);
         // Free the block hashes. If the stream is resumed, the continuation has its own.
         self.demand.blocks = Blocks::default();
     }
@@ -500,7 +404,7 @@ impl RequestState {
 
     /// The id of the current attempt in engines and agents.
     pub(crate) fn attempt_name(&self) -> &str {
-        self.attempts.last().map_or("", |attempt| &attempt.name)
+        self.trail.attempts.last().map_or("", |attempt| &attempt.name)
     }
 
     /// The mode of the current attempt, and why it is not split.
@@ -509,7 +413,10 @@ impl RequestState {
             _ if self.is_pooled || self.demand.route.is_auxiliary() => (ServingMode::Whole, None),
             None => (ServingMode::Split, None),
             // A split attempt failed, and no engine took the aggregated fallback.
-            Some(_) if self.failures > 0 && self.attempts.last().is_some_and(|last| last.prefill.is_some()) => {
+            Some(_)
+                if self.retries.failures > 0
+                    && self.trail.attempts.last().is_some_and(|last| last.prefill.is_some()) =>
+            {
                 (ServingMode::Split, None)
             }
             reason => (ServingMode::Local, reason),
@@ -519,13 +426,13 @@ impl RequestState {
     /// Moves the attempts out. Returns `None` after the first call.
     pub(crate) fn take_trace(&mut self) -> Option<Trace> {
         let (mode, not_split) = self.mode();
-        let is_first = !std::mem::replace(&mut self.is_traced, true);
+        let is_first = !std::mem::replace(&mut self.trail.is_traced, true);
         is_first.then(|| Trace {
             mode,
             not_split,
-            attempts: std::mem::take(&mut self.attempts),
-            choices: std::mem::take(&mut self.choices),
-            faults: std::mem::take(&mut self.faults),
+            attempts: std::mem::take(&mut self.trail.attempts),
+            choices: std::mem::take(&mut self.trail.choices),
+            faults: std::mem::take(&mut self.trail.faults),
         })
     }
 
@@ -568,23 +475,23 @@ impl RequestState {
     }
 
     fn explain(&self, pick: &Pick<'_>) -> Explanation {
-        pick.explain(&self.demand, self.failed_decode.needs())
+        pick.explain(&self.demand, self.excluded.decode.needs())
     }
 
     fn start_attempt(&mut self) {
-        self.attempt_count += 1;
+        self.trail.attempt_count += 1;
         self.has_abandoned_legs = false;
-        if self.attempts.len() >= MAX_ATTEMPTS {
+        if self.trail.attempts.len() >= MAX_ATTEMPTS {
             // Keep the first attempt and the newest ones.
-            self.attempts.remove(1);
+            self.trail.attempts.remove(1);
         }
-        let name = [&self.name, ".", &self.attempt_count.to_string()].concat();
-        self.attempts.push(Attempt { name, ..Attempt::default() });
+        let name = [&self.name, ".", &self.trail.attempt_count.to_string()].concat();
+        self.trail.attempts.push(Attempt { name, ..Attempt::default() });
     }
 
     /// Changes the record of the current attempt.
     fn update_attempt(&mut self, change: impl FnOnce(&mut Attempt)) {
-        if let Some(attempt) = self.attempts.last_mut() {
+        if let Some(attempt) = self.trail.attempts.last_mut() {
             change(attempt);
         }
     }

@@ -40,7 +40,7 @@ impl RequestState {
             _ if self.is_pooled => "",
             NotSplit::Short => "the prompt is short",
             NotSplit::NoPrefill => "no prefill engine is available",
-            NotSplit::NoPath if self.is_hedged && self.is_copy() => "the KV path of its original is gray",
+            NotSplit::NoPath if self.hedge.is_hedged && self.is_copy() => "the KV path of its original is gray",
             NotSplit::NoPath if fleet.engines.has_only_unpaired_prefill(&self.demand) => NO_PARTNER,
             NotSplit::NoPath => "no decode engine could take the KV cache",
             NotSplit::CannotSplit => self.demand.unsplittable.map_or("it cannot be split", |why| why.as_str()),
@@ -56,7 +56,7 @@ impl RequestState {
             },
         );
         self.start_attempt();
-        self.faults = why.faults;
+        self.trail.faults = why.faults;
         self.update_attempt(|attempt| {
             attempt.prefill_why = not_split;
             attempt.decode = Some(target.engine.name.clone());

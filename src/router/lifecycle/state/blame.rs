@@ -12,18 +12,18 @@ use crate::response::{Cause, Failure};
 impl RequestState {
     pub(super) fn suspect(&mut self, fleet: &mut Dispatcher<'_>, leg: FailedLeg<'_>, failure: &Failure) {
         let is_outlier = failure.cause == Cause::ServerError
-            && fleet.record_error(&self.demand, leg.target(), self.failures >= self.rules.retries);
+            && fleet.record_error(&self.demand, leg.target(), self.retries.failures >= self.rules.retries);
         let is_certain = is_outlier || failure.signature.is_none();
         // After a 500 from a second engine, wait for the next poll before retrying. The request may have crashed both
         // engines.
         let own = leg.target().endpoint.engine;
-        let mut tried = self.failed_decode.clone();
+        let mut tried = self.excluded.decode.clone();
         tried.add_engine(own);
-        let is_second = failure.signature.is_some() && self.suspects.iter().any(|key| key.engine() != own);
+        let is_second = failure.signature.is_some() && self.retries.suspects.iter().any(|key| key.engine() != own);
         if is_second && self.rules.poison_ttl_ms > 0 && fleet.engines.has_available_decode(&self.demand, &tried) {
-            self.not_before = fleet.now.plus_ms(NEXT_POLL_MS);
+            self.retries.not_before = fleet.now.plus_ms(NEXT_POLL_MS);
         }
-        self.suspects.extend(fleet.charge((leg.target(), leg.source()), failure.cause, is_certain));
+        self.retries.suspects.extend(fleet.charge((leg.target(), leg.source()), failure.cause, is_certain));
     }
 
     /// Records that the response has failed after it began.
@@ -48,14 +48,14 @@ impl RequestState {
 
     /// Sends a client's retry of a broken stream to another engine, if one can take it at once.
     pub(super) fn avoid_broken_engine(&mut self, fleet: &mut Dispatcher<'_>) {
-        let is_free = !self.failed_decode.is_retry && self.demand.previous_response.is_none();
+        let is_free = !self.excluded.decode.is_retry && self.demand.previous_response.is_none();
         let Some(engine) = is_free.then(|| fleet.take_broken_stream(&self.demand)).flatten() else { return };
-        let mut others = self.failed_decode.clone();
+        let mut others = self.excluded.decode.clone();
         others.add_engine(engine);
         let offer = fleet.offer(&self.demand, self.rules.allows_aggregated(fleet, &self.demand), &others);
         if offer.is_some_and(|offer| offer.makes_progress && !offer.is_held) {
-            self.failed_decode = others;
-            self.avoided = Some(engine);
+            self.excluded.decode = others;
+            self.excluded.avoided = Some(engine);
         }
     }
 
@@ -66,8 +66,8 @@ impl RequestState {
         } else if self.outcome == Outcome::Broken
             && let Some(target) = self.responder()
         {
-            fleet.record_broken_stream(self.retry_key, target.endpoint.engine);
-        } else if self.is_model_missing && self.outcome == Outcome::Pending {
+            fleet.record_broken_stream(self.retries.retry_key, target.endpoint.engine);
+        } else if self.retries.is_model_missing && self.outcome == Outcome::Pending {
             fleet.record_missing_model(&self.demand);
         }
     }

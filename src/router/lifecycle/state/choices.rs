@@ -30,17 +30,17 @@ impl RequestState {
         if options.is_empty() {
             return;
         }
-        if self.choices.len() >= MAX_ATTEMPTS {
-            self.choices.remove(1);
+        if self.trail.choices.len() >= MAX_ATTEMPTS {
+            self.trail.choices.remove(1);
         }
         let policy = match self.rules.decode_policy {
             Policy::Seam => "seam",
             Policy::RoundRobin => "round_robin",
             Policy::Random => "random",
         };
-        self.choices.push(PathChoice {
+        self.trail.choices.push(PathChoice {
             attempt: self.attempt_name().to_owned(),
-            number: self.attempt_count,
+            number: self.trail.attempt_count,
             wall_ms: fleet.checks.wall_ms,
             policy: policy.into(),
             limits: self.limits(),

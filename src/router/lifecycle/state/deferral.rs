@@ -30,14 +30,15 @@ impl RequestState {
     /// enough cache space, or `None` if the request is deferred.
     pub(super) fn find_room<'a>(&self, fleet: &'a Fleet, best: Pick<'a>) -> Option<Pick<'a>> {
         let demand = &self.demand;
-        let may_wait = (self.deferral != Deferral::Over && !self.was_admitted && demand.previous_response.is_none())
-            && (best.policy == Policy::Seam && (self.is_pooled || best.is_prefill()))
-            && !fleet.queue.is_closed;
+        let may_wait =
+            (self.place.deferral != Deferral::Over && !self.place.was_admitted && demand.previous_response.is_none())
+                && (best.policy == Policy::Seam && (self.is_pooled || best.is_prefill()))
+                && !fleet.queue.is_closed;
         // Earlier cold prompts of about this size go first.
         let must_queue = !fleet.queue.is_empty()
             && fleet
                 .queue
-                .has_other_head(self.lane_of(fleet, NextAttempt::split_if(best.is_prefill()), true), self.ticket);
+                .has_other_head(self.lane_of(fleet, NextAttempt::split_if(best.is_prefill()), true), self.place.ticket);
         if !may_wait
             || !must_queue && best.endpoint.has_room(demand, self.class.urgency)
             || !fleet.protection.is_cold(demand, &best)
@@ -48,7 +49,7 @@ impl RequestState {
         if left_ms == 0 {
             return Some(best);
         }
-        let mut excluded = self.failed_decode.clone();
+        let mut excluded = self.excluded.decode.clone();
         excluded.needs_room_for = Some(self.class.urgency);
         let other = match best.is_prefill() {
             _ if must_queue => None,

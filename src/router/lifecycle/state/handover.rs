@@ -1,6 +1,7 @@
 //! Keeps a strict request off a bad KV path: before its prompt is computed, between its legs, and while its handover is
 //! overdue.
 
+use super::parts::Hedge;
 use super::split::DecodeChoice;
 use super::{NextAttempt, RequestState, Stage};
 use crate::engines::{EndpointId, Target};
@@ -77,7 +78,7 @@ impl RequestState {
             return None;
         }
         let pick =
-            fleet.placer().choose_aggregated(&self.demand, Policy::Seam, &self.failed_decode).filter(is_ready)?;
+            fleet.placer().choose_aggregated(&self.demand, Policy::Seam, &self.excluded.decode).filter(is_ready)?;
         let stall = fleet.placer().stall_of(&self.demand, &pick);
         if fleet.placer().may_stall(stall, ends, pick.uncached_tokens(&self.demand)) {
             Some((pick, stall))
@@ -90,7 +91,7 @@ impl RequestState {
     /// best prefill endpoint. Returns `None` to keep splitting. Otherwise returns the costs of serving unsplit and
     /// split, in milliseconds, and the stall that the unsplit prompt would cause for other streams.
     pub(super) fn avoids_gray_unsplit(&self, fleet: &Fleet, prefill: &Pick<'_>) -> Option<((u64, u64), StallCost)> {
-        if !fleet.paths.has_gray() || !fleet.placer().has_cut_off_prefill(&self.demand, &self.failed_decode) {
+        if !fleet.paths.has_gray() || !fleet.placer().has_cut_off_prefill(&self.demand, &self.excluded.decode) {
             return None;
         }
         // Keep splitting a request that can tolerate a slow path, unless its prefill endpoint has a large fault cost.
@@ -99,7 +100,7 @@ impl RequestState {
         if !is_urgent && prefill.cost.fault_us() < SUSPICION_US {
             return None;
         }
-        let decode = fleet.placer().best_decode(self.search_by_cost(prefill, &self.failed_decode))?;
+        let decode = fleet.placer().best_decode(self.search_by_cost(prefill, &self.excluded.decode))?;
         let (local, stall) = self.unsplit_candidate(fleet, (prefill.id, decode.id))?;
         let mut prefill_cost = prefill.cost;
         let mut decode_cost = decode.cost;
@@ -185,17 +186,17 @@ impl RequestState {
         let ends = (prefill.endpoint, choice.choice.target.endpoint);
         let Some(path) = fleet.engines.path(ends.0, ends.1) else { return self.decode(fleet, prefill, choice) };
         let assessment = fleet.paths.assess(path, self.needs());
-        if self.is_hedged && self.is_copy() && assessment.is_late() {
+        if self.hedge.is_hedged && self.is_copy() && assessment.is_late() {
             // Give up the hedged copy. Its transfer would only slow down those already on the late path, which may
             // include the original request's.
             return self.reject(RejectReason::NoPair, "the copy's own KV path has turned bad".to_owned());
         }
-        let may_leave = self.limits().is_strict() && self.attempt_count == 1 && !self.is_copy();
+        let may_leave = self.limits().is_strict() && self.trail.attempt_count == 1 && !self.is_copy();
         if !may_leave || assessment.condition == PathCondition::Clear {
             return self.decode(fleet, prefill, choice);
         }
         let why = assessment.describe().unwrap_or_default();
-        let mut others = self.failed_prefill.clone();
+        let mut others = self.excluded.prefill.clone();
         others.add(&prefill, true);
         let stay_us = fleet.placer().path_delay_us(path, self.needs(), choice.choice.target.uncached_tokens);
         let Some(detour) = self.detour(fleet, ends, &others).filter(|it| it.delay_us + it.harm_us < stay_us) else {
@@ -211,9 +212,9 @@ impl RequestState {
         }
         // Apply the exclusions in `others` to this attempt only. The prefill engine has not failed the request, so a
         // later retry may use it.
-        let earlier = std::mem::replace(&mut self.failed_prefill, others);
+        let earlier = std::mem::replace(&mut self.excluded.prefill, others);
         let step = self.proceed(fleet, NextAttempt::Split);
-        self.failed_prefill = earlier;
+        self.excluded.prefill = earlier;
         step
     }
 
@@ -225,7 +226,7 @@ impl RequestState {
     fn hedge_detour(&self, fleet: &Fleet) -> Option<(Path, Detour, String)> {
         let overdue = fleet.overdue_handover(self.number)?;
         let is_wanted = self.rules.hedge == HedgeMode::Strict && self.rules.retries > 0 && self.limits().is_strict();
-        let is_first = self.failures == 0 && !self.is_hedged && self.demand.previous_response.is_none();
+        let is_first = self.retries.failures == 0 && !self.hedge.is_hedged && self.demand.previous_response.is_none();
         let Stage::Decoding { prefill, decode } = &self.stage else { return None };
         if !is_wanted || !is_first || !self.can_be_copied() || !fleet.queue.is_empty() {
             return None;
@@ -236,7 +237,7 @@ impl RequestState {
         if may_be_healthy && fleet.paths.condition(overdue.path) != PathCondition::Gray {
             return None;
         }
-        let detour = self.detour(fleet, (prefill.endpoint, decode.endpoint), &self.failed_prefill)?;
+        let detour = self.detour(fleet, (prefill.endpoint, decode.endpoint), &self.excluded.prefill)?;
         let elapsed_ms = overdue.elapsed_ms(fleet.now);
         let expected_ms = overdue.expected_ms();
         if elapsed_ms < expected_ms + detour.delay_us / 1_000 {
@@ -249,7 +250,7 @@ impl RequestState {
 
     /// Whether the request's handover is overdue on a gray path, and a copy of the request would get no better path.
     pub(super) fn has_only_gray_paths(&self, fleet: &Fleet) -> bool {
-        let best = || fleet.placer().choose_prefill(&self.demand, Policy::Seam, &self.failed_prefill);
+        let best = || fleet.placer().choose_prefill(&self.demand, Policy::Seam, &self.excluded.prefill);
         fleet
             .overdue_handover(self.number)
             .is_some_and(|overdue| fleet.paths.condition(overdue.path) == PathCondition::Gray)
@@ -265,7 +266,7 @@ impl RequestState {
     /// uses none of the original request's retries.
     pub(crate) fn hedge(&mut self, fleet: &mut Dispatcher<'_>, name: String) -> Option<Self> {
         let (path, detour, _) = self.hedge_detour(fleet)?;
-        self.is_hedged = true;
+        self.hedge.is_hedged = true;
         fleet.charge_repeat(path);
         fleet.count_hedge();
         let rules = Rules { retries: 0, wait_ms: 0, ..self.rules };
@@ -279,13 +280,10 @@ impl RequestState {
             fleet.charge_stall(stall);
             not_split = Some(NotSplit::NoPath);
         }
-        Some(Self {
-            copy_of: Some(self.number),
-            is_hedged: true,
-            was_admitted: true,
-            suspended_limits: Some((self.rules.retries, self.rules.wait_ms)),
-            not_split,
-            ..copy
-        })
+        copy.not_split = not_split;
+        copy.place.was_admitted = true;
+        let suspended_limits = Some((self.rules.retries, self.rules.wait_ms));
+        copy.hedge = Hedge { copy_of: Some(self.number), is_hedged: true, suspended_limits };
+        Some(copy)
     }
 }

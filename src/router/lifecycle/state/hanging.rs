@@ -17,7 +17,7 @@ impl RequestState {
         let hangs = fleet.overdue_handover(self.number).is_some_and(|it| it.hangs(fleet.now))
             || is_surely_waiting && fleet.waits_on_failing_path(self.number);
         let Some((Some(prefill), decode)) = self.legs() else { return false };
-        if !hangs || self.failures >= self.rules.retries {
+        if !hangs || self.retries.failures >= self.rules.retries {
             return false;
         }
         let mut retry = self.clone();
@@ -35,8 +35,8 @@ impl RequestState {
             self.not_split = Some(NotSplit::NoPath);
             next = NextAttempt::Aggregated;
         }
-        self.failures += 1;
-        self.waiting_since = None;
+        self.retries.failures += 1;
+        self.place.waiting_since = None;
         self.proceed(fleet, next)
     }
 
@@ -45,13 +45,13 @@ impl RequestState {
     /// before.
     pub(super) fn exclude_path(&mut self, prefill: &Target, decode: &Target) {
         if prefill.has_siblings() {
-            self.failed_prefill.add(prefill, true);
+            self.excluded.prefill.add(prefill, true);
         }
         if decode.has_siblings() {
-            self.failed_decode.add(decode, true);
+            self.excluded.decode.add(decode, true);
         }
-        if self.failures > 0 || !prefill.has_siblings() && !decode.has_siblings() {
-            self.failed_pairs.push((prefill.endpoint.engine, decode.endpoint.engine));
+        if self.retries.failures > 0 || !prefill.has_siblings() && !decode.has_siblings() {
+            self.excluded.pairs.push((prefill.endpoint.engine, decode.endpoint.engine));
         }
     }
 
@@ -71,7 +71,7 @@ impl RequestState {
         if !self.rules.allows_aggregated(fleet, &self.demand) {
             return None;
         }
-        let pick = fleet.placer().choose_aggregated(&self.demand, Policy::Seam, &self.failed_decode)?;
+        let pick = fleet.placer().choose_aggregated(&self.demand, Policy::Seam, &self.excluded.decode)?;
         let stall = fleet.placer().stall_of(&self.demand, &pick);
         let ends = (prefill.endpoint, decode.endpoint);
         if self.can_retry_on(&pick) && fleet.placer().may_stall(stall, ends, self.demand.tokens) {

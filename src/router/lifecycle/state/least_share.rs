@@ -25,29 +25,29 @@ impl RequestState {
             Some(lane) => fleet.queue.is_owed(lane, Some(claim)),
             None => fleet.queue.shares.is_owed(claim, 0),
         };
-        self.leaves = if is_owed { fleet.queue.shares.unused_reserve(claim) } else { claim.leaves };
-        if self.failed_decode.admission != Admission::Granted {
-            self.failed_decode.admission = match self.rules.queue {
-                _ if self.leaves > 0.0 => Admission::BelowReserve,
+        self.place.leaves = if is_owed { fleet.queue.shares.unused_reserve(claim) } else { claim.leaves };
+        if self.excluded.decode.admission != Admission::Granted {
+            self.excluded.decode.admission = match self.rules.queue {
+                _ if self.place.leaves > 0.0 => Admission::BelowReserve,
                 QueueMode::Gateway => Admission::Normal,
                 QueueMode::Engine => Admission::InEngine,
             };
-            self.failed_prefill.admission = self.failed_decode.admission;
+            self.excluded.prefill.admission = self.excluded.decode.admission;
         }
     }
 
     pub(super) fn count_in_share(&mut self, fleet: &mut Dispatcher<'_>) {
-        if self.counted_since.is_none()
+        if self.place.counted_since.is_none()
             && let Some(claim) = self.share_claim(fleet)
         {
             fleet.queue_mut().record_start(claim);
-            self.counted_since = Some((claim, fleet.now));
+            self.place.counted_since = Some((claim, fleet.now));
         }
     }
 
     /// Stops counting the request toward its class's share. Calling it again has no effect.
     pub(super) fn release_share(&mut self, fleet: &mut Dispatcher<'_>) {
-        if let Some((claim, started_at)) = self.counted_since.take() {
+        if let Some((claim, started_at)) = self.place.counted_since.take() {
             let now = fleet.now;
             fleet.queue_mut().shares.end(now, claim, started_at);
         }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use seam_types::core::Mono;
 use serde::{Deserialize, Serialize};
 
+use super::parts::Excluded;
 use super::retry::FailedLeg;
 use super::{Outcome, RequestState};
 use crate::engines::{Admission, Contact};
@@ -215,7 +216,7 @@ impl RequestState {
         let poison = &fleet.health.poison;
         let (failures, suspected) = self.engine_failures(fleet, MoveCause::Failure);
         let has_many_failures = usize::from(failures) + suspected.len() > MAX_CRASHES;
-        poison.refused_until(self.demand.fingerprint).is_some() || has_many_failures && !self.is_excused
+        poison.refused_until(self.demand.fingerprint).is_some() || has_many_failures && !self.retries.is_excused
     }
 
     /// The stream's failure history, assuming that it now leaves its engine for `cause`. Returns the number of engines
@@ -281,11 +282,11 @@ impl RequestState {
     fn excluded_for_move(&self, fleet: &Fleet) -> Exclusions {
         // If the new engine could not continue the stream, this is still the same move, so keep the earlier exclusions.
         let is_same_move = self.history.broken_by == Some(Cause::Unsupported);
-        let mut excluded = if is_same_move { self.failed_decode.clone() } else { Exclusions::default() };
+        let mut excluded = if is_same_move { self.excluded.decode.clone() } else { Exclusions::default() };
         if let Some(origin) = self.responder() {
             excluded.add(origin, !matches!(self.history.broken_by, Some(Cause::Disconnected | Cause::Unsupported)));
         }
-        if let Some(lost_at) = self.connection_lost_at {
+        if let Some(lost_at) = self.retries.connection_lost_at {
             fleet.engines.readmit_restarted(lost_at, &mut excluded);
         }
         if let Some(author) = self.history.author {
@@ -310,22 +311,20 @@ impl RequestState {
             is_optional: cause != MoveCause::Failure,
             ..MoveHistory::default()
         };
-        Some(Self {
-            failed_prefill: excluded.clone(),
-            failed_decode: excluded,
-            failed_at: fleet.now,
-            was_admitted: true,
-            is_accepted: cause == MoveCause::Failure,
-            history,
-            ..Self::new(demand, self.rules, name, self.class, None)
-        })
+        let mut next = Self::new(demand, self.rules, name, self.class, None);
+        next.excluded = Excluded::for_both_legs(excluded);
+        next.retries.failed_at = fleet.now;
+        next.place.was_admitted = true;
+        next.is_accepted = cause == MoveCause::Failure;
+        next.history = history;
+        Some(next)
     }
 
     /// Excludes the engines that cannot take this continuation. Call it before each attempt, because engines may have
     /// joined or restarted with other weights meanwhile.
     pub(super) fn exclude_unfit_for_continuation(&mut self, fleet: &Fleet) {
         let Some(author) = self.history.author else { return };
-        for excluded in [&mut self.failed_prefill, &mut self.failed_decode] {
+        for excluded in [&mut self.excluded.prefill, &mut self.excluded.decode] {
             fleet.engines.exclude_unlike(&self.demand, author, excluded);
             fleet.engines.exclude_ignoring_ids(&self.demand, excluded);
         }

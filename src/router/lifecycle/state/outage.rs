@@ -65,7 +65,7 @@ impl RequestState {
     /// Whether an engine that cannot continue this broken stream may have failed together with the stream's own. One that
     /// has stayed up ends the stream's wait, because it can serve the client's retry.
     fn shares_outage(&self, fleet: &Fleet, engine: &Engine) -> bool {
-        let Some((author, lost_at)) = self.history.author.zip(self.connection_lost_at) else { return false };
+        let Some((author, lost_at)) = self.history.author.zip(self.retries.connection_lost_at) else { return false };
         self.history.broken_by.is_some()
             && !author.is_like(engine, &self.demand)
             && (fleet.now.ms_since(lost_at) < NOTICED_WITHIN_MS || engine.up_since > lost_at)
@@ -77,7 +77,8 @@ impl RequestState {
         // An engine with other weights is excluded from a stream without having failed.
         let has_failed = failed.iter().any(|leg| leg.covers_engine(engine.id))
             && self.history.author.is_none_or(|author| author.is_like(engine, &self.demand));
-        let is_unconfirmed = self.connection_lost_at.is_some_and(|at| fleet.now.ms_since(at) < NOTICED_WITHIN_MS);
+        let is_unconfirmed =
+            self.retries.connection_lost_at.is_some_and(|at| fleet.now.ms_since(at) < NOTICED_WITHIN_MS);
         !engine.is_available()
             || engine.status.is_loading
             || has_failed && (is_unconfirmed || engine.status.is_crashed())

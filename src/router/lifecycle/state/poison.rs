@@ -23,7 +23,7 @@ impl RequestState {
             _ => matches!(cause, Cause::Disconnected | Cause::StaleConnection),
         };
         fleet.forget_outlived_crashes(&self.demand, leg.target(), self.sent_at);
-        self.is_excused = fleet.health.trials.has_likelier_company(fleet.now, self.number);
+        self.retries.is_excused = fleet.health.trials.has_likelier_company(fleet.now, self.number);
         // A failure on an engine that was already failing proves nothing.
         let was_alone = fleet.end_trial(self.number)
             && !leg.target().is_failing
@@ -35,23 +35,24 @@ impl RequestState {
             _ => leg.partner().is_some() && fleet.engines.can_split(&self.demand),
         };
         if needs_poll {
-            self.not_before = fleet.now.plus_ms(NEXT_POLL_MS);
+            self.retries.not_before = fleet.now.plus_ms(NEXT_POLL_MS);
         }
     }
 
     /// After a request's second failure, extends its wait if the poll that would show a crash has not arrived yet. The
     /// wait cannot last for ever, because the record of the failure expires.
     pub(super) fn await_late_poll(&mut self, fleet: &Fleet) {
-        let has_waited = self.failures > 1 && self.sent_at < self.not_before && self.not_before <= fleet.now;
+        let has_waited =
+            self.retries.failures > 1 && self.sent_at < self.retries.not_before && self.retries.not_before <= fleet.now;
         if has_waited && fleet.awaits_crash_report(self.demand.fingerprint) {
-            self.not_before = fleet.now.plus_ms(NEXT_POLL_MS);
+            self.retries.not_before = fleet.now.plus_ms(NEXT_POLL_MS);
         }
     }
 
     /// Whether the request is a suspect whose next attempt is a trial.
     pub(super) fn has_trial_ahead(&self, fleet: &Fleet) -> bool {
         self.rules.retries > 0
-            && (self.attempt_count as usize) < MAX_ATTEMPTS
+            && (self.trail.attempt_count as usize) < MAX_ATTEMPTS
             && fleet.health.poison.suspicion(self.demand.fingerprint).is_some()
     }
 
@@ -73,7 +74,7 @@ impl RequestState {
             "engines failed three times while serving this request, the last time with no other suspect; identical \
              requests are rejected for {seconds} s (gateway.poison_ttl)"
         );
-        let reason = if self.attempt_count == 0 { RejectReason::Poison } else { RejectReason::EnginesFailed };
+        let reason = if self.trail.attempt_count == 0 { RejectReason::Poison } else { RejectReason::EnginesFailed };
         Some(self.reject(reason, message))
     }
 }

@@ -11,11 +11,11 @@ impl RequestState {
     /// preempted work has to be recomputed.
     pub(super) fn choose_aggregated<'a>(&self, fleet: &'a Fleet) -> Option<Pick<'a>> {
         let choose = |excluded| fleet.placer().choose_aggregated(&self.demand, self.rules.policy, excluded);
-        let best = choose(&self.failed_decode)?;
+        let best = choose(&self.excluded.decode)?;
         if !best.is_held || !self.may_preempt(fleet) {
             return Some(best);
         }
-        let excluded = Exclusions { preempts_as: Some(self.class.urgency), ..self.failed_decode.clone() };
+        let excluded = Exclusions { preempts_as: Some(self.class.urgency), ..self.excluded.decode.clone() };
         Some(choose(&excluded).filter(|pick| !pick.is_held).unwrap_or(best))
     }
 

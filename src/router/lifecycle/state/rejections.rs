@@ -45,7 +45,7 @@ impl RequestState {
     }
 
     pub(super) fn reject_no_engine(&mut self, fleet: &Fleet) -> Step {
-        if self.is_model_missing {
+        if self.retries.is_model_missing {
             return self.reject_model(fleet);
         }
         let problems = fleet.problems(&self.demand);
@@ -56,11 +56,12 @@ impl RequestState {
 
     /// Rejects a request that could not be split for `reason`, and may not be aggregated.
     pub(super) fn reject_aggregated(&mut self, fleet: &Fleet, reason: NotSplit) -> Step {
-        if self.is_model_missing {
+        if self.retries.is_model_missing {
             return self.reject_model(fleet);
         }
-        if self.failures > 0 {
-            let last = self.attempts.iter().rev().find_map(|attempt| attempt.failed.as_deref()).unwrap_or_default();
+        if self.retries.failures > 0 {
+            let last =
+                self.trail.attempts.iter().rev().find_map(|attempt| attempt.failed.as_deref()).unwrap_or_default();
             let message = format!("the request failed, and no other pair of engines is left to retry on: {last}");
             return self.reject(RejectReason::EnginesFailed, message);
         }

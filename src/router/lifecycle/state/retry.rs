@@ -79,13 +79,13 @@ impl RequestState {
             }
             return self.leave_hanging_path(fleet, prefill, target);
         }
-        self.failed_prefill.is_retry = true;
-        self.failed_decode.is_retry = true;
-        self.readmit(fleet, self.failed_at);
-        self.failed_at = fleet.now;
+        self.excluded.prefill.is_retry = true;
+        self.excluded.decode.is_retry = true;
+        self.readmit(fleet, self.retries.failed_at);
+        self.retries.failed_at = fleet.now;
         self.record_lost_connection(fleet.now, failure.cause);
-        let since = self.error_from.map_or(fleet.now, |(_, since)| since);
-        self.error_from = match failure.cause {
+        let since = self.retries.error_from.map_or(fleet.now, |(_, since)| since);
+        self.retries.error_from = match failure.cause {
             Cause::ServerError => Some((target.endpoint.engine, since)),
             Cause::Unsupported if !is_prefill => Some((target.endpoint.engine, since)),
             _ => None,
@@ -98,10 +98,11 @@ impl RequestState {
         let (is_retry, is_rank_fault) = match failure.cause {
             Cause::Overloaded => {
                 fleet.mark_overloaded(target);
-                self.overloads += 1;
-                fleet.record_error(&self.demand, target, self.overloads > self.rules.retries);
-                if self.overloads > self.rules.retries {
-                    let message = format!("engines were overloaded on {} attempts; retry later", self.overloads);
+                self.retries.overloads += 1;
+                fleet.record_error(&self.demand, target, self.retries.overloads > self.rules.retries);
+                if self.retries.overloads > self.rules.retries {
+                    let message =
+                        format!("engines were overloaded on {} attempts; retry later", self.retries.overloads);
                     return self.reject(RejectReason::EnginesFailed, message);
                 }
                 return self.proceed(fleet, NextAttempt::split_if(split));
@@ -117,14 +118,14 @@ impl RequestState {
             }
             // Retry without counting the failure against a circuit breaker. Placement already avoids the endpoint or
             // pair that gives wrong output, so the retry adds only load that the other endpoints would get anyway.
-            Cause::WrongOutput if self.failures < self.rules.retries => {
+            Cause::WrongOutput if self.retries.failures < self.rules.retries => {
                 // Avoid the decode engine if possible, because it has cached the bad KV data and would reuse it.
-                let mut others = self.failed_decode.clone();
+                let mut others = self.excluded.decode.clone();
                 others.add_engine(target.endpoint.engine);
                 if source.is_some() && fleet.offer(&self.demand, false, &others).is_some() {
-                    self.failed_decode = others;
+                    self.excluded.decode = others;
                 }
-                self.failures += 1;
+                self.retries.failures += 1;
                 return self.proceed(fleet, NextAttempt::split_if(split));
             }
             Cause::WrongOutput => return self.reject(RejectReason::EnginesFailed, failure.detail.clone()),
@@ -137,11 +138,11 @@ impl RequestState {
             Cause::Unsupported if is_prefill => return self.aggregate(fleet, NotSplit::NoPrefill),
             Cause::Unsupported => (false, false),
             Cause::NoModel => {
-                self.is_model_missing = true;
+                self.retries.is_model_missing = true;
                 // A model name that no engine lists is usually a typo, which the other engines with the same base model
                 // would reject too. Exclude them all.
                 if self.demand.lookup == Lookup::Unknown {
-                    let failed = if is_prefill { &mut self.failed_prefill } else { &mut self.failed_decode };
+                    let failed = if is_prefill { &mut self.excluded.prefill } else { &mut self.excluded.decode };
                     fleet.engines.engines_like(target).for_each(|engine| failed.add_engine(engine));
                 }
                 (false, false)
@@ -177,8 +178,8 @@ impl RequestState {
                 // both decode legs failed. Stop splitting the request then, if it may be served aggregated.
                 let is_same_source =
                     |key: &BreakerKey| key.source().is_some_and(|it| Some(it) == source.map(|it| it.endpoint.engine));
-                split &=
-                    !(self.suspects.iter().any(is_same_source) && self.rules.allows_aggregated(fleet, &self.demand));
+                split &= !(self.retries.suspects.iter().any(is_same_source)
+                    && self.rules.allows_aggregated(fleet, &self.demand));
                 self.suspect(fleet, leg, failure);
                 (true, failure.cause != Cause::Disconnected)
             }
@@ -186,7 +187,7 @@ impl RequestState {
         match failure.cause {
             // The request will wait for this engine's next process.
             Cause::Connect | Cause::Disconnected if is_only_engine && self.awaits_model(fleet) => {
-                self.not_before = fleet.now.plus_ms(NEXT_POLL_MS);
+                self.retries.not_before = fleet.now.plus_ms(NEXT_POLL_MS);
             }
             // Do not exclude the engine, because no other engine stores the response that this request continues.
             Cause::Aborted if self.demand.previous_response.is_some() => {}
@@ -196,13 +197,13 @@ impl RequestState {
             // No other endpoint is left, so allow the failed ones again in case the error was transient. An engine that
             // is stopping returns such errors too, so first wait for its next poll.
             self.is_accepted |= !self.is_copy();
-            self.not_before = fleet.now.plus_ms(NEXT_POLL_MS);
-            for key in &self.suspects {
-                self.failed_prefill.remove(*key);
-                self.failed_decode.remove(*key);
+            self.retries.not_before = fleet.now.plus_ms(NEXT_POLL_MS);
+            for key in &self.retries.suspects {
+                self.excluded.prefill.remove(*key);
+                self.excluded.decode.remove(*key);
             }
         }
-        self.failures += u32::from(is_retry);
+        self.retries.failures += u32::from(is_retry);
         // The last decode engine is not tried again, but its next poll may show that it is restarting.
         let may_be_stopping = failure.cause == Cause::ServerError
             && !self.is_copy()
@@ -210,23 +211,26 @@ impl RequestState {
             && !self.can_aggregate(fleet);
         if may_be_stopping {
             self.is_accepted = true;
-            self.not_before = fleet.now.plus_ms(NEXT_POLL_MS);
+            self.retries.not_before = fleet.now.plus_ms(NEXT_POLL_MS);
         }
         // The time spent on the engine does not count toward the wait limit.
-        self.waiting_since = self.waiting_since.map(|since| since.plus_ms(fleet.now.ms_since(self.sent_at)));
+        self.place.waiting_since =
+            self.place.waiting_since.map(|since| since.plus_ms(fleet.now.ms_since(self.sent_at)));
         let is_last_decode = || {
             !may_be_stopping
                 && !self.rules.allows_aggregated(fleet, &self.demand)
-                && !self.awaits_restart(fleet, [&self.failed_prefill, &self.failed_decode])
-                && !fleet.engines.has_decode(&self.demand, &self.failed_decode)
+                && !self.awaits_restart(fleet, [&self.excluded.prefill, &self.excluded.decode])
+                && !fleet.engines.has_decode(&self.demand, &self.excluded.decode)
         };
         // A suspect gets its trial even if it has no retry left.
         let is_owed_trial = !was_trial && self.has_trial_ahead(fleet);
-        if self.failures > self.rules.retries && !is_owed_trial || source.is_some() && is_retry && is_last_decode() {
+        if self.retries.failures > self.rules.retries && !is_owed_trial
+            || source.is_some() && is_retry && is_last_decode()
+        {
             if let Some(rejection) = self.reject_if_poison(fleet) {
                 return rejection;
             }
-            let message = match self.failures {
+            let message = match self.retries.failures {
                 1 => format!("the request failed on {target}: {failure}"),
                 failures => format!("the request failed {failures} times, last on {target}: {failure}"),
             };
@@ -238,23 +242,23 @@ impl RequestState {
     /// Excluded engines that came up after the returned time may be tried again. Once the longest ejection has passed,
     /// all engines qualify. Otherwise the request could keep waiting although an engine has recovered.
     pub(super) fn readmits_since(&self, now: Mono) -> Mono {
-        if now.ms_since(self.failed_at) >= MAX_OPEN_MS { Mono(0) } else { self.failed_at }
+        if now.ms_since(self.retries.failed_at) >= MAX_OPEN_MS { Mono(0) } else { self.retries.failed_at }
     }
 
     /// Gives the engines that have come up after this time another chance.
     pub(super) fn readmit(&mut self, fleet: &Fleet, since: Mono) {
-        fleet.engines.readmit_restarted(since, &mut self.failed_prefill);
-        fleet.engines.readmit_restarted(since, &mut self.failed_decode);
+        fleet.engines.readmit_restarted(since, &mut self.excluded.prefill);
+        fleet.engines.readmit_restarted(since, &mut self.excluded.decode);
         // A pair may have failed because of its path, so it is tried again only after a restart since the failure.
-        let failed_at = self.failed_at;
-        self.failed_pairs.retain(|(_, decode)| !fleet.engines.has_restarted_since(failed_at, *decode));
+        let failed_at = self.retries.failed_at;
+        self.excluded.pairs.retain(|(_, decode)| !fleet.engines.has_restarted_since(failed_at, *decode));
     }
 
     /// Notes whether the last failure suggests that its engine has gone away.
     pub(super) fn record_lost_connection(&mut self, now: Mono, cause: Cause) {
         let has_lost_work = matches!(cause, Cause::Disconnected | Cause::StaleConnection);
         self.is_accepted |= (has_lost_work || cause == Cause::Aborted) && !self.is_copy();
-        self.connection_lost_at = if has_lost_work || cause == Cause::Connect { Some(now) } else { None };
+        self.retries.connection_lost_at = if has_lost_work || cause == Cause::Connect { Some(now) } else { None };
     }
 
     /// Whether an endpoint that has not failed the request could take its first leg, now or after a pause.
@@ -262,29 +266,30 @@ impl RequestState {
         let placer = fleet.placer();
         let demand = &self.demand;
         let any = Policy::RoundRobin;
-        let can_split = self.not_split.is_none() && placer.choose_prefill(demand, any, &self.failed_prefill).is_some();
+        let can_split =
+            self.not_split.is_none() && placer.choose_prefill(demand, any, &self.excluded.prefill).is_some();
         can_split
             || self.can_aggregate(fleet)
-            || fleet.engines.expects_engine(fleet.now, demand, &self.failed_decode, self.error_from)
+            || fleet.engines.expects_engine(fleet.now, demand, &self.excluded.decode, self.retries.error_from)
     }
 
     fn can_aggregate(&self, fleet: &Fleet) -> bool {
         self.rules.allows_aggregated(fleet, &self.demand)
-            && fleet.placer().choose_aggregated(&self.demand, Policy::RoundRobin, &self.failed_decode).is_some()
+            && fleet.placer().choose_aggregated(&self.demand, Policy::RoundRobin, &self.excluded.decode).is_some()
     }
 
     /// Whether the request must be split, and every decode endpoint that is left has failed it.
     pub(super) fn has_failed_on_all_decodes(&self, fleet: &Fleet) -> bool {
-        !self.failed_decode.endpoints().is_empty()
+        !self.excluded.decode.endpoints().is_empty()
             && !self.rules.allows_aggregated(fleet, &self.demand)
-            && !fleet.engines.has_decode(&self.demand, &self.failed_decode)
+            && !fleet.engines.has_decode(&self.demand, &self.excluded.decode)
     }
 
     /// Whether a decode endpoint is left after a decode leg from `prefill` has failed, with that prefill engine or
     /// another.
     fn has_other_pair(&self, fleet: &Fleet, prefill: &Target) -> bool {
         if !prefill.engine.pairing.connector.is_concurrent() {
-            return fleet.engines.has_decode(&self.demand, &self.failed_decode);
+            return fleet.engines.has_decode(&self.demand, &self.excluded.decode);
         }
         fleet.placer().choose_prefill(&self.demand, Policy::RoundRobin, &self.excluded_prefills(fleet)).is_some()
     }
@@ -292,33 +297,33 @@ impl RequestState {
     /// Excludes the failed endpoints or pair from later attempts.
     fn exclude(&mut self, fleet: &Fleet, leg: FailedLeg<'_>, cause: Cause, is_rank_fault: bool) {
         match leg {
-            FailedLeg::Prefill { prefill, .. } => self.failed_prefill.add(prefill, is_rank_fault),
+            FailedLeg::Prefill { prefill, .. } => self.excluded.prefill.add(prefill, is_rank_fault),
             // Avoid the prefill engine too, because a decode engine also returns a server error when it cannot reach
             // its prefill engine.
             FailedLeg::Decode { prefill, decode } if cause == Cause::ServerError => {
-                let mut others = self.failed_prefill.clone();
+                let mut others = self.excluded.prefill.clone();
                 others.add_engine(prefill.endpoint.engine);
                 let other = fleet.placer().choose_prefill(&self.demand, Policy::RoundRobin, &others);
                 if other.is_some_and(|pick| !pick.verdict.is_failing()) {
-                    self.failed_prefill = others;
+                    self.excluded.prefill = others;
                 }
                 if prefill.engine.pairing.connector.is_concurrent() && !decode.has_siblings() {
-                    self.failed_pairs.push((prefill.endpoint.engine, decode.endpoint.engine))
+                    self.excluded.pairs.push((prefill.endpoint.engine, decode.endpoint.engine))
                 } else {
-                    self.failed_decode.add(decode, is_rank_fault)
+                    self.excluded.decode.add(decode, is_rank_fault)
                 }
             }
             FailedLeg::Decode { decode: target, .. } | FailedLeg::Aggregated(target) => {
-                self.failed_decode.add(target, is_rank_fault);
+                self.excluded.decode.add(target, is_rank_fault);
             }
         }
     }
 
     /// The prefill endpoints that are not tried again.
     pub(super) fn excluded_prefills(&self, fleet: &Fleet) -> Exclusions {
-        let mut excluded = self.failed_prefill.clone();
+        let mut excluded = self.excluded.prefill.clone();
         fleet.engines.exclude_isolated(&self.demand, &mut excluded);
-        if self.failures > 0 || !self.failed_pairs.is_empty() {
+        if self.retries.failures > 0 || !self.excluded.pairs.is_empty() {
             let has_failed = |prefill, decode| self.unusable_decodes(fleet, prefill).covers_engine(decode);
             fleet.engines.exclude_cut_off(&self.demand, has_failed, &mut excluded);
         }
@@ -338,8 +343,8 @@ impl RequestState {
 
     /// The decode endpoints that are not tried again with this prefill engine.
     pub(super) fn excluded_decodes(&self, prefill: EngineId) -> Exclusions {
-        let mut excluded = self.failed_decode.clone();
-        self.failed_pairs.iter().filter(|(from, _)| *from == prefill).for_each(|(_, to)| excluded.add_engine(*to));
+        let mut excluded = self.excluded.decode.clone();
+        self.excluded.pairs.iter().filter(|(from, _)| *from == prefill).for_each(|(_, to)| excluded.add_engine(*to));
         excluded
     }
 
@@ -364,12 +369,12 @@ impl RequestState {
         if failure.cause != Cause::Connect || is_bound_to_attempt || self.rules.retries == 0 {
             return None;
         }
-        self.failed_decode.add_engine(decode.endpoint.engine);
+        self.excluded.decode.add_engine(decode.endpoint.engine);
         let choice = self.choose_decode(fleet, prefill, (Scope::Any, "")).ok()?;
         fleet.eject_engine(decode);
         self.update_attempt(|attempt| attempt.failed = Some(format!("{decode}: {failure}")));
         self.start_attempt();
-        self.faults = KnownFaults::default();
+        self.trail.faults = KnownFaults::default();
         self.update_attempt(|attempt| {
             attempt.prefill = Some(prefill.engine.name.clone());
             attempt.prefill_why = "it has already computed the prompt".to_owned();

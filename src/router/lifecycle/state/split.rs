@@ -34,7 +34,8 @@ impl RequestState {
         if fleet.engines.has_only_unpaired_prefill(&self.demand) {
             return self.aggregate(fleet, NotSplit::NoPath);
         }
-        let local = self.may_stay_local(fleet).then(|| fleet.placer().prefers_local(&self.demand, &self.failed_decode));
+        let local =
+            self.may_stay_local(fleet).then(|| fleet.placer().prefers_local(&self.demand, &self.excluded.decode));
         if let Some((costs, prefix_use)) = local.flatten() {
             self.local_costs = Some(costs);
             fleet.record_prefix_use(prefix_use);
@@ -62,12 +63,12 @@ impl RequestState {
         };
         self.pinned = fleet.pin(&self.demand, self.class.urgency, &choice);
         fleet.reserve(&self.demand, &choice, None);
-        self.failed_decode.permit = fleet.take_permit(&choice.target, self.limits());
+        self.excluded.decode.permit = fleet.take_permit(&choice.target, self.limits());
         let prefill = choice.target;
         self.not_split = None;
         self.objections = None;
         self.start_attempt();
-        self.faults = why.faults;
+        self.trail.faults = why.faults;
         self.update_attempt(|attempt| {
             (attempt.prefill, attempt.prefill_why) = (Some(prefill.engine.name.clone()), why.text)
         });
@@ -77,7 +78,7 @@ impl RequestState {
         // If there may be no decode host for the request, get the placement before computing the prompt.
         let is_concurrent = prefill.engine.pairing.connector.is_concurrent();
         if is_concurrent
-            || self.unplaced > 0
+            || self.retries.unplaced > 0
             || fleet.engines.is_short_of_leases(&self.demand)
             || fleet.may_meet_session_limit(&self.demand)
         {
@@ -90,7 +91,7 @@ impl RequestState {
     /// Whether to serve the request on one engine instead of the best pair. That is done if the pair is failing and a
     /// single engine has a better verdict, or if the pair is full and an aggregated engine is not.
     fn prefers_aggregated(&self, fleet: &Fleet, verdict: EndpointHealth, is_full: bool) -> bool {
-        let best = || fleet.placer().choose_aggregated(&self.demand, self.rules.policy, &self.failed_decode);
+        let best = || fleet.placer().choose_aggregated(&self.demand, self.rules.policy, &self.excluded.decode);
         (verdict.is_failing() || is_full)
             && self.rules.allows_aggregated(fleet, &self.demand)
             && best().is_some_and(|pick| {
@@ -130,8 +131,8 @@ impl RequestState {
     fn may_stay_local(&self, fleet: &Fleet) -> bool {
         let Rules { splits_by_cost, policy, prefill_policy, decode_policy, .. } = self.rules;
         splits_by_cost
-            && self.attempt_count == 0
-            && !self.is_hedged
+            && self.trail.attempt_count == 0
+            && !self.hedge.is_hedged
             && [policy, prefill_policy, decode_policy] == [Policy::Seam; 3]
             && self.rules.allows_aggregated(fleet, &self.demand)
     }
@@ -194,8 +195,9 @@ impl RequestState {
             (Stage::Aggregated { target }, (_, Some(reason)))
                 if reason != NotSplit::Short && self.demand.tokens >= self.rules.local_below_tokens =>
             {
-                let failure = self.attempts.iter().rfind(|it| it.prefill.is_some()).and_then(|it| it.failed.as_deref());
-                fleet.record_unsplit(target, self.attempts.last().map_or("", |it| &it.prefill_why), failure);
+                let failure =
+                    self.trail.attempts.iter().rfind(|it| it.prefill.is_some()).and_then(|it| it.failed.as_deref());
+                fleet.record_unsplit(target, self.trail.attempts.last().map_or("", |it| &it.prefill_why), failure);
             }
             _ => {}
         }
@@ -322,7 +324,7 @@ impl RequestState {
         fleet.reserve(&self.demand, &choice, Some(prefill));
         let target = choice.target;
         let is_placed = placement.is_some();
-        self.faults.extend(why.faults);
+        self.trail.faults.extend(why.faults);
         self.update_attempt(|attempt| {
             attempt.decode = Some(target.engine.name.clone());
             attempt.explain_decode(placement.as_ref().map(|it| it.why.as_str()), why.text);
@@ -365,7 +367,7 @@ impl RequestState {
         if fleet.back_off_from_full_hosts(&self.demand, self.objections.as_deref().unwrap_or_default()) {
             // Wait instead of serving the request aggregated, because that would need a lease on the same full hosts.
             // Setting `unplaced` makes the next attempt choose its decode host before it computes the prompt.
-            self.unplaced = 1;
+            self.retries.unplaced = 1;
             return self.wait(fleet, NextAttempt::Split, WaitReason::Capacity);
         }
         let is_short_of_leases = self.objections.is_none() && fleet.engines.is_short_of_leases(&self.demand);
@@ -383,11 +385,11 @@ impl RequestState {
             fleet.back_off_for_leases(prefill.endpoint.engine);
         }
         if is_short_of_leases || is_best_full || is_pool_full {
-            self.unplaced = 0;
+            self.retries.unplaced = 0;
             return self.wait(fleet, NextAttempt::Split, WaitReason::Capacity);
         }
-        self.unplaced += 1;
-        if self.unplaced > MAX_UNPLACED || self.rules.allows_aggregated(fleet, &self.demand) {
+        self.retries.unplaced += 1;
+        if self.retries.unplaced > MAX_UNPLACED || self.rules.allows_aggregated(fleet, &self.demand) {
             self.aggregate(fleet, NotSplit::NoPath)
         } else {
             self.pause(fleet, NextAttempt::Split, fleet.now.plus_ms(BACKOFF_MS))

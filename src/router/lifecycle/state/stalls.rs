@@ -73,7 +73,7 @@ impl RequestState {
         }
         let can_go_elsewhere = |may_wait: bool| {
             let may_aggregate = self.rules.allows_aggregated(fleet, &self.demand);
-            self.failures < self.rules.retries
+            self.retries.failures < self.rules.retries
                 && self.demand.previous_response.is_none()
                 && fleet
                     .offer(&self.demand, may_aggregate, &self.without(fleet, target))
@@ -91,7 +91,7 @@ impl RequestState {
         let why = loss.as_deref().or_else(is_ignored)?;
         // Make no further copy while only gray paths exist, and save the remaining retries for a healthy path. The
         // first copy is still allowed, because it may try other ranks of the same pair.
-        if hangs && loss.is_none() && self.failures > 0 && self.has_only_gray_paths(fleet) {
+        if hangs && loss.is_none() && self.retries.failures > 0 && self.has_only_gray_paths(fleet) {
             return None;
         }
         // If the request has already crashed one engine, running this leg and a copy together could crash two more, so
@@ -145,11 +145,11 @@ impl RequestState {
     }
 
     pub(super) fn is_copy(&self) -> bool {
-        self.copy_of.is_some()
+        self.hedge.copy_of.is_some()
     }
 
     fn without(&self, fleet: &Fleet, target: &Target) -> Exclusions {
-        let mut excluded = self.failed_decode.clone();
+        let mut excluded = self.excluded.decode.clone();
         fleet.engines.readmit_restarted(self.readmits_since(fleet.now), &mut excluded);
         excluded.add(target, true);
         excluded.is_retry = true;
@@ -162,7 +162,7 @@ impl RequestState {
     pub(crate) fn copy(&mut self, fleet: &mut Dispatcher<'_>, name: String) -> Option<Self> {
         let target = self.stalled_leg()?.target().clone();
 
-        self.failures += 1;
+        self.retries.failures += 1;
         let awaits_kv = fleet.overdue_handover(self.number).is_some() || fleet.waits_on_failing_path(self.number);
         // Suspect the request of crashing the engine, unless it is only waiting for its KV transfer. A transfer that
         // hangs is a sign of a crash only if the engine has stopped too.
@@ -172,7 +172,7 @@ impl RequestState {
         let excluded = self.without(fleet, &target);
         let mut failed_prefill = excluded.clone();
         if awaits_kv && let Some((Some(prefill), _)) = self.legs() {
-            if self.failures > 1 && self.rules.allows_aggregated(fleet, &self.demand) {
+            if self.retries.failures > 1 && self.rules.allows_aggregated(fleet, &self.demand) {
                 // A copy between other ranks has hung too, so the next copy must avoid any transfer from this engine.
                 failed_prefill.add_engine(prefill.endpoint.engine);
             } else if prefill.has_siblings() {
@@ -180,25 +180,33 @@ impl RequestState {
                 failed_prefill.add(prefill, true);
             }
         }
-        let copy = Self::new(self.demand.clone(), Rules { retries: 0, ..self.rules }, name, self.class, self.deadline);
-        let copy = Self { copy_of: Some(self.number), ..copy };
-        Some(Self { failed_prefill, failed_decode: excluded, was_admitted: true, ..copy })
+        let rules = Rules { retries: 0, ..self.rules };
+        let mut copy = Self::new(self.demand.clone(), rules, name, self.class, self.deadline);
+        copy.excluded.prefill = failed_prefill;
+        copy.excluded.decode = excluded;
+        copy.place.was_admitted = true;
+        copy.hedge.copy_of = Some(self.number);
+        Some(copy)
     }
 
     /// If this is a copy that waited and never reached an engine, returns the id of its original.
     pub(crate) fn original_if_unused(&self) -> Option<u64> {
-        if self.attempt_count == 0 && self.waiting_since.is_some() && !self.is_hedged { self.copy_of } else { None }
+        if self.trail.attempt_count == 0 && self.place.waiting_since.is_some() && !self.hedge.is_hedged {
+            self.hedge.copy_of
+        } else {
+            None
+        }
     }
 
     /// Refunds the retry that was spent on a copy that never reached an engine. The request could otherwise stay on its
     /// stalled engine for ever.
     pub(crate) fn refund_copy(&mut self) {
-        self.failures = self.failures.saturating_sub(1);
+        self.retries.failures = self.retries.failures.saturating_sub(1);
     }
 
     pub(super) fn mark_aborted(&mut self, fleet: &mut Dispatcher<'_>, target: &Target) {
         fleet.record_abort(target.endpoint.engine);
-        self.aborted = Some((target.clone(), fleet.now));
+        self.retries.aborted = Some((target.clone(), fleet.now));
     }
 
     /// Whether an aborted request may go to another engine; `None` while it is too early to tell whether the operator's
@@ -209,7 +217,8 @@ impl RequestState {
         demand: &RequestProfile,
         excluded: &Exclusions,
     ) -> Option<bool> {
-        let Some((origin, at)) = self.aborted.as_ref().filter(|(origin, _)| !fleet.engines.is_going_away(origin))
+        let Some((origin, at)) =
+            self.retries.aborted.as_ref().filter(|(origin, _)| !fleet.engines.is_going_away(origin))
         else {
             return Some(true);
         };

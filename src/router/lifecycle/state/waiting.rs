@@ -27,21 +27,23 @@ impl RequestState {
     /// for.
     pub(super) fn admit<'a>(&self, fleet: &'a Fleet, best: Option<Pick<'a>>) -> Result<Option<Pick<'a>>, WaitReason> {
         let is_reserved = |best: &Pick<'_>| {
-            self.failed_decode.admission != Admission::Exempt
-                && self.leaves > 0.0
-                && fleet.placer().is_reserved(&self.demand, self.leaves, best.is_prefill())
+            self.excluded.decode.admission != Admission::Exempt
+                && self.place.leaves > 0.0
+                && fleet.placer().is_reserved(&self.demand, self.place.leaves, best.is_prefill())
         };
         let is_engine_expected = || {
             self.awaits_model(fleet)
                 || self.awaits_weight_update(fleet)
-                || fleet.engines.expects_engine(fleet.now, &self.demand, &self.failed_decode, self.error_from)
-                || self.failures == 0 && fleet.engines.wanted_polls(self.arrived).is_some()
+                || fleet.engines.expects_engine(fleet.now, &self.demand, &self.excluded.decode, self.retries.error_from)
+                || self.retries.failures == 0 && fleet.engines.wanted_polls(self.arrived).is_some()
         };
         match best {
             Some(best) if self.is_copy() && best.verdict.is_failing() => Ok(None),
             Some(best) if best.is_held || is_reserved(&best) => Err(WaitReason::Capacity),
             Some(best) => self.find_room(fleet, best).map(Some).ok_or(WaitReason::Cache),
-            None if !self.is_model_missing && self.wait_ms() > 0 && is_engine_expected() => Err(WaitReason::Engine),
+            None if !self.retries.is_model_missing && self.wait_ms() > 0 && is_engine_expected() => {
+                Err(WaitReason::Engine)
+            }
             None => Ok(None),
         }
     }
@@ -50,7 +52,7 @@ impl RequestState {
     /// first admitted, so that it does not cut short a retry or the move of a stream.
     pub(super) fn wait_ms(&self) -> u64 {
         match self.class.ttl_ms {
-            Some(ttl_ms) if !self.was_admitted => ttl_ms.min(self.rules.wait_ms),
+            Some(ttl_ms) if !self.place.was_admitted => ttl_ms.min(self.rules.wait_ms),
             _ => self.rules.wait_ms,
         }
     }
@@ -60,8 +62,8 @@ impl RequestState {
         let is_listed = |model: &str| fleet.engines.catalog.configured.contains(model);
         self.rules.awaits_models
             && self.demand.model.as_deref().is_some_and(is_listed)
-            && self.failed_decode.endpoints().is_empty()
-            && self.failed_prefill.endpoints().is_empty()
+            && self.excluded.decode.endpoints().is_empty()
+            && self.excluded.prefill.endpoints().is_empty()
     }
 
     /// Starts an attempt, unless the request is over, or others in the queue are ahead of it.
@@ -74,8 +76,8 @@ impl RequestState {
         if let Some(rejection) = self.reject_if_poison(fleet).or_else(|| self.reject_if_late(fleet.now)) {
             return rejection;
         }
-        match self.may_retry_abort(fleet, &self.demand, &self.failed_decode) {
-            Some(true) => self.aborted = None,
+        match self.may_retry_abort(fleet, &self.demand, &self.excluded.decode) {
+            Some(true) => self.retries.aborted = None,
             Some(false) => {
                 return self.reject(RejectReason::EnginesFailed, "the engines aborted the request".to_owned());
             }
@@ -83,7 +85,7 @@ impl RequestState {
         }
         self.await_late_poll(fleet);
         let awaits_restart =
-            self.wait_ms() > 0 && self.awaits_restart(fleet, [&self.failed_prefill, &self.failed_decode]);
+            self.wait_ms() > 0 && self.awaits_restart(fleet, [&self.excluded.prefill, &self.excluded.decode]);
         if awaits_restart {
             let pool = fleet.engines.pool_of(&self.demand);
             let suspicion = fleet.health.poison.suspicion(self.demand.fingerprint);
@@ -91,35 +93,38 @@ impl RequestState {
         } else if !self.may_run_as_suspect(fleet) {
             return self.pause(fleet, next, fleet.now.plus_ms(BACKOFF_MS));
         }
-        if fleet.now < self.not_before {
+        if fleet.now < self.retries.not_before {
             // Wait until `not_before` outside the queue, which would otherwise wake the request whenever capacity is
             // freed. This wait protects the engines, so neither free capacity nor `gateway.wait` shortens it.
             self.leave_queue(fleet, false);
             self.stage = Stage::Waiting(next);
-            return Step::Wait(self.deadline.into_iter().fold(self.not_before, Mono::min));
+            return Step::Wait(self.deadline.into_iter().fold(self.retries.not_before, Mono::min));
         }
-        if self.deferral == Deferral::Waiting && (self.was_admitted || fleet.now >= self.deferral_limit(fleet)) {
-            self.deferral = Deferral::Over;
+        if self.place.deferral == Deferral::Waiting
+            && (self.place.was_admitted || fleet.now >= self.deferral_limit(fleet))
+        {
+            self.place.deferral = Deferral::Over;
         }
         let lane = (!fleet.queue.is_empty() && !self.history.is_optional).then(|| self.lane(fleet, next));
         let claim = self.share_claim(fleet);
-        if lane.is_some_and(|lane| fleet.queue.is_behind(lane, self.ticket, claim)) {
-            return self.enqueue(fleet, next, self.waited_for.unwrap_or(WaitReason::Capacity));
+        if lane.is_some_and(|lane| fleet.queue.is_behind(lane, self.place.ticket, claim)) {
+            return self.enqueue(fleet, next, self.place.waited_for.unwrap_or(WaitReason::Capacity));
         }
         if awaits_restart {
             return self.wait(fleet, next, WaitReason::Engine);
         }
-        if self.error_from.is_some() && self.failures > 0 && self.has_failed_on_all_decodes(fleet) {
+        if self.retries.error_from.is_some() && self.retries.failures > 0 && self.has_failed_on_all_decodes(fleet) {
             return self.reject_aggregated(fleet, NotSplit::NoPath);
         }
         self.claim_share(fleet, lane, claim);
-        if matches!(self.failed_decode.admission, Admission::Normal | Admission::Backlog) {
+        if matches!(self.excluded.decode.admission, Admission::Normal | Admission::Backlog) {
             // A retry has a lane of its own, but remains part of the backlog that it came from. Otherwise a backlog
             // could pass through an engine that fails at once, and pile up on the next one.
-            let was_in_backlog = self.failed_decode.admission == Admission::Backlog;
-            let has_backlog = was_in_backlog || self.ticket.is_some() || lane.is_some_and(|lane| fleet.queue.has(lane));
-            self.failed_decode.admission = if has_backlog { Admission::Backlog } else { Admission::Normal };
-            self.failed_prefill.admission = self.failed_decode.admission;
+            let was_in_backlog = self.excluded.decode.admission == Admission::Backlog;
+            let has_backlog =
+                was_in_backlog || self.place.ticket.is_some() || lane.is_some_and(|lane| fleet.queue.has(lane));
+            self.excluded.decode.admission = if has_backlog { Admission::Backlog } else { Admission::Normal };
+            self.excluded.prefill.admission = self.excluded.decode.admission;
         }
         match next {
             NextAttempt::Undecided => self.classify(fleet),
@@ -132,10 +137,10 @@ impl RequestState {
     pub(super) fn settle(&mut self, fleet: &mut Dispatcher<'_>, step: Step) -> Step {
         match step {
             Step::Wait(_) => return step,
-            Step::Reject(_) if self.attempt_count == 0 => fleet.record_rejection(self.demand.model.as_deref()),
+            Step::Reject(_) if self.trail.attempt_count == 0 => fleet.record_rejection(self.demand.model.as_deref()),
             Step::Reject(_) => {}
             _ => {
-                self.was_admitted = true;
+                self.place.was_admitted = true;
                 self.sent_at = fleet.now;
                 fleet.start_trial(self.number, &step);
                 self.explain_wait(fleet.now);
@@ -148,10 +153,10 @@ impl RequestState {
 
     /// Adds the wait that has just ended to the record of the attempt.
     fn explain_wait(&mut self, now: Mono) {
-        let Some(reason) = self.waited_for.take() else { return };
-        let ms = now.ms_since(self.queued_at);
+        let Some(reason) = self.place.waited_for.take() else { return };
+        let ms = now.ms_since(self.place.queued_at);
         if ms > 0
-            && let Some(attempt) = self.attempts.last_mut()
+            && let Some(attempt) = self.trail.attempts.last_mut()
         {
             let why = if attempt.prefill.is_some() { &mut attempt.prefill_why } else { &mut attempt.decode_why };
             why.push_str(&format!("; after {ms} ms in the gateway's queue, {}", reason.explanation()));
@@ -159,39 +164,39 @@ impl RequestState {
     }
 
     pub(super) fn leave_queue(&mut self, fleet: &mut Dispatcher<'_>, is_served: bool) {
-        let Some(ticket) = self.ticket.take() else { return };
+        let Some(ticket) = self.place.ticket.take() else { return };
         if let Some(charge) = fleet.queue_mut().leave(ticket, self.number, is_served) {
-            self.charge = Some(charge);
+            self.place.charge = Some(charge);
         }
     }
 
     /// Corrects what the request's client was charged in the queue. Later calls have no effect.
     pub(crate) fn settle_charge(&mut self, fleet: &mut Dispatcher<'_>, output_tokens: Option<u64>) {
-        if let Some(charge) = self.charge.take() {
+        if let Some(charge) = self.place.charge.take() {
             fleet.queue_mut().settle(charge, output_tokens);
         }
     }
 
     pub(super) fn on_waited(&mut self, fleet: &mut Dispatcher<'_>, next: NextAttempt) -> Step {
-        if self.ticket.is_some_and(|ticket| fleet.queue.was_shed(ticket)) {
+        if self.place.ticket.is_some_and(|ticket| fleet.queue.was_shed(ticket)) {
             return self.reject(RejectReason::QueueFull, QUEUE_FULL.to_owned());
         }
         self.proceed(fleet, next)
     }
 
     fn lane(&self, fleet: &Fleet, next: NextAttempt) -> LaneId {
-        self.lane_of(fleet, next, self.deferral == Deferral::Waiting)
+        self.lane_of(fleet, next, self.place.deferral == Deferral::Waiting)
     }
 
     pub(super) fn lane_of(&self, fleet: &Fleet, next: NextAttempt, is_deferred: bool) -> LaneId {
-        let failed = (self.failed_prefill.endpoints(), self.failed_decode.endpoints(), &self.failed_pairs);
+        let failed = (self.excluded.prefill.endpoints(), self.excluded.decode.endpoints(), &self.excluded.pairs);
         // Deferred prompts get separate lanes by size, so that a large prompt waiting for cache space does not block
         // small ones.
         let size = is_deferred.then(|| self.demand.tokens.max(1).ilog(4));
         let kind = (
             self.history.is_continuation(),
             self.is_copy(),
-            self.failed_decode.is_retry,
+            self.excluded.decode.is_retry,
             self.demand.route.only_tokenizes(),
         );
         let needs = (next, kind, size, fleet.storing_engine(&self.demand), failed);
@@ -206,38 +211,38 @@ impl RequestState {
     pub(super) fn wait(&mut self, fleet: &mut Dispatcher<'_>, next: NextAttempt, reason: WaitReason) -> Step {
         match reason {
             WaitReason::Capacity => {}
-            WaitReason::Cache => self.deferral = Deferral::Waiting,
+            WaitReason::Cache => self.place.deferral = Deferral::Waiting,
             WaitReason::Engine => fleet.request_polls(self.arrived),
         }
         let step = self.enqueue(fleet, next, reason);
-        self.ticket.into_iter().for_each(|ticket| fleet.queue_mut().block(ticket));
+        self.place.ticket.into_iter().for_each(|ticket| fleet.queue_mut().block(ticket));
         step
     }
 
     fn enqueue(&mut self, fleet: &mut Dispatcher<'_>, next: NextAttempt, reason: WaitReason) -> Step {
-        let wake_at = if self.deferral == Deferral::Waiting { self.next_look(fleet) } else { Mono(u64::MAX) };
+        let wake_at = if self.place.deferral == Deferral::Waiting { self.next_look(fleet) } else { Mono(u64::MAX) };
         let step = self.wait_within_limits(fleet.now, next, wake_at);
         if !matches!(step, Step::Wait(_)) {
             return step;
         }
         self.is_accepted |= reason != WaitReason::Engine && !self.is_copy();
-        if self.waited_for.is_none() {
-            self.queued_at = fleet.now;
+        if self.place.waited_for.is_none() {
+            self.place.queued_at = fleet.now;
         }
-        if self.waited_for < Some(reason) {
-            self.waited_for = Some(reason);
+        if self.place.waited_for < Some(reason) {
+            self.place.waited_for = Some(reason);
             fleet.queue_mut().count_wait(reason);
         }
         let lane = self.lane(fleet, next);
-        if self.ticket.is_none_or(|ticket| ticket.lane != lane) {
+        if self.place.ticket.is_none_or(|ticket| ticket.lane != lane) {
             self.leave_queue(fleet, false);
-            let priority = match self.deferral {
-                _ if self.was_admitted => None,
+            let priority = match self.place.deferral {
+                _ if self.place.was_admitted => None,
                 Deferral::Over => Some(i64::MIN),
                 Deferral::None | Deferral::Waiting => Some(fleet.engines.ascending_priority(&self.demand)),
             };
             let claim = self.share_claim(fleet);
-            self.ticket = Some(fleet.queue_mut().enter(lane, self.number, &self.demand, priority, claim));
+            self.place.ticket = Some(fleet.queue_mut().enter(lane, self.number, &self.demand, priority, claim));
         }
         step
     }
@@ -255,7 +260,7 @@ impl RequestState {
         if self.history.is_optional {
             return self.reject(RejectReason::WaitTimeout, "no other engine has capacity".to_owned());
         }
-        let since = *self.waiting_since.get_or_insert(now);
+        let since = *self.place.waiting_since.get_or_insert(now);
         let limit = since.plus_ms(self.wait_ms());
         if limit <= now {
             let seconds = now.ms_since(since) / 1_000;
