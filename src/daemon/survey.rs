@@ -76,7 +76,7 @@ pub async fn run(
         None,
         config.node.name.clone(),
         false,
-        parts.direct.common.subscribe(),
+        parts.direct.clone(),
     ));
 
     progress("Reading the engines' settings", 0);

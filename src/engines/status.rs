@@ -193,7 +193,7 @@ pub struct LinkFault {
 
 impl EngineStatus {
     /// Sets the engine's session limit, and divides it among its ranks. Each gets at least one, because 0 means no limit.
-    pub(crate) fn set_session_limit(&mut self, max_sessions: u32) {
+    pub fn set_session_limit(&mut self, max_sessions: u32) {
         let count = self.ranks.len() as u32;
         self.load.max_sessions = max_sessions;
         for (index, rank) in (0..).zip(&mut self.ranks) {

@@ -2,10 +2,7 @@
 
 use std::io::Read;
 
-use seam_cores::policy::Costs;
-use seam_types::codec;
 use seam_types::codec::{Blob, CodecError};
-use serde::de::DeserializeOwned;
 
 use super::frame::{FORMAT_1, Frames, read_prologue};
 use super::older::format1::{self, Format1};

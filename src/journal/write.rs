@@ -2,9 +2,6 @@
 
 use std::io::{self, Write};
 
-use seam_cores::policy::Costs;
-use seam_types::codec;
-
 use super::frame::{write_entry, write_prologue};
 use super::pack::Packer;
 use super::routing::RoutingEntry;

@@ -101,7 +101,7 @@ impl Fleet {
     }
 
     /// Whether this gateway has relayed the stored response with this key.
-    pub(crate) fn knows_response(&self, key: u64) -> bool {
+    pub fn knows_response(&self, key: u64) -> bool {
         self.placement.affinity.knows_response(key)
     }
 

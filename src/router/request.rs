@@ -316,7 +316,7 @@ impl Request {
     }
 
     /// The content of a top-level field that is not null.
-    pub(crate) fn string_field(&self, name: &str) -> Option<String> {
+    pub fn string_field(&self, name: &str) -> Option<String> {
         self.text(name).filter(|json| *json != "null").map(|json| string(json).into_owned())
     }
 

@@ -268,7 +268,7 @@ impl Router {
         self.fleet.weights = rules.weights;
         self.fleet.checks.mode = rules.output_check;
         self.fleet.checks.may_aggregate = rules.local;
-        self.fleet.paths.are_tests_off = rules.transfer_tests == TestMode::Off;
+        self.fleet.paths.switch_tests(rules.transfer_tests != TestMode::Off);
         self.fleet.health.thresholds = thresholds;
     }
 

@@ -17,8 +17,8 @@ use serde_json::json;
 
 use crate::engines::NameOrUrl;
 use crate::exit::{Failure, print, print_json};
-use crate::findings::{Diagnosed, faults_of_drained};
-use crate::mesh::{is_unknown_route, with_timeout};
+use crate::findings::faults_of_drained;
+use crate::mesh::with_timeout;
 use crate::query::QueryFlags;
 
 /// The polling interval while waiting for a drain.

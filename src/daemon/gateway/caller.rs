@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::http::HeaderMap;
 use seam_cores::policy::limits::Limits;
-use seam_router::{Class, ClientSalt, QueueTerms};
+use seam_router::{Class, ClientSalt};
 use seam_types::core::{Mono, Now};
 use seam_types::model::{Workload, WorkloadName};
 use tokio::sync::Notify;

@@ -12,7 +12,7 @@ use axum::http::header::{
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Version};
 use axum::response::{IntoResponse, Response};
 use seam_engines::{info_routes, open_routes};
-use seam_router::{Route, Router};
+use seam_router::Route;
 use seam_types::api::Unready;
 
 use super::access::{Trust, authenticate, authorize_listing};

@@ -7,8 +7,8 @@ use axum::http::header::{ACCEPT_ENCODING, CONTENT_TYPE};
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
-use seam_config::{GatewayConfig, GatewayOptions};
-use seam_router::{Class, ClientSalt, QueueTerms, Request, RequestProfile, Route, loggable_id};
+use seam_config::GatewayConfig;
+use seam_router::{Class, ClientSalt, Request, RequestProfile, Route, loggable_id};
 use seam_types::model::Workload;
 use tokio::time::Instant;
 

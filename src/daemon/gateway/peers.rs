@@ -13,7 +13,6 @@ use tokio::sync::broadcast::error::TryRecvError;
 use tokio::sync::{broadcast, mpsc};
 use tokio::time::{Instant, sleep};
 
-use super::state::Gateway;
 use crate::actors::handles::Cores;
 use crate::engine::DirectEngines;
 use crate::rpc::client::call_one;

@@ -5,8 +5,8 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
 
-use seam_config::{Config, GatewayConfig, GatewayOptions};
-use seam_router::{EngineId, RequestProfile, RequestRecord, ResumeMode, Span, TimedRequest};
+use seam_config::{Config, GatewayConfig};
+use seam_router::{EngineId, RequestProfile, RequestRecord, ResumeMode, Span};
 use seam_types::model::{NodeName, Workload, WorkloadName};
 use tokio::sync::{Notify, Semaphore, mpsc, watch};
 

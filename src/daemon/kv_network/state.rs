@@ -27,7 +27,7 @@ pub(super) const MAX_ADDRESSES: usize = 256;
 const FAULT_EXPIRY: (Duration, Duration) = (Duration::from_secs(30), Duration::from_millis(300));
 
 #[derive(Default)]
-pub struct KvNetwork {
+pub(crate) struct KvNetwork {
     state: Mutex<State>,
     /// The decode hosts to which all transfers cross a faulty link.
     pub(crate) gray_pairs: watch::Sender<Vec<GrayPair>>,
@@ -173,7 +173,7 @@ impl KvNetwork {
     }
 
     /// One line about this host's KV network; `None` if it has no partner for transfers.
-    pub fn summary(&self, node: &NodeName, nics: &[Nic]) -> Option<String> {
+    pub(crate) fn summary(&self, node: &NodeName, nics: &[Nic]) -> Option<String> {
         let state = self.lock();
         let mut parts = Vec::from_iter(state.view(node, nics).map(|view| view.summary()));
         if !state.peers.is_empty() || !state.unlinked.is_empty() {
@@ -182,7 +182,7 @@ impl KvNetwork {
         if parts.is_empty() { None } else { Some(parts.join("; ")) }
     }
 
-    pub fn diagnoses(&self, node: &NodeName, nics: &[Nic]) -> Vec<Diagnosis> {
+    pub(crate) fn diagnoses(&self, node: &NodeName, nics: &[Nic]) -> Vec<Diagnosis> {
         let state = self.lock();
         let mut all = state.links.diagnoses(node);
         if let Some((unknown, known)) = &state.unknown_names {

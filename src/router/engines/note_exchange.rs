@@ -25,7 +25,7 @@ impl Engine {
 
 impl Engines {
     /// The notes to share and to store. Most engines need none.
-    pub(crate) fn notes(&self) -> EngineNotes {
+    pub fn notes(&self) -> EngineNotes {
         let mut notes = self.received_notes.stored.clone();
         for engine in self.iter() {
             let is_drained = engine.last_host.as_ref().is_some_and(|host| self.restrictions.drained.contains(host));

@@ -46,7 +46,7 @@ impl Fleet {
 
     /// The decode hosts to which a prefill host must send no request, because the output may be wrong. A host counts if
     /// any of its ranks does, since advice to another router names no rank.
-    pub(crate) fn wrong_destinations(&self, source: &NodeName) -> BTreeSet<NodeName> {
+    pub fn wrong_destinations(&self, source: &NodeName) -> BTreeSet<NodeName> {
         let mut hosts = BTreeSet::new();
         for culprit in &self.checks.verdicts.excluded {
             match *culprit {

@@ -79,12 +79,11 @@ impl Fleet {
     /// The send queue that a transfer without a client must use. `test` is the transfer's number if it is timed.
     #[must_use]
     pub fn send_queue_of_test(&self, test: Option<u64>, legs: CheckTarget) -> Option<u8> {
-        let Paths { transfers, estimates, .. } = &self.paths;
         if let Some(test) = test {
-            return transfers.in_flight(Owner::Test(test))?.send_queue();
+            return self.paths.transfer_of_test(test)?.send_queue();
         }
         let path = self.engines.path(legs.prefill?, legs.target)?;
-        Some(transfers.next_slot(&self.engines, estimates, path)?.queue)
+        self.paths.next_send_queue(&self.engines, path)
     }
 
     /// Whether some KV path is suspect, gray or under an inquiry.

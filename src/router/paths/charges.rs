@@ -9,6 +9,10 @@ use super::Paths;
 use super::part::{End, Part, Path};
 
 impl Paths {
+    pub(crate) fn switch_tests(&mut self, are_on: bool) {
+        self.remedies.are_tests_off = !are_on;
+    }
+
     /// Records that a class is in use, even if its requests avoid all transfers.
     #[inline]
     pub(crate) fn record_class(&mut self, now: Mono, limits: Limits) {

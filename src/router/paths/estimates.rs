@@ -32,7 +32,7 @@ pub(crate) use suspect::{PathCondition, Suspect};
 const ACUTE_FOR: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Estimates {
+pub(crate) struct Estimates {
     evidence: Evidence,
     judged_at: Mono,
     /// The evidence has changed since `judged_at`.
@@ -58,7 +58,7 @@ pub struct Exposure<'a> {
 
 impl Estimates {
     /// Adds an observation to the evidence. Returns whether it may change a part's condition immediately.
-    pub fn observe(&mut self, Observation { transfer, path, began, outcome }: Observation) -> bool {
+    pub(crate) fn observe(&mut self, Observation { transfer, path, began, outcome }: Observation) -> bool {
         match outcome {
             Outcome::Timely { tokens } => {
                 self.evidence.add_timely(path, began, tokens);
@@ -84,7 +84,7 @@ impl Estimates {
         !matches!(outcome, Outcome::Prolonged(_))
     }
 
-    pub fn judge(&mut self, now: Mono) {
+    pub(crate) fn judge(&mut self, now: Mono) {
         self.evidence.update(now);
         self.judged_at = now;
         self.is_stale = false;
@@ -111,12 +111,12 @@ impl Estimates {
         self.evidence.retain_paths(exists);
     }
 
-    pub fn forget(&mut self, id: EngineId) {
+    pub(crate) fn forget(&mut self, id: EngineId) {
         self.link_faults.retain(|pair, _| !is_end_of(*pair, id));
         self.retain_paths(|path| !is_end_of(path.pair(), id));
     }
 
-    pub fn dropped(&self) -> u64 {
+    pub(crate) fn dropped(&self) -> u64 {
         self.evidence.dropped + self.dropped_link_faults
     }
 
@@ -137,15 +137,15 @@ impl Estimates {
 
     /// Whether no part is suspect or gray.
     #[inline]
-    pub fn is_all_clear(&self) -> bool {
+    pub(crate) fn is_all_clear(&self) -> bool {
         self.evidence.suspects.is_empty() && self.link_faults.is_empty()
     }
 
-    pub fn suspects(&self) -> &BTreeMap<Part, Suspect> {
+    pub(crate) fn suspects(&self) -> &BTreeMap<Part, Suspect> {
         &self.evidence.suspects
     }
 
-    pub fn link_faults(&self) -> &BTreeMap<Pair, LinkFault> {
+    pub(crate) fn link_faults(&self) -> &BTreeMap<Pair, LinkFault> {
         &self.link_faults
     }
 
@@ -154,7 +154,7 @@ impl Estimates {
         gray.map(|(part, suspect)| (*part, suspect))
     }
 
-    pub fn has_gray(&self) -> bool {
+    pub(crate) fn has_gray(&self) -> bool {
         !self.link_faults.is_empty() || self.gray_parts().next().is_some()
     }
 
@@ -251,11 +251,11 @@ impl Estimates {
         self.evidence.rank_outlook(Part::Engine(side, end.engine), Part::Nic(side, end.endpoint()), since)
     }
 
-    pub fn worst(&self, path: Path) -> Option<Exposure<'_>> {
+    pub(crate) fn worst(&self, path: Path) -> Option<Exposure<'_>> {
         self.exposures(path).max_by(|a, b| a.condition.cmp(&b.condition).then(a.weight.total_cmp(&b.weight)))
     }
 
-    pub fn condition(&self, path: Path) -> PathCondition {
+    pub(crate) fn condition(&self, path: Path) -> PathCondition {
         if self.link_faults.contains_key(&path.pair()) {
             return PathCondition::Gray;
         }
@@ -263,7 +263,7 @@ impl Estimates {
     }
 
     /// Whether the path is gray, or the last transfer of a suspect on it was late on this very path.
-    pub fn is_late(&self, path: Path) -> bool {
+    pub(crate) fn is_late(&self, path: Path) -> bool {
         self.condition(path) == PathCondition::Gray
             || self.exposures(path).any(|it| it.is_acute && it.suspect.paths.last() == Some(&path))
     }

@@ -9,7 +9,7 @@ use super::part::{End, Part, Path, Side};
 
 impl Suspect {
     /// Applies `of` to the path of each confirmed late transfer, and returns the result if it is the same for all.
-    pub fn common<T: PartialEq>(&self, of: impl Fn(&Path) -> T) -> Option<T> {
+    pub(crate) fn common<T: PartialEq>(&self, of: impl Fn(&Path) -> T) -> Option<T> {
         self.confirmed_paths.first().map(&of).filter(|first| self.confirmed_paths.iter().all(|path| of(path) == *first))
     }
 

@@ -10,7 +10,7 @@ use super::part::Path;
 use super::scales::{HANGS_AFTER_MS, LARGE_TOKENS};
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct Observation {
+pub(crate) struct Observation {
     pub transfer: TransferId,
     pub path: Path,
     pub began: Mono,
@@ -19,14 +19,14 @@ pub struct Observation {
 
 /// Identifies a transfer uniquely across all gateways, so that no transfer is counted twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TransferId {
+pub(crate) struct TransferId {
     pub gateway: u64,
     pub number: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Outcome {
+pub(crate) enum Outcome {
     Timely {
         tokens: u64,
     },
@@ -43,7 +43,7 @@ pub enum Outcome {
 /// prompt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Reference {
+pub(crate) enum Reference {
     Past,
     Peers,
     Compute,
@@ -55,7 +55,7 @@ pub enum Reference {
 /// How a transfer was late.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Symptom {
+pub(crate) enum Symptom {
     /// It has ended late.
     Slow,
     /// It has been in flight for far longer than its limit.
@@ -69,14 +69,14 @@ pub enum Symptom {
 
 /// How far a transfer exceeded its limit. The higher the severity, the less likely it is that noise was the cause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Severity {
+pub(crate) enum Severity {
     Slight,
     Clear,
     Extreme,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Late {
+pub(crate) struct Late {
     pub symptom: Symptom,
     /// The tokens that it had to move.
     pub tokens: u64,
@@ -96,7 +96,7 @@ pub struct Late {
 }
 
 impl Late {
-    pub fn severity(&self) -> Severity {
+    pub(crate) fn severity(&self) -> Severity {
         if self.is_lost() || self.took / 8 >= self.limit {
             Severity::Extreme
         } else if self.took / 2 >= self.limit {
@@ -107,17 +107,17 @@ impl Late {
     }
 
     /// The properties in which a change can immediately change a part's condition.
-    pub fn kind(&self) -> (Symptom, Severity, bool) {
+    pub(crate) fn kind(&self) -> (Symptom, Severity, bool) {
         (self.symptom, self.severity(), self.is_confirmed)
     }
 
     /// Whether the path has carried nothing, as opposed to being slow.
-    pub fn is_lost(&self) -> bool {
+    pub(crate) fn is_lost(&self) -> bool {
         matches!(self.symptom, Symptom::Hanging | Symptom::Failed)
     }
 
     /// How much longer than usual the transfer took. A failure counts as much as a hang, however quickly it happened.
-    pub fn delay(&self) -> Duration {
+    pub(crate) fn delay(&self) -> Duration {
         let least = Duration::from_millis(if self.is_lost() { HANGS_AFTER_MS } else { 0 });
         self.took.saturating_sub(self.usual).max(least)
     }

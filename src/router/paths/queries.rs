@@ -10,7 +10,7 @@ use super::Paths;
 use super::estimates::{Exposure, PathCondition, Suspect};
 use super::part::{End, Pair, Part, Path, Side};
 use super::transfers::{Owner, PairRecord, Resolution, Transfer};
-use crate::engines::{EndpointId, EngineId};
+use crate::engines::{EndpointId, EngineId, Engines};
 
 /// Faults.
 impl Paths {
@@ -104,6 +104,15 @@ impl Paths {
     /// The request's transfer, while it is in flight.
     pub(crate) fn transfer_of(&self, request: u64) -> Option<&Transfer> {
         self.transfers.in_flight(Owner::Request(request))
+    }
+
+    pub(crate) fn transfer_of_test(&self, test: u64) -> Option<&Transfer> {
+        self.transfers.in_flight(Owner::Test(test))
+    }
+
+    /// The send queue that the next transfer over this path must use.
+    pub(crate) fn next_send_queue(&self, engines: &Engines, path: Path) -> Option<u8> {
+        Some(self.transfers.next_slot(engines, &self.estimates, path)?.queue)
     }
 
     /// The hashes of the base models that have had transfers.

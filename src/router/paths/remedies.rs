@@ -55,7 +55,7 @@ enum Permit {
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Remedies {
+pub(crate) struct Remedies {
     traffic: BTreeMap<Part, Traffic>,
     /// Each model's budget, keyed by the hash of the base model.
     budgets: BTreeMap<u64, Budget>,
@@ -66,7 +66,7 @@ pub struct Remedies {
     pub hedges: HedgeBudget,
     #[serde(default)]
     pub classes: ClassesInUse,
-    pub(crate) are_tests_off: bool,
+    pub(super) are_tests_off: bool,
     /// Some part's permit was on offer or taken at the last upkeep. Permits are rare and only the upkeep offers them,
     /// so this flag lets most requests skip the lookup.
     #[serde(default)]
@@ -76,7 +76,7 @@ pub struct Remedies {
 }
 
 impl Remedies {
-    pub fn budget(&self, model: u64) -> Budget {
+    pub(crate) fn budget(&self, model: u64) -> Budget {
         self.budgets.get(&model).copied().unwrap_or_default()
     }
 
@@ -196,11 +196,11 @@ impl Remedies {
     }
 
     /// Whether the part's fault is within the limits of all classes in use.
-    pub fn is_harmless(&self, part: Part, suspect: &Suspect) -> bool {
+    pub(crate) fn is_harmless(&self, part: Part, suspect: &Suspect) -> bool {
         !suspect.harm.is_losing && self.classes.all(|limits| self.tolerates(part, suspect, limits))
     }
 
-    pub fn forget(&mut self, id: EngineId, engines: &Engines) {
+    pub(crate) fn forget(&mut self, id: EngineId, engines: &Engines) {
         let has_engine = |model: &u64| engines.iter().any(|engine| engine.model_key() == *model);
         self.tested_at.retain(|pair, _| !is_end_of(*pair, id));
         self.budgets.retain(|model, _| has_engine(model));

@@ -80,7 +80,7 @@ pub(crate) enum TransferOutput {
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Transfers {
+pub(crate) struct Transfers {
     /// The number of transfers since startup.
     count: u64,
     in_flight: BTreeMap<Owner, Transfer>,
@@ -113,11 +113,11 @@ impl Transfers {
     }
 
     /// Whether the gateway has timed any transfer.
-    pub fn is_timing(&self) -> bool {
+    pub(crate) fn is_timing(&self) -> bool {
         !self.pairs.is_empty()
     }
 
-    pub fn in_flight(&self, owner: Owner) -> Option<&Transfer> {
+    pub(crate) fn in_flight(&self, owner: Owner) -> Option<&Transfer> {
         self.in_flight.get(&owner)
     }
 
@@ -143,7 +143,7 @@ impl Transfers {
     }
 
     /// Whether an inquiry, or the result of a test, waits for this engine's counters.
-    pub fn needs_poll(&self, now: Mono, engine: EngineId) -> bool {
+    pub(crate) fn needs_poll(&self, now: Mono, engine: EngineId) -> bool {
         let mut unsettled = self.unsettled.get(&engine).into_iter().flatten();
         self.inquiries.awaits_poll(engine) || unsettled.any(|it| it.is_test() && self.may_have_failed(now, it.decode))
     }
@@ -163,11 +163,11 @@ impl Transfers {
         self.untimed.remove(&Owner::Request(request));
     }
 
-    pub fn pair(&self, pair: Pair) -> Option<&PairRecord> {
+    pub(crate) fn pair(&self, pair: Pair) -> Option<&PairRecord> {
         self.pairs.get(&pair)
     }
 
-    pub fn pairs(&self) -> impl Iterator<Item = (&Pair, &PairRecord)> {
+    pub(crate) fn pairs(&self) -> impl Iterator<Item = (&Pair, &PairRecord)> {
         self.pairs.iter()
     }
 

@@ -10,7 +10,7 @@ use seam_types::model::NodeName;
 
 use crate::engines::{EndpointId, EngineId};
 use crate::fleet::Fleet;
-use crate::paths::{End, Part, Path, PathCondition, Paths, Reference, Side, Suspect, Symptom};
+use crate::paths::{End, Part, Path, Paths, Reference, Side, Suspect, Symptom};
 
 /// If a model has at least this many gray pairs, they are merged into one finding.
 const MANY_PAIRS: usize = 3;

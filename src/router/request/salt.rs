@@ -31,25 +31,25 @@ impl ClientSalt {
     }
 
     /// An id for a stored response, which is valid only for this client. `nonce` must be unique.
-    pub(crate) fn signed_id(&self, nonce: u64) -> String {
+    pub fn signed_id(&self, nonce: u64) -> String {
         let start = format!("{SIGNED_ID_PREFIX}{nonce:016x}");
         format!("{start}{}", self.signature(&start))
     }
 
     /// Whether an id has the form of a [`signed_id`](Self::signed_id) of any client.
-    pub(crate) fn is_signed_id(id: &str) -> bool {
+    pub fn is_signed_id(id: &str) -> bool {
         id.starts_with(SIGNED_ID_PREFIX)
     }
 
     /// Whether an id is a [`signed_id`](Self::signed_id) of this client. The comparison need not take constant time,
     /// because a client could learn only its own signatures from it.
-    pub(crate) fn has_signed(&self, id: &str) -> bool {
+    pub fn has_signed(&self, id: &str) -> bool {
         let parts = id.split_at_checked(id.len().saturating_sub(2 * SALT_BYTES));
         Self::is_signed_id(id) && parts.is_some_and(|(start, signature)| self.signature(start) == signature)
     }
 
     /// The key under which the router remembers this client's response. It differs for each client.
-    pub(crate) fn response_key(&self, id: &[u8]) -> u64 {
+    pub fn response_key(&self, id: &[u8]) -> u64 {
         key_of(hmac::sign(&self.0, id).as_ref())
     }
 

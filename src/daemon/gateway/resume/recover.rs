@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use seam_config::{GatewayConfig, GatewayOptions};
-use seam_router::{Attempt, Cause, Cut, Mismatch, MoveCause, Verdict};
+use seam_config::GatewayConfig;
+use seam_router::{Cause, Cut, Mismatch, MoveCause, Verdict};
 use tokio::time::{Instant, sleep};
 
 use super::super::accounting::Ending;

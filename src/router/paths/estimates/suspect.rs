@@ -18,7 +18,7 @@ pub enum PathCondition {
 
 /// A part that is suspect or gray.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Suspect {
+pub(crate) struct Suspect {
     pub condition: PathCondition,
     pub(crate) probability: f64,
     pub(crate) harm: Harm,
@@ -69,7 +69,7 @@ impl Suspect {
 
     /// The health to report for the part. It is degraded if and only if `condition` is gray. A mere suspicion raises
     /// the score, but keeps it within the healthy range.
-    pub fn health(&self, condition: PathCondition) -> PathHealth {
+    pub(crate) fn health(&self, condition: PathCondition) -> PathHealth {
         let round = |value: f64| (value.min(1.0) * 100.0).round() / 100.0;
         if condition != PathCondition::Gray {
             return self.harm.health(round(BAD_ABOVE * self.probability * self.harm.gfs()));

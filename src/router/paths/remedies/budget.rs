@@ -44,7 +44,7 @@ pub enum TestReason {
 }
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub struct Budget {
+pub(crate) struct Budget {
     /// An exponentially decaying sum of the tokens in client handovers.
     recent_tokens: f64,
     /// The debts for the three test reasons, in tokens.

@@ -9,12 +9,12 @@ use crate::paths::scales::{MAX_BESIDE, MEMORY};
 
 /// Each distinct set of limits, with the time of its latest request.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct ClassesInUse(Vec<(Limits, Mono)>);
+pub(crate) struct ClassesInUse(Vec<(Limits, Mono)>);
 
 impl ClassesInUse {
     /// Records a request with these limits. If the list is full, new limits are recorded as the tightest possible ones,
     /// so that no alert is missed.
-    pub fn record(&mut self, now: Mono, limits: Limits) {
+    pub(crate) fn record(&mut self, now: Mono, limits: Limits) {
         let is_known = |limits: Limits| self.0.iter().position(|(known, _)| *known == limits);
         let limits = if self.0.len() >= MAX_BESIDE && is_known(limits).is_none() { Limits::TIGHTEST } else { limits };
         match is_known(limits).and_then(|at| self.0.get_mut(at)) {
@@ -25,12 +25,12 @@ impl ClassesInUse {
 
     /// Forgets the classes that have been unused for long while others were in use. An idle fleet keeps its last
     /// classes, so that a harmless fault does not begin to alert when the traffic stops.
-    pub fn expire(&mut self) {
+    pub(crate) fn expire(&mut self) {
         let Some(last_at) = self.0.iter().map(|(_, used_at)| *used_at).max() else { return };
         self.0.retain(|(_, used_at)| last_at.since(*used_at) < MEMORY);
     }
 
-    pub fn contains(&self, limits: Limits) -> bool {
+    pub(crate) fn contains(&self, limits: Limits) -> bool {
         self.0.iter().any(|(known, _)| *known == limits)
     }
 

@@ -16,7 +16,7 @@ const OF_SUSPECT: Rate = Rate { handovers: 125, burst: 5 };
 const OF_GRAY: Rate = Rate { handovers: 10, burst: 50 };
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub struct HedgeBudget {
+pub(crate) struct HedgeBudget {
     /// The debt of the budget for paths that are not gray. Like the debt for gray paths, it is the number of handovers
     /// that must begin before the budget is full again.
     suspect_debt: u32,
@@ -26,7 +26,7 @@ pub struct HedgeBudget {
 }
 
 impl HedgeBudget {
-    pub fn allows(&self, condition: PathCondition) -> bool {
+    pub(crate) fn allows(&self, condition: PathCondition) -> bool {
         let (debt, rate) =
             if condition == PathCondition::Gray { (self.gray_debt, OF_GRAY) } else { (self.suspect_debt, OF_SUSPECT) };
         debt <= (rate.burst - 1) * rate.handovers

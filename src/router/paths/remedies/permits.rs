@@ -21,7 +21,7 @@ const TOLERANT_AFTER: Duration = Duration::from_secs(10);
 
 impl Remedies {
     /// Whether a request holds the part's permit, or could take it.
-    pub fn permits(&self, part: Part, suspect: &Suspect, Needs { limits, permit }: Needs) -> bool {
+    pub(crate) fn permits(&self, part: Part, suspect: &Suspect, Needs { limits, permit }: Needs) -> bool {
         if !self.has_permits {
             return false;
         }

@@ -14,7 +14,7 @@ use crate::paths::scales::{LARGE_TOKENS, MAX_PAIRS};
 
 impl Transfers {
     /// Checks a transfer in flight, and reports it if it has become late or its delay has grown.
-    pub fn review(&mut self, cx: Context<'_>, owner: Owner) {
+    pub(crate) fn review(&mut self, cx: Context<'_>, owner: Owner) {
         let Some(mut transfer) = self.in_flight.get(&owner).filter(|it| is_overdue(it, cx.now)).cloned() else {
             return;
         };
@@ -38,7 +38,7 @@ impl Transfers {
         }
     }
 
-    pub fn end(&mut self, cx: Context<'_>, estimates: &Estimates, owner: Owner, ending: Ending) {
+    pub(crate) fn end(&mut self, cx: Context<'_>, estimates: &Estimates, owner: Owner, ending: Ending) {
         let Some(mut transfer) = self.in_flight.remove(&owner) else { return };
         transfer.state = TransferState::Ended(cx.now, ending);
         self.outputs.push(TransferOutput::Ended { path: transfer.path, tokens: transfer.new_tokens });

@@ -31,7 +31,7 @@ impl Transfers {
 
     /// Records that the gateway's process has just resumed after a pause, and withdraws the late observations that the
     /// pause explains.
-    pub fn record_pause(&mut self, cx: Context<'_>, estimates: &Estimates, pause: Duration) {
+    pub(crate) fn record_pause(&mut self, cx: Context<'_>, estimates: &Estimates, pause: Duration) {
         // Cap each pause, because a single long one (a suspended machine, for example) does not mean a lasting CPU
         // shortage.
         self.paused_s += pause.as_secs_f64().min(RATE_WINDOW_S / 5.0);

@@ -136,7 +136,7 @@ impl Transfers {
         self.dropped += u64::from(!self.groups.open(rank, group));
     }
 
-    pub fn record_check(&mut self, now: Mono, path: Path) {
+    pub(crate) fn record_check(&mut self, now: Mono, path: Path) {
         self.ranks.entry(path.to.endpoint()).or_default().last_check = Some((now, path));
     }
 

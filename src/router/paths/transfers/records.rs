@@ -18,7 +18,7 @@ const CONNECTED_FOR: Duration = Duration::from_secs(3_600);
 /// The state of the connection between two ranks. They perform a handshake before their first transfer, which can take
 /// several seconds.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub enum Connection {
+pub(crate) enum Connection {
     /// A handshake is in progress. It excuses delays only up to `until`.
     Pending {
         until: Mono,
@@ -29,7 +29,7 @@ pub enum Connection {
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct PairRecord {
+pub(crate) struct PairRecord {
     /// The hash of the model that the samples belong to. They do not apply to another model, whose KV caches have a
     /// different size.
     pub(super) model: u64,
@@ -47,7 +47,7 @@ pub struct PairRecord {
 }
 
 impl PairRecord {
-    pub fn connection(&self, now: Mono, path: Path) -> Option<Connection> {
+    pub(crate) fn connection(&self, now: Mono, path: Path) -> Option<Connection> {
         let connection = *self.connections.get(&(path.from.rank, path.to.rank))?;
         let (Connection::Pending { until: at } | Connection::Made { used_at: at }) = connection;
         if now.since(at) < CONNECTED_FOR { Some(connection) } else { None }

@@ -82,7 +82,7 @@ impl Transfer {
         self.slot.is_some_and(|slot| slot.is_blocked)
     }
 
-    pub fn send_queue(&self) -> Option<u8> {
+    pub(crate) fn send_queue(&self) -> Option<u8> {
         self.slot.map(|slot| slot.queue)
     }
 

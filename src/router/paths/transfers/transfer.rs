@@ -15,7 +15,7 @@ use crate::paths::scales::{HANGS_AFTER_MS, RECENT_MS};
 
 /// What a transfer belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Owner {
+pub(crate) enum Owner {
     /// A leg that has outlived its attempt. These sort first, because they are the oldest.
     Abandoned(u64),
     Request(u64),
@@ -36,7 +36,7 @@ pub(super) enum Signal {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Ending {
+pub(crate) enum Ending {
     /// The KV cache has arrived, or the decode engine has computed the prompt itself.
     Arrived,
     /// A leg has ended with an error.
@@ -52,7 +52,7 @@ pub(super) enum TransferState {
 
 /// What the estimates have been told about a transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Reported {
+pub(crate) enum Reported {
     Nothing,
     Timely,
     Late(Late),
@@ -62,7 +62,7 @@ pub enum Reported {
 
 /// The extra time that a transfer is allowed because its two ranks may not be connected yet.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct Handshake {
+pub(crate) struct Handshake {
     /// The number of handshakes to wait for: that of these two ranks, and those queued ahead of it.
     pub(super) count: u64,
     /// The time that the transfer has waited for handshakes that have since completed, in milliseconds.
@@ -125,7 +125,7 @@ pub(super) struct EngineReport {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Transfer {
+pub(crate) struct Transfer {
     pub(super) id: TransferId,
     pub(super) owner: Owner,
     pub path: Path,
@@ -174,7 +174,7 @@ impl Transfer {
     }
 
     /// Whether the gateway can time this transfer with its own clock.
-    pub fn is_timed(&self) -> bool {
+    pub(crate) fn is_timed(&self) -> bool {
         matches!(self.signal, Signal::FirstToken | Signal::PrefillEnd)
     }
 
@@ -187,7 +187,7 @@ impl Transfer {
     }
 
     /// The figures that were reported to the estimates, if the transfer is currently reported as late.
-    pub fn late(&self) -> Option<Late> {
+    pub(crate) fn late(&self) -> Option<Late> {
         if let Reported::Late(late) = self.reported { Some(late) } else { None }
     }
 
@@ -201,7 +201,7 @@ impl Transfer {
         Size { tokens: self.new_tokens, ..self.size }
     }
 
-    pub fn elapsed_ms(&self, now: Mono) -> u64 {
+    pub(crate) fn elapsed_ms(&self, now: Mono) -> u64 {
         self.ended_at().unwrap_or(now).ms_since(self.since)
     }
 
@@ -244,11 +244,11 @@ impl Transfer {
     }
 
     /// Whether its delay so far is short enough for a busy engine to have caused it.
-    pub fn is_brief(&self, now: Mono) -> bool {
+    pub(crate) fn is_brief(&self, now: Mono) -> bool {
         self.is_timed() && self.elapsed_ms(now) < self.widest_limit_ms()
     }
 
-    pub fn due(&self) -> Mono {
+    pub(crate) fn due(&self) -> Mono {
         self.since.plus_ms(self.limit_ms()).plus_ms(self.handshake_ms())
     }
 

@@ -82,7 +82,7 @@ impl Transfers {
     }
 
     /// The hashes of the base models that have had transfers.
-    pub fn models(&self) -> impl Iterator<Item = u64> {
+    pub(crate) fn models(&self) -> impl Iterator<Item = u64> {
         self.models.keys().copied()
     }
 
@@ -145,7 +145,7 @@ impl Transfers {
     }
 
     /// Runs the periodic upkeep. `seconds` is the time since the last run.
-    pub fn refresh(&mut self, cx: Context<'_>, estimates: &Estimates, seconds: f64) {
+    pub(crate) fn refresh(&mut self, cx: Context<'_>, estimates: &Estimates, seconds: f64) {
         let now = cx.now;
         self.review_all(cx);
         self.fade_pauses(seconds);
@@ -190,7 +190,7 @@ impl Transfers {
 
     /// Handles an engine's restart. The engine's pairs lose their baselines, because its settings may have changed. The
     /// exception is a pair whose last transfer was late, which keeps its baseline.
-    pub fn record_restart(&mut self, estimates: &Estimates, id: EngineId) {
+    pub(crate) fn record_restart(&mut self, estimates: &Estimates, id: EngineId) {
         for (pair, record) in self.pairs.iter_mut().filter(|(pair, _)| is_end_of(**pair, id)) {
             if record.timely_at >= estimates.last_late(*pair) {
                 record.samples = Samples::default();
@@ -200,7 +200,7 @@ impl Transfers {
         self.forget_connections(id);
     }
 
-    pub fn forget(&mut self, id: EngineId, engines: &Engines) {
+    pub(crate) fn forget(&mut self, id: EngineId, engines: &Engines) {
         self.pairs.retain(|pair, _| !is_end_of(*pair, id));
         self.distant.retain(|pair, _| !is_end_of(*pair, id));
         self.in_flight.retain(|_, transfer| !is_end_of(transfer.path.pair(), id));

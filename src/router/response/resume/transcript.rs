@@ -7,6 +7,7 @@ mod relay;
 use std::borrow::Cow;
 
 use bytes::Bytes;
+use seam_types::sse;
 use serde_json::json;
 
 use super::cut::{Cut, Tail};

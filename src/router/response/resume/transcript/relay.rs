@@ -47,7 +47,7 @@ impl Transcript {
 
     /// Appends all that is held back to `out`. The stream cannot be resumed afterwards, and `why` is recorded as the
     /// reason.
-    pub(crate) fn overflow(&mut self, why: &'static str, out: &mut Vec<u8>) {
+    pub fn overflow(&mut self, why: &'static str, out: &mut Vec<u8>) {
         self.give_up(why);
         if let Some(held) = self.held.take() {
             out.extend(held.events);
@@ -110,7 +110,7 @@ impl Transcript {
 
     /// Passes the events held by [`Interruption::Aborted`] on to the client. Call this if the aborted stream could not
     /// be resumed.
-    pub(crate) fn relay_abort(&mut self, events: &[u8], out: &mut Vec<u8>) -> Result<(), Interruption> {
+    pub fn relay_abort(&mut self, events: &[u8], out: &mut Vec<u8>) -> Result<(), Interruption> {
         self.give_up("the engine has aborted it");
         self.passes_abort = true;
         self.relay_events(events, out)
