@@ -250,6 +250,17 @@ impl Gateway {
     }
 
     /// The placement query in a request's current step.
+    /// The cost on each available host of the request's query, in milliseconds, if its path is admissible.
+    fn offered_costs(&self, request: u64) -> Vec<(NodeName, u32)> {
+        let mut costs = Vec::new();
+        for (host, estimate) in &self.query(request).unwrap().estimates {
+            if estimate.unavailable.is_none() {
+                costs.push((host.clone(), estimate.cost_ms.unwrap()));
+            }
+        }
+        costs
+    }
+
     fn query(&self, request: u64) -> Option<&PlacementQuery> {
         match self.step(request) {
             Step::Place { query, .. } => Some(query),

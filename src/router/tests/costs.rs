@@ -166,10 +166,10 @@ fn a_decode_leg_goes_where_less_has_to_be_transferred() {
 fn a_placement_query_has_the_cost_of_each_decode_host() {
     let mut gateway = mesh();
     let first = gateway.begin(&runs(&[('a', 10_000)]), "prefill p0");
-    assert_eq!(gateway.query(first).unwrap().costs, [(name("d0"), 60), (name("d1"), 60)]);
+    assert_eq!(gateway.offered_costs(first), [(name("d0"), 60), (name("d1"), 60)]);
     gateway.next(first, prefilled_for("d1"));
     let second = gateway.begin(&runs(&[('a', 10_000)]), "prefill p0");
-    assert_eq!(gateway.query(second).unwrap().costs, [(name("d0"), 60), (name("d1"), 90)], "its context counts");
+    assert_eq!(gateway.offered_costs(second), [(name("d0"), 60), (name("d1"), 90)], "its context counts");
 }
 
 #[test]

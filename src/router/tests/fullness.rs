@@ -221,7 +221,7 @@ fn a_burst_through_an_agent_sees_the_requests_that_are_being_placed() {
         Gateway::with_agents([("p0", prefill()), ("d0", unlimited(decode())), ("d1", unlimited(decode()))]);
     let cheapest = ('a'..='f').map(|letter| {
         let request = gateway.begin(&long(letter), "prefill p0");
-        gateway.query(request).unwrap().costs.iter().min_by_key(|(_, ms)| *ms).unwrap().0.to_string()
+        gateway.offered_costs(request).iter().min_by_key(|(_, ms)| *ms).unwrap().0.to_string()
     });
     assert_eq!(Vec::from_iter(cheapest), ["d0", "d1", "d0", "d1", "d0", "d1"]);
 }

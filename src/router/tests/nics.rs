@@ -44,7 +44,7 @@ fn an_agent_is_told_the_cost_of_a_faulty_nic_while_it_lasts() {
     let costs = |gateway: &Gateway| {
         let mut gateway = gateway.clone();
         let request = gateway.begin(&long('a'), "prefill p0");
-        Vec::from_iter(gateway.query(request).unwrap().costs.iter().map(|(_, ms)| *ms))
+        Vec::from_iter(gateway.offered_costs(request).iter().map(|(_, ms)| *ms))
     };
     let healthy = costs(&gateway);
     set_fault(&mut gateway, "d0", &[0], false);

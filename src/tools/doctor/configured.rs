@@ -344,7 +344,8 @@ mod tests {
     fn client_keys_are_checked_if_configured() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("clients");
-        let with = GatewayConfig { token_file: Some(path.clone()), ..GatewayConfig::default() };
+        let mut with = GatewayConfig::default();
+        with.token_file = Some(path.clone());
         assert_eq!(clients(&with).unwrap().verdict, Verdict::Fail);
         fs::write(&path, "ann 0123456789abcdef").unwrap();
         assert_eq!(clients(&with).unwrap().verdict, Verdict::Ok);

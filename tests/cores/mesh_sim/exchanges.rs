@@ -9,7 +9,8 @@ use super::net::{CLUSTER, Net, SECOND, WALL0, name};
 
 #[test]
 fn a_host_record_reaches_every_member() {
-    let mut net = Net::of_which_started(6, 6, 3);
+    let mut net = Net::of(6, 3);
+    net.run_until(5 * SECOND, |net| net.converged()).unwrap();
     let record = HostRecord { build: "a build".to_owned(), ..HostRecord::default() };
     net.give(0, Input::PublishHost(record.clone()));
     net.run_until(5 * SECOND, |net| net.nodes[1..].iter().all(|node| node.hosts.get(&name(0)) == Some(&record)))

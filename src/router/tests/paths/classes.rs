@@ -142,7 +142,7 @@ fn an_agent_is_not_offered_a_gray_pair_and_is_overruled_if_its_choice_has_turned
         five_engines().into_iter().for_each(|(engine, status)| gateway.report(engine, status));
         gateway.change("p1", |status| status.draining = true);
         let request = gateway.begin(&long('a'), "prefill p0");
-        let offered = gateway.query(request).unwrap().costs.iter().any(|(host, _)| *host == name("d0"));
+        let offered = gateway.query(request).unwrap().cheapest == Some(name("d0"));
         early.push((offered, gateway.next(request, prefilled_for("d0")) == "decode d0 from p0"));
     }
     assert_eq!(early, [(true, true), (false, false)]);
