@@ -9,7 +9,6 @@ use std::ops::Not;
 use std::sync::Arc;
 use std::time::Duration;
 
-use seam_cores::policy::Costs;
 use seam_cores::policy::forecast::Forecast;
 use seam_cores::policy::objections::Objection;
 use seam_cores::policy::record::DecisionRecord;
@@ -149,9 +148,6 @@ pub(crate) struct RouteRpc {
     /// Include the full decision record in the response.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub(crate) with_record: bool,
-    /// The cost of the request on each decode host. It is not sent: the agent derives it from `forecast`.
-    #[serde(skip)]
-    pub(crate) costs: Costs,
     /// The gateway's forecast for the request. An agent with the profile `mesh` uses it instead of `exclude`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) forecast: Option<Forecast>,

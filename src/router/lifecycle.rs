@@ -22,4 +22,4 @@ pub(crate) use state::RequestState;
 pub use state::{Move, MoveCause, Progress, Remedy, Verdict};
 pub use step::{NoPlacement, Placement, Step, StepResult, Trace};
 #[cfg(test)]
-pub use streams::Trouble;
+pub(crate) use streams::Trouble;

@@ -249,7 +249,6 @@ impl Gateway {
         }
     }
 
-    /// The placement query in a request's current step.
     /// The cost on each available host of the request's query, in milliseconds, if its path is admissible.
     fn offered_costs(&self, request: u64) -> Vec<(NodeName, u32)> {
         let mut costs = Vec::new();
@@ -261,6 +260,7 @@ impl Gateway {
         costs
     }
 
+    /// The placement query in a request's current step.
     fn query(&self, request: u64) -> Option<&PlacementQuery> {
         match self.step(request) {
             Step::Place { query, .. } => Some(query),

@@ -454,7 +454,8 @@ fn response_types_match_the_openapi_document() {
             "Status",
             round_trip::<api::Status>(json!({"node": "p0", "cluster": "c", "generation": 1, "roles": ["decode"],
             "pool": "a", "version": "0", "profile": "reference", "mover": "seam", "config_hash": "0",
-            "uptime_ms": 1, "draining": false, "ready": true, "mesh_addr": "x", "arena": ["/x", 1],
+            "uptime_ms": 1, "draining": false, "ready": true, "gateway_unready": "drained",
+            "mesh_addr": "x", "arena": ["/x", 1],
             "members_alive": 1, "paths": [["healthy", 1]], "decisions": 1, "leases_granted": 1, "leases_held": 1})),
         ),
         (

@@ -335,7 +335,6 @@ impl Proxy {
             traceparent: self.caller.traceparent(),
             in_any_case: true,
             with_record: false,
-            costs: Default::default(),
             forecast: Some(Forecast { workload, transfer_sla_ms: limits.transfer_sla_ms, hosts: query.estimates }),
         };
         Some(self.gateway.leases.place(host, rpc))

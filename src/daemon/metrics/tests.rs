@@ -115,7 +115,7 @@ fn the_table_names_each_metric_once_and_every_histogram_has_rising_buckets() {
 
 #[test]
 fn the_documentation_lists_every_metric_with_its_labels() {
-    let text = std::fs::read_to_string("docs/reference/metrics.md").unwrap();
+    let text = std::fs::read_to_string("../../docs/reference/metrics.md").unwrap();
     let rows: Vec<_> = text.lines().filter(|line| line.starts_with("| `seam_")).map(str::to_owned).collect();
     let expected: Vec<_> = DEFINITIONS
         .iter()

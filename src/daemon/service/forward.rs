@@ -171,7 +171,6 @@ fn route_rpc(request: &RouteRequest, request_id: RequestId, traceparent: Option<
         traceparent,
         in_any_case: false,
         with_record: true,
-        costs: Costs::default(),
         forecast: None,
     }
 }

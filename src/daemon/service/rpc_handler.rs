@@ -165,16 +165,14 @@ async fn stream_engine_reports(parts: &Parts, responses: mpsc::Sender<Vec<u8>>) 
     }
 }
 
-/// Derives the RPC's costs from the gateway's forecast, or drops an invalid forecast. The forecast has the gateway's
-/// definition of the request's class. If an order sets the mode of that class, the order's mode replaces the one in
-/// that definition.
+/// Drops an invalid forecast. The forecast has the gateway's definition of the request's class. If an order sets the
+/// mode of that class, the order's mode replaces the one in that definition.
 fn with_forecast(inner: &ServiceInner, mut rpc: RouteRpc) -> RouteRpc {
     if let Some(mut forecast) = rpc.forecast.take().filter(Forecast::is_valid) {
         let now = inner.cores.clock.now().mono;
         if let Some(mode) = inner.parts.console.orders.book().mode(now, &inner.node, &rpc.workload) {
             Arc::make_mut(&mut forecast.workload).mode = mode;
         }
-        rpc.costs = forecast.costs();
         rpc.forecast = Some(forecast);
     }
     rpc
@@ -182,8 +180,8 @@ fn with_forecast(inner: &ServiceInner, mut rpc: RouteRpc) -> RouteRpc {
 
 async fn route(service: &Service, cores: &Cores, rpc: RouteRpc) -> RouteResponse {
     let with_record = rpc.with_record;
-    let costs = rpc.costs.clone();
-    match decide(service, rpc).await {
+    let costs = rpc.forecast.as_ref().map(Forecast::costs).unwrap_or_default();
+    match decide(service, rpc, costs.clone()).await {
         Ok(record) => RouteResponse {
             decision: Some(record.id.clone()),
             outcome: Some(record.outcome),
@@ -220,8 +218,8 @@ async fn explain_choice(
     cores.policy.get()?.read(move |policy, _| objections(policy, &record, costs.as_slice())).await.ok()?
 }
 
-async fn decide(service: &Service, rpc: RouteRpc) -> Result<Arc<DecisionRecord>, ServiceError> {
-    let RouteRpc { traceparent, in_any_case, costs, forecast, .. } = rpc;
+async fn decide(service: &Service, rpc: RouteRpc, costs: Costs) -> Result<Arc<DecisionRecord>, ServiceError> {
+    let RouteRpc { traceparent, in_any_case, forecast, .. } = rpc;
     let request = RouteRequest {
         workload: rpc.workload,
         kv_bytes: rpc.kv_bytes,

@@ -102,7 +102,7 @@ fn the_process_that_a_panicked_core_ends() {
 #[test]
 fn core_panic_exits_with_70_and_is_the_last_journal_entry() {
     let dir = tempfile::tempdir().unwrap();
-    let child = "agent::supervisor::tests::the_process_that_a_panicked_core_ends";
+    let child = "supervisor::tests::the_process_that_a_panicked_core_ends";
     let output = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", child, "--ignored", "--nocapture"])
         .env(JOURNAL, dir.path())

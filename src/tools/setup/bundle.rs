@@ -71,7 +71,7 @@ mod tests {
     #[test]
     fn the_k8s_bundle_has_every_file_and_its_text_suits_kubectl() {
         let mut there: Vec<_> =
-            std::fs::read_dir("configs/k8s").unwrap().map(|file| file.unwrap().file_name()).collect();
+            std::fs::read_dir("../../configs/k8s").unwrap().map(|file| file.unwrap().file_name()).collect();
         let mut bundled: Vec<_> = Bundle::K8s.files().iter().map(|(name, _)| *name).collect();
         there.sort();
         bundled.sort_unstable();

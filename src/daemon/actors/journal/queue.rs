@@ -51,8 +51,7 @@ pub(super) enum Message {
 pub(super) trait RecordedStep: Send {
     fn part(&self) -> Part;
     fn now(&self) -> Now;
-    /// Builds the journal entry. Also returns the per-host costs that a gateway sent with the input, which are stored
-    /// next to the entry. The contents of `scratch` are overwritten.
+    /// Builds the journal entry. The contents of `scratch` are overwritten.
     fn entry(self: Box<Self>, scratch: &mut Vec<u8>) -> Entry;
 }
 

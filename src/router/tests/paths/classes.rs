@@ -131,7 +131,7 @@ fn explain_names_the_avoided_path_with_its_figures() {
 }
 
 #[test]
-fn an_agent_is_not_offered_a_gray_pair_and_is_overruled_if_its_choice_has_turned_gray() {
+fn a_gray_pair_is_not_the_cheapest_offer_and_an_agent_is_overruled_if_its_choice_has_turned_gray() {
     let mut lab = Lab::warm(by_cost());
     let mut early = Vec::new();
     for is_gray in [false, true] {
