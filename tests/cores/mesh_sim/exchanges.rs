@@ -11,7 +11,7 @@ use super::net::{CLUSTER, Net, SECOND, WALL0, name};
 fn a_host_record_reaches_every_member() {
     let mut net = Net::of(6, 3);
     net.run_until(5 * SECOND, |net| net.converged()).unwrap();
-    let record = HostRecord { build: "a build".to_owned(), ..HostRecord::default() };
+    let record = HostRecord { build: "0.9.0+a69b6ac3f1e2".to_owned(), ..HostRecord::default() };
     net.give(0, Input::PublishHost(record.clone()));
     net.run_until(5 * SECOND, |net| net.nodes[1..].iter().all(|node| node.hosts.get(&name(0)) == Some(&record)))
         .unwrap();
