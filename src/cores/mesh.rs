@@ -44,16 +44,16 @@ pub use records::chunk_paths;
 pub use refusal::Refusal;
 pub use size::{MAX_PACKET, MeshSize};
 pub use wire::{
-    Aged, Envelope, Form, MAX_NAMED_SYNC, MAX_RECORD, MAX_RUMOUR, MAX_SYNC, OriginDigest, RecordKind, SyncAsk,
-    SyncPush, SyncReply, first,
+    Aged, Envelope, Form, MAX_NAMED_SYNC, MAX_RECORD, MAX_SYNC, OriginDigest, RecordKind, SyncAsk, SyncPush, SyncReply,
+    first,
 };
 
 /// Maximum number of nodes whose records are kept.
-pub const MAX_ORIGINS: usize = 1024;
+pub(crate) const MAX_ORIGINS: usize = 1024;
 /// Maximum number of known members, including those that are down.
 pub const MAX_MEMBERS: usize = 4096;
 /// A node may publish at most this many chunks of paths.
-pub const MAX_CHUNKS: usize = 64;
+pub(crate) const MAX_CHUNKS: usize = 64;
 /// How far in the future a generation may lie, in milliseconds (one day). Generations are timestamps, so this tolerates
 /// a clock that is off by hours, such as one set to the wrong time zone. Without the margin, such a node could not
 /// join, and if it were the only seed, it would lock out the other nodes. The limit keeps a forged generation from

@@ -36,7 +36,8 @@ use registry::Registry;
 use totals::Totals;
 use usage::Usage;
 
-pub use definitions::{DEFINITIONS, Definition, Kind};
+pub(crate) use definitions::DEFINITIONS;
+pub use definitions::{Definition, Kind};
 pub use family::{Direction, MoveResult, ProbeResult};
 pub use gauges::PathSeries;
 pub(crate) use lock::LockTimes;
@@ -171,23 +172,23 @@ impl Metrics {
     }
 
     /// Records the policy's time for one decision.
-    pub fn decision_took(&self, elapsed: Duration) {
+    pub(crate) fn decision_took(&self, elapsed: Duration) {
         self.decision_seconds.record(elapsed.as_secs_f64());
     }
 
     /// Records the duration of a route request, including its lease.
-    pub fn route_took(&self, elapsed: Duration) {
+    pub(crate) fn route_took(&self, elapsed: Duration) {
         self.totals.routed(elapsed);
         self.route_seconds.record(elapsed.as_secs_f64());
     }
 
     /// Counts a lease request; `None` means that it was granted.
-    pub fn lease_requested(&self, refusal: Option<LeaseRefusal>) {
+    pub(crate) fn lease_requested(&self, refusal: Option<LeaseRefusal>) {
         self.lease_requests.counter(refusal).increment(1);
     }
 
     /// Records the result and duration of a transfer attempt.
-    pub fn transfer_ended(&self, backend: BackendKind, result: MoveResult, elapsed: Duration) {
+    pub(crate) fn transfer_ended(&self, backend: BackendKind, result: MoveResult, elapsed: Duration) {
         self.transfers.counter(backend, result).increment(1);
         self.transfer_seconds.record(backend, elapsed);
     }
@@ -206,7 +207,7 @@ impl Metrics {
     }
 
     /// Counts the bytes of a bulk probe.
-    pub fn bulk_probed(&self, backend: BackendKind, bytes: u64) {
+    pub(crate) fn bulk_probed(&self, backend: BackendKind, bytes: u64) {
         self.bulk_probe_bytes.counter(backend).increment(bytes);
     }
 
@@ -241,7 +242,7 @@ impl Metrics {
     }
 
     /// Counts bytes and gaps written to the journal.
-    pub fn journal_written(&self, bytes: u64, gaps: u64) {
+    pub(crate) fn journal_written(&self, bytes: u64, gaps: u64) {
         self.journal_bytes.increment(bytes);
         self.journal_gaps.increment(gaps);
     }
@@ -254,20 +255,20 @@ impl Metrics {
     }
 
     /// Counts `count` messages or connections that the mesh rejected for `reason`.
-    pub fn disbelieved(&self, reason: &'static str, count: u64) {
+    pub(crate) fn disbelieved(&self, reason: &'static str, count: u64) {
         let labels = || vec![Label::new("reason", reason)];
         self.labelled_counter(&self.mesh_refused, reason, "seam_mesh_refused_total", labels).increment(count);
     }
 
     /// Counts `count` requests or connections that a rail rejected or aborted for `reason`. Cardinality is bounded by
     /// the configured rails times their backends' reasons.
-    pub fn rail_refused(&self, rail: &RailName, reason: &'static str, count: u64) {
+    pub(crate) fn rail_refused(&self, rail: &RailName, reason: &'static str, count: u64) {
         let labels = vec![Label::new("rail", rail.as_str().to_owned()), Label::new("reason", reason)];
         self.registry.counter("seam_rail_refused_total", labels).increment(count);
     }
 
     /// Counts errors reported by a rail's device.
-    pub fn rail_device_errors(&self, rail: &RailName, counter: &'static str, count: u64) {
+    pub(crate) fn rail_device_errors(&self, rail: &RailName, counter: &'static str, count: u64) {
         let labels = vec![Label::new("rail", rail.as_str().to_owned()), Label::new("counter", counter)];
         self.registry.counter("seam_rail_device_errors_total", labels).increment(count);
     }
@@ -297,7 +298,7 @@ impl Metrics {
     }
 
     /// Removes the series of a path.
-    pub fn path_gone(&self, path: &PathId) {
+    pub(crate) fn path_gone(&self, path: &PathId) {
         self.gauges.path_gone(path);
     }
 
@@ -325,7 +326,7 @@ impl Metrics {
 
     /// Moves recorded durations into their buckets. Call it every few seconds, so that they do not accumulate between
     /// scrapes.
-    pub fn run_upkeep(&self) {
+    pub(crate) fn run_upkeep(&self) {
         self.registry.handle.run_upkeep();
     }
 

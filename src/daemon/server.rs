@@ -96,7 +96,7 @@ impl ApiServer {
     }
 
     /// Replaces the token and the certificate. Open connections keep their certificate.
-    pub fn set_access(&self, access: Access) {
+    pub(crate) fn set_access(&self, access: Access) {
         self.state.set_access(access);
     }
 

@@ -165,7 +165,7 @@ impl Service {
     ///
     /// # Errors
     /// The agent is overloaded or shutting down. An unknown lease is not an error.
-    pub async fn release_lease(&self, lease: LeaseId) -> Result<Done, ServiceError> {
+    pub(crate) async fn release_lease(&self, lease: LeaseId) -> Result<Done, ServiceError> {
         let rpc = Rpc::Release { leases: vec![lease.clone()] };
         match self.inner()?.call_lease_holder(&lease, rpc).await {
             Some(changed) => Ok(released(changed?, &lease)),
@@ -190,7 +190,7 @@ impl Service {
     ///
     /// # Errors
     /// Bad input, the lease is no longer waiting for its transfer, or its host does not respond.
-    pub async fn renew_lease(&self, lease: LeaseId, ttl_ms: Option<u64>) -> Result<Done, ServiceError> {
+    pub(crate) async fn renew_lease(&self, lease: LeaseId, ttl_ms: Option<u64>) -> Result<Done, ServiceError> {
         let inner = self.inner()?;
         let ttl_ms = ttl_ms.unwrap_or(millis(inner.config.borrow().transfer.lease_ttl));
         if !(1..=crate::settings::MAX_LEASE_TTL_MS).contains(&ttl_ms) {
@@ -230,7 +230,7 @@ impl Service {
     ///
     /// # Errors
     /// The agent is overloaded or shutting down. An unknown request is not an error.
-    pub async fn cancel_request(&self, request_id: RequestId) -> Result<Done, ServiceError> {
+    pub(crate) async fn cancel_request(&self, request_id: RequestId) -> Result<Done, ServiceError> {
         match self.inner()?.forward_cancel(&request_id).await {
             Some(changed) => Ok(cancelled(changed?, &request_id)),
             None => self.cancel_here(request_id).await,
@@ -294,7 +294,7 @@ impl Service {
 
     /// This agent's metrics in the Prometheus text format.
     #[must_use]
-    pub fn metrics_text(&self) -> String {
+    pub(crate) fn metrics_text(&self) -> String {
         self.inner().map(|inner| inner.cores.metrics.render()).unwrap_or_default()
     }
 

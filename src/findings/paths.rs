@@ -156,7 +156,7 @@ impl Cell {
 
     /// Whether the pair is degraded and has not been taken out.
     #[must_use]
-    pub fn is_bad(&self) -> bool {
+    pub(crate) fn is_bad(&self) -> bool {
         self.state.is_degraded() && !self.taken_out
     }
 }

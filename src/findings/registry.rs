@@ -58,7 +58,7 @@ impl Book {
 
     /// The timestamp for an order given at `wall_ms`: later than all known orders, despite clock skew.
     #[must_use]
-    pub fn next_given_ms(&self, wall_ms: u64) -> u64 {
+    pub(crate) fn next_given_ms(&self, wall_ms: u64) -> u64 {
         self.0.iter().map(|(known, _)| known.given_ms.saturating_add(1)).fold(wall_ms, u64::max)
     }
 

@@ -35,7 +35,7 @@ use seam_types::model::{Extent, LeaseId, NodeName};
 pub use blocks::{Blocks, Feed};
 
 /// The largest probe, in bytes.
-pub const MAX_PROBE_BYTES: u32 = 16 * 1024 * 1024;
+pub(crate) const MAX_PROBE_BYTES: u32 = 16 * 1024 * 1024;
 
 fn check_probe(payload_bytes: u32) -> Result<(), PathError> {
     match payload_bytes {

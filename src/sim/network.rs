@@ -38,7 +38,7 @@ impl Network {
 
     /// Whether traffic can flow from host `from` to host `to`.
     #[must_use]
-    pub fn connects(&self, from: usize, to: usize) -> bool {
+    pub(crate) fn connects(&self, from: usize, to: usize) -> bool {
         from == to || !self.cut.contains(&(from, to))
     }
 
@@ -58,13 +58,13 @@ impl Network {
 
     /// Whether any edge is cut.
     #[must_use]
-    pub fn any_cut(&self) -> bool {
+    pub(crate) fn any_cut(&self) -> bool {
         !self.cut.is_empty()
     }
 
     /// Whether a host's load records are held back.
     #[must_use]
-    pub fn is_muted(&self, node: usize) -> bool {
+    pub(crate) fn is_muted(&self, node: usize) -> bool {
         self.muted.contains(&node)
     }
 

@@ -28,7 +28,7 @@ pub use delivery::Undelivered;
 pub use events::{Event, Events};
 
 /// Maximum size of a response, in bytes.
-pub const MAX_ANSWER_BYTES: usize = 64 * 1024 * 1024;
+pub(crate) const MAX_ANSWER_BYTES: usize = 64 * 1024 * 1024;
 
 /// The timeout of a call.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);

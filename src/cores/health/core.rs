@@ -19,9 +19,9 @@ use super::{
 
 /// A canary's timeout, as a multiple of its usual time plus the path's latency. This is long enough for a path that is
 /// merely slow, but far shorter than the timeout of a transfer.
-pub const CANARY_SLACK: f64 = 4.0;
+pub(crate) const CANARY_SLACK: f64 = 4.0;
 /// Minimum timeout of a canary, in milliseconds, since it may have to connect first.
-pub const MIN_CANARY_DEADLINE_MS: u64 = 250;
+pub(crate) const MIN_CANARY_DEADLINE_MS: u64 = 250;
 
 /// Turns samples into path states. Its only timers schedule canaries for paths on which transfers failed.
 #[derive(Clone, Debug, Default)]

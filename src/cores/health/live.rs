@@ -42,16 +42,15 @@ use super::validation::ValidSample;
 use super::window::Point;
 use super::{Discard, Handover, Sample, SampleKind, SampleOutcome, Settings, Thresholds, gfs_of_state};
 
-pub use bandwidth::{
-    BANDWIDTH_HYSTERESIS, BULK_FRESH_MS, BULK_SAMPLES, BandwidthTrack, COLLAPSE_MS, LONG_WIRE_MS, MIN_BULK_SAMPLES,
-    MIN_BULK_WIRE_MS, PROOF_SAMPLES, bandwidth_state,
-};
+pub use bandwidth::BandwidthTrack;
+pub(crate) use bandwidth::{BULK_FRESH_MS, LONG_WIRE_MS, MIN_BULK_WIRE_MS, PROOF_SAMPLES, bandwidth_state};
 use baseline::Baseline;
-pub use flaps::{Flaps, MAX_SLOWDOWN};
+pub use flaps::Flaps;
 pub use latency::LatencyTrack;
 pub use noise::Noise;
 pub(crate) use probe_speed::is_far_slower;
-pub use proven::{PROVEN_FOR_MS, Proven};
+pub(crate) use proven::PROVEN_FOR_MS;
+pub use proven::Proven;
 pub(super) use reference::Reference;
 pub use silence::SILENCE_MS;
 pub(crate) use timing::LATENESS_FACTOR;

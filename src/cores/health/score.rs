@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::window::WindowStats;
 
 /// Weight of the extra GFS term for a path that is both slow and lossy.
-pub const LATENCY_DROP_INTERACTION: f64 = 0.15;
+pub(crate) const LATENCY_DROP_INTERACTION: f64 = 0.15;
 
 /// Gray Failure Score in [0, 1]: the weighted sum of latency, jitter and drop rate, each relative to its limit; 0
 /// without samples.

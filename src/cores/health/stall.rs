@@ -9,14 +9,14 @@ use serde::{Deserialize, Serialize};
 use super::Sample;
 
 /// Maximum number of samples considered, over all paths.
-pub const STALL_SAMPLES: usize = 20;
+pub(crate) const STALL_SAMPLES: usize = 20;
 /// Minimum number of samples for the host to count as frozen.
-pub const MIN_STALL_SAMPLES: usize = 3;
+pub(crate) const MIN_STALL_SAMPLES: usize = 3;
 /// Age at which a sample is no longer considered, in milliseconds.
-pub const STALL_WINDOW_MS: u64 = 3_000;
+pub(crate) const STALL_WINDOW_MS: u64 = 3_000;
 
 /// Catching up is assumed to take as long as the stall did, up to this many milliseconds.
-pub const CATCH_UP_MS: f64 = 1_000.0;
+pub(crate) const CATCH_UP_MS: f64 = 1_000.0;
 
 /// The stall detector: records which recent samples were delayed by this host.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

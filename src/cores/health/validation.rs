@@ -4,10 +4,10 @@ use super::window::Point;
 use super::{Discard, Sample, SampleOutcome, Settings};
 
 /// Maximum plausible duration of a sample, in milliseconds (one day). More means a broken clock.
-pub const MAX_ELAPSED_MS: f64 = 86_400_000.0;
+pub(crate) const MAX_ELAPSED_MS: f64 = 86_400_000.0;
 
 /// Minimum wire time for checking a sample's speed, in milliseconds. Below it, measurement noise dominates.
-pub const MIN_WIRE_MS: f64 = 0.1;
+pub(crate) const MIN_WIRE_MS: f64 = 0.1;
 
 /// Maximum bytes that can be queued ahead of a small probe, in the sockets and the NIC. A probe has its own connection,
 /// so it waits for those queues but not for the end of a transfer in flight.

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use serde::{Deserialize, Serialize};
 
 /// Number of samples kept per path.
-pub const WINDOW_SAMPLES: usize = 60;
+pub(crate) const WINDOW_SAMPLES: usize = 60;
 
 // In a window of at most 100 samples, the 99th percentile lies between the two largest values. The code relies on this
 // to avoid sorting.

@@ -386,7 +386,7 @@ impl Links {
     }
 
     /// This host's ports from which most links are bad.
-    pub fn faulty_ports(&self, is_bad: &dyn Fn(&Link) -> bool) -> Vec<&str> {
+    pub(crate) fn faulty_ports(&self, is_bad: &dyn Fn(&Link) -> bool) -> Vec<&str> {
         let mut ports = Vec::from_iter(self.iter().filter(|link| is_bad(link)).map(|link| link.own.name.as_str()));
         ports.sort_unstable();
         ports.dedup();

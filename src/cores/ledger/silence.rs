@@ -70,7 +70,7 @@ impl EngineWord {
 impl Ledger {
     /// Whether a periodically reporting engine has stopped reporting.
     #[must_use]
-    pub fn engine_is_silent(&self) -> bool {
+    pub(crate) fn engine_is_silent(&self) -> bool {
         self.habit.silent
     }
 

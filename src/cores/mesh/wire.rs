@@ -15,7 +15,7 @@ use super::Member;
 
 /// Maximum size of a rumour (a record piggybacked on a packet), in bytes. It fits a packet even with the longest
 /// header.
-pub const MAX_RUMOUR: usize = 800;
+pub(crate) const MAX_RUMOUR: usize = 800;
 /// An exchange's message has at most this many bytes; what does not fit waits for the next one.
 pub const MAX_SYNC: usize = 1024 * 1024;
 

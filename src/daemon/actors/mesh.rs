@@ -154,7 +154,7 @@ impl MeshHandle {
     }
 
     /// Publishes the complete list of this node's unhealthy paths. See [`seam_cores::mesh::MAX_CHUNKS`] and
-    /// [`seam_cores::mesh::MAX_RUMOUR`] for the limits.
+    /// `MAX_RUMOUR` in the mesh core for the limits.
     pub fn publish_paths(&self, chunks: Vec<PathsRecord>) {
         self.publish(Input::PublishPaths(chunks));
     }
@@ -209,7 +209,7 @@ impl MeshHandle {
     }
 
     /// Publishes this node's host record.
-    pub fn publish_host(&self, record: HostRecord) {
+    pub(crate) fn publish_host(&self, record: HostRecord) {
         self.publish(Input::PublishHost(record));
     }
 

@@ -87,7 +87,7 @@ impl GatewayHandle {
     }
 
     /// The class rules and the clients' headers that have no effect.
-    pub fn diagnoses(&self) -> Vec<Diagnosis> {
+    pub(crate) fn diagnoses(&self) -> Vec<Diagnosis> {
         self.access().rule_findings.iter().cloned().chain(self.ignored_headers.diagnoses()).collect()
     }
 

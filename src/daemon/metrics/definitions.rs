@@ -52,7 +52,7 @@ pub(super) const TOKEN_BUCKETS: &[f64] =
 const PATH: &[&str] = &["peer", "pool", "rail", "backend"];
 
 /// Every metric of an agent.
-pub const DEFINITIONS: &[Definition] = &[
+pub(crate) const DEFINITIONS: &[Definition] = &[
     gauge("seam_build_info", None, &["version", "profile"], "Always 1; the labels give the version and profile."),
     gauge("seam_config_info", None, &["config_hash"], "Always 1; the label is the hash of the configuration."),
     counter(

@@ -41,7 +41,7 @@ impl Metrics {
     }
 
     /// Counts a response, when its status is known.
-    pub fn gateway_answered(
+    pub(crate) fn gateway_answered(
         &self,
         workload: &WorkloadName,
         code: u16,
@@ -65,7 +65,7 @@ impl Metrics {
     }
 
     /// Records the time from a request's arrival to the first token of its stream.
-    pub fn gateway_first_token(&self, workload: &WorkloadName, elapsed: Duration) {
+    pub(crate) fn gateway_first_token(&self, workload: &WorkloadName, elapsed: Duration) {
         let Requests { class, first_token, .. } = &self.workload(workload).requests;
         let make = || self.registry.histogram("seam_gateway_first_token_seconds", vec![class.clone()]);
         first_token.get_or_init(make).record(elapsed.as_secs_f64());
@@ -82,14 +82,14 @@ impl Metrics {
     }
 
     /// Records the total duration of a request.
-    pub fn gateway_took(&self, workload: &WorkloadName, elapsed: Duration) {
+    pub(crate) fn gateway_took(&self, workload: &WorkloadName, elapsed: Duration) {
         let Requests { class, duration, .. } = &self.workload(workload).requests;
         let make = || self.registry.histogram("seam_gateway_seconds", vec![class.clone()]);
         duration.get_or_init(make).record(elapsed.as_secs_f64());
     }
 
     /// Counts an attempt that failed at an engine.
-    pub fn gateway_retried(&self, reason: &'static str) {
+    pub(crate) fn gateway_retried(&self, reason: &'static str) {
         self.totals.retried();
         self.registry.counter("seam_gateway_retries_total", vec![Label::new("reason", reason)]).increment(1);
     }
@@ -133,7 +133,7 @@ impl Metrics {
     }
 
     /// Counts a request that ended without a complete response.
-    pub fn gateway_unfinished(&self, workload: &WorkloadName, reason: &'static str) {
+    pub(crate) fn gateway_unfinished(&self, workload: &WorkloadName, reason: &'static str) {
         let labels = vec![self.workload(workload).requests.class.clone(), Label::new("reason", reason)];
         self.registry.counter("seam_gateway_unfinished_total", labels).increment(1);
     }

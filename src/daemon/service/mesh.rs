@@ -84,7 +84,7 @@ impl Service {
     ///
     /// # Errors
     /// The agent is shutting down.
-    pub async fn all_paths(&self, from: Option<NodeName>, to: Option<NodeName>) -> Result<Paths, ServiceError> {
+    pub(crate) async fn all_paths(&self, from: Option<NodeName>, to: Option<NodeName>) -> Result<Paths, ServiceError> {
         let is_match = |node: &NodeRecord| node.sends() && from.as_ref().is_none_or(|from| *from == node.node);
         let inner = self.inner()?;
         let rpc = Rpc::Paths { to: to.clone() };
@@ -99,7 +99,7 @@ impl Service {
     ///
     /// # Errors
     /// The agent is shutting down.
-    pub async fn all_decisions(&self, filter: DecisionFilter) -> Result<Decisions, ServiceError> {
+    pub(crate) async fn all_decisions(&self, filter: DecisionFilter) -> Result<Decisions, ServiceError> {
         let limit = filter.limit;
         let (mut decisions, not_asked) = self.inner()?.collect::<Decided>(|_| true, &Rpc::Decisions(filter)).await;
         decisions.sort_by_key(|decided| std::cmp::Reverse(decided.ts));

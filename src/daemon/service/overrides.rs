@@ -18,7 +18,7 @@ impl Service {
     ///
     /// # Errors
     /// Bad input, a path that an order has taken out, or too many overrides.
-    pub async fn set_override(&self, request: OverrideRequest) -> Result<Done, ServiceError> {
+    pub(crate) async fn set_override(&self, request: OverrideRequest) -> Result<Done, ServiceError> {
         let inner = self.inner()?;
         let target = target_of(&request.target)?;
         let ttl_ms = match parse_duration(&request.ttl) {
@@ -70,7 +70,7 @@ impl Service {
     ///
     /// # Errors
     /// Bad input. A missing override is not an error.
-    pub async fn withdraw_override(&self, target: &str) -> Result<Done, ServiceError> {
+    pub(crate) async fn withdraw_override(&self, target: &str) -> Result<Done, ServiceError> {
         let inner = self.inner()?;
         let target = target_of(target)?;
         let withdrawn = target.clone();

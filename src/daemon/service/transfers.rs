@@ -36,7 +36,7 @@ impl Service {
     ///
     /// # Errors
     /// No such transfer is known.
-    pub async fn transfer_report(&self, id: LeaseId) -> Result<TransferReport, ServiceError> {
+    pub(crate) async fn transfer_report(&self, id: LeaseId) -> Result<TransferReport, ServiceError> {
         let transfers = self.inner()?.parts.traffic.transfers.get().ok_or(ServiceError::ShuttingDown)?;
         let found = transfers.find(id.clone()).await;
         found.ok_or_else(|| ServiceError::NotFound(format!("no finished transfer {id} is known here")))
@@ -54,7 +54,7 @@ impl Service {
     ///
     /// # Errors
     /// The agent is overloaded or shutting down.
-    pub async fn landed_and_arrivals(
+    pub(crate) async fn landed_and_arrivals(
         &self,
     ) -> Result<(Vec<Arc<Arrival>>, broadcast::Receiver<Arc<Arrival>>), ServiceError> {
         let inner = self.inner()?;

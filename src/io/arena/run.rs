@@ -56,7 +56,7 @@ impl Run {
     ///
     /// # Errors
     /// As [`new`](Self::new), and if two extents overlap.
-    pub fn disjoint(extents: &[Extent], bytes: u64, size: u64) -> Result<Self, BadExtents> {
+    pub(crate) fn disjoint(extents: &[Extent], bytes: u64, size: u64) -> Result<Self, BadExtents> {
         let run = Self::new(extents, bytes, size)?;
         let mut sorted = extents.to_vec();
         sorted.sort_unstable();

@@ -34,7 +34,7 @@ const ED25519_PKCS8_PREFIX: [u8; 16] =
 /// The CA certificate's file name in a CA directory.
 pub const CA_CERT: &str = "ca.pem";
 /// The CA key's file name in a CA directory.
-pub const CA_KEY: &str = "ca-key.pem";
+pub(crate) const CA_KEY: &str = "ca-key.pem";
 
 /// The URI of a CA.
 const CA_URI: &str = "spiffe://seam";

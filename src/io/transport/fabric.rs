@@ -40,7 +40,7 @@ pub(super) use arrivals::Arrivals;
 pub use rail::FabricRail;
 
 /// The maximum size of a handshake message (a greeting or a welcome), in bytes.
-pub const MAX_GREETING: usize = 64 * 1024;
+pub(crate) const MAX_GREETING: usize = 64 * 1024;
 
 /// The size in bytes of the scratch memory, which is registered in addition to the arena and used only for probes. This
 /// host's probes read from one half of it, and peers' probes write to the other half.

@@ -1,11 +1,11 @@
 //! Fuzzes HTTP API bodies, and members' reports to the console.
 
+use seam_findings::{Book, Heard, OrderLine, OrderRequest, Overview, Report, Taken};
+use seam_io::transport::mock::Faults;
+use seam_types::api::{CapacityReport, RouteRequest, SampleReport, TransferRequest};
+use seam_types::core::{Mono, Now};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use seam_types::api::{CapacityReport, RouteRequest, SampleReport, TransferRequest};
-use seam_findings::{Book, Heard, OrderLine, OrderRequest, Overview, Report, Taken};
-use seam_types::core::{Mono, Now};
-use seam_io::transport::mock::Faults;
 
 /// The first byte selects the body type; the rest is the body.
 pub fn run(data: &[u8]) {

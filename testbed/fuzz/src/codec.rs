@@ -2,11 +2,11 @@
 
 use std::net::SocketAddr;
 
-use serde::{Deserialize, Serialize};
+use seam_cores::mesh::{Aged, Envelope, Form, OriginDigest, RecordKind, SyncAsk, SyncPush, SyncReply, first};
 use seam_types::codec::Wire;
 use seam_types::codec::{self, Blob};
-use seam_cores::mesh::{Aged, Envelope, Form, OriginDigest, RecordKind, SyncAsk, SyncPush, SyncReply, first};
 use seam_types::model::{Generation, HostRecord, LeaseAsk, LoadRecord, NodeName, NodeRecord, Role};
+use serde::{Deserialize, Serialize};
 
 /// Mirrors the request that a starting node sends; Seam's own type is private.
 #[derive(Serialize, Deserialize)]

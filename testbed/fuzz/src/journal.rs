@@ -3,17 +3,17 @@
 use std::path::Path;
 use std::sync::Once;
 
-use seam_types::codec;
-use seam_types::core::{Mono, Now};
 use seam_cores::health::{self, HealthCore, Sample, SampleKind, SampleOutcome};
 use seam_cores::host::Heard;
-use seam_journal::{Entry, Gap, Header, Input, Part, Snapshot, Taped, Turn, Writer};
 use seam_cores::ledger::{self, Ledger};
 use seam_cores::mesh::{self, MeshCore, MeshSize};
-use seam_types::model::{NodeName, PathSpec, Profile, builtin_workloads};
 use seam_cores::policy::view::Own;
 use seam_cores::policy::{self, Policy};
+use seam_journal::{Entry, Gap, Header, Input, Part, Snapshot, Taped, Turn, Writer};
 use seam_lab::replay::journal::{Verifier, in_step, segment_items};
+use seam_types::codec;
+use seam_types::core::{Mono, Now};
+use seam_types::model::{NodeName, PathSpec, Profile, builtin_workloads};
 
 /// Maximum items per segment.
 const MAX_ITEMS: usize = 4_096;

@@ -4,9 +4,12 @@ use std::net::SocketAddr;
 use std::sync::LazyLock;
 
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, PKCS_ED25519, SanType};
+use seam_cores::mesh::{
+    Aged, Envelope, Input, MAX_MEMBERS, MAX_PACKET, MeshCore, MeshSize, Output, RecordKind, RecordSigner, Settings,
+    SyncPush, node_uri,
+};
 use seam_types::codec::{self, Blob};
 use seam_types::core::{Core, Mono, Now};
-use seam_cores::mesh::{Aged, Envelope, Input, MAX_MEMBERS, MAX_PACKET, MeshCore, MeshSize, Output, RecordKind, RecordSigner, Settings, SyncPush, node_uri};
 use seam_types::model::{Generation, NodeName};
 
 const CLUSTER: &str = "fuzz";

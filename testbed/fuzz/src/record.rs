@@ -1,9 +1,9 @@
 //! Fuzzes decision records, as `seamctl explain` and `decisions` read them from an agent.
 
-use seam_types::model::Profile;
 use seam_cores::policy::explain::{MAX_COLUMNS, explain};
 use seam_cores::policy::record::DecisionRecord;
 use seam_sim::whatif::decide_line;
+use seam_types::model::Profile;
 
 pub fn run(data: &[u8]) {
     let _ = check(data);

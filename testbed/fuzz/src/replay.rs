@@ -2,9 +2,9 @@
 
 use std::io::Cursor;
 
-use seam_types::model::{Outcome, Profile};
 use seam_lab::replay::{MAX_CANDIDATES, Metrics, Placed, Settings, Sink, replay};
 use seam_sim::baselines::Choosable;
+use seam_types::model::{Outcome, Profile};
 
 /// Maximum requests per input: a small compressed file may hold a long trace.
 const MAX_REQUESTS: u64 = 2_000;

@@ -1,7 +1,7 @@
 //! Fuzzes what-if input lines.
 
-use seam_types::model::Profile;
 use seam_sim::whatif::decide_line;
+use seam_types::model::Profile;
 
 /// A decided line yields a record that survives a round trip.
 pub fn run(data: &[u8]) {

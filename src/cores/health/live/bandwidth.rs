@@ -19,28 +19,28 @@ use crate::health::Thresholds;
 
 /// Minimum usual time for a sample to measure bandwidth, in milliseconds. Below it, the host's own scheduling delay
 /// dominates.
-pub const MIN_BULK_WIRE_MS: f64 = 4.0;
+pub(crate) const MIN_BULK_WIRE_MS: f64 = 4.0;
 /// Number of large samples kept: a median of five tolerates two outliers.
-pub const BULK_SAMPLES: usize = 5;
+pub(crate) const BULK_SAMPLES: usize = 5;
 /// Minimum number of large samples for a state change.
-pub const MIN_BULK_SAMPLES: usize = 2;
+pub(crate) const MIN_BULK_SAMPLES: usize = 2;
 /// The number of large samples that is enough to determine the median: a majority of the samples kept.
-pub const PROOF_SAMPLES: usize = 3;
+pub(crate) const PROOF_SAMPLES: usize = 3;
 /// A single transfer can show a bandwidth collapse only if its usual time is at least this many milliseconds. Collapses
 /// must be detectable from one transfer because, with few transfers and many paths, no path collects three fresh
 /// samples.
-pub const LONG_WIRE_MS: f64 = 50.0;
+pub(crate) const LONG_WIRE_MS: f64 = 50.0;
 /// Age at which a large sample expires, in milliseconds. They are rarer than small ones, so they are kept longer.
-pub const BULK_FRESH_MS: u64 = 60_000;
+pub(crate) const BULK_FRESH_MS: u64 = 60_000;
 /// Hysteresis: to recover, the ratio must be this multiple of the threshold, because medians scatter by a few percent.
-pub const BANDWIDTH_HYSTERESIS: f64 = 1.1;
+pub(crate) const BANDWIDTH_HYSTERESIS: f64 = 1.1;
 
 /// Minimum duration of a slow transfer to count as a collapse, in milliseconds.
-pub const COLLAPSE_MS: f64 = 500.0;
+pub(crate) const COLLAPSE_MS: f64 = 500.0;
 
 /// Maps achieved over expected bandwidth to a state, without hysteresis.
 #[must_use]
-pub fn bandwidth_state(thresholds: &Thresholds, ratio: f64) -> PathState {
+pub(crate) fn bandwidth_state(thresholds: &Thresholds, ratio: f64) -> PathState {
     stage(thresholds, ratio, 1.0)
 }
 

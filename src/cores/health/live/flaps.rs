@@ -8,7 +8,7 @@ use crate::health::Thresholds;
 
 /// The maximum factor by which flapping increases the number of clean windows that a path needs to recover. Requiring
 /// even more windows would make recovery a matter of luck. This limit does not apply to the hold time.
-pub const MAX_SLOWDOWN: u32 = 4;
+pub(crate) const MAX_SLOWDOWN: u32 = 4;
 
 /// The number of a path's recent flaps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

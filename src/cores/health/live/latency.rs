@@ -82,12 +82,6 @@ impl LatencyTrack {
         self.state
     }
 
-    /// The earliest end of the quarantine; meaningless in other states.
-    #[must_use]
-    pub fn hold_until(&self) -> Mono {
-        self.hold_until
-    }
-
     /// Counts one window and updates the state. `failed` is set if the transport refused the newest sample.
     pub(super) fn observe(&mut self, thresholds: &Thresholds, now: Mono, window: &FreshStats, failed: bool) {
         if self.state != PathState::Quarantined {

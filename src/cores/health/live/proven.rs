@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// A measured baseline is kept for between one and two periods of this many milliseconds (one hour). It expires so that
 /// expectations adapt to a rail that has become permanently slower.
-pub const PROVEN_FOR_MS: u64 = 3_600_000;
+pub(crate) const PROVEN_FOR_MS: u64 = 3_600_000;
 
 /// The best share of its configured bandwidth that any path of a rail has achieved lately.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]

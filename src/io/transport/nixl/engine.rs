@@ -14,7 +14,7 @@ use crate::transport::fabric::FabricError;
 use crate::transport::worker::{Announcement, Area, Ends, Engine, Members, Memory, Progress, Span};
 
 /// A NIXL agent and its registered memory. The field order is the drop order.
-pub struct NixlEngine {
+pub(crate) struct NixlEngine {
     _registered: [Registered; 2],
     agent: Rc<Agent>,
 }

@@ -24,7 +24,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 const SETTLE: Duration = Duration::from_millis(50);
 
 /// A UCX worker with mapped memory, and its endpoints. The field order is the drop order.
-pub struct UcxEngine {
+pub(crate) struct UcxEngine {
     endpoints: HashMap<u64, Endpoint>,
     closing: Vec<Closing>,
     next: u64,

@@ -226,8 +226,8 @@ impl Port {
     }
 
     /// Reads the port's current state.
-    #[must_use]
-    pub fn state_now(&self) -> String {
+    #[cfg(any(test, feature = "verbs"))]
+    pub(crate) fn state_now(&self) -> String {
         text(&self.folder.join("state")).unwrap_or_else(|| "gone".to_owned())
     }
 
