@@ -299,7 +299,9 @@ async fn pods_are_examined_without_a_gateway() {
     api.put(&pod("a", "any", engine.address()));
     let report = crate::examine::examine(&flags, 0).await;
     assert_eq!((&report["engines"][0]["name"], &report["engines"][0]["output"]), (&json!("a"), &json!("right")));
-    assert_eq!(report["gateway_command"], format!("seam-agent {flags} --service-discovery"));
+    // A shell removes the quotes.
+    let command = report["gateway_command"].as_str().unwrap().replace('\'', "");
+    assert_eq!(command, format!("seam-agent {flags} --service-discovery"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
