@@ -37,12 +37,18 @@ impl RequestState {
     }
 
     /// Whether the agent found hosts at their configured session limits, and the router knows of no other host with a
-    /// free session.
+    /// free session that the request can reach.
     pub(super) fn has_met_session_limit(&self, fleet: &Fleet, prefill: EndpointId) -> bool {
         let excluded = self.forbidden_decodes(fleet, prefill.engine);
         let best = fleet.placer().best_decode(self.decode_search(prefill, &excluded, Scope::Any));
         fleet.engines.iter().any(|engine| engine.lacks_capacity(self.objections()))
-            && best.is_none_or(|pick| !pick.has_slot(excluded.admission))
+            && best.is_none_or(|pick| !pick.has_slot(excluded.admission) || self.is_cut_off(fleet, prefill, pick.id))
+    }
+
+    /// Whether the request needs a transfer to reach `decode`, over a path whose transfers are known to hang or fail.
+    fn is_cut_off(&self, fleet: &Fleet, prefill: EndpointId, decode: EndpointId) -> bool {
+        !self.rules.allows_aggregated(fleet, &self.demand)
+            && fleet.engines.path(prefill, decode).is_some_and(|path| fleet.paths.is_losing(path))
     }
 
     /// The decode engines that the router may choose from after an agent chose none, and the reason.
