@@ -52,7 +52,7 @@ impl Explanation {
         if !found.not_asked.is_empty() {
             lines.push(not_asked);
         }
-        let requests = found.requests.iter().map(|request| seam_router::explain(request));
+        let requests = found.requests.iter().map(seam_router::explain);
         let all = requests.chain(found.decisions.iter().map(|record| policy::explain::explain(record)));
         Ok(Self { sentence, answer: lines.join("\n  ") + "\n", details: all.map(|text| text + "\n").collect() })
     }

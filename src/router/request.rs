@@ -315,6 +315,10 @@ impl Request {
         self.body.len() + self.chat_token_ids.as_ref().map_or(0, Bytes::len)
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
     /// The content of a top-level field that is not null.
     pub fn string_field(&self, name: &str) -> Option<String> {
         self.text(name).filter(|json| *json != "null").map(|json| string(json).into_owned())

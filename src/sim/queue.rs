@@ -19,11 +19,13 @@ struct Entry<E> {
     event: Box<E>,
 }
 
-impl<E> Queue<E> {
-    pub fn new() -> Self {
+impl<E> Default for Queue<E> {
+    fn default() -> Self {
         Self { heap: BinaryHeap::new(), sequence: 0, refused: 0 }
     }
+}
 
+impl<E> Queue<E> {
     pub fn push(&mut self, at_ns: u64, event: E) {
         if self.heap.len() >= MAX_EVENTS {
             self.refused += 1;
@@ -79,7 +81,7 @@ mod tests {
 
     #[test]
     fn events_pop_by_time_then_in_insertion_order() {
-        let mut queue = Queue::new();
+        let mut queue = Queue::default();
         for (at, name) in [(5, "c"), (1, "a"), (5, "d"), (3, "b")] {
             queue.push(at, name);
         }

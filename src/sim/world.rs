@@ -99,7 +99,7 @@ impl World {
         let taped = nodes.iter().position(|node| settings.taped.as_deref() == Some(node.name.as_str()));
         let mut world = Self {
             now_ns: 0,
-            queue: Queue::new(),
+            queue: Queue::default(),
             nodes,
             names,
             network: Network::new(settings.link, seed(1)),

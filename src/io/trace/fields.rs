@@ -50,7 +50,7 @@ impl Fields {
                 _ => {}
             }
             // Stop at the first line that looks like a data row, so that data above a header is never skipped silently.
-            let numbers = (0..self.len()).filter(|index| number(&self.decimal(*index)).is_some()).count();
+            let numbers = (0..self.count()).filter(|index| number(&self.decimal(*index)).is_some()).count();
             let is_row = numbers >= 3 && !self.line.trim_start().starts_with('#');
             if is_row || !matches!(lines.read_line(&mut self.line), Ok(true)) {
                 break;
@@ -73,7 +73,7 @@ impl Fields {
 
     /// Counts the columns in `names` that are missing from this line.
     pub fn missing_columns(&self, names: &[&str]) -> usize {
-        names.iter().filter(|name| !(0..self.len()).any(|index| is_alike(self.get(index), name))).count()
+        names.iter().filter(|name| !(0..self.count()).any(|index| is_alike(self.get(index), name))).count()
     }
 
     /// Whether the line is the beginning of a JSON object.
@@ -149,7 +149,7 @@ impl Fields {
     }
 
     /// The number of fields.
-    pub fn len(&self) -> usize {
+    pub fn count(&self) -> usize {
         self.spans.len()
     }
 
@@ -215,7 +215,7 @@ mod tests {
         let mut lines = open_lines("t", Cursor::new(line.to_owned())).unwrap();
         let mut fields = Fields::default();
         fields.read_header(&mut lines, |_| 0).and_then(|_| fields.split(&lines)).map_err(|error| error.to_string())?;
-        Ok((0..fields.len()).map(|index| fields.get(index).to_owned()).collect())
+        Ok((0..fields.count()).map(|index| fields.get(index).to_owned()).collect())
     }
 
     #[test]

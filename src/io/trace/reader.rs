@@ -22,7 +22,7 @@ pub struct TraceReader {
 
 enum Rows {
     Mooncake(Mooncake),
-    Table(Table),
+    Table(Box<Table>),
 }
 
 impl TraceReader {
@@ -52,7 +52,7 @@ impl TraceReader {
             (format, Rows::Mooncake(rows))
         } else {
             let (format, table) = Table::new(lines, first)?;
-            (format, Rows::Table(table))
+            (format, Rows::Table(Box::new(table)))
         };
         Ok(Self { format, rows, first_ms: None, last_ms: 0.0, file: name.to_owned(), ended: false })
     }

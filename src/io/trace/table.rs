@@ -42,7 +42,7 @@ impl Table {
     /// Creates a table from the header in `fields`.
     pub(super) fn new(lines: Lines, mut fields: Fields) -> Result<(TraceFormat, Self), TraceError> {
         fields.split(&lines)?;
-        let column = |name: &str| (0..fields.len()).find(|at| is_alike(fields.get(*at), name));
+        let column = |name: &str| (0..fields.count()).find(|at| is_alike(fields.get(*at), name));
         for (format, names) in FORMATS {
             if let [Some(arrival), Some(input), Some(output)] = names.map(column) {
                 let includes_media = !names.contains(&"text_tokens");
@@ -55,7 +55,7 @@ impl Table {
                 return Ok((format, Self { lines, fields, names, columns, media }));
             }
         }
-        let header: Vec<&str> = (0..fields.len()).map(|at| fields.get(at)).collect();
+        let header: Vec<&str> = (0..fields.count()).map(|at| fields.get(at)).collect();
         for (_, names) in FORMATS {
             if let [missing] = Vec::from_iter(names.into_iter().filter(|name| column(name).is_none()))[..] {
                 let allowed = format!("a header that also has the column {missing}");

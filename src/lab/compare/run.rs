@@ -110,7 +110,7 @@ impl<'a> Run<'a> {
             detection: None,
             open,
             waiting: BTreeMap::new(),
-            queue: Queue::new(),
+            queue: Queue::default(),
         };
         for (when, injection) in &script.schedule.injections {
             run.schedule(when.start, Due::Injection(*injection, true));

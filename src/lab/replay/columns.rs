@@ -82,7 +82,7 @@ impl Columns {
         // report the file as JSON only if the line also fails as a header.
         let json = fields.begins_json();
         fields.split(lines).map_err(|error| if json { no_trace(lines, "JSON") } else { error })?;
-        let header: Vec<&str> = (0..fields.len()).map(|index| fields.get(index)).collect();
+        let header: Vec<&str> = (0..fields.count()).map(|index| fields.get(index)).collect();
         let mut positions = [usize::MAX; NAMES.len()];
         let mut missing = Vec::new();
         for (name, at) in NAMES.iter().zip(&mut positions) {
@@ -117,10 +117,10 @@ impl Columns {
 
     /// Checks that a line has as many fields as the header.
     pub(super) fn fit(&self, lines: &Lines, fields: &Fields) -> Result<(), TraceError> {
-        if fields.len() == self.width {
+        if fields.count() == self.width {
             return Ok(());
         }
-        let found = format!("{} fields", fields.len());
+        let found = format!("{} fields", fields.count());
         Err(lines.malformed("the line", &found, &format!("{}, as in the header", self.width)))
     }
 

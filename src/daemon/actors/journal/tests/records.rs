@@ -8,7 +8,7 @@ use crate::settings;
 fn record(number: u64) -> Arc<DecisionRecord> {
     let text = "[node]\nname = \"p0\"\nroles = [\"router\"]\n[tls]\ndev = true\n";
     let config = Config::from_toml(text, "p0").unwrap();
-    let mut policy = Policy::new(GENERATION, settings::own(&config, &[]), settings::policy(&config.clone().into()));
+    let mut policy = Policy::new(GENERATION, settings::own(&config, &[]), settings::policy(&config.clone()));
     let request = serde_json::from_str(r#"{"workload": "batch", "kv_bytes": 1}"#).unwrap();
     let request_id = format!("r{number}").parse().unwrap();
     let mut out = Vec::new();
