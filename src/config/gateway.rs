@@ -23,8 +23,8 @@ static DEFAULT_SECTION: LazyLock<GatewayConfig> = LazyLock::new(GatewayConfig::d
 static DEFAULT_RESERVE: LazyLock<BTreeMap<WorkloadName, f64>> =
     LazyLock::new(|| BTreeMap::from([(default_workload(), 0.2)]));
 
-/// `[gateway]`: the OpenAI-compatible gateway for all engines of the mesh. Every key is optional. The method with a
-/// field's name returns its value or its default.
+/// `[gateway]`: the OpenAI-compatible gateway for all engines of the mesh. Every key is optional. If a field is an
+/// `Option`, the method with its name returns its value or its default.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct GatewayConfig {

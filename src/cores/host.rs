@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!               ┌── health ───▶ reports ──┐                      ┌── probes ◀── how a probe ended
-//!  each core    │   policy ───▶ errands ──┤   Step: tell a core, │
+//!  each core    │   policy ───▶ policy_steps ──┤   Step: tell a core, │
 //!  outputs ─────┤   ledger ───▶ headroom ─┼──▶ call a host, ─────┼── lease calls ◀── a response or a timeout
 //!               └── mesh ─────▶ directory ┘   probe, stop, …     └── transfers ◀── how an attempt ended
 //! ```
@@ -12,9 +12,9 @@
 //! does I/O, starts a task or reads a clock; all randomness is seeded.
 
 pub mod directory;
-pub mod errands;
 pub mod headroom;
 pub mod lease_calls;
+pub mod policy_steps;
 pub mod probes;
 pub mod reports;
 pub mod stalls;

@@ -132,9 +132,18 @@ async fn an_id_that_the_engine_chose_is_valid_for_its_client_on_the_gateway_that
     let journal = tempfile::tempdir().unwrap();
     let recorded = format!("journal.dir={}", journal.path().display());
     let gateway = Host::pool_with(&[&engine.url], &[NO_CHECKS, &recorded]).await;
-    assert_eq!(statuses(&gateway, ONE, "resp_a").await, [404; 5]);
     assert_eq!(create(&gateway, ONE, &json!({})).await.json()["id"], "resp_a");
     assert_eq!(statuses(&gateway, TWO, "resp_a").await, [404; 5]);
+    assert_eq!(statuses(&gateway, NOBODY, "resp_a").await, [404; 5]);
+    assert_eq!(statuses(&gateway, ONE, "resp_a").await, [200; 5]);
+    gateway.ends().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_id_without_a_known_owner_goes_to_the_engine_unless_the_gateway_verifies_its_clients() {
+    let engine = storing("resp_a").await;
+    let gateway = Host::pool_with(&[&engine.url], &[NO_CHECKS, "gateway.tenant_header=x-tenant"]).await;
+    assert_eq!(statuses(&gateway, ("x-tenant", "blue"), "resp_a").await, [404; 5]);
     assert_eq!(statuses(&gateway, ONE, "resp_a").await, [200; 5]);
     gateway.ends().await;
 }

@@ -4,9 +4,10 @@
 //! In memory, numbers keep full precision and names are reference-counted. GFS, PRS and FAE are rounded to 4 decimals
 //! only when a record is written.
 //!
-//! To add a field, declare it in [`DecisionRecord`] with `#[serde(default)]`, give it its initial value in
-//! [`DecisionRecord::undecided`], and describe it in the schema. A candidate's fields are also listed in
-//! `record/written.rs`, which flattens and rounds them.
+//! To add a field, declare it in [`DecisionRecord`] with the serde attributes of its optional neighbours, and give it
+//! its initial value in `DecisionRecord::undecided`. Describe it in the schema, and set it in `full_record` in
+//! `tests/cores/decision_schema.rs`. A candidate's fields are also listed in `record/written.rs`, which flattens and
+//! rounds them.
 
 mod path_text;
 mod written;

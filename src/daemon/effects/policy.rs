@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use seam_cores::host::errands::{policy_said, unheard};
+use seam_cores::host::policy_steps::{policy_said, unheard};
 use seam_cores::policy::record::DecisionRecord;
 use seam_cores::policy::{Input, Output, Policy};
 use seam_types::core::Now;

@@ -141,7 +141,7 @@ async fn accept(
         Some(line) => auxiliary(route, line, &headers, body, salt)?,
         None => Request::parse_for(route, body, salt)?,
     };
-    stored_responses::admit(gateway, identity.as_ref(), line.as_deref(), &mut request)?;
+    stored_responses::admit(gateway, identity.as_ref(), label.is_some(), line.as_deref(), &mut request)?;
     if salt.is_some() && label.is_some() && route.is_auxiliary() {
         salts::check_route(gateway, &request.demand)?;
     }

@@ -19,8 +19,8 @@ use seam_cores::policy::forecast::Forecast;
 use seam_engines::connector::Connector;
 use seam_engines::signals::{PromptCounts, response_id};
 use seam_router::{
-    Cause, Failure, Input, Leg, NoPlacement, Output, Phase, Placement, PlacementQuery, RejectReason, Rejection,
-    Request, RequestProfile, Route, StageKind, Step, StepResult, Target, Usage, is_id_of, response_key,
+    Cause, ClientSalt, Failure, Input, Leg, NoPlacement, Output, Phase, Placement, PlacementQuery, RejectReason,
+    Rejection, Request, RequestProfile, Route, StageKind, Step, StepResult, Target, Usage, is_id_of, response_key,
 };
 use seam_types::model::RequestId;
 use tokio::time::Instant;
@@ -423,6 +423,11 @@ impl Proxy {
             self.gateway.cores.router.step(Input::Stored(self.id, key));
         }
         let id = response_id(start).and_then(|id| str::from_utf8(id).ok());
+        if self.caller.response_owner.is_some()
+            && let Some(id) = id.filter(|id| !ClientSalt::is_signed_id(id))
+        {
+            self.gateway.cores.router.step(Input::Stored(self.id, ClientSalt::owned_key(id.as_bytes())));
+        }
         if let Some(id) = id.filter(|id| id.len() <= MAX_RESPONSE_ID_BYTES && !is_id_of(id, &self.attempt)) {
             self.accounting.set_response_id(id);
             // Keep the id of a stored response out of the journal, because the id gives access to that response.

@@ -20,10 +20,11 @@ pub(super) const REQUEST_ID: &str = "request_id";
 const PREVIOUS_ID: &str = "previous_response_id";
 
 /// Refuses a request that refers to a response of another client. `client` is `None` if the gateway cannot tell the
-/// client from others.
+/// client from others. `is_verified` says that the gateway has checked who the client is, and not only forwards its key.
 pub(super) fn admit(
     gateway: &Gateway,
     client: Option<&ClientSalt>,
+    is_verified: bool,
     line: Option<&RequestLine>,
     request: &mut Request,
 ) -> Result<(), GatewayError> {
@@ -31,15 +32,18 @@ pub(super) fn admit(
     let Some(id) = in_path.or_else(|| request.string_field(PREVIOUS_ID)).filter(|id| !id.is_empty()) else {
         return Ok(());
     };
-    let is_own = match client {
-        Some(client) => {
-            let key = client.response_key(id.as_bytes());
-            request.demand.previous_response = Some(key);
-            client.has_signed(&id) || gateway.cores.router.knows_response(key)
+    if let Some(client) = client {
+        let key = client.response_key(id.as_bytes());
+        request.demand.previous_response = Some(key);
+        if client.has_signed(&id) || gateway.cores.router.knows_response(key) {
+            return Ok(());
         }
-        None => !ClientSalt::is_signed_id(&id),
-    };
-    if is_own {
+    }
+    // An engine has chosen this id, and the gateway knows no owner, as after a restart. If the gateway leaves it to the
+    // engine to check keys, it leaves this check to the engine too.
+    let has_owner =
+        ClientSalt::is_signed_id(&id) || gateway.cores.router.knows_response(ClientSalt::owned_key(id.as_bytes()));
+    if !has_owner && !is_verified {
         return Ok(());
     }
     let message = format!("no stored response has the id {id:.80}");

@@ -26,7 +26,12 @@ impl Engine {
 impl Engines {
     /// The notes to share and to store. Most engines need none.
     pub fn notes(&self) -> EngineNotes {
+        // Pass a stored note on only while it can matter, so that the notes of engines that never return do not pile up.
         let mut notes = self.received_notes.stored.clone();
+        notes.retain(|name, note| {
+            self.id_of(name).is_some()
+                || note.drained_host.as_ref().is_some_and(|host| self.restrictions.drained.contains(host))
+        });
         for engine in self.iter() {
             let is_drained = engine.last_host.as_ref().is_some_and(|host| self.restrictions.drained.contains(host));
             if !is_drained && engine.cache_epoch == 0 {

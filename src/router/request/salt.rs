@@ -53,6 +53,11 @@ impl ClientSalt {
         key_of(hmac::sign(&self.0, id).as_ref())
     }
 
+    /// The key under which the router records that a response belongs to some client.
+    pub fn owned_key(id: &[u8]) -> u64 {
+        key_of(&[b"owned ", id].concat())
+    }
+
     fn signature(&self, text: &str) -> String {
         let mut digits = String::new();
         for byte in hmac::sign(&self.0, text.as_bytes()).as_ref().iter().take(SALT_BYTES) {

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use seam_cores::host::errands::policy_said;
+use seam_cores::host::policy_steps::policy_said;
 use seam_cores::host::{self, Step, Told};
 use seam_cores::ledger::{self, Stage};
 use seam_cores::{health, mesh, policy};

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use seam_cores::health::{self, HealthCore};
 use seam_cores::host::directory::Directory;
-use seam_cores::host::errands::policy_said;
 use seam_cores::host::headroom::Headroom;
 use seam_cores::host::lease_calls::{Call, Next};
+use seam_cores::host::policy_steps::policy_said;
 use seam_cores::host::probes::{Hints, Probe, Prober, Rates};
 use seam_cores::host::reports::Reports;
 use seam_cores::host::transfers::Measured;

@@ -108,6 +108,7 @@ fn a_gateway_that_starts_after_a_verdict_has_ended_learns_the_cache_epoch() {
 
         let mut told_first = Gateway::empty();
         told_first.send(input.clone());
+        assert!(told_first.fleet().engines.notes().is_empty(), "the note of an unknown engine is not passed on");
         told_first.poll("w0", pooled());
         assert_eq!(cache_epochs(&told_first), [1]);
 
