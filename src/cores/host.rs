@@ -8,7 +8,7 @@
 //! ```
 //!
 //! Each wiring rule is defined here once, and used both by an agent's actors and by the hosts of a simulated mesh
-//! ([`sim`](seam_sim)). Those callers own the cores, read the clock, and perform each [`Step`]. Nothing here
+//! (`seam-sim`). Those callers own the cores, read the clock, and perform each [`Step`]. Nothing here
 //! does I/O, starts a task or reads a clock; all randomness is seeded.
 
 pub mod directory;

@@ -1,7 +1,7 @@
 //! The agent's Prometheus metrics. Each agent has its own [`Metrics`] and recorder, because the demo runs many agents
 //! in one process.
 //!
-//! Every metric is declared once, in [`DEFINITIONS`]. Handles on the request path are cached by enum, so that recording
+//! Every metric is declared once, in `DEFINITIONS`. Handles on the request path are cached by enum, so that recording
 //! needs no name lookup or allocation. Transient series (paths, pools) are stored as values and rendered at scrape
 //! time, so that a removed path leaves no stale series.
 

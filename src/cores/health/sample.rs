@@ -72,7 +72,7 @@ impl Sample {
 pub struct Handover {
     /// Lower bound of the time on the path, in milliseconds, at least 0.
     pub least_ms: f64,
-    /// Upper bound, from `least_ms` to [`MAX_ELAPSED_MS`](super::MAX_ELAPSED_MS).
+    /// Upper bound, from `least_ms` to `MAX_ELAPSED_MS`.
     pub most_ms: f64,
     /// KV bytes of the whole prompt.
     pub bytes: u64,

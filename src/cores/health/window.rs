@@ -35,7 +35,7 @@ pub struct WindowStats {
     pub sample_count: u32,
 }
 
-/// The last [`WINDOW_SAMPLES`] samples, oldest first.
+/// The last `WINDOW_SAMPLES` samples, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(from = "Vec<Point>", into = "Vec<Point>")]
 pub struct Window {

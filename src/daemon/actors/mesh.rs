@@ -153,7 +153,7 @@ impl MeshHandle {
         self.publish(Input::PublishLoad(record));
     }
 
-    /// Publishes the complete list of this node's unhealthy paths. See [`seam_cores::mesh::MAX_CHUNKS`] and
+    /// Publishes the complete list of this node's unhealthy paths. See `MAX_CHUNKS` and
     /// `MAX_RUMOUR` in the mesh core for the limits.
     pub fn publish_paths(&self, chunks: Vec<PathsRecord>) {
         self.publish(Input::PublishPaths(chunks));

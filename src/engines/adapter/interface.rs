@@ -195,7 +195,7 @@ pub struct Settings {
     pub takes_global_ranks: bool,
     /// The engine says that its ranks take each step together.
     pub steps_together: bool,
-    /// The server would fail to start if it were given [`TokenStreams::chat_ids_flag`].
+    /// The server would fail to start if it were given `TokenStreams::chat_ids_flag`.
     pub refuses_chat_ids_flag: bool,
     /// The limit on concurrent requests over all ranks.
     pub max_sessions: Option<u32>,

@@ -122,7 +122,7 @@ pub trait Fabric: Send + Sync + 'static {
 
 /// The sender's half of the link handshake.
 pub struct Greeting {
-    /// Connection data for the peer, at most [`MAX_GREETING`] bytes.
+    /// Connection data for the peer, at most `MAX_GREETING` bytes.
     pub words: Vec<u8>,
     /// The pending link.
     pub opening: Box<dyn Opening>,
@@ -130,7 +130,7 @@ pub struct Greeting {
 
 /// The receiver's half of the link handshake.
 pub struct Welcome {
-    /// Connection data for the peer, at most [`MAX_GREETING`] bytes.
+    /// Connection data for the peer, at most `MAX_GREETING` bytes.
     pub words: Vec<u8>,
     /// The receiving end for the peer's puts.
     pub entry: Arc<dyn Entry>,

@@ -78,7 +78,7 @@ fn kind(value: Option<&&RawValue>) -> Option<u8> {
 }
 
 impl Parts {
-    /// The number of parts: 2 to [`MAX_PARTS`].
+    /// The number of parts: 2 to `MAX_PARTS`.
     pub fn count(&self) -> usize {
         self.prompts.len() * self.choices
     }

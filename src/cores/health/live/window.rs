@@ -50,7 +50,7 @@ impl FreshStats {
     }
 }
 
-/// The last [`WINDOW_SAMPLES`] samples, oldest first.
+/// The last `WINDOW_SAMPLES` samples, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(from = "Vec<Timed>", into = "Vec<Timed>")]
 pub struct FreshWindow {

@@ -91,7 +91,7 @@ fn refusal(error: CodecError) -> Refusal {
     if matches!(error, CodecError::TooLong { .. }) { Refusal::TooLarge } else { Refusal::Malformed }
 }
 
-/// Splits an observer's unhealthy paths, in order, into chunks that each fit a record. Paths beyond [`MAX_CHUNKS`]
+/// Splits an observer's unhealthy paths, in order, into chunks that each fit a record. Paths beyond `MAX_CHUNKS`
 /// chunks are dropped.
 #[must_use]
 pub fn chunk_paths(paths: &[ObservedPath]) -> Vec<PathsRecord> {
