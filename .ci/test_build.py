@@ -11,7 +11,7 @@ from pathlib import Path
 class BuildScriptTest(unittest.TestCase):
     def setUp(self) -> None:
         self.root = Path(self.enterContext(tempfile.TemporaryDirectory()))
-        for folder in ("types", "engines", "cores", "router", "journal"):
+        for folder in ("types", "engines", "cores", "router", "snapshots", "journal"):
             (self.root / "src" / folder).mkdir(parents=True)
             (self.root / "src" / folder / "empty.rs").touch()
         journal = self.root / "src/journal"

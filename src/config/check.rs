@@ -353,10 +353,21 @@ fn class_limits(checks: &mut Checks, key: &str, class: &WorkloadConfig) {
     if class.jitter_limit.is_some() && class.jitter_tolerance.is_some() {
         checks.refuse(format!("{key}.jitter_limit"), "found jitter_tolerance too, allowed only one of the two");
     }
+    if let Some(share) = class.target_share {
+        let key = format!("{key}.target_share");
+        checks.require(share > 0.0 && share < 1.0, &key, || {
+            format!("found {share}, allowed a share above 0 and below 1, such as 0.99")
+        });
+        checks.require(class.target_share().is_some(), &key, || {
+            "found no target, allowed only with ttft_target or tpot_target".to_owned()
+        });
+    }
     for (name, value, min) in [
         ("transfer_sla", class.transfer_sla, SECOND / 1_000),
         ("jitter_limit", class.jitter_limit, SECOND / 1_000),
         ("wait", class.wait, Duration::ZERO),
+        ("ttft_target", class.ttft_target, SECOND / 1_000),
+        ("tpot_target", class.tpot_target, SECOND / 1_000),
     ] {
         if let Some(Span(duration)) = value {
             checks.duration_between(&format!("{key}.{name}"), duration, min, 24 * HOUR);

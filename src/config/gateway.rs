@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use seam_engines::open_routes::ForwardEntry;
-use seam_router::{CheckMode, HedgeMode, Policy, QueueMode, ResumeMode, Rules, TestMode, Weights};
+use seam_router::{CheckMode, HedgeMode, MIN_SLICE_TOKENS, Policy, QueueMode, ResumeMode, Rules, TestMode, Weights};
 use seam_types::model::WorkloadName;
 use serde::{Deserialize, Serialize};
 
@@ -73,6 +73,9 @@ pub struct GatewayConfig {
     pub hold_tool_calls: bool,
     pub(super) output_check: Option<CheckMode>,
     pub(super) queue: Option<QueueMode>,
+    /// Whether a long prompt is computed in slices while more urgent requests are expected.
+    pub(super) slices: Option<bool>,
+    pub(super) min_slice_tokens: Option<u64>,
     /// Whether every client may list, add and remove engines, without the API's token.
     #[serde(default, skip_serializing_if = "is_default")]
     pub allow_worker_changes: bool,
@@ -186,7 +189,13 @@ impl GatewayConfig {
                 .new_conversation_wait
                 .map_or(default_cache_wait_ms, |Span(wait)| wait.as_millis() as u64),
             weights: self.cost.unwrap_or_default().weights(),
+            min_slice_tokens: self.min_slice_tokens(),
         }
+    }
+
+    /// The fewest tokens in the first slice of a prompt; `None` if prompts are not sliced.
+    pub fn min_slice_tokens(&self) -> Option<u64> {
+        if self.slices == Some(false) { None } else { Some(self.min_slice_tokens.unwrap_or(MIN_SLICE_TOKENS)) }
     }
 
     pub fn wait(&self) -> Duration {

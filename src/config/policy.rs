@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use seam_cores::health::Thresholds;
 use seam_cores::policy::limits::{BATCH_TRANSFER_SLA_MS, Limits};
+use seam_router::Targets;
 use seam_types::model::{Mode, OnNoAdmissible, Profile, STRICT_FROM, Workload, WorkloadName, builtin_workloads};
 use serde::{Deserialize, Serialize};
 
@@ -15,6 +16,13 @@ pub(super) const PRS_LIMIT: &str = "policy.thresholds.prs_reject_threshold";
 
 /// The default `latency_sla` of a custom class. It equals the loosest limit among the built-in classes.
 const DEFAULT_LATENCY_SLA: Duration = Duration::from_millis(200);
+
+/// The default of `target_share`.
+const DEFAULT_TARGET_SHARE: f64 = 0.99;
+/// Unless they are set, `transfer_sla` and `jitter_limit` are these parts of `ttft_target`. The rest of that time is for
+/// the prompt and its wait.
+const TRANSFER_SLAS_PER_TARGET: u32 = 4;
+const JITTER_LIMITS_PER_TARGET: u32 = 2;
 
 /// `[policy]`: the routing policy.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -90,6 +98,22 @@ impl Config {
         Limits::of(class, transfer_sla_ms)
     }
 
+    /// What the class promises its requests.
+    pub fn class_targets(&self, class: &WorkloadName) -> Targets {
+        self.policy.configured(class).map_or(Targets::NONE, WorkloadConfig::targets)
+    }
+
+    /// The share of the class's requests that should meet its targets; `None` if it has no target.
+    pub fn target_share(&self, class: &WorkloadName) -> Option<f64> {
+        self.policy.configured(class)?.target_share()
+    }
+
+    /// The highest such share of any class, or the default if no class has a target.
+    pub fn highest_target_share(&self) -> f64 {
+        let shares = self.policy.workloads.iter().filter_map(WorkloadConfig::target_share);
+        shares.reduce(f64::max).unwrap_or(DEFAULT_TARGET_SHARE)
+    }
+
     /// The class's own queue timeout, in milliseconds.
     pub fn class_wait_ms(&self, class: &WorkloadName) -> Option<u64> {
         let Span(wait) = self.policy.configured(class)?.wait?;
@@ -128,14 +152,44 @@ pub struct WorkloadConfig {
     pub(super) jitter_limit: Option<Span>,
     /// The class's own queue timeout.
     pub(super) wait: Option<Span>,
+    /// The time from a request's arrival to its first token.
+    pub(super) ttft_target: Option<Span>,
+    /// The mean time between a response's tokens.
+    pub(super) tpot_target: Option<Span>,
+    /// The share of requests that should meet the targets.
+    pub(super) target_share: Option<f64>,
 }
 
 impl WorkloadConfig {
+    pub(super) fn targets(&self) -> Targets {
+        let in_us = |target: Option<Span>| target.map(|Span(time)| time.as_micros() as u64);
+        Targets { ttft_us: in_us(self.ttft_target), tpot_us: in_us(self.tpot_target) }
+    }
+
+    /// The share of requests that should meet the targets; `None` if the class has no target.
+    pub fn target_share(&self) -> Option<f64> {
+        self.ttft_target.or(self.tpot_target)?;
+        Some(self.target_share.unwrap_or(DEFAULT_TARGET_SHARE))
+    }
+
+    /// A part of `ttft_target`, in whole milliseconds.
+    fn part_of_target(&self, parts: u32) -> Option<Span> {
+        let Span(target) = self.ttft_target?;
+        Some(Span(Duration::from_millis(((target / parts).as_millis() as u64).max(1))))
+    }
+
+    fn jitter_limit(&self) -> Option<Span> {
+        if self.jitter_tolerance.is_some() {
+            return self.jitter_limit;
+        }
+        self.jitter_limit.or(self.part_of_target(JITTER_LIMITS_PER_TARGET))
+    }
+
     /// Converts this entry to the policy's class type.
     #[must_use]
     pub fn workload(&self) -> Workload {
         let builtin = self.builtin();
-        let jitter_tolerance = match self.jitter_limit {
+        let jitter_tolerance = match self.jitter_limit() {
             Some(Span(limit)) => Limits::tolerance_for(limit.as_secs_f64() * 1e3),
             None => self.jitter_tolerance.or(builtin.as_ref().map(|it| it.jitter_tolerance)).unwrap_or(1.0),
         };
@@ -154,7 +208,7 @@ impl WorkloadConfig {
     }
 
     pub(super) fn transfer_sla_ms(&self) -> f64 {
-        match self.transfer_sla.or(self.latency_sla) {
+        match self.transfer_sla.or(self.latency_sla).or(self.part_of_target(TRANSFER_SLAS_PER_TARGET)) {
             Some(Span(sla)) => sla.as_secs_f64() * 1e3,
             None => Limits::builtin(self.name.as_str()).map_or(BATCH_TRANSFER_SLA_MS, |(_, it)| it.transfer_sla_ms),
         }
@@ -176,6 +230,8 @@ impl WorkloadConfig {
         if self.transfer_sla.is_none() && self.latency_sla.is_none() {
             self.transfer_sla = Some(Span(Duration::from_millis(self.transfer_sla_ms() as u64)));
         }
+        self.jitter_limit = self.jitter_limit();
+        self.target_share = self.target_share().or(self.target_share);
         let class = self.workload();
         self.criticality = Some(class.criticality);
         self.latency_sla = Some(Span(self.latency_sla()));

@@ -237,7 +237,7 @@ fn explain(message: &str, key: &str, found: &str) -> String {
             return format!("found {found}, allowed {kind}: write {number} without quotes");
         }
         if expected == duration::EXPECTED && found.parse::<f64>().is_ok_and(|seconds| seconds >= 0.0) {
-            return format!("found {found}, allowed {expected}: for seconds, write \"{found}s\"");
+            return format!("found {found}, allowed {expected}: write \"{found}s\" or \"{found}ms\"");
         }
         if expected == "a sequence" && found == "a table" {
             return format!("found a table, allowed an array: for an array of tables, write [[{key}]]");

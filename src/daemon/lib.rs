@@ -74,6 +74,7 @@ use seam_cores::host::directory::Directory;
 use seam_cores::ledger::Stage;
 use seam_findings::Kind;
 use seam_io::arena::Arena;
+use seam_journal::routing::RoutingEntry;
 use seam_router::EngineView;
 use seam_types::model::{Mover, NodeName, PAGE_BYTES, Role};
 use tokio::sync::{mpsc, watch};
@@ -293,6 +294,13 @@ impl Agent {
         tasks.spawn(supervisor::vital("orders", order_sync.clone().run()));
         let service = Service::new(inner);
         cores.router.configure(&config);
+        let journaled = Arc::downgrade(&parts.cores);
+        parts.console.history.copy_to(move |event| {
+            if let Some(cores) = journaled.upgrade() {
+                cores.router.record(|| RoutingEntry::Event { ts: event.ts, text: event.text.clone() });
+            }
+        });
+        cores.metrics.set_target_shares(&config.policy.workloads);
         if let Some(hosted) = hosted.clone() {
             let cores = cores.clone();
             let history = parts.console.history.clone();

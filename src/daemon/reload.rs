@@ -134,6 +134,7 @@ impl Agent {
         self.parts.cores.metrics.configured(config.policy.profile.as_str(), &config.hash());
         self.config.send_replace(config.clone());
         self.parts.cores.router.configure(&config);
+        self.parts.cores.metrics.set_target_shares(&config.policy.workloads);
         self.parts.cores.send_to_health(health::Input::Configure(settings::health(&config)));
         self.parts
             .cores

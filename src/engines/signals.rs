@@ -13,7 +13,7 @@ use memchr::memmem::{self, Finder};
 use memchr::{memchr, memchr3};
 use seam_types::sse;
 
-pub use cache_hits::CacheHitEditor;
+pub use cache_hits::{CacheHitEditor, SlicedTokens};
 pub use transfer_time::prefill_transfer_ms;
 
 /// The depth of the deepest field that is read: `response.usage.input_tokens_details.cached_tokens`.
@@ -43,6 +43,8 @@ enum Count {
     Cached,
     CacheRead,
     CacheWritten,
+    /// vLLM's count of the tokens that a chat has added to the prefix cache.
+    Created,
     Output,
     /// The queue time in whole milliseconds. The fractional part is skipped.
     QueueMs,
@@ -57,6 +59,7 @@ impl Word {
             b"cached_tokens" => Self::Count(Count::Cached),
             b"cache_read_input_tokens" => Self::Count(Count::CacheRead),
             b"cache_creation_input_tokens" => Self::Count(Count::CacheWritten),
+            b"created_cache_tokens" => Self::Count(Count::Created),
             b"completion_tokens" | b"output_tokens" => Self::Count(Count::Output),
             b"metrics" => Self::Metrics,
             b"queue_time_ms" => Self::Count(Count::QueueMs),
@@ -169,6 +172,7 @@ impl Scanner {
                         Count::Cached => self.counts.cached = value.or(self.counts.cached),
                         Count::CacheRead => self.counts.cache_read = value,
                         Count::CacheWritten => self.counts.cache_written = value.unwrap_or(0),
+                        Count::Created => {}
                         Count::Output => found.output_tokens = value.or(found.output_tokens),
                         Count::QueueMs => found.queue_ms = value,
                     }

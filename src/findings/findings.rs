@@ -12,6 +12,7 @@ use seam_types::diagnosis::{Diagnosis, Topic};
 use seam_types::model::{Action, NodeName, Role, coded};
 use serde::{Deserialize, Serialize};
 
+use super::attainment::Attainment;
 use super::failures::Failures;
 use super::refusals::{causes, grouped, is_refused_only_for_path_health};
 use super::text::counted;
@@ -82,6 +83,9 @@ impl<'a> Findings<'a> {
         found.diagnoses();
         found.agents(reports);
         found.unmeasured();
+        for missed in mesh.attainment.iter().filter_map(Attainment::diagnosis) {
+            found.warn(missed);
+        }
         if are_clients_failing {
             found.raise_likely_cause();
         }

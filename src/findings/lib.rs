@@ -8,6 +8,8 @@
 //! This module does no I/O and is off the request path: `daemon/console` queries the hosts and applies the orders.
 //! The web page and `seamctl` display the text built here.
 
+pub mod attainment;
+mod capacity;
 pub mod engines;
 mod evidence;
 pub mod failures;
@@ -29,6 +31,7 @@ pub mod traffic;
 pub mod unknown;
 pub mod why;
 
+pub use capacity::Capacity;
 use evidence::Evidence;
 pub use findings::{Finding, Level};
 pub use host::{Condition, Host};

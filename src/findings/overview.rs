@@ -8,6 +8,8 @@ use seam_types::diagnosis::{Topic, names};
 use seam_types::model::{Action, NodeName, Role};
 use serde::{Deserialize, Serialize};
 
+use super::attainment::Attainment;
+use super::capacity::Capacity;
 use super::findings::{Findings, listed};
 use super::text::{clock, counted};
 use super::unknown::AssumedGbps;
@@ -72,6 +74,12 @@ pub struct Overview {
     pub is_watching: bool,
     /// The last minute's traffic, summed over all hosts.
     pub traffic: Traffic,
+    /// How many of each class's requests have met their targets, at all gateways together.
+    #[serde(default)]
+    pub attainment: Vec<Attainment>,
+    /// The capacity of each model that has traffic.
+    #[serde(default)]
+    pub capacity: Vec<Capacity>,
     /// The members, sorted by name.
     pub hosts: Vec<Host>,
     /// The matrix: a row for each host that sends.
@@ -158,10 +166,14 @@ impl Overview {
         let mut traffic = Traffic::default();
         let mut assumed_gbps = AssumedGbps::new();
         let mut kv_network = BTreeMap::new();
+        let mut attainment = Vec::new();
+        let mut model_uses = Vec::new();
         for (member, heard) in &mut members {
             let Heard::Report(report) = heard else { continue };
             **report = std::mem::take(&mut **report).shifted_to_clock(now_ms);
             history.append(&mut report.history);
+            attainment.append(&mut report.attainment);
+            model_uses.append(&mut report.model_uses);
             traffic = traffic.with(report.traffic, u64::saturating_add);
             if !report.assumed_gbps.is_empty() {
                 assumed_gbps.insert(member.node.clone(), std::mem::take(&mut report.assumed_gbps));
@@ -198,6 +210,8 @@ impl Overview {
             all_clear: Vec::new(),
             is_watching: evidence.is_watching(),
             traffic,
+            attainment: Attainment::merge(attainment),
+            capacity: Capacity::merge(model_uses),
             hosts: members.iter().filter_map(host).collect(),
             rows,
             readings: Readings::new(),
@@ -242,6 +256,9 @@ impl Overview {
         if let Some(finding) = findings.iter().find(|it| matches!(it.diagnosis.topic, Topic::Paths | Topic::Unmeasured))
         {
             return finding.text.clone();
+        }
+        if let Some(shortfall) = self.attainment.iter().find_map(Attainment::shortfall) {
+            return format!("no fault is known, but {shortfall}{}", self.missing_reports_note());
         }
         let Traffic { requests, retried, decisions, refused, .. } = self.traffic;
         let checked = evidence.coverage.iter().filter_map(|it| Some((it.engines, it.passed_within_ms?))).max();

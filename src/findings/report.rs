@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 
 use seam_cores::nics::Nic;
 use seam_cores::policy::record::{CandidateRecord, DecisionRecord};
-use seam_router::Coverage;
+use seam_router::{Coverage, ModelUse};
 use seam_types::api::EngineLine;
 use seam_types::diagnosis::Diagnosis;
 use seam_types::model::{DecisionId, NodeName, Outcome, PathState, RailName, Reason, RequestId, WorkloadName};
 use serde::{Deserialize, Serialize};
 
+use super::attainment::Attainment;
 use super::failures::{Failures, WrongOutput};
 use super::{Cell, CellReading};
 
@@ -81,6 +82,11 @@ pub struct Report {
     pub coverage: Option<Coverage>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub readings: BTreeMap<NodeName, CellReading>,
+    /// The gateway's classes that have had judged requests in the last hour.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub attainment: Vec<Attainment>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub model_uses: Vec<ModelUse>,
 }
 
 impl Report {

@@ -14,8 +14,8 @@ const SHORT: usize = 12;
 /// The files that identify a build.
 const SOURCES: [&str; 3] = ["src", "Cargo.toml", "Cargo.lock"];
 /// The files that identify a development build.
-const DECIDING_SOURCES: [&str; 6] =
-    ["src/types", "src/engines", "src/cores", "src/router", "src/journal", "Cargo.lock"];
+const DECIDING_SOURCES: [&str; 7] =
+    ["src/types", "src/engines", "src/cores", "src/router", "src/snapshots", "src/journal", "Cargo.lock"];
 
 fn main() -> std::io::Result<()> {
     env::set_current_dir("../..")?;

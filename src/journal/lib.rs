@@ -46,7 +46,8 @@ pub use files::{EXTENSION, Segment, list, named, segment_name};
 pub use frame::{FORMAT, MAX_ENTRY};
 pub use read::Reader;
 pub use said::{Said, Taped, digest};
-pub use stored::Skipped;
+pub use seam_snapshots::{Part, Snapshot};
+pub use stored::{Skipped, write_snapshot};
 pub use write::Writer;
 
 /// This build's version and commit, such as `0.9.0+57d8bda01234`. Two builds with one name make the same decisions.
@@ -54,25 +55,9 @@ pub use write::Writer;
 pub const BUILD: &str = concat!(env!("CARGO_PKG_VERSION"), "+", env!("SEAM_COMMIT"));
 
 use seam_cores::host::Heard;
-use seam_cores::ledger::Ledger;
-use seam_cores::policy::Policy;
 use seam_cores::{health, ledger, mesh, policy};
 use seam_types::core::Now;
-use seam_types::model::{Generation, NodeName, coded};
-
-coded!(
-    /// A journaled core.
-    Part {
-        /// Path health.
-        Health = "health",
-        /// The policy.
-        Policy = "policy",
-        /// The ledger of a decode host.
-        Ledger = "ledger",
-        /// The mesh.
-        Mesh = "mesh",
-    }
-);
+use seam_types::model::{Generation, NodeName};
 
 /// The header at the start of a segment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -154,22 +139,6 @@ pub struct Unknown {
     pub panicked: bool,
 }
 
-/// The state of one core. [Restore](seam_types::core::Core::restore) it before use, because the journal omits derived
-/// data.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Snapshot {
-    /// The health core's state.
-    Health(Box<health::Snapshot>),
-    /// The policy's state.
-    Policy(Box<Policy>),
-    /// The ledger's state.
-    Ledger(Box<Ledger>),
-    /// The state of a mesh core before its first step. A running one cannot be serialised.
-    Mesh(Box<mesh::Snapshot>),
-    /// A placeholder for a running mesh core, whose log can be replayed only from the start of the incarnation.
-    MeshRunning,
-}
-
 /// An input to a core.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Input {
@@ -207,19 +176,6 @@ pub struct Gap {
     pub since: Now,
     /// The time when recording resumed.
     pub until: Now,
-}
-
-impl Snapshot {
-    /// The core that this snapshot belongs to.
-    #[must_use]
-    pub fn part(&self) -> Part {
-        match self {
-            Self::Health(_) => Part::Health,
-            Self::Policy(_) => Part::Policy,
-            Self::Ledger(_) => Part::Ledger,
-            Self::Mesh(_) | Self::MeshRunning => Part::Mesh,
-        }
-    }
 }
 
 impl Input {

@@ -9,9 +9,10 @@
 use std::path::PathBuf;
 
 use seam_cores::health::Thresholds;
-use seam_router::{Decision, Input, Router, Rules};
-use seam_types::codec::{self, CodecError, Json};
+use seam_router::{Decision, Input, RequestRecord, Router, Rules};
+use seam_types::codec::{self, CodecError};
 use seam_types::core::Now;
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -55,6 +56,20 @@ pub enum RoutingEntry<R = Box<Router>> {
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         ids: Vec<String>,
     },
+    /// A client's request has ended.
+    Request {
+        /// See [`RequestRecord::for_journal`].
+        record: Box<RequestRecord>,
+        /// The share of its class's requests that should meet their targets; `None` if the class has no target.
+        target_share: Option<f64>,
+    },
+    /// An event of the console's history, such as an order or a gray path.
+    Event {
+        /// The time, in milliseconds since the Unix epoch.
+        ts: u64,
+        /// The event as text.
+        text: String,
+    },
 }
 
 /// The router's state at the start of a file that is being read.
@@ -87,17 +102,16 @@ impl RoutingEntry {
     }
 }
 
-impl<R> RoutingEntry<R> {
-    fn map_state(self, map: impl FnOnce(R) -> Snapshot) -> RoutingEntry<Snapshot> {
-        match self {
-            Self::Snapshot { router, config, lost } => RoutingEntry::Snapshot { router: map(router), config, lost },
-            Self::Step { now, input, decision } => RoutingEntry::Step { now, input, decision },
-            Self::Response { request, output_tokens, ids } => RoutingEntry::Response { request, output_tokens, ids },
-        }
-    }
-}
-
 impl Snapshot {
+    /// Decodes the state in a snapshot's entry.
+    fn decode(entry: &[u8], is_of_this_build: bool) -> Result<Self, CodecError> {
+        if is_of_this_build {
+            return seam_snapshots::decode_router(entry).map(Self::Own);
+        }
+        let mut stored = codec::named_to_json(entry)?;
+        Ok(Self::Foreign(stored.pointer_mut("/snapshot/router").map(Value::take).unwrap_or_default()))
+    }
+
     /// Returns the router that a replay starts from. For another build's snapshot, this is an empty router with the
     /// recorded configuration, which learns about the engines from the steps that follow.
     #[must_use]
@@ -116,18 +130,25 @@ impl Snapshot {
 
 /// Decodes an entry of the file that has this header.
 pub(super) fn decode(bytes: &[u8], header: &Header) -> Result<StoredEntry, CodecError> {
-    if header.is_of_this_build() {
-        let entry: RoutingEntry = codec::decode_named("routing entry", bytes)?;
-        return Ok(StoredEntry { entry: entry.map_state(Snapshot::Own), original_input: None });
-    }
-    match codec::decode_named::<RoutingEntry<Json>>("routing entry", bytes) {
-        Ok(entry) => {
-            let mut entry = entry.map_state(|state| Snapshot::Foreign(state.into()));
-            let original_input = older::routing::convert_peer_update(&mut entry, bytes);
-            Ok(StoredEntry { entry, original_input })
+    let is_own = header.is_of_this_build();
+    let entry: RoutingEntry<IgnoredAny> = match codec::decode_named("routing entry", bytes) {
+        Ok(entry) => entry,
+        Err(error) if is_own => return Err(error),
+        Err(error) => return older::routing::convert(bytes).ok_or(error),
+    };
+    let mut entry = match entry {
+        RoutingEntry::Snapshot { config, lost, .. } => {
+            RoutingEntry::Snapshot { router: Snapshot::decode(bytes, is_own)?, config, lost }
         }
-        Err(error) => older::routing::convert(bytes).ok_or(error),
-    }
+        RoutingEntry::Step { now, input, decision } => RoutingEntry::Step { now, input, decision },
+        RoutingEntry::Response { request, output_tokens, ids } => {
+            RoutingEntry::Response { request, output_tokens, ids }
+        }
+        RoutingEntry::Request { record, target_share } => RoutingEntry::Request { record, target_share },
+        RoutingEntry::Event { ts, text } => RoutingEntry::Event { ts, text },
+    };
+    let original_input = if is_own { None } else { older::routing::convert_peer_update(&mut entry, bytes) };
+    Ok(StoredEntry { entry, original_input })
 }
 
 pub fn file_name(header: &Header) -> String {

@@ -95,14 +95,12 @@ impl Header {
     }
 }
 
-impl Snapshot {
-    /// Writes the snapshot as a journal stores it. A failure may leave a partial write.
-    ///
-    /// # Errors
-    /// `out` fails, or the snapshot cannot be encoded.
-    pub fn write_to(&self, out: &mut dyn Write) -> Result<(), CodecError> {
-        codec::write_named("snapshot", self, out)
-    }
+/// Writes a snapshot as a journal stores it. A failure may leave a partial write.
+///
+/// # Errors
+/// `out` fails, or the snapshot cannot be encoded.
+pub fn write_snapshot(snapshot: &Snapshot, out: &mut dyn Write) -> Result<(), CodecError> {
+    codec::write_named("snapshot", snapshot, out)
 }
 
 impl Said {
@@ -117,6 +115,10 @@ impl Said {
 
 /// A value that is stored as a piece of its own.
 trait PieceValue: DeserializeOwned {
+    fn decode(what: &'static str, bytes: &[u8]) -> Result<Self, CodecError> {
+        codec::decode_named(what, bytes)
+    }
+
     fn encode(&self, bytes: &mut Vec<u8>) -> Result<(), CodecError>;
 }
 
@@ -139,8 +141,12 @@ impl PieceValue for Said {
 }
 
 impl PieceValue for Snapshot {
+    fn decode(_: &'static str, bytes: &[u8]) -> Result<Self, CodecError> {
+        Self::decode(bytes)
+    }
+
     fn encode(&self, bytes: &mut Vec<u8>) -> Result<(), CodecError> {
-        self.write_to(bytes)
+        write_snapshot(self, bytes)
     }
 }
 
@@ -317,7 +323,7 @@ impl Decoder {
 
     /// Decodes one piece; `None` if it was skipped.
     fn piece<T: PieceValue>(&mut self, what: &'static str, bytes: &[u8]) -> Result<Option<T>, CodecError> {
-        let value: T = match codec::decode_named(what, bytes) {
+        let value: T = match T::decode(what, bytes) {
             Ok(value) => value,
             Err(error) => return self.skip_or_fail(error),
         };

@@ -46,7 +46,7 @@ impl<W: Write> Writer<W> {
         let written = match entry {
             // A snapshot may be large, so it is streamed.
             Entry::Snapshot(snapshot) => {
-                self.packer.append_with(&mut self.out, &self.bytes, |body| snapshot.write_to(body))?
+                self.packer.append_with(&mut self.out, &self.bytes, |body| stored::write_snapshot(snapshot, body))?
             }
             _ => self.packer.append(&mut self.out, &self.bytes)?,
         };

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::adapter_slots::SlotGuard;
@@ -16,7 +16,7 @@ use super::rank::{GaugeGuard, Rank};
 use super::request::Request;
 use super::store::{Kv, KvStore, TransferError};
 use super::transfer::{ReleaseGuard, Source};
-use super::{Faults, lock};
+use super::{Faults, Kind, lock};
 
 /// The maximum number of prompt tokens in one step (chunked prefill). These tokens delay the requests that decode in
 /// the same step.
@@ -202,19 +202,26 @@ impl Generation {
         })
     }
 
+    fn take_slots(&self) -> impl Future<Output = Option<OwnedSemaphorePermit>> + use<> {
+        let count = self.request.sequence_count().min(self.connection.shared.options.max_seqs);
+        let slots = Arc::clone(&self.rank.slots);
+        async move { slots.acquire_many_owned(count as u32).await.ok() }
+    }
+
     /// Waits for a slot in the batch and for all KV blocks that the request will need.
     async fn admit(&mut self) {
         let shared = &self.connection.shared;
         let rank = &self.rank;
-        let acquire = |permits: &Arc<Semaphore>, count: usize| Arc::clone(permits).acquire_many_owned(count as u32);
         shared.wait_while(Some(rank), |faults| faults.sleep).await;
         if let Some(limit) = shared.options.max_loras
             && shared.options.adapters.contains(&self.request.model)
         {
             self.adapter_slot = Some(rank.adapters.acquire(&self.request.model, limit.get()).await);
         }
-        self.slots = acquire(&rank.slots, self.request.sequence_count().min(shared.options.max_seqs)).await.ok();
-        let mut blocks = std::pin::pin!(acquire(&rank.blocks, self.request.blocks(shared.options.block_tokens)));
+        self.slots = self.take_slots().await;
+        let mut blocks = std::pin::pin!(
+            Arc::clone(&rank.blocks).acquire_many_owned(self.request.blocks(shared.options.block_tokens) as u32)
+        );
         self.blocks = loop {
             tokio::select! {
                 biased;
@@ -230,7 +237,7 @@ impl Generation {
         let rank = &self.rank;
         let admitted = Instant::now();
         let options = &shared.options;
-        let mut queue = rank.prefill_queue.lock().await;
+        let place = rank.prefill_queue.enter(self.request.priority).await;
         self.state = rank.running.add(self.request.sequence_count());
         let began = Instant::now();
         self.cached_tokens = self.request.prompts.iter().map(|prompt| rank.cached_tokens(prompt, options)).collect();
@@ -241,9 +248,10 @@ impl Generation {
         // Count from the time at which the previous prefill was due to end, rather than from when its timer fired.
         // Otherwise the delays of late timers would add up along the queue.
         let time = scaled(options.prefill_time, (total - cached) as f64 / 1_000.0 * shared.faults_of(rank).slow);
-        *queue = admitted.max(began.min(*queue)) + time;
-        *queue = self.work_until(*queue).await;
-        self.due = *queue;
+        let due = admitted.max(began.min(place.last_due())) + time;
+        place.set_due(due);
+        self.due = self.work_until(due).await;
+        place.set_due(self.due);
         for prompt in &self.request.prompts {
             rank.cache(prompt, options);
         }
@@ -277,6 +285,10 @@ impl Generation {
     async fn fetch(&mut self, mut source: Source) -> Result<(), ApiError> {
         self.admit().await;
         let options = &self.connection.shared.options;
+        // vLLM begins a fetch only while a slot is free, but does not take it. All waiting legs thus begin at once.
+        if options.kind == Kind::Vllm {
+            self.slots = None;
+        }
         let rank = &self.rank;
         lock(&rank.stats).histograms.queue.observe(self.arrived.elapsed().as_secs_f64(), 1);
         let fetching = rank.fetching.add(self.request.sequence_count());
@@ -310,6 +322,10 @@ impl Generation {
             self.prefilled_by = Some(fetched.from);
         }
         drop(fetching);
+        if self.slots.is_none() {
+            let _fetched = rank.fetched.add(self.request.sequence_count());
+            self.slots = self.take_slots().await;
+        }
         self.state = rank.running.add(self.sequences.len());
         self.due = Instant::now();
         self.decode_steps(1).await;

@@ -31,6 +31,7 @@ mod log;
 mod logprobs;
 mod metrics;
 mod options;
+mod prefill_queue;
 mod process;
 mod prompt;
 mod rank;

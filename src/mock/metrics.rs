@@ -22,8 +22,11 @@ pub(super) struct Snapshot {
     pub(super) global: usize,
     pub(super) running: u64,
     pub(super) waiting: u64,
-    /// The part of `waiting` that waits for a KV transfer or an adapter slot.
+    /// The part of `waiting` that waits for an adapter slot, or has begun its KV transfer.
     deferred: u64,
+    /// The legs whose KV transfers are in flight, and those that wait for a slot after theirs.
+    fetching: u64,
+    fetched: u64,
     pub(super) used_tokens: usize,
     /// From 0 to 1.
     pub(super) kv_usage: f64,
@@ -47,7 +50,9 @@ pub(super) fn snapshots(connection: &Connection) -> Vec<Snapshot> {
             global: rank.global,
             running: rank.running.get() as u64 + u64::from(faults.extra_running),
             waiting: rank.waiting.get() as u64 + u64::from(faults.extra_waiting),
-            deferred: (rank.fetching.get() + rank.adapters.waiting()) as u64,
+            deferred: (rank.fetching.get() + rank.fetched.get() + rank.adapters.waiting()) as u64,
+            fetching: rank.fetching.get() as u64,
+            fetched: rank.fetched.get() as u64,
             used_tokens: used_blocks * shared.options.block_tokens,
             kv_usage: used_blocks as f64 / shared.options.blocks() as f64,
             asleep: faults.sleep,
@@ -109,6 +114,11 @@ fn vllm(mut page: Page<'_>, options: &Options) -> String {
     let for_capacity = |rank: &Snapshot| rank.waiting.saturating_sub(rank.deferred) as f64;
     page.series("num_requests_waiting_by_reason", r#",reason="capacity""#, &for_capacity);
     page.series("num_requests_waiting_by_reason", r#",reason="deferred""#, &|rank| rank.deferred as f64);
+    if options.vllm_connector().is_some() {
+        page.family("num_requests_kv_fetch_by_stage", "gauge");
+        page.series("num_requests_kv_fetch_by_stage", r#",stage="in_progress""#, &|rank| rank.fetching as f64);
+        page.series("num_requests_kv_fetch_by_stage", r#",stage="completed_waiting""#, &|rank| rank.fetched as f64);
+    }
     page.gauge("kv_cache_usage_perc", &|rank| rank.kv_usage);
     page.family("engine_sleep_state", "gauge");
     for (state, while_asleep) in [("awake", Some(false)), ("weights_offloaded", Some(true)), ("discard_all", None)] {

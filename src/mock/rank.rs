@@ -6,11 +6,11 @@ use std::sync::{Arc, Mutex};
 use serde::Serialize;
 use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, Semaphore};
-use tokio::time::Instant;
 
 use super::adapter_slots::AdapterSlots;
 use super::cache::PrefixCache;
 use super::histogram::Histograms;
+use super::prefill_queue::PrefillQueue;
 use super::prompt::Prompt;
 use super::{Options, lock};
 
@@ -62,12 +62,13 @@ pub(super) struct Rank {
     pub(super) adapters: AdapterSlots,
     /// One permit for each free KV block.
     pub(super) blocks: Arc<Semaphore>,
-    /// Serialises prefills in order of arrival, and holds the time at which the last one was due to end.
-    pub(super) prefill_queue: tokio::sync::Mutex<Instant>,
+    pub(super) prefill_queue: PrefillQueue,
     /// Sequences that wait for capacity, for their turn to prefill, or for a KV transfer.
     pub(super) waiting: Gauge,
     /// The part of `waiting` that waits for a KV transfer.
     pub(super) fetching: Gauge,
+    /// The part of `waiting` that has its KV cache, and waits for a slot.
+    pub(super) fetched: Gauge,
     pub(super) running: Gauge,
     /// Uncached tokens of the prefill in progress.
     pub(super) prefilling: Gauge,
@@ -87,9 +88,10 @@ impl Rank {
             slots: Arc::new(Semaphore::new(options.max_seqs)),
             adapters: AdapterSlots::default(),
             blocks: Arc::new(Semaphore::new(options.blocks())),
-            prefill_queue: tokio::sync::Mutex::new(Instant::now()),
+            prefill_queue: PrefillQueue::new(),
             waiting: Gauge::default(),
             fetching: Gauge::default(),
+            fetched: Gauge::default(),
             running: Gauge::default(),
             prefilling: Gauge::default(),
             fault_draws: AtomicU64::new(0),

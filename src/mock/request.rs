@@ -145,6 +145,8 @@ pub(super) struct Request {
     pub(super) logprobs: Option<Logprobs>,
     /// Whether SGLang's `/generate` responds with a list.
     pub(super) is_batch: bool,
+    /// The prompt's place in the queue, lowest first.
+    pub(super) priority: i64,
 }
 
 impl Request {
@@ -189,8 +191,11 @@ impl Request {
             options.output_tokens.saturating_sub(generated).max(1)
         };
         let output_tokens = max_tokens.unwrap_or_else(own_length);
+        // vLLM serves the lowest number first, and SGLang the highest.
+        let priority = field(body, "priority").as_i64().unwrap_or(0);
         let request = Self {
             route,
+            priority: if options.kind == Kind::Sglang { priority.saturating_neg() } else { priority },
             model: model.to_owned(),
             prompts,
             choices,

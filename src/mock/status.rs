@@ -106,7 +106,7 @@ fn server_info(options: &Options, port: u16) -> Value {
         "load_balance_method": if options.role == Role::Prefill { "follow_bootstrap_room" } else { "round_robin" },
         "page_size": options.block_tokens, "kv_cache_dtype": "auto",
         "max_total_num_tokens": options.kv_tokens, "max_req_input_len": options.context_tokens(),
-        // Enabled so that gateways send a priority, which tests can then read. The mock's queues ignore it.
+        // The priority orders the prompts that wait. The mock preempts no request.
         "enable_priority_scheduling": true
     })
 }

@@ -15,14 +15,16 @@ use super::{Kind, Options, field};
 pub(super) fn handle(options: &Options, head: &Parts, body: &[u8]) -> Option<Response> {
     let rendered = match head.uri.path() {
         "/detokenize" if head.method == Method::POST => return Some(detokenize(options.kind, body)),
-        "/tokenize" if options.kind == Kind::Sglang && head.method == Method::POST => return Some(count(body)),
+        "/tokenize" if head.method == Method::POST => None,
         _ if options.kind != Kind::Vllm || head.method != Method::POST => return None,
-        "/tokenize" => None,
         "/v1/chat/completions/render" => Some(Route::Chat),
         "/v1/completions/render" => Some(Route::Completions),
         _ => return None,
     };
     let body: Value = serde_json::from_slice(body).unwrap_or_default();
+    if options.kind == Kind::Sglang && field(&body, "prompt").is_array() {
+        return Some(count(&body));
+    }
     Some(match tokens(options, rendered, &body) {
         Ok(text) => response(StatusCode::OK, JSON, text),
         Err(error) => error_response(&error),
@@ -55,10 +57,8 @@ fn tokens(options: &Options, rendered: Option<Route>, body: &Value) -> Result<St
 }
 
 /// SGLang's `/tokenize`, for a list of texts.
-fn count(body: &[u8]) -> Response {
-    let body: Value = serde_json::from_slice(body).unwrap_or_default();
-    let texts = Some(field(&body, "prompt")).filter(|texts| texts.is_array());
-    let Some(prompts) = texts.and_then(|texts| Tokenizer { model: "", block_tokens: usize::MAX }.batch(texts)) else {
+fn count(body: &Value) -> Response {
+    let Some(prompts) = Tokenizer { model: "", block_tokens: usize::MAX }.batch(field(body, "prompt")) else {
         return error_response(&ApiError::bad_request("prompt: missing, or not a list of texts"));
     };
     let (tokens, counts): (Vec<_>, Vec<_>) = prompts.iter().map(|it| (&it.tokens, it.tokens.len())).unzip();

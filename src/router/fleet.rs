@@ -25,10 +25,12 @@ use super::health::{Checks, Health};
 use super::lifecycle::{AbandonedLeg, MoveBudget};
 use super::paths::Paths;
 use super::placement::{History, LeaseTerms, Placer, Weights};
-use super::queue::{DemandMeter, Queue};
+use super::queue::{DemandMeter, ModelUse, Queue};
 use super::report::UnsplitRuns;
 use super::request::RequestProfile;
 pub use peers::PeerUpdate;
+
+const TAKING_TURNS_MS: u64 = 5_000;
 
 /// The engines of one gateway, and all that it has learned about them.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -49,6 +51,8 @@ pub struct Fleet {
     pub polls_wanted_at: Mono,
     pub(super) move_budget: MoveBudget,
     pub demand: DemandMeter,
+    /// The last time that a prompt was found to yield.
+    pub(crate) yielded_at: Option<Mono>,
     /// The time of the last input, for public methods that take no time argument.
     pub now: Mono,
 }
@@ -62,6 +66,11 @@ impl Fleet {
         fleet
     }
 
+    /// The use of each model that has traffic. `allowance` is the share of strict requests that may miss their targets.
+    pub fn model_uses(&self, allowance: f64) -> Vec<ModelUse> {
+        self.demand.model_uses(&self.engines, &self.queue.expected, allowance)
+    }
+
     pub fn placer(&self) -> Placer<'_> {
         let Self { now, engines, health, paths, placement: history, weights, .. } = self;
         Placer { now: *now, engines, health, paths, history, weights }
@@ -71,6 +80,12 @@ impl Fleet {
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.queue.is_empty() && self.move_budget.is_empty() && self.engines.iter().all(Engine::is_idle)
+    }
+
+    /// Whether a prompt has had to mind more urgent requests in the last seconds. Other gateways then need this
+    /// gateway's load sooner.
+    pub fn is_taking_turns(&self) -> bool {
+        self.yielded_at.is_some_and(|at| self.now.ms_since(at) < TAKING_TURNS_MS)
     }
 
     /// Whether an engine that has requests from this gateway makes progress.
@@ -124,6 +139,8 @@ impl Fleet {
         self.unsplit_runs.expire(now);
         self.protection.refresh(now, &mut self.engines, &mut self.placement.recent_prompts);
         self.engines.endpoints_mut().for_each(|endpoint| endpoint.queue.expire(now));
+        self.queue.expected.refresh(now);
+        self.queue.unblock_turns(None);
         self.move_budget.expire(now);
         self.engines.expire_evacuations(now);
         self.update_checks(|checker| checker.expire());

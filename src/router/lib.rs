@@ -42,31 +42,32 @@ pub use health::{
     NamedCheckTarget, NotExcluded, Part, Sample, SharedCheck,
 };
 pub use lifecycle::{
-    LegEnd, Move, MoveCause, NoPlacement, Placement, Progress, Remedy, Step, StepResult, Trace, Verdict,
+    LegEnd, Move, MoveCause, NoPlacement, Placement, Progress, Remedy, Slice, SliceReport, Step, StepResult, Trace,
+    Verdict,
 };
 
 pub use paths::{Resolution, TestEvent, TestReason, TransferTest};
 pub use placement::OfferedEndpoint;
 pub use placement::{LeaseTerms, PlacementQuery, Weights};
-pub use queue::WaitReason;
+pub use queue::{ModelUse, RoleUse, WaitReason};
 pub use report::{
     Attempt, AttemptEnd, Decision, DownReason, EndpointFault, EngineView, Estimated, KnownFaults, NotSplit, PairView,
     PathChoice, PathFinding, Phase, RankView, RequestRecord, ServingMode, Span, Stage, StageKind, StageTimes,
     engine_path, explain,
 };
-pub use report::{CacheView, Coverage, MatrixCell, is_id_of, loggable_id};
+pub use report::{CacheView, Congestion, Coverage, Judgement, MatrixCell, MissCause, is_id_of, loggable_id};
 pub use request::{
     Additions, BadBody, Class, Extras, Leg, Lookup, Pieces, RejectReason, Rejection, Request, RequestProfile,
     ResumePlan, Route, Unsplittable,
 };
-pub use request::{CACHE_SALT, ClientSalt, Outline, Parts};
+pub use request::{CACHE_SALT, ClientSalt, Outline, Parts, Targets};
 pub use response::{
     Cause, Cut, CutSearch, Failure, Interruption, MergeError, Mismatch, ResponseMerger, Search, TextSearch, Transcript,
     Usage, glance,
 };
 pub use response::{Signs, response_key};
 pub use router::{Input, Output, Router};
-pub use rules::{HedgeMode, Policy, QueueMode, ResumeMode, Rules, TestMode};
+pub use rules::{HedgeMode, MIN_SLICE_TOKENS, Policy, QueueMode, ResumeMode, Rules, TestMode};
 
 /// Bytes of text that count as one token, until engines have reported their own counts.
 pub const BYTES_PER_TOKEN: u64 = 4;

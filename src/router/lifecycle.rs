@@ -20,6 +20,6 @@ pub(super) use move_budget::MoveBudget;
 pub(crate) use state::QUEUE_FULL;
 pub(crate) use state::RequestState;
 pub use state::{Move, MoveCause, Progress, Remedy, Verdict};
-pub use step::{NoPlacement, Placement, Step, StepResult, Trace};
+pub use step::{NoPlacement, Placement, Slice, SliceReport, Step, StepResult, Trace};
 #[cfg(test)]
 pub(crate) use streams::Trouble;

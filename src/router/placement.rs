@@ -7,6 +7,7 @@ mod choice;
 pub(crate) mod cost;
 mod estimates;
 mod exclusions;
+mod headroom;
 mod homes;
 mod legs;
 mod offers;

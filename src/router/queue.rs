@@ -7,12 +7,15 @@
 //!
 //! Within a lane, clients take turns by tokens: this is self-clocked fair queueing (Golestani, 1994). A request is
 //! *due* at the virtual time at which it would finish if all clients were served at the same rate. Each client's own
-//! requests are ordered by `priority`, and then by arrival. `account.rs` counts the tokens.
+//! requests are ordered by `priority`, then by the time at which they are due, and then by arrival. `account.rs` counts the tokens.
 
 mod account;
 mod demand_meter;
+mod expected;
+mod growth;
 mod scaling;
 mod shares;
+mod utilization;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,12 +24,15 @@ use std::sync::Arc;
 use seam_types::core::Mono;
 use serde::{Deserialize, Serialize};
 
+use super::engines::{EndpointId, EngineRole};
 use super::request::RequestProfile;
 use account::{Account, OutputRatio, Size};
 use demand_meter::Backlog;
 pub(super) use demand_meter::{Backlogs, DemandMeter};
-pub(super) use shares::ShareClaim;
-use shares::{COMMON_SHARE, Shares};
+pub(super) use expected::{Expectation, ExpectedTraffic, Rivals};
+use shares::Shares;
+pub(super) use shares::{COMMON_SHARE, ShareClaim};
+pub use utilization::{ModelUse, RoleUse};
 
 /// The limit on the total size of the bodies of all waiting requests, in KiB. It is half of the memory that the gateway
 /// allows for request bodies.
@@ -39,6 +45,8 @@ const MIN_REQUEST_KIB: u64 = 160;
 /// reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum WaitReason {
+    /// The request's prompt yields to requests that are due earlier. See `lifecycle/state/turns.rs`.
+    Turn,
     /// The request's endpoints are full, or reserved for other classes. `gateway.wait` limits this.
     Capacity,
     /// The request's engines are paused, asleep, being polled or expected to start. `gateway.wait` limits this too.
@@ -49,15 +57,27 @@ pub enum WaitReason {
 
 impl WaitReason {
     /// Each reason with its label in metrics.
-    pub const ALL: [(Self, &str); 3] = [(Self::Capacity, "capacity"), (Self::Engine, "engine"), (Self::Cache, "cache")];
+    pub const ALL: [(Self, &str); 4] =
+        [(Self::Turn, "turn"), (Self::Capacity, "capacity"), (Self::Engine, "engine"), (Self::Cache, "cache")];
 
     pub(crate) fn explanation(self) -> &'static str {
         match self {
+            Self::Turn => "so that requests that are due earlier stay in time",
             Self::Capacity => "because its engines were full",
             Self::Engine => "until an engine was back",
             Self::Cache => "so that prompts that are about to return stay cached",
         }
     }
+}
+
+/// The kinds of prompts that wait for a turn on an endpoint, in the order in which a class's prompts get one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Yielding {
+    /// The request could have met its target, but its endpoint was too busy.
+    Late,
+    /// Some slices of the prompt have been computed.
+    Started,
+    New,
 }
 
 /// Identifies a lane. More urgent ones sort first.
@@ -68,6 +88,19 @@ pub struct LaneId {
     pub(crate) needs: u64,
     /// The requests wait for room in a cache.
     pub(crate) is_deferred: bool,
+    /// Set if the requests wait for a turn.
+    pub(crate) yielding: Option<Yielding>,
+    /// The endpoint whose turn they wait for, unless any will do.
+    pub(crate) endpoint: Option<EndpointId>,
+}
+
+impl LaneId {
+    /// Whether the requests of both lanes wait for the same thing.
+    fn competes_with(self, other: Self) -> bool {
+        self.needs == other.needs
+            && self.yielding.is_some() == other.yielding.is_some()
+            && self.endpoint == other.endpoint
+    }
 }
 
 /// The order in which lanes try to start a request, lowest first.
@@ -75,11 +108,29 @@ pub struct LaneId {
 struct Precedence {
     has_its_share: bool,
     urgency: Reverse<u8>,
+    yielding: Option<Yielding>,
 }
 
-/// A request's place among its client's requests: its priority (lowest first), and then its arrival number. A request
-/// that was already admitted has the priority `None`, which sorts first.
-type Position = (Option<i64>, u64);
+/// A request's place among its client's requests, lowest first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Order {
+    /// `None` for a request that was already admitted, which is also not charged again.
+    pub(crate) priority: Option<i64>,
+    /// Set for a prompt that waits for a turn.
+    pub(crate) due: Option<Mono>,
+}
+
+/// A request's order, and its arrival number.
+type Position = (Order, u64);
+
+/// What keeps the first request of a lane from starting.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Obstacle {
+    #[default]
+    Capacity,
+    /// It waits for a turn: on this endpoint, or on any.
+    Turn(Option<EndpointId>),
+}
 
 /// A request's place in the queue.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -106,6 +157,7 @@ struct Waiter {
     kib: u64,
     model: Arc<str>,
     tokens: u64,
+    awaits_prefill: bool,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -144,6 +196,8 @@ struct Lane {
     passed_over: u32,
     /// The lane's first request has failed to start since capacity was last freed.
     is_blocked: bool,
+    /// The reason of the last such failure.
+    obstacle: Obstacle,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -160,6 +214,7 @@ pub struct Queue {
     /// The totals for each model. Requests without a model count under the empty name.
     pub(super) by_model: BTreeMap<Arc<str>, Backlog>,
     pub shares: Shares,
+    pub(crate) expected: ExpectedTraffic,
     /// The time of the router's last input.
     pub now: Mono,
     /// The gateway is stopping, so requests wait for capacity, but not for a cache or for engines that are down.
@@ -169,34 +224,41 @@ pub struct Queue {
 }
 
 impl Queue {
-    /// Queues a request. A request without a `priority`, such as a retry, goes ahead of its client's other requests,
-    /// and is not charged.
-    pub fn enter(
+    pub(crate) fn enter(
         &mut self,
         lane: LaneId,
         request: u64,
         demand: &RequestProfile,
-        priority: Option<i64>,
+        order: Order,
         claim: Option<ShareClaim>,
+        awaited: EngineRole,
     ) -> Ticket {
         self.sequence += 1;
-        let ticket = Ticket { lane, client: demand.client, position: (priority, self.sequence) };
+        let ticket = Ticket { lane, client: demand.client, position: (order, self.sequence) };
         let waiter = Waiter {
             request,
-            size: if priority.is_some() { Some(Size::of(demand)) } else { None },
+            size: if order.priority.is_some() { Some(Size::of(demand)) } else { None },
             kib: (demand.body_bytes / 1_024).max(MIN_REQUEST_KIB),
             model: demand.model.clone().unwrap_or_default(),
             tokens: demand.tokens,
+            awaits_prefill: awaited == EngineRole::Prefill,
         };
         self.by_model.entry(waiter.model.clone()).or_default().add(Backlog {
             requests: 1,
             tokens: waiter.tokens,
             deferred: lane.is_deferred.into(),
+            for_prefill: waiter.awaits_prefill.into(),
         });
         self.change_client(ticket, |own| {
             own.kib += waiter.kib;
             own.waiting.insert(ticket.position, waiter);
         });
+        // A prompt that becomes the first of its lane has to find out when its turn comes.
+        if lane.yielding.is_some()
+            && let Some(lane) = self.lanes.get_mut(&lane)
+        {
+            lane.is_blocked &= !lane.is_head(ticket);
+        }
         if let Some(lane) = self.lanes.get_mut(&lane)
             && lane.claim != claim
         {
@@ -265,7 +327,8 @@ impl Queue {
     fn remove(&mut self, ticket: Ticket, is_served: bool) -> Option<(u64, Option<Charge>)> {
         let lane = self.lanes.get_mut(&ticket.lane)?;
         let client = lane.clients.get(&ticket.client)?;
-        let Waiter { request, size, kib, model, tokens } = client.waiting.get(&ticket.position)?.clone();
+        let Waiter { request, size, kib, model, tokens, awaits_prefill } =
+            client.waiting.get(&ticket.position)?.clone();
         let mut account = client.account;
         let mut charge = None;
         if is_served {
@@ -278,7 +341,9 @@ impl Queue {
         lane.is_blocked &= !lane.is_head(ticket);
         if let Some(all) = self.by_model.remove(&model).filter(|all| all.requests > 1) {
             let deferred = all.deferred - u64::from(ticket.lane.is_deferred);
-            self.by_model.insert(model, Backlog { requests: all.requests - 1, tokens: all.tokens - tokens, deferred });
+            let for_prefill = all.for_prefill - u64::from(awaits_prefill);
+            let rest = Backlog { requests: all.requests - 1, tokens: all.tokens - tokens, deferred, for_prefill };
+            self.by_model.insert(model, rest);
         }
         self.change_client(ticket, |own| {
             own.kib -= kib;
@@ -325,15 +390,37 @@ impl Queue {
     }
 
     /// Records that a request has tried to start, and could not.
-    pub fn block(&mut self, ticket: Ticket) {
-        if let Some(lane) = self.lanes.get_mut(&ticket.lane) {
-            lane.is_blocked |= lane.is_head(ticket);
+    pub(crate) fn block(&mut self, ticket: Ticket, obstacle: Obstacle) {
+        if let Some(lane) = self.lanes.get_mut(&ticket.lane)
+            && lane.is_head(ticket)
+        {
+            lane.is_blocked = true;
+            lane.obstacle = obstacle;
         }
     }
 
-    /// Records that capacity may have been freed.
+    /// Records that capacity may have been freed. A lane that waits for a turn on one endpoint stays blocked, because a
+    /// busy fleet has such a lane for each of its endpoints.
     pub(crate) fn unblock(&mut self) {
-        self.lanes.values_mut().for_each(|lane| lane.is_blocked = false);
+        for lane in self.lanes.values_mut() {
+            lane.is_blocked &= matches!(lane.obstacle, Obstacle::Turn(Some(_)));
+        }
+    }
+
+    /// Records that an endpoint has computed a prompt. `None` stands for all endpoints.
+    pub(crate) fn unblock_turns(&mut self, endpoint: Option<EndpointId>) {
+        for lane in self.lanes.values_mut() {
+            if matches!(lane.obstacle, Obstacle::Turn(awaited) if endpoint.is_none() || awaited == endpoint) {
+                lane.is_blocked = false;
+            }
+        }
+    }
+
+    /// Whether requests of this urgency wait for the model `pool` because they can no longer be in time.
+    pub(crate) fn has_late(&self, pool: u64, urgency: u8) -> bool {
+        self.lanes.iter().any(|(id, lane)| {
+            id.yielding == Some(Yielding::Late) && lane.claim.is_some_and(|it| (it.pool, it.urgency) == (pool, urgency))
+        })
     }
 
     /// Counts a request that starts, whether or not it has waited, until [`Shares::end`].
@@ -354,7 +441,14 @@ impl Queue {
     }
 
     fn precedence(&self, id: LaneId, claim: Option<ShareClaim>) -> Precedence {
-        Precedence { has_its_share: !self.is_owed(id, claim), urgency: id.urgency }
+        // A class that waits for turns gets its share as time on the endpoints, and does not go first for it.
+        let awaits_turn = self.lanes.get(&id).is_some_and(|lane| lane.obstacle != Obstacle::Capacity);
+        Precedence {
+            has_its_share: awaits_turn || !self.is_owed(id, claim),
+            urgency: id.urgency,
+            // Nothing is gained by letting others have the capacity first, and the lane would starve in an overload.
+            yielding: if awaits_turn { id.yielding } else { None },
+        }
     }
 
     /// The request that should try to start next.
@@ -371,7 +465,7 @@ impl Queue {
             return false;
         }
         let precedence = self.precedence(own, claim);
-        self.lanes.iter().filter(|(id, lane)| id.needs == own.needs && !lane.is_blocked).any(|(id, lane)| {
+        self.lanes.iter().filter(|(id, lane)| id.competes_with(own) && !lane.is_blocked).any(|(id, lane)| {
             if *id == own { ticket.is_none_or(|it| !lane.is_head(it)) } else { self.precedence(*id, None) < precedence }
         })
     }

@@ -2,6 +2,7 @@
 //!
 //! Nothing here affects routing.
 
+mod attainment;
 mod avoidance;
 mod coverage;
 mod decision;
@@ -22,6 +23,7 @@ mod stage_times;
 mod timing;
 mod view;
 
+pub use attainment::{Congestion, Judgement, MissCause};
 pub use coverage::Coverage;
 pub use decision::Decision;
 pub use explain::explain;

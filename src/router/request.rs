@@ -15,6 +15,7 @@ mod rejection;
 mod resume_plan;
 mod route;
 mod salt;
+mod slice;
 mod unescape;
 
 use std::borrow::Cow;
@@ -31,8 +32,9 @@ use serde_json::value::RawValue;
 use super::BYTES_PER_TOKEN;
 use super::cache::prefix::salted;
 use super::cache::{blocks, tokens_of};
-pub use class::Class;
 pub(crate) use class::logged as logged_class;
+pub use class::{Class, Targets};
+pub(crate) use class::{is_strict, late_after_ms};
 pub use extras::Extras;
 pub use legs::{Additions, Leg};
 use options::Options;
@@ -255,6 +257,7 @@ impl Request {
         let others = others.map(|field| hash_of((&field.name, &field.value))).fold(0, u64::wrapping_add);
         demand.fingerprint = hash_of((route.path(), demand.blocks.last(), rest, others));
         let is_only_tokens = text.has_only_text() && non_null("return_prompt_text").is_none();
+        demand.can_be_sliced = text.has_only_text() && demand.allows_slices(non_null);
         Ok(Self {
             fields,
             is_modified,

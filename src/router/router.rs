@@ -148,6 +148,8 @@ pub enum Input {
     FirstByte(u64),
     /// The engine of a request's current leg has reported the usage of its prompt.
     Usage(u64, Usage),
+    /// The cache hits that the engine has reported for a request whose prompt was sliced, with the slices among them.
+    SlicesFound(u64, u64),
     /// The number of tokens in a request's response. This input is sent before the request's end, for requests that
     /// have waited in the queue.
     Generated(u64, u64),
@@ -252,6 +254,11 @@ impl Router {
     #[cfg(test)]
     pub(super) fn fleet_mut(&mut self) -> &mut Fleet {
         &mut self.fleet
+    }
+
+    #[cfg(test)]
+    pub(super) fn is_slice_aggregated(&self, request: u64) -> bool {
+        self.requests.get(&request).is_some_and(|state| state.is_slice_aggregated())
     }
 
     pub fn rules(&self) -> &Rules {
@@ -509,6 +516,11 @@ impl Core for Router {
             Input::Usage(request, usage) => {
                 if let Some(state) = self.requests.get(&request) {
                     state.record_usage(&mut fleet.dispatcher(None), usage);
+                }
+            }
+            Input::SlicesFound(request, tokens) => {
+                if let Some(state) = self.requests.get_mut(&request) {
+                    state.check_slices_found(&mut fleet.dispatcher(None), Some(tokens));
                 }
             }
             Input::Generated(request, tokens) => {

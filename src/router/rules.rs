@@ -10,6 +10,9 @@ use super::request::{Parts, RequestProfile};
 
 /// The default of `gateway.wait`, as in other routers: half an hour.
 pub(super) const DEFAULT_WAIT_MS: u64 = 1_800_000;
+/// The default of `gateway.min_slice_tokens`. Each step of an engine reads all weights, which takes as long as computing
+/// about 200 tokens. A slice of this size thus adds a tenth at most.
+pub const MIN_SLICE_TOKENS: u64 = 2_048;
 
 /// The load-balancing policy among the endpoints that can serve a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -116,6 +119,9 @@ pub struct Rules {
     /// Whether KV paths get test transfers.
     #[serde(default)]
     pub transfer_tests: TestMode,
+    /// The fewest tokens that a slice of a long prompt computes; `None` if prompts are not sliced.
+    #[serde(default)]
+    pub min_slice_tokens: Option<u64>,
 }
 
 impl Default for Rules {
@@ -138,6 +144,7 @@ impl Default for Rules {
             awaits_models: false,
             hedge: HedgeMode::default(),
             transfer_tests: TestMode::default(),
+            min_slice_tokens: Some(MIN_SLICE_TOKENS),
         }
     }
 }

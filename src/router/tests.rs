@@ -40,6 +40,7 @@ mod silence;
 mod splitting;
 mod stalls;
 mod takeover;
+mod turns;
 mod waiting;
 mod wrong_reports;
 
@@ -311,6 +312,7 @@ fn describe(step: &Step) -> String {
         Step::Decode { prefill, decode, .. } => format!("decode {decode} from {prefill}"),
         Step::Concurrent { prefill, decode, .. } => format!("concurrent {prefill} and {decode}"),
         Step::Aggregated { target } => format!("aggregated {target}"),
+        Step::Slice(slice) => format!("slice {} to {}", slice.target, slice.end),
         Step::Wait(_) => "wait".to_owned(),
         Step::Reject(rejection) => {
             let (status, code, _) = rejection.reason.response();

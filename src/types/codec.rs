@@ -20,7 +20,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 pub use blob::Blob;
-pub use json::{Json, named_to_json, skipped_fields};
+pub use json::{named_to_json, skipped_fields};
 pub use named::{append_named, append_plain, append_readable, decode_named, write_named};
 pub use packet::{PacketCodec, PacketReader};
 pub use whole::normalize_integers;

@@ -30,6 +30,8 @@ pub enum Topic {
     Agent,
     /// Requests have failed. This comes after the topics that can be the cause.
     Failures,
+    /// A class misses its targets.
+    Targets,
     Capacity,
     /// Evidence is missing.
     Unmeasured,

@@ -37,7 +37,7 @@ def is_calm(engines: int = 2) -> bool:
 def require(shown: str, output: str) -> None:
     """Each line that a page shows must be in the output, apart from spacing, times, counts and what `…` leaves out."""
     for line in shown.splitlines():
-        pattern = re.sub(r"(?<= )\d+(\.\d+)?(?=[ ,])", "\0", " ".join(line.split()))
+        pattern = re.sub(r"(?<= )\d+(\.\d+)?(?=[ ,]|$)", "\0", " ".join(line.split()))
         pattern = re.escape(pattern).replace("\0", r"[\d.]+").replace("…", ".*")
         if not re.search(pattern, " ".join(output.split())):
             raise RuntimeError(f"the page shows {line!r}, and the output is:\n{output}")
@@ -67,14 +67,23 @@ def run(commands: str) -> str:
     return done.stdout
 
 
-def readme_class(state: Path, started: list[Process]) -> None:
-    """Defines the README's class, and sees it kept off a jittery path."""
-    config, servers, requests, shown = (text for _, text in blocks("README.md", "Keep a class off a jittery path"))
-    (state / "voice.toml").write_text(config)
+def readme_example(state: Path, started: list[Process], heading: str, config_name: str) -> None:
+    """Defines a class, starts the servers of a section of the README, and sends its requests."""
+    config, servers, requests, shown = (text for _, text in blocks("README.md", heading))
+    (state / config_name).write_text(config)
     _build, servers = servers.split("\n", 1)
     started.append(Process("the servers", ["bash", "-ec", f"{servers}wait"], state / "readme.log", cwd=state))
-    wait_until(lambda: is_calm(3), TIMEOUT_S, "the gateway with the README's class is ready", started)
+    engines = servers.count("mock-engine")
+    wait_until(lambda: is_calm(engines), TIMEOUT_S, "the gateway with the README's class is ready", started)
     require(shown, run(requests))
+
+
+def readme_target(state: Path, started: list[Process]) -> None:
+    readme_example(state, started, "Hold a target beside a batch job", "chat.toml")
+
+
+def readme_class(state: Path, started: list[Process]) -> None:
+    readme_example(state, started, "Keep a class off a jittery path", "voice.toml")
 
 
 def first_mesh(state: Path, started: list[Process]) -> None:
@@ -123,7 +132,7 @@ def main() -> None:
     with tempfile.NamedTemporaryFile() as hosts:
         Path(hosts.name).write_text(f"127.0.0.1 localhost\n{HOSTS[0]} gpu-0\n{HOSTS[1]} gpu-1\n")
         subprocess.run(["mount", "--bind", hosts.name, "/etc/hosts"], check=True)
-    for page in gateway_page, readme_class, first_mesh, readme_pool, readme_prefill_and_decode:
+    for page in gateway_page, readme_target, readme_class, first_mesh, readme_pool, readme_prefill_and_decode:
         with tempfile.TemporaryDirectory(prefix="seam-commands-") as state:
             started: list[Process] = []
             try:

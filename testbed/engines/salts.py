@@ -23,7 +23,8 @@ def start_engine(cluster: Cluster, kind: str) -> tuple[Engine, str]:
     if kind == "sglang":
         engine, model = sglang_engines.start("e0", "both", cluster.installed, cluster.state), sglang_engines.MODEL
     else:
-        engine, model = engines.start_aggregated("e0", 1, cluster.installed, cluster.state), engines.MODEL
+        flags = ["--enable-prompt-tokens-details"]
+        engine, model = engines.start_aggregated("e0", 1, cluster.installed, cluster.state, flags), engines.MODEL
     cluster.processes.append(engine.process)
     cluster.wait_for(engine)
     return engine, model

@@ -52,7 +52,7 @@ def start(name: str, role: Role, installed: Path, state: Path, more_environment:
         HERE / "sglang_server.py", "--host", HOST, "--port", str(port),
         "--model-path", installed / "model" / MODEL, "--served-model-name", MODEL,
         "--device", "cpu", "--dtype", "float32", "--attention-backend", "torch_native",
-        "--disable-overlap-schedule", "--sleep-on-idle", "--enable-metrics",
+        "--disable-overlap-schedule", "--sleep-on-idle", "--enable-metrics", "--enable-cache-report",
         "--context-length", "1024", "--max-total-tokens", "8192",
         "--max-running-requests", "16", "--mem-fraction-static", "0.9",
         "--disaggregation-mode", MODES[role],

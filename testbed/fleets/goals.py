@@ -15,6 +15,7 @@ TOKEN_TIME_FACTOR = 1.2
 FIRST_TOKEN_FACTOR = 1.1
 TEST_BYTES_PCT_IN_FAULT = 15
 TEST_BYTES_PCT_HEALTHY = 2
+LATE_PCT = 1
 HIT_PCT = 0.5
 TAIL_FACTOR = 1.25
 # An allowance for the noise between two runs, in percentage points.
@@ -122,6 +123,8 @@ def _robust(row: Row) -> Iterator[Goal]:
         ("token time", row.worst("token_ms"), TOKEN_TIME_FACTOR * 1e3 * row.scenario.step_s),
         ("test bytes", row.worst("test_bytes_pct"), TEST_BYTES_PCT_IN_FAULT if fault else TEST_BYTES_PCT_HEALTHY),
     ]
+    if row.scenario.ttft_target_s:
+        figures.append(("late", max(100 * line["late"] / line["interactive"] for line in row.seam), LATE_PCT))
     if row.scenario.has_blame_goals:
         figures.append(("unsplit", row.worst("long_unsplit_pct"), LONG_UNSPLIT_PCT))
         if fault:

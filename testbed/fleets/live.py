@@ -57,6 +57,9 @@ class Run:
         if scenario.decode_sessions:
             ranks_per_url = 1 if scenario.url_per_rank else scenario.ranks
             flags = [f"--set=decode.max_sessions={scenario.decode_sessions * ranks_per_url}", *flags]
+        if scenario.ttft_target_s:
+            target = f"ttft_target='{round(1e3 * scenario.ttft_target_s)}ms'"
+            flags = [f"--set=policy.workloads=[{{name='interactive', {target}}}]", *flags]
         flags = [*await self._listen(), *flags]
         if scenario.gateways > 1:
             self.mesh = Mesh(self.programs, self.scratch)

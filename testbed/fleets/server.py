@@ -4,6 +4,7 @@ import asyncio
 import functools
 import itertools
 import json
+from array import array
 from collections.abc import Sequence
 from typing import Any, cast
 
@@ -54,6 +55,17 @@ def _check_output(prompt: str) -> list[str]:
     return prompt.partition(CHECK_PREFIX + prompt.rpartition(CHECK_PREFIX)[2])[2].split()[:16]
 
 
+def _tokenize(prompt: str) -> list[int]:
+    """A token's id is its four letters, so that the text can be restored."""
+    return array("I", prompt.encode()[: len(prompt) // 4 * 4]).tolist()
+
+
+def _prompt_of(body: Json) -> str:
+    if "messages" in body:
+        return "".join(message["content"] for message in body["messages"])
+    return body["prompt"] if isinstance(body["prompt"], str) else array("I", body["prompt"]).tobytes().decode()
+
+
 class Connection(asyncio.Protocol):
     def __init__(self, fleet: Fleet, ranks: list[Rank]) -> None:
         self.fleet, self.ranks, self.buffer = fleet, ranks, bytearray()
@@ -79,6 +91,9 @@ class Connection(asyncio.Protocol):
             self._reply_with_metrics()
         elif path in PAGES:
             self._reply(200, PAGES[path])
+        elif path == "/tokenize" and self.fleet.scenario.document_tokens:
+            tokens = _tokenize(_prompt_of(json.loads(body)))
+            self._reply(200, {"count": len(tokens), "max_model_len": MODEL_INFO["max_model_len"], "tokens": tokens})
         elif path in (CHAT, "/v1/completions") and body:
             emptiest = min(self.ranks, key=lambda rank: len(rank.running) + len(rank.waiting))
             named = headers.get("x-data-parallel-rank")
@@ -107,7 +122,7 @@ class Connection(asyncio.Protocol):
             if source:
                 source.rank.held.pop(source, None)
             return self._reply(404, {"error": {"message": f"The model `{body['model']}` does not exist.", "code": 404}})
-        prompt = "".join(message["content"] for message in body["messages"]) if is_chat else body["prompt"]
+        prompt = _prompt_of(body)
         words, sent = iter(_check_output(prompt)), 0
         is_streamed, wants_usage = body.get("stream"), (body.get("stream_options") or {}).get("include_usage")
         head = {"id": f"cmpl-{position}", "created": 1, "model": MODEL}

@@ -121,7 +121,9 @@ impl Engine {
             if self.server == Server::Sglang {
                 // Only a decode engine says which of its requests wait for admission.
                 metrics.queued = metrics.queued.filter(|_| self.has_connector && !self.is_prefill);
-                metrics.computed_tokens = 0.0;
+                if !self.has(FaultKind::FrozenMetrics) {
+                    metrics.computed_tokens = rank.prefilled_tokens as f64;
+                }
                 metrics.fetch_seconds = Histogram::default();
                 metrics.transfer_failures = None;
             } else {

@@ -7,6 +7,7 @@ mod leases;
 mod members;
 mod polls;
 mod requests;
+mod slices;
 mod streams;
 mod transfers;
 
@@ -44,6 +45,7 @@ enum Timer {
     Watch(usize),
     PollTimesOut(usize),
     WaitEnds(FlowId, Mono),
+    SliceTimesOut(FlowId, CallId),
     Recover(FlowId),
     MoveTimesOut(FlowId),
     ReviewHandover(FlowId),
@@ -59,6 +61,7 @@ enum Timer {
 #[derive(Clone, Copy)]
 enum Owner {
     Flow(FlowId),
+    Slice(FlowId),
     Abandoned(CallId),
     Check(usize),
     Test(usize),
@@ -357,6 +360,7 @@ impl Front for Seam {
     fn on_reply(&mut self, world: &mut World<'_>, call: CallId, reply: Reply) {
         match self.owners[call] {
             Owner::Flow(flow) => self.on_flow_reply(world, flow, call, reply),
+            Owner::Slice(flow) => self.end_slice(world, flow, call, Some(reply)),
             Owner::Abandoned(leg) => self.on_abandoned_reply(world, leg, call, reply),
             Owner::Check(check) => self.on_check_reply(world, check, call, reply),
             Owner::Test(test) => self.on_test_reply(world, test, call, reply),
@@ -373,6 +377,7 @@ impl Front for Seam {
             Timer::Watch(engine) => self.watch(world, engine),
             Timer::PollTimesOut(engine) => self.end_poll(world, engine),
             Timer::WaitEnds(flow, until) => self.end_wait(world, flow, until),
+            Timer::SliceTimesOut(flow, call) => self.end_slice(world, flow, call, None),
             Timer::Recover(flow) => self.recover(world, flow),
             Timer::MoveTimesOut(flow) => self.time_out_move(world, flow),
             Timer::ReviewHandover(flow) => self.review_handover(world, flow),

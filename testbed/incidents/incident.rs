@@ -115,6 +115,10 @@ pub(crate) struct Pool {
     pub(crate) clients: u64,
     pub(crate) streamed: u32,
     pub(crate) batch: u32,
+    /// The mean size of batch prompts, if it is not `prompt_tokens`. They add to `load`. No seed draws this.
+    pub(crate) document_tokens: Option<u64>,
+    /// The strict class's target for its first token. No seed draws this.
+    pub(crate) ttft_target_ms: Option<u64>,
     /// Requests for an adapter, which all engines of the pool have loaded.
     pub(crate) adapter: u32,
     /// The adapters that share those requests. A rank runs one at a time. No seed draws more than one.
@@ -153,6 +157,8 @@ impl Default for Pool {
             clients: 1,
             streamed: 0,
             batch: 0,
+            document_tokens: None,
+            ttft_target_ms: None,
             adapter: 0,
             adapters: 1,
             leaving: 0,

@@ -70,6 +70,7 @@ pub(crate) enum Loss {
     Starved,
     UnfairShare,
     NotPreempted,
+    MissedTarget,
     /// These are judged after a repair, with and without agents.
     NoReturn,
     StaleFinding,
@@ -170,6 +171,7 @@ fn play_both(incident: &Incident, is_tracing: bool) -> Judgement {
         comparison.judge_outcomes(&mut judgement);
         comparison.judge_waits(&seam, &mut judgement.losses);
         comparison.judge_queue(&mut judgement.losses);
+        comparison.judge_target(&mut judgement.losses);
         comparison.judge_checks(&seam, &mut judgement.losses);
         comparison.judge_paths(&mut judgement.losses);
         comparison.judge_hanging_transfers(&mut judgement.losses);
@@ -179,6 +181,7 @@ fn play_both(incident: &Incident, is_tracing: bool) -> Judgement {
         if let Some((play, seam)) = &meshed {
             let comparison = Comparison { incident, pool, ours: play, theirs: &ours };
             comparison.judge_agents(&mut judgement.losses);
+            comparison.judge_target(&mut judgement.losses);
             comparison.judge_repairs(seam, incident.agents, &mut judgement.losses);
             judgement.with_agents.add(&comparison.tally(play));
         }

@@ -80,7 +80,7 @@ impl Observer {
             };
             let can_serve = has_route(|_| true);
             let is_at_limit = incident.has(Setting::MaxSessions) && healthy(false).all(|rank| rank.len() >= pool.slots);
-            let mut is_holding = false;
+            let (mut holds_strict, mut holds_batch) = (false, false);
             for &at in
                 self.in_flight.iter().filter(|at| requests[**at].pool == number && requests[**at].defect.is_none())
             {
@@ -89,7 +89,9 @@ impl Observer {
                 let is_in_engine = open().next().is_some();
                 let is_kept_back =
                     requests[at].is_batch && (incident.has(Setting::Reserve) || incident.has(Setting::BatchShare));
-                is_holding |= !is_in_engine && !is_kept_back;
+                let is_held = !is_in_engine && !is_kept_back;
+                holds_strict |= is_held && !requests[at].is_batch;
+                holds_batch |= is_held && requests[at].is_batch;
                 self.has_met_limit[at] |= !is_in_engine && is_at_limit;
                 let has_stopped = is_in_engine
                     && open().all(|call| call.rank.is_some_and(|rank| world.engines[call.engine].is_frozen(rank)));
@@ -100,7 +102,11 @@ impl Observer {
                 }
             }
             self.queues[number].sample(world, number, self.in_flight.iter().map(|at| (&requests[*at], &outcomes[*at])));
-            self.held[number].sample(now, is_holding && has_route(Scheduler::is_half_idle));
+            // On an aggregated rank, the time between two batch prompts belongs to the strict streams.
+            let takes_batch = if pool.prefills > 0 { Scheduler::is_half_idle } else { Scheduler::is_free_for_batch };
+            let is_holding =
+                holds_strict && has_route(Scheduler::is_half_idle) || holds_batch && has_route(takes_batch);
+            self.held[number].sample(now, is_holding);
             let has_backlog = healthy(false).any(|rank| rank.waiting.len() as f64 >= 2.0 * batch_size(pool));
             self.lopsided[number].sample(now, has_backlog && healthy(false).any(|rank| rank.len() == 0));
         }

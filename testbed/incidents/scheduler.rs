@@ -89,6 +89,8 @@ pub(crate) struct Scheduler {
     /// The gauges are written between steps, so those of a rank that has stopped are old.
     metrics: EngineMetrics,
     buckets: [f64; BUCKETS.len()],
+    /// The prompt tokens of the steps that have ended. `metrics` counts a whole prompt when it begins, as vLLM does.
+    pub(crate) prefilled_tokens: u64,
 }
 
 impl Scheduler {
@@ -115,6 +117,11 @@ impl Scheduler {
         2 * self.len() < self.slots
             && 2 * self.used_tokens() < self.metrics.kv_tokens
             && self.jobs().all(|job| job.generated > 0)
+    }
+
+    /// Whether the rank is half idle, and a prompt would stall no strict stream.
+    pub(crate) fn is_free_for_batch(&self) -> bool {
+        self.is_half_idle() && self.jobs().all(|job| job.is_batch)
     }
 
     pub(crate) fn metrics(&self) -> EngineMetrics {
@@ -196,6 +203,7 @@ impl Scheduler {
         let Some(Pass { step_us, steps, .. }) = self.pass.take() else { return };
         let mut decoded = 0.0;
         for job in self.running.iter_mut().filter(|job| job.scheduled > 0) {
+            self.prefilled_tokens += job.scheduled.min(job.prompt.saturating_sub(job.computed));
             job.computed += job.scheduled * steps;
             if job.computed >= job.prompt {
                 decoded += if job.generated > 0 { steps as f64 } else { 0.0 };

@@ -10,7 +10,7 @@ from lib.loopback import HOST, call, free_port, get
 from lib.processes import Process, wait_until
 from lib.venvs import pinned_program
 
-VERSIONS = {"vllm-router": "0.1.17", "smg": "1.13.0", "sglang-router": "0.3.2"}
+VERSIONS = {"vllm-router": "0.2.0", "smg": "1.13.0", "sglang-router": "0.3.2"}
 START_TIMEOUT_S = 120
 HELLO_TIMEOUT_S = 20
 

@@ -148,12 +148,14 @@ async fn a_request_leaves_the_queue_after_the_wait_of_its_class_or_its_time_to_l
     let settings = [&*format!("policy.workloads=[{{{class}}}]"), "decode.max_sessions=1"];
     let gateway = Host::pool_with(&[&engine.url()], &settings).await;
     engine.set_faults(|faults| faults.extra_running = 1);
-    for header in [("x-seam-workload", "hasty"), ("x-llm-d-inference-ttl", "20ms")] {
-        until("the request times out in the queue", async || {
-            gateway.ask_with(&[header], &plain(0)).await.text().contains("engines_full")
-        })
-        .await;
-    }
+    until("the request times out in the queue", async || {
+        gateway.ask_with(&[("x-seam-workload", "hasty")], &plain(0)).await.text().contains("engines_full")
+    })
+    .await;
+    let reply = gateway.ask_with(&[("x-llm-d-inference-ttl", "20ms")], &plain(0)).await;
+    assert_eq!((reply.status, reply.json()["error"]["code"].as_str()), (429, Some("ttl_expired")));
+    assert_eq!(reply.headers["x-llm-d-request-dropped-reason"], "rejected-ttl-expired");
+    assert_eq!(reply.headers["x-should-retry"], "false");
     gateway.ends().await;
 }
 

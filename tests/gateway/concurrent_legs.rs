@@ -2,12 +2,19 @@
 
 use std::sync::Arc;
 
+use axum::response::IntoResponse;
+use seam_config::source::ConfigSource;
+use seam_router::EngineRole;
 use seam_types::api::Status;
 use serde_json::{Value, json};
+use tokio_util::sync::CancellationToken;
 
-use crate::engines::{Connector, Engine, Kind, Leg, Options, Role, expected_text, expected_texts, options};
+use crate::direct::serves;
+use crate::engines::{Connector, Engine, Engines, Kind, Leg, Options, Role, expected_text, expected_texts, options};
 use crate::mesh::{Host, Mesh, PLAIN, end, plain, with};
+use crate::scripted::Scripted;
 use crate::support::common::until;
+use crate::support::http::post;
 
 /// SGLang's `max_req_input_len`.
 const MAX_INPUT: usize = 500;
@@ -99,7 +106,10 @@ async fn both_sglang_legs_get_the_client_body_and_a_gateway_chosen_room() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leg_that_fails_closes_the_other_and_a_new_pair_has_a_new_room() {
     let (mut fleet, gateway) = Fleet::new().await;
-    let (prefill, decode) = (fleet.sglang(Role::Prefill).await, fleet.sglang(Role::Decode).await);
+    // A decode engine of this version can answer although its prefill leg was rejected.
+    let old = |role| Options { version: Some("0.5.11".to_owned()), ..sglang(role) };
+    let prefill = fleet.add(old(Role::Prefill), "prefill", "kind = 'sglang'").await;
+    let decode = fleet.add(old(Role::Decode), "decode", "kind = 'sglang'").await;
     gateway.knows(2).await;
     for (failing, skip_fetch) in [(&prefill, false), (&prefill, true), (&decode, false)] {
         failing.set_faults(|faults| faults.error_status = Some(400));
@@ -131,6 +141,34 @@ async fn a_leg_that_fails_closes_the_other_and_a_new_pair_has_a_new_room() {
         failing.clear_faults();
     }
     fleet.ends(gateway).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stream_does_not_wait_for_the_prefill_response_of_sglang() {
+    let engines = Engines::default();
+    let (prefill, decode) = (engines.start(sglang(Role::Prefill)), engines.start(sglang(Role::Decode)));
+    let release = CancellationToken::new();
+    let (url, released) = (prefill.url(), release.clone());
+    let withholds_response = move |path: String, body: Value| {
+        let (url, released) = (url.clone(), released.clone());
+        async move {
+            if path == PLAIN {
+                let reply = post(&url, PLAIN, &body).await.unwrap();
+                released.cancelled().await;
+                return Some(reply.body.into_response());
+            }
+            None
+        }
+    };
+    let front = Scripted::start(sglang(Role::Prefill), withholds_response).await;
+    let mut source = ConfigSource::default();
+    source.add_engine(&front.url.parse().unwrap(), EngineRole::Prefill, None, Some(prefill.address().port()));
+    source.add_engine(&decode.url().parse().unwrap(), EngineRole::Decode, None, None);
+    let gateway = Host::from_flags(source, &["gateway.output_check=off", "gateway.transfer_tests=off"]).await;
+    serves(&gateway, &with(plain(0), &json!({"stream": true}))).await;
+    assert_eq!(prefill.legs(Leg::Prefill), 1);
+    release.cancel();
+    gateway.ends().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -61,6 +61,7 @@ mod slow_status;
 mod stopping;
 mod stored_responses;
 mod streams;
+mod targets;
 mod tls;
 mod traces;
 mod traffic;

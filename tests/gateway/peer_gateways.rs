@@ -78,7 +78,7 @@ async fn a_new_gateway_holds_its_requests_until_a_slow_peer_has_told_it_of_a_dra
     let readiness = get(&gateway.url(), "/readiness").await.unwrap();
     assert!(readiness.status == 503 && readiness.text().contains("waits for the drains"), "{}", readiness.text());
     assert_eq!(gateway.ask_with(&[("x-seam-deadline-ms", "20")], &plain(0)).await.status, 504);
-    assert_eq!(gateway.ask_with(&[("x-llm-d-inference-ttl", "20ms")], &plain(0)).await.status, 503);
+    assert_eq!(gateway.ask_with(&[("x-llm-d-inference-ttl", "20ms")], &plain(0)).await.status, 429);
     let bodies = [plain(1), plain(2)];
     let (.., peer) = tokio::join!(serves(&gateway, &bodies[0]), serves(&gateway, &bodies[1]), async {
         drop(silent_seed);

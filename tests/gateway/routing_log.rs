@@ -2,6 +2,7 @@
 
 mod agreement;
 mod incident;
+mod post_mortem;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

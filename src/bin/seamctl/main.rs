@@ -29,6 +29,7 @@ mod signals;
 mod simulate;
 mod status;
 mod table;
+mod targets;
 mod timeline;
 mod traffic;
 

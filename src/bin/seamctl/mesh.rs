@@ -20,7 +20,7 @@ use crate::findings::{first_and_others, repeats_a_finding};
 use crate::paint::printable;
 use crate::query::{Agent, QueryFlags};
 use crate::table::{count, or_dash, paragraph, role_name, span, table, unwrapped};
-use crate::{paint, signals, traffic};
+use crate::{paint, signals, targets, traffic};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of hosts to list. Hosts that are not ready come first. `--json` lists all hosts.
@@ -71,6 +71,7 @@ fn overview(mesh: &Overview, traffic: &str) -> String {
     let (first, others) = first_and_others(mesh);
     let mut text = first.map_or_else(|| format!("{}\n", mesh.headline), |it| format!("{}\n{}", it.line, it.details));
     text.push('\n');
+    text.push_str(&targets::text(mesh));
     text.push_str(traffic);
     // The overview is a list of questions and answers. If the mesh has no agents, the questions about hosts and paths
     // do not apply, so show only the last answer, which says what has changed.

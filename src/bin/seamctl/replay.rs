@@ -7,6 +7,7 @@ mod files;
 mod import;
 mod journal;
 mod paths;
+mod post_mortem;
 mod price;
 mod progress;
 pub(crate) mod routing;
@@ -20,6 +21,7 @@ use clap::{Args, ValueEnum};
 use seam_io::trace::dynamo::DynamoTrace;
 use seam_lab::replay::routing::ClassChanges;
 use seam_lab::replay::{Placed, ReplayError, Settings, Sink, Summary};
+use seam_lab::timeline::parse_time;
 use seam_sim::baselines::{Choosable, Policy};
 use seam_types::model::Profile;
 
@@ -34,6 +36,8 @@ use progress::Progress;
 
 /// The default for `--seed`.
 const DEFAULT_SEED: u64 = 1;
+/// The flags that ask for something other than the report on a journal.
+const NOT_A_REPORT: [&str; 8] = ["policies", "profile", "config", "set", "explain", "at", "trace", "verify"];
 
 /// The flags of `seamctl replay`.
 #[derive(Args)]
@@ -83,6 +87,15 @@ pub(crate) struct Replay {
     /// or milliseconds since 1970.
     #[arg(long, value_name = "TIME", allow_negative_numbers = true)]
     at: Option<String>,
+    /// Begin the report on a gateway's journal at this time, in the format of --at [default: the first entry].
+    #[arg(long, value_name = "TIME", allow_negative_numbers = true, value_parser = parse_time, conflicts_with_all = NOT_A_REPORT)]
+    from: Option<u64>,
+    /// End that report at this time [default: the last entry].
+    #[arg(long, value_name = "TIME", allow_negative_numbers = true, value_parser = parse_time, conflicts_with_all = NOT_A_REPORT)]
+    to: Option<u64>,
+    /// Also count the steps and decisions in each journal.
+    #[arg(long, conflicts_with_all = NOT_A_REPORT)]
+    verbose: bool,
     /// Name the workers of Dynamo's trace by this file: the frontend's answer to GET /health, or a JSON object of
     /// ids and names [default: their ids].
     #[arg(long, value_name = "FILE")]
@@ -129,6 +142,8 @@ impl Replay {
             ("--set", !self.set.is_empty()),
             ("--explain", self.explain.is_some()),
             ("--at", self.at.is_some()),
+            ("--from", self.from.is_some()),
+            ("--to", self.to.is_some()),
             ("--trace", self.requests.trace().is_some()),
         ];
         if let Some((option, _)) = journals_only.into_iter().find(|(_, is_given)| *is_given) {
@@ -168,6 +183,8 @@ impl Replay {
             ("--out", self.out.is_some()),
             ("--verify", self.verify),
             ("--at", self.at.is_some()),
+            ("--from", self.from.is_some()),
+            ("--to", self.to.is_some()),
             ("--trace", self.requests.trace().is_some()),
         ];
         if let Some((option, _)) = others.into_iter().find(|(_, is_given)| *is_given) {

@@ -11,13 +11,13 @@ use seam_types::api::{Status, Unready};
 use seam_types::model::Role;
 use serde_json::Value;
 
-use crate::engines;
 use crate::exit::{Failure, print, print_json};
 use crate::findings::{first_and_others, repeats_a_finding};
 use crate::mesh::{self, Scope, with_timeout};
 use crate::paint::printable;
 use crate::query::QueryFlags;
 use crate::table::{bytes, count, or_dash, pairs, paragraph, role_name, span};
+use crate::{engines, targets};
 
 type Rows = Vec<(&'static str, String)>;
 
@@ -107,12 +107,13 @@ async fn show(flags: QueryFlags) -> Result<(), Failure> {
     let is_covered = !is_host && own.is_some_and(|host| host.condition != Condition::Unanswered);
     let is_news = |note: &&String| mesh.as_ref().is_none_or(|mesh| !is_covered && !repeats_a_finding(mesh, note));
     problems.extend(status.notes.iter().filter(is_news).map(|note| note_line(note)));
+    let targets = mesh.as_ref().map(targets::text).unwrap_or_default();
     let is_watching = mesh.is_some_and(|mesh| mesh.is_watching);
     let traffic = if is_watching { "" } else { &traffic };
     let findings = checks.as_ref().map_or(&[][..], |checks| &checks.findings);
     let headline = headline(&engines, status.gateway_unready, findings, is_watching, &cause);
     let next = if engines.is_empty() { "seamctl engines add URL" } else { "seamctl engines, seamctl top" };
-    print(&format!("{headline}\n{below}\n{traffic}{problems}{details}\nNext: {next}\n"))
+    print(&format!("{headline}\n{below}\n{targets}{traffic}{problems}{details}\nNext: {next}\n"))
 }
 
 /// Shows an agent that has no gateway.
@@ -126,6 +127,7 @@ async fn show_agent(client: &Client, status: &Status) -> Result<(), Failure> {
             Some(first) => format!("{}\n{}\n", first.line, first.details),
             None => format!("{}\n\n", printable(&mesh.headline)),
         };
+        text += &targets::text(mesh);
         if !others.is_empty() {
             text += &format!("{others}\n");
         }

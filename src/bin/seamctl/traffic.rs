@@ -35,7 +35,7 @@ pub(crate) fn text(traffic: &MeshTraffic) -> String {
         "time to first\ntoken p50, p99",
         "time per token\np50, p99",
         "cache\nhits",
-        "queued\nrequests",
+        "longest\nqueue",
     ];
     numbers(head, models.iter().take(MAX_MODELS).map(row)) + "\n"
 }

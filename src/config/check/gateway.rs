@@ -37,6 +37,9 @@ pub(super) fn gateway(checks: &mut Checks, config: &Config) {
     checks.duration_between("gateway.notice", gateway.notice, Duration::ZERO, HOUR);
     checks.duration_between("gateway.drain", gateway.drain.unwrap_or_default(), Duration::ZERO, 24 * HOUR);
     checks.between("gateway.retries", gateway.retries.unwrap_or_default(), 0, MAX_RETRIES);
+    if let Some(tokens) = gateway.min_slice_tokens {
+        checks.between("gateway.min_slice_tokens", tokens, 16, 1 << 20);
+    }
     checks.at_most("gateway.models", gateway.models.len(), MAX_MODELS);
     checks.at_most("gateway.forward", gateway.forward.len(), MAX_FORWARDED);
     for entry in gateway.forward.iter().map(ForwardEntry::path).filter(|entry| !is_valid_entry(entry)) {

@@ -58,6 +58,12 @@ fn a_name_and_one_limit_are_enough() {
         ("jitter_limit = '500ms'", Limits { jitter_tolerance: 0.5, ..loose }),
         ("transfer_sla = '80ms'", Limits { transfer_sla_ms: 80.0, ..loose }),
         ("latency_sla = '80ms'", Limits { transfer_sla_ms: 80.0, ..loose }),
+        ("tpot_target = '40ms'", loose),
+        ("ttft_target = '1s'", Limits { transfer_sla_ms: 250.0, jitter_tolerance: 0.5, ..loose }),
+        (
+            "ttft_target = '1s'\ntransfer_sla = '80ms'\njitter_tolerance = 1.0",
+            Limits { transfer_sla_ms: 80.0, ..loose },
+        ),
     ] {
         assert_eq!(limits_of("voice", keys), Ok(expected), "{keys}");
     }
@@ -79,6 +85,19 @@ fn a_bad_jitter_limit_is_named() {
     ] {
         let error = limits_of("voice", keys).unwrap_err();
         assert!(error.contains("policy.workloads[0].jitter_limit") && error.contains(expected), "{error}");
+    }
+}
+
+#[test]
+fn a_bad_target_is_named() {
+    for (keys, key, expected) in [
+        ("ttft_target = 450", "ttft_target", "found 450"),
+        ("tpot_target = '0s'", "tpot_target", "allowed 1ms"),
+        ("ttft_target = '1s'\ntarget_share = 99", "target_share", "such as 0.99"),
+        ("target_share = 0.9", "target_share", "found no target"),
+    ] {
+        let error = limits_of("voice", keys).unwrap_err();
+        assert!(error.contains(&format!("policy.workloads[0].{key}")) && error.contains(expected), "{error}");
     }
 }
 

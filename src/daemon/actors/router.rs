@@ -105,6 +105,12 @@ impl RouterHandle {
         });
         let mut state = self.lock();
         let output = self.apply(&mut state, input, copy);
+        self.hand_off(state);
+        output
+    }
+
+    /// Wakes queued requests until none can start.
+    fn hand_off<'a>(&'a self, mut state: Held<'a, State>) {
         // Only one thread at a time wakes queued requests. A long queue may be released at once, and if every thread
         // helped with that, none would be left to relay responses.
         if !state.is_handing_off {
@@ -120,7 +126,6 @@ impl RouterHandle {
             }
             state.is_handing_off = false;
         }
-        output
     }
 
     /// Lets a queued request try to start. Returns whether it has stopped waiting.
@@ -179,6 +184,7 @@ impl RouterHandle {
                     let mut state = self.lock();
                     if matches!(slot.has_changed(), Ok(false)) {
                         self.wake(&mut state, request);
+                        self.hand_off(state);
                     }
                 }
             }
@@ -226,10 +232,16 @@ impl RouterHandle {
 
     /// Adds the length and the ids of a request's response to the journal, if there is one.
     pub(crate) fn record_response(&self, request: u64, output_tokens: u64, ids: Vec<String>) {
-        if self.key.get().is_some()
-            && let Some(recorder) = &mut self.lock().recorder
-        {
-            recorder.record(RoutingEntry::Response { request, output_tokens, ids }, self.clock.now().mono);
+        self.record(|| RoutingEntry::Response { request, output_tokens, ids });
+    }
+
+    /// Adds an entry that is not a step to the journal, if there is one.
+    pub(crate) fn record(&self, entry: impl FnOnce() -> RoutingEntry) {
+        if self.key.get().is_some() {
+            let entry = entry();
+            if let Some(recorder) = &mut self.lock().recorder {
+                recorder.record(entry, self.clock.now().mono);
+            }
         }
     }
 

@@ -35,6 +35,7 @@ const SCRIPT: &str = concat!(
     include_str!("console/charts.js"),
     include_str!("console/engines.js"),
     include_str!("console/requests.js"),
+    include_str!("console/targets.js"),
     include_str!("console/traffic.js"),
     include_str!("console/page.js"),
 );

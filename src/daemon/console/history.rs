@@ -1,8 +1,9 @@
 //! An agent's events of the last hour, and its traffic counters of the last minute.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
+use seam_engines::State;
 use seam_findings::{HISTORY_MS, Happening, Kind, Traffic};
 use seam_types::model::{NodeName, PathId, PathState};
 
@@ -14,7 +15,13 @@ const MAX_EVENTS: usize = 256;
 const SECONDS: usize = 60;
 
 #[derive(Default)]
-pub struct History(Mutex<Events>);
+pub struct History {
+    events: Mutex<Events>,
+    journal: OnceLock<Journal>,
+}
+
+/// Writes an event to the routing log.
+type Journal = Box<dyn Fn(&Happening) + Send + Sync>;
 
 #[derive(Default)]
 struct Events {
@@ -34,19 +41,41 @@ struct Events {
 }
 
 impl History {
+    /// From now on, passes events to `journal`, except those that a journal has in another form: the start, and the
+    /// states of engines and of agents' paths.
+    pub(crate) fn copy_to(&self, journal: impl Fn(&Happening) + Send + Sync + 'static) {
+        _ = self.journal.set(Box::new(journal));
+    }
+
     /// Records an event of this host, `node`.
     pub fn record(&self, node: &NodeName, kind: Kind, text: String) {
-        let mut events = self.lock();
-        let ts = wall_ms();
-        if kind == Kind::Engine {
-            events.engine_since_ms = Some(ts);
+        let event = Happening { ts: wall_ms(), node: node.clone(), kind, text, path: None };
+        match kind {
+            Kind::Engine => self.lock().engine_since_ms = Some(event.ts),
+            Kind::Start => {}
+            _ => self.copy(&event),
         }
-        push(&mut events.own, Happening { ts, node: node.clone(), kind, text, path: None });
+        push(&mut self.lock().own, event);
     }
 
     /// Records an event that every member observes itself.
     pub(crate) fn record_shared(&self, node: &NodeName, kind: Kind, text: String) {
-        push(&mut self.lock().shared, Happening { ts: wall_ms(), node: node.clone(), kind, text, path: None });
+        let event = Happening { ts: wall_ms(), node: node.clone(), kind, text, path: None };
+        self.copy(&event);
+        push(&mut self.lock().shared, event);
+    }
+
+    /// Records the new state of an engine that the gateway polls.
+    pub(crate) fn record_engine_state(&self, engine: &NodeName, state: State) {
+        let text = format!("{engine}: engine {}", state.as_str());
+        let event = Happening { ts: wall_ms(), node: engine.clone(), kind: Kind::Engine, text, path: None };
+        push(&mut self.lock().shared, event);
+    }
+
+    fn copy(&self, event: &Happening) {
+        if let Some(journal) = self.journal.get() {
+            journal(event);
+        }
     }
 
     pub(crate) fn record_transition(&self, ts: u64, path: &PathId, from: PathState, to: PathState) {
@@ -102,7 +131,7 @@ impl History {
     }
 
     fn lock(&self) -> MutexGuard<'_, Events> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.events.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

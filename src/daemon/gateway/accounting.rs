@@ -10,9 +10,10 @@ use axum::response::{IntoResponse, Response};
 use seam_engines::aborts::ABORTED;
 use seam_engines::connector::Connector;
 use seam_findings::traffic::Counts;
+use seam_journal::routing::RoutingEntry;
 use seam_router::{
-    Attempt, AttemptEnd, Cause, RequestProfile, RequestRecord, ServingMode, Span, Stage, StageKind, StageTimes, Trace,
-    Unsplittable,
+    Attempt, AttemptEnd, Cause, Class, Judgement, RequestProfile, RequestRecord, Route, ServingMode, Span, Stage,
+    StageKind, StageTimes, Trace, Unsplittable,
 };
 use tokio::time::Instant;
 
@@ -117,6 +118,8 @@ pub(super) struct Accounting {
     /// Whether the response has several choices. Their combined token count says nothing about the time per token of a
     /// single choice.
     has_choices: bool,
+    class: Class,
+    route: Route,
     span: Option<Span>,
     /// The request's model, if the fleet knows it. Other names come from clients, and must not become metric labels.
     model: Option<Arc<str>>,
@@ -155,6 +158,8 @@ impl Accounting {
             is_continuation: false,
             is_streamed: demand.is_streamed,
             has_choices: matches!(demand.unsplittable, Some(Unsplittable::SeveralChoices | Unsplittable::PromptList)),
+            class: caller.class,
+            route: demand.route,
             span,
             model: if is_known_model { demand.model.clone() } else { None },
             has_keep_alives: None,
@@ -303,6 +308,23 @@ impl Accounting {
         }
     }
 
+    /// Judges a request that has ended, and counts the result. Targets that its client has set decide only the counter
+    /// of targets, so that no client can make its class seem to miss.
+    fn judge(&self, request: &mut RequestRecord) {
+        let is_strict = self.class.default_limits().is_strict();
+        let metrics = &self.gateway.cores.metrics;
+        request.judgement = Judgement::of(request, self.class.targets, is_strict);
+        if let Some(judgement) = request.judgement {
+            self.gateway.log.count_judgement(self.gateway.cores.clock.now().mono, &request.workload, judgement);
+            if let Some(cause) = judgement.cause {
+                metrics.gateway_missed(&request.workload, cause);
+            }
+        }
+        if let Some(own) = Judgement::of(request, self.class.own_targets(), is_strict) {
+            metrics.gateway_targets(&request.workload, own);
+        }
+    }
+
     fn subordinate(&self, choice: Option<usize>, is_continuation: bool) -> Self {
         let gateway = self.gateway.clone();
         let entry = self.entry.clone();
@@ -317,16 +339,21 @@ impl Accounting {
             is_continuation,
             is_streamed: self.is_streamed,
             has_choices: self.has_choices,
+            class: self.class,
+            route: self.route,
             span: None,
             model: self.model.clone(),
             has_keep_alives: None,
         }
     }
 
-    pub(super) fn add_trace(&self, Trace { mode, not_split, attempts, faults, .. }: Trace) {
+    pub(super) fn add_trace(&self, Trace { mode, not_split, attempts, faults, congestion, .. }: Trace) {
         let mut record = self.record();
         if attempts.last().is_some_and(|last| last.name == record.timed_attempt) {
             record.faults = faults;
+            record.congestion = congestion;
+        } else if attempts.is_empty() && record.timed_attempt.is_empty() {
+            record.congestion = congestion;
         }
         if record.way != Some(ServingMode::Split) && !self.is_continuation {
             record.way = (!attempts.is_empty()).then_some(mode).or(record.way);
@@ -396,6 +423,11 @@ impl Accounting {
         record.total_ms = Some(millis(elapsed));
         record.ended = Some(ended);
         self.count_ended(&mut record);
+        self.judge(&mut record);
+        self.gateway.cores.router.record(|| RoutingEntry::Request {
+            record: Box::new(record.for_journal(self.route.path())),
+            target_share: self.gateway.config.borrow().target_share(&record.workload),
+        });
         if let Some(span) = self.span {
             traces::end(&self.gateway, span.ended(record.status >= 500 || ending.is_broken()), &record);
         }
@@ -427,6 +459,7 @@ impl Accounting {
             receive_ms = record.stage_ms.receive,
             queue_ms = record.stage_ms.queue,
             retry_ms = record.stage_ms.retry,
+            slices_ms = record.stage_ms.slices,
             prefill_ms = record.stage_ms.prefill,
             transfer_ms = record.stage_ms.transfer,
             first_step_ms = record.stage_ms.first_step,

@@ -1,24 +1,35 @@
 //! Sends the prefill and decode legs concurrently. Neither can finish without the other, so when an engine fails one,
 //! the other is closed, unless that would leak KV blocks.
 
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::http::header::CONTENT_LENGTH;
 use axum::response::Response;
 use bytes::Bytes;
 use futures_util::FutureExt;
+use futures_util::future::{Either, select};
 use hyper::body::Frame;
+use seam_engines::Version;
 use seam_engines::connector::{Calls, ConcurrentLegs, LegFields, Protocol};
 use seam_engines::error_responses::is_schema_error;
 use seam_router::{Cause, Leg, Target};
 use serde_json::Value;
 use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
 
 use super::call::{Call, CallError, Outcome, OwnedCall, Started};
 use super::headers;
 use super::kv::{KV_EXPIRY, first_token_failure};
 use super::kv_leg::{Arrival, KvLeg};
+
+/// A prefill engine rejects a request as soon as it has read it. A first token is held at least this long after the legs
+/// were sent, unless the prefill leg has succeeded, in case the decode engine answers without a KV cache.
+const REJECTION_TIME: Duration = Duration::from_millis(100);
+/// A first token is held this long for the prefill response, which has the cache hits and the transfer's time. An engine
+/// that is not busy with another batch sends it at about the same moment.
+const PREFILL_RESPONSE_TIME: Duration = Duration::from_millis(10);
 
 /// Why a pair of legs has no response.
 pub(super) enum Stopped {
@@ -57,8 +68,9 @@ pub(super) struct Pair {
 }
 
 impl Pair {
-    /// Sends both legs at once, and calls `on_prefilled` with the prefill response. The KV transfer may start at any
-    /// time, so both legs stay open even if the request abandons them.
+    /// Sends both legs at once, and calls `on_prefilled` with the prefill response, or with an empty one if the first
+    /// token does not wait for it. The KV transfer may start at any time, so both legs stay open even if the request
+    /// abandons them.
     pub(super) async fn exchange(self, on_prefilled: impl FnOnce(&Bytes)) -> Result<Started, Stopped> {
         let pair = Arc::new(self);
         let (prefilled, response) = oneshot::channel();
@@ -83,17 +95,34 @@ impl Pair {
         self.prefill.target.engine.pairing.connector.protocol()
     }
 
-    /// Drives both legs. The decode response is used only after the prefill leg has succeeded: decode engines have been
-    /// seen to return another prompt's text when the prefill leg was rejected.
+    /// The time from which a stream's first token no longer waits for the prefill response; `None` if it has to. SGLang
+    /// ends a prefill leg only between two batches, so the wait can be as long as the next prompt.
+    fn first_token_due(&self, sent_at: Instant) -> Option<Instant> {
+        let request = &self.decode.request;
+        let version = Version::parse(self.prefill.target.engine.pairing.facts.get("version")?)?;
+        if version < self.protocol().rejects_before_transfer?
+            || !request.demand.is_streamed
+            || request.needs_prompt_logprobs
+        {
+            return None;
+        }
+        Some((sent_at + REJECTION_TIME).max(Instant::now() + PREFILL_RESPONSE_TIME))
+    }
+
+    /// Drives both legs. The decode response is used only once the prefill leg can no longer be rejected: decode engines
+    /// have been seen to return another prompt's text when it was.
     async fn run(self: Arc<Self>, prefilled: oneshot::Sender<Bytes>) -> Result<Started, Stopped> {
         let protocol = self.protocol();
+        let sent_at = Instant::now();
         let cleanup = if protocol.prefill_must_finish { Cleanup::Finish } else { Cleanup::Close };
         let mut leg = PrefillLeg { pair: self.clone(), running: Some(Box::pin(self.clone().prefill())), cleanup };
+        let mut prefilled = Some(prefilled);
         let prefilling = async {
             let Some(running) = &mut leg.running else { return Ok(()) };
             let response = running.await;
             leg.running = None;
-            let is_abandoned = prefilled.send(response?).is_err();
+            let response = response?;
+            let is_abandoned = prefilled.take().is_some_and(|sender| sender.send(response).is_err());
             // Close an abandoned decode leg now that its KV cache has arrived. Otherwise the engine would generate a
             // whole non-streamed response that nobody reads.
             if is_abandoned && protocol.prefill_awaits_transfer && !self.decode.request.demand.is_streamed {
@@ -108,7 +137,22 @@ impl Pair {
                 Outcome::ClientError(response) => Err(Stopped::DecodeRejected(response)),
             }
         };
-        let result = tokio::try_join!(prefilling, starting).map(|((), started)| started);
+        let result = match select(pin!(prefilling), pin!(starting)).await {
+            Either::Left((Ok(()), starting)) => starting.await,
+            Either::Left((Err(stopped), _)) | Either::Right((Err(stopped), _)) => Err(stopped),
+            Either::Right((Ok(started), prefilling)) => match self.first_token_due(sent_at) {
+                Some(due) => timeout_at(due, prefilling).await.unwrap_or(Ok(())).map(|()| started),
+                None => prefilling.await.map(|()| started),
+            },
+        };
+        if result.is_ok()
+            && let Some(sender) = prefilled
+        {
+            // Fails only if the request has given up its legs.
+            _ = sender.send(Bytes::new());
+            leg.cleanup = Cleanup::Finish;
+            return result;
+        }
         let is_unasked = match &result {
             Err(Stopped::DecodeRejected(response)) => is_schema_error(response.body()),
             Err(Stopped::Decode(error)) => error.is_unsent(),
@@ -159,7 +203,7 @@ impl Pair {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Cleanup {
     Close,
-    /// Let the leg finish, because the decode engine frees its blocks only after the KV cache has arrived.
+    /// Let the leg finish, because closing it would abort a transfer that the decode engine still counts on.
     Finish,
     /// Let the leg finish, then discard its KV cache. No decode engine has requested it, so the prefill engine would
     /// keep it for minutes.

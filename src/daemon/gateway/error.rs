@@ -4,7 +4,7 @@ use axum::http::header::{CONTENT_TYPE, RETRY_AFTER};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use seam_engines::error_responses::error_object;
-use seam_router::{BadBody, Rejection, Route};
+use seam_router::{BadBody, RejectReason, Rejection, Route};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
@@ -47,8 +47,13 @@ impl GatewayError {
     fn respond(&self, body: &Value) -> Response {
         let mut response = json(self.status, body);
         response.headers_mut().extend(self.retry_after_s.map(|seconds| (RETRY_AFTER, HeaderValue::from(seconds))));
-        if matches!(self.status, StatusCode::GATEWAY_TIMEOUT | StatusCode::LOOP_DETECTED) {
-            // Without this header, OpenAI's and Anthropic's SDKs retry every server error.
+        let has_expired = self.code == RejectReason::TtlExpired.response().1;
+        if has_expired {
+            let (name, value) = super::llm_d::EXPIRED;
+            response.headers_mut().insert(name, HeaderValue::from_static(value));
+        }
+        if has_expired || matches!(self.status, StatusCode::GATEWAY_TIMEOUT | StatusCode::LOOP_DETECTED) {
+            // Without this header, OpenAI's and Anthropic's SDKs retry every server error, and 429.
             response.headers_mut().insert("x-should-retry", HeaderValue::from_static("false"));
         }
         response

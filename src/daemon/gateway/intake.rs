@@ -8,7 +8,7 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use seam_config::GatewayConfig;
-use seam_router::{Class, ClientSalt, Request, RequestProfile, Route, loggable_id};
+use seam_router::{Class, ClientSalt, RejectReason, Rejection, Request, RequestProfile, Route, loggable_id};
 use seam_types::model::Workload;
 use tokio::time::Instant;
 
@@ -68,7 +68,11 @@ pub(super) async fn serve(
     let interval = gateway.configured(GatewayConfig::keep_alive);
     let has_keep_alive = request.demand.is_streamed && !interval.is_zero();
     let keep_alive = has_keep_alive.then(|| KeepAlive::new(route, interval, &caller.headers));
-    let is_parsed = parts.is_some() || request.needs_prompt_logprobs || caller.response_owner.is_some();
+    let least_slice = gateway.configured(GatewayConfig::min_slice_tokens);
+    let may_be_sliced =
+        request.demand.can_be_sliced && least_slice.is_some_and(|least| request.demand.tokens > least / 2);
+    let is_parsed =
+        may_be_sliced || parts.is_some() || request.needs_prompt_logprobs || caller.response_owner.is_some();
     if is_parsed || has_keep_alive || gateway.resumes(&request.demand) {
         // Ask the engine for an uncompressed response. Either the gateway will parse the response, or it may send the
         // client its own headers before the engine's headers have arrived.
@@ -104,6 +108,9 @@ async fn await_drains(gateway: &Gateway, caller: &Caller) -> Result<(), GatewayE
         return Ok(());
     }
     let message = "this gateway has just started, and does not know yet which engines are drained";
+    if wait_ms == caller.class.ttl_ms {
+        return Err(Rejection { reason: RejectReason::TtlExpired, message: message.to_owned() }.into());
+    }
     Err(GatewayError::new(StatusCode::SERVICE_UNAVAILABLE, "no_engine", message).retry_later())
 }
 
@@ -273,7 +280,9 @@ fn with_queue_terms(gateway: &Gateway, headers: &HeaderMap, workload: &Workload,
         None => None,
     };
     let ttl_ms = llm_d::ttl_ms(headers, &gateway.handle.ignored_headers);
-    Class { wait_ms: config.class_wait_ms(&workload.name), ttl_ms, share, ..class }
+    let targets = config.class_targets(&workload.name);
+    let client_targets = llm_d::targets(headers, &gateway.handle.ignored_headers);
+    Class { wait_ms: config.class_wait_ms(&workload.name), ttl_ms, share, targets, client_targets, ..class }
 }
 
 fn deadline_ms(declared: &HeaderValue) -> Result<u64, GatewayError> {

@@ -1,4 +1,5 @@
-//! The headers with which clients of llm-d's endpoint picker name a request's objective and its time to live.
+//! The headers with which clients of llm-d's endpoint picker name a request's objective, its targets and its time to
+//! live.
 //!
 //! A value that the gateway cannot use never fails a request. It is ignored, and shown as a finding.
 //!
@@ -8,12 +9,20 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderValue};
+use seam_router::Targets;
 use seam_types::diagnosis::{Diagnosis, Topic};
 use tokio::time::Instant;
 
 /// The current and the deprecated name of the objective header. The first one present is used.
 const OBJECTIVE: [&str; 2] = ["x-llm-d-inference-objective", "x-gateway-inference-objective"];
 const TTL: &str = "x-llm-d-inference-ttl";
+/// The current and the deprecated names of the headers with a request's targets, in milliseconds.
+const TTFT_TARGET: [&str; 2] = ["x-llm-d-slo-ttft-ms", "x-slo-ttft-ms"];
+const TPOT_TARGET: [&str; 2] = ["x-llm-d-slo-tpot-ms", "x-slo-tpot-ms"];
+/// A longer target, of over a day, is probably a timestamp.
+const MAX_TARGET_MS: f64 = 86_400_000.0;
+/// The header and the value by which llm-d's batch gateway knows not to send an expired request again.
+pub(super) const EXPIRED: (&str, &str) = ("x-llm-d-request-dropped-reason", "rejected-ttl-expired");
 /// The units of Go's durations, in milliseconds.
 const UNITS: [(&str, f64); 7] =
     [("ns", 1e-6), ("us", 1e-3), ("µs", 1e-3), ("ms", 1.0), ("s", 1e3), ("m", 60e3), ("h", 3_600e3)];
@@ -34,6 +43,21 @@ pub(super) fn ttl_ms(headers: &HeaderMap, ignored: &IgnoredHeaders) -> Option<u6
         return None;
     };
     if ms > 0.0 { Some(ms.ceil() as u64) } else { None }
+}
+
+/// The targets that the client sets for its request. Zero sets none.
+pub(super) fn targets(headers: &HeaderMap, ignored: &IgnoredHeaders) -> Targets {
+    Targets { ttft_us: target_us(headers, TTFT_TARGET, ignored), tpot_us: target_us(headers, TPOT_TARGET, ignored) }
+}
+
+fn target_us(headers: &HeaderMap, names: [&str; 2], ignored: &IgnoredHeaders) -> Option<u64> {
+    let value = names.into_iter().find_map(|name| headers.get(name))?;
+    let ms = value.to_str().ok().and_then(|text| text.parse::<f64>().ok());
+    let Some(ms) = ms.filter(|ms| (0.0..=MAX_TARGET_MS).contains(ms)) else {
+        ignored.target.record(value.as_bytes());
+        return None;
+    };
+    if ms > 0.0 { Some((ms * 1e3).ceil() as u64) } else { None }
 }
 
 /// Parses a duration such as `1m30s` or `1.5s`, unless it is negative.
@@ -61,6 +85,7 @@ fn parse_go_duration_ms(text: &str) -> Option<f64> {
 pub(super) struct IgnoredHeaders {
     pub(super) objective: LastIgnored,
     ttl: LastIgnored,
+    target: LastIgnored,
 }
 
 impl IgnoredHeaders {
@@ -73,7 +98,11 @@ impl IgnoredHeaders {
             &format!("requests have an invalid {TTL}"),
             "send a duration with its unit, such as 2s or 1m30s",
         );
-        objective.into_iter().chain(ttl)
+        let target = self.target.diagnosis(
+            "requests have an invalid x-llm-d-slo-ttft-ms or x-llm-d-slo-tpot-ms",
+            "send a number of milliseconds without a unit, such as 450",
+        );
+        objective.into_iter().chain(ttl).chain(target)
     }
 }
 
@@ -120,6 +149,19 @@ mod tests {
         }
         assert_eq!(["0", "0s"].map(|text| ttl_of(text, &ignored)), [None; 2]);
         assert_eq!(ignored.diagnoses().count(), 0);
+    }
+
+    #[test]
+    fn a_target_is_a_number_of_milliseconds_and_any_other_value_is_shown() {
+        let ignored = IgnoredHeaders::default();
+        for (text, us) in
+            [("450", Some(450_000)), ("12.5", Some(12_500)), ("0", None), ("1s", None), ("NaN", None), ("-1", None)]
+        {
+            let headers = HeaderMap::from_iter([(TTFT_TARGET[0].parse().unwrap(), HeaderValue::from_static(text))]);
+            assert_eq!(targets(&headers, &ignored), Targets { ttft_us: us, tpot_us: None }, "{text}");
+        }
+        let shown = Vec::from_iter(ignored.diagnoses().map(|it| it.evidence));
+        assert_eq!(shown, [r#"the last value was "-1"; ignored so far: 3"#]);
     }
 
     #[test]

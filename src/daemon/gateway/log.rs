@@ -5,11 +5,14 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use seam_config::Config;
+use seam_findings::attainment::{Attainment, Goal, Judgements};
 use seam_findings::failures::{Failures, LastFailure};
 use seam_findings::pairs::TransferTimes;
 use seam_findings::traffic::{Counts, GatewayTraffic, Series, TrafficQuery};
-use seam_router::{Attempt, Finding, Part, RequestRecord, is_id_of};
-use seam_types::model::NodeName;
+use seam_router::{Attempt, Finding, Judgement, Part, RequestRecord, is_id_of};
+use seam_types::core::Mono;
+use seam_types::model::{NodeName, WorkloadName};
 use tokio::time::Instant;
 
 use crate::clock::wall_ms;
@@ -34,6 +37,7 @@ pub struct Log {
     entries: Mutex<VecDeque<Entry>>,
     window: Mutex<Window>,
     series: Mutex<Series>,
+    judgements: Mutex<Judgements>,
 }
 
 impl Log {
@@ -121,6 +125,25 @@ impl Log {
         if !series.count(wall_ms(), model.unwrap_or(""), change) {
             metrics.dropped("console_models");
         }
+    }
+
+    pub(super) fn count_judgement(&self, now: Mono, class: &WorkloadName, judgement: Judgement) {
+        self.judgements.lock().unwrap_or_else(PoisonError::into_inner).count(now.ms_since(Mono(0)), class, judgement);
+    }
+
+    /// The attainment of the classes that are strict or have a target.
+    pub(crate) fn attainment(&self, now: Mono, config: &Config) -> Vec<Attainment> {
+        let judgements = self.judgements.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = Vec::new();
+        for class in config.workloads() {
+            let targets = config.class_targets(&class.name);
+            let [ttft_ms, tpot_ms] = [targets.ttft_us, targets.tpot_us].map(|us| us.map(|us| us as f64 / 1e3));
+            let goal = config.target_share(&class.name).map(|share| Goal { ttft_ms, tpot_ms, share });
+            if goal.is_some() || class.is_strict() {
+                all.extend(judgements.attainment(now.ms_since(Mono(0)), &class.name, goal));
+            }
+        }
+        all
     }
 
     /// Counts a request that has ended, and returns whether it failed.

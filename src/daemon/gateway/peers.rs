@@ -19,6 +19,8 @@ use crate::rpc::client::call_one;
 use crate::rpc::{HEARTBEAT, Rpc, respond};
 
 const UPDATE_INTERVAL: Duration = Duration::from_millis(100);
+/// The interval while prompts take turns on the endpoints. A turn may be as short as the usual interval.
+const TURNS_UPDATE_INTERVAL: Duration = Duration::from_millis(20);
 const FIRST_BACKOFF: Duration = Duration::from_millis(250);
 /// The limit on the resubscription backoff.
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
@@ -58,7 +60,8 @@ pub(crate) async fn stream_updates(cores: &Cores, hash_version: u32, stream: mps
             }
             last = Some((update, Instant::now()));
         }
-        sleep(UPDATE_INTERVAL).await;
+        let is_taking_turns = cores.router.read(|fleet, _| fleet.is_taking_turns());
+        sleep(if is_taking_turns { TURNS_UPDATE_INTERVAL } else { UPDATE_INTERVAL }).await;
     }
 }
 

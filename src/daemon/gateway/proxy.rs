@@ -5,6 +5,7 @@ mod copies;
 mod lingering;
 mod moves;
 mod sequential;
+mod slices;
 mod stage_clock;
 mod stages;
 
@@ -17,7 +18,7 @@ use hyper::body::Frame;
 use seam_config::GatewayConfig;
 use seam_cores::policy::forecast::Forecast;
 use seam_engines::connector::Connector;
-use seam_engines::signals::{PromptCounts, response_id};
+use seam_engines::signals::{PromptCounts, SlicedTokens, response_id};
 use seam_router::{
     Cause, ClientSalt, Failure, Input, Leg, NoPlacement, Output, Phase, Placement, PlacementQuery, RejectReason,
     Rejection, Request, RequestProfile, Route, StageKind, Step, StepResult, Target, Usage, is_id_of, response_key,
@@ -37,6 +38,7 @@ use super::stall::Stall;
 use super::state::Gateway;
 use super::token_counts::TokenCounts;
 use crate::rpc::RouteRpc;
+use slices::Slices;
 use stage_clock::StageClock;
 
 /// The maximum length of a response id that is recorded.
@@ -83,9 +85,13 @@ pub(super) struct Proxy {
     is_indexed: bool,
     /// Whether the usage that the current leg reports gives the prompt's real cache hits.
     has_cache_usage: bool,
-    /// The token counts that the current prefill leg reported. They are kept only if the decode engine will misreport
-    /// the prompt's cache hits.
+    /// The true token counts of the prompt. They are kept only if the response will misreport its cache hits.
     pub(super) prefill_counts: Option<PromptCounts>,
+    /// Set if the engine that responds has computed slices of the prompt.
+    pub(super) sliced_tokens: Option<SlicedTokens>,
+    slices: Option<Box<Slices>>,
+    /// The current attempt computes the prompt on the endpoint that has its slices.
+    follows_slices: bool,
     /// A pooled connection to an engine was found closed, so later attempts open a new one.
     needs_new_connection: bool,
     pub(super) tokens: TokenCounts,
@@ -199,6 +205,9 @@ impl Proxy {
             is_indexed: !demand.blocks.is_empty(),
             has_cache_usage: false,
             prefill_counts: None,
+            sliced_tokens: None,
+            slices: None,
+            follows_slices: false,
             needs_new_connection: false,
             tokens: TokenCounts::default(),
             has_waited: false,
@@ -237,6 +246,7 @@ impl Proxy {
                     Box::pin(self.concurrent(attempt, &prefill, &decode, is_placed)).await
                 }
                 Step::Aggregated { target } => self.aggregated(attempt, &target).await,
+                Step::Slice(slice) => Box::pin(self.slice(request, &slice)).await,
                 Step::Wait(_) => {
                     self.has_waited = true;
                     self.set_phase(Some(Phase::Waiting));

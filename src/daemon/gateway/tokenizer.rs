@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::http::header::{CONTENT_ENCODING, CONTENT_TYPE};
 use axum::http::{HeaderValue, Method};
 use http_body_util::Full;
-use seam_router::{Contact, Verdict};
+use seam_router::{Contact, Pieces, Request, Verdict};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -50,7 +50,7 @@ impl Tokenizer<'_> {
             #[serde(alias = "prompt")]
             text: String,
         }
-        Ok(self.post::<Detokenized>(engine, "/detokenize", json!({"tokens": tokens})).await?.text)
+        Ok(self.post::<Detokenized>(engine, "/detokenize", to_body(&json!({"tokens": tokens})), TIMEOUT).await?.text)
     }
 
     /// The number of tokens of each text.
@@ -60,17 +60,40 @@ impl Tokenizer<'_> {
             count: Vec<usize>,
         }
         let body = json!({"prompt": texts, "add_special_tokens": false});
-        Ok(self.post::<Tokenized>(engine, "/tokenize", body).await?.count)
+        Ok(self.post::<Tokenized>(engine, "/tokenize", to_body(&body), TIMEOUT).await?.count)
     }
 
-    async fn post<T: DeserializeOwned>(&self, engine: &Contact, path: &str, body: Value) -> Result<T, String> {
+    /// The token ids of a request's prompt, after its chat template.
+    pub(super) async fn prompt_ids(
+        &self,
+        engine: &Contact,
+        request: &Request,
+        limit: Duration,
+    ) -> Result<Vec<u32>, String> {
+        #[derive(Deserialize)]
+        struct Tokenized {
+            tokens: Vec<u32>,
+        }
+        match request.token_ids() {
+            Some(ids) => Ok(ids),
+            None => Ok(self.post::<Tokenized>(engine, "/tokenize", request.tokenize_body(), limit).await?.tokens),
+        }
+    }
+
+    async fn post<T: DeserializeOwned>(
+        &self,
+        engine: &Contact,
+        path: &str,
+        body: Pieces,
+        limit: Duration,
+    ) -> Result<T, String> {
         let gateway = self.gateway;
         let caller = self.caller;
         let failed = |why: &dyn std::fmt::Display| format!("POST {path} on {} failed: {why}", engine.name);
         identity::confirm(gateway, engine).await.map_err(|failure| failed(&failure))?;
         let call = async |is_second: bool| {
             let request = http::request(Method::POST, &format!("{}{path}", engine.url), None);
-            let request = request.body(Full::new(body.to_string().into_bytes().into())).map(|mut request| {
+            let request = request.body(Full::new(body.clone())).map(|mut request| {
                 let mut headers = headers::to_engine(&caller.headers, self.attempt, &gateway.node, true);
                 headers::authorize(&mut headers, &engine.credentials, caller.name.is_some());
                 headers.remove(CONTENT_ENCODING);
@@ -81,7 +104,7 @@ impl Tokenizer<'_> {
                 }
                 request
             });
-            http::fetch((&gateway.pool, &engine.credentials), request, MAX_RESPONSE, TIMEOUT).await
+            http::fetch((&gateway.pool, &engine.credentials), request, MAX_RESPONSE, limit).await
         };
         let response = match call(false).await {
             // Retry on a new connection, because the pooled one may have been closed.
@@ -92,4 +115,8 @@ impl Tokenizer<'_> {
         let parsed = status.is_success().then(|| serde_json::from_slice(&body).ok()).flatten();
         parsed.ok_or_else(|| failed(&format_args!("the engine returned {status} and no result")))
     }
+}
+
+fn to_body(value: &Value) -> Pieces {
+    value.to_string().into_bytes().into()
 }

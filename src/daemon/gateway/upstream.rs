@@ -61,7 +61,9 @@ pub(super) struct Upstream {
 
 impl Upstream {
     pub(super) fn new(first: Option<Frame<Bytes>>, rest: ResponseBody, proxy: Box<Proxy>) -> Self {
-        let editor = |counts| Box::new(CacheHitEditor::new(counts, proxy.route == Route::Messages));
+        let editor = |counts| {
+            Box::new(CacheHitEditor::new(counts, proxy.route == Route::Messages).with_slices(proxy.sliced_tokens))
+        };
         Self {
             editor: proxy.prefill_counts.map(editor),
             first,
@@ -99,6 +101,10 @@ impl Upstream {
     fn accept(&mut self, mut frame: Frame<Bytes>) -> Read {
         if let Some(editor) = &mut self.editor {
             frame = frame.map_data(|data| editor.edit(data));
+            // Only an engine that has computed the prompt itself says whether it has found the slices.
+            if let Some(hits) = editor.take_replaced_hits().filter(|_| self.proxy.sliced_tokens.is_some()) {
+                self.proxy.report_slices_found(hits);
+            }
         }
         self.inspect(&frame);
         Read::Frame(frame)

@@ -55,7 +55,7 @@ pub(super) fn update(parts: &Parts, node: &NodeName, drained: &Drained, interval
     }
     update_models(parts, interval);
     super::checks::update(parts, drained, &mut previous.checks);
-    super::pairs::update(parts, &mut previous.pairs);
+    super::pairs::update(parts, node, &mut previous.pairs);
     let (forgotten, waits) = cores.router.read(|fleet, _| {
         let sessions = fleet.forgotten_sessions();
         let blocks = fleet.forgotten_blocks();

@@ -3,7 +3,7 @@
 
 use seam_findings::Kind;
 use seam_router::PathFinding;
-use seam_types::model::PathState;
+use seam_types::model::{NodeName, PathState};
 
 use crate::parts::Parts;
 
@@ -16,7 +16,7 @@ pub(super) struct Previous {
     pub(super) states: Vec<PathState>,
 }
 
-pub(super) fn update(parts: &Parts, previous: &mut Previous) {
+pub(super) fn update(parts: &Parts, node: &NodeName, previous: &mut Previous) {
     let cores = &parts.cores;
     let history = &parts.console.history;
     let (views, findings, hedges) =
@@ -38,12 +38,10 @@ pub(super) fn update(parts: &Parts, previous: &mut Previous) {
     cores.metrics.replace("seam_gateway_least_visible_stall_seconds", least);
 
     let record = |finding: &PathFinding, text: String| {
-        if let Some(engine) = finding.prefill.as_ref().or(finding.decode.as_ref()) {
-            history.record_shared(engine, Kind::Other, text);
-        }
+        history.record_shared(finding.prefill.as_ref().or(finding.decode.as_ref()).unwrap_or(node), Kind::Other, text);
     };
     for new in &findings {
-        let old = previous.findings.iter().find(|old| old.scope == new.scope);
+        let old = previous.findings.iter().find(|old| old.is_same_fault(new));
         if !new.is_harmless && old.is_none_or(|old| old.is_harmless) {
             tracing::warn!("{new}");
         } else if old.is_none() {

@@ -265,7 +265,7 @@ pub(crate) const DEFINITIONS: &[Definition] = &[
         "seam_gateway_requests",
         None,
         &["state"],
-        "Gateway requests in flight, by state: prefill, answering, or waiting (queued for capacity).",
+        "Gateway requests in flight, by state: prefill, answering, or waiting (in the gateway's queue).",
     ),
     histogram(
         "seam_gateway_first_token_seconds",
@@ -297,7 +297,31 @@ pub(crate) const DEFINITIONS: &[Definition] = &[
         "seam_gateway_waits_total",
         None,
         &["reason"],
-        "Requests that had to wait in the gateway's queue, by reason: capacity (its engines were full), engine (they were paused, asleep or expected back), cache (it would have evicted prompts that are about to return).",
+        "Requests that had to wait in the gateway's queue, by reason: turn (its prompt yielded to requests that are due earlier), capacity (its engines were full), engine (they were paused, asleep or expected back), cache (it would have evicted prompts that are about to return).",
+    ),
+    counter(
+        "seam_gateway_targets_total",
+        None,
+        &["workload", "target", "result"],
+        "Streamed requests that have a target (ttft or tpot), by result: met or missed. A request that the gateway or an engine fails has missed.",
+    ),
+    counter(
+        "seam_gateway_misses_total",
+        None,
+        &["workload", "cause"],
+        "Streamed requests that have missed a target of their class, or that were very late in a strict class without one, by cause: long_prompt, prefill_wait, decode_wait, path, retry, slow_steps, upload or failure.",
+    ),
+    gauge(
+        "seam_gateway_target_share",
+        None,
+        &["workload"],
+        "The share of a class's requests that should meet its targets, 0 to 1. Only classes with a target have it.",
+    ),
+    counter(
+        "seam_gateway_slices_total",
+        None,
+        &["result"],
+        "Slices of long prompts, by result: computed, or failed (the prompt then went whole).",
     ),
     counter(
         "seam_gateway_deferred_total",

@@ -5,7 +5,8 @@ use std::sync::{OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use metrics::{Counter, Histogram, Label};
-use seam_router::{NotSplit, ServingMode, StageTimes};
+use seam_config::WorkloadConfig;
+use seam_router::{Judgement, MissCause, NotSplit, ServingMode, StageTimes};
 use seam_types::model::WorkloadName;
 
 use super::Metrics;
@@ -20,6 +21,8 @@ pub(super) struct Requests {
     first_token: OnceLock<Histogram>,
     stages: [OnceLock<Histogram>; StageTimes::COUNT],
     duration: OnceLock<Histogram>,
+    /// For each target, the requests that have met it and those that have missed it.
+    targets: [OnceLock<[Counter; 2]>; 2],
 }
 
 impl Requests {
@@ -30,6 +33,7 @@ impl Requests {
             first_token: OnceLock::new(),
             stages: Default::default(),
             duration: OnceLock::new(),
+            targets: Default::default(),
         }
     }
 }
@@ -86,6 +90,39 @@ impl Metrics {
         let Requests { class, duration, .. } = &self.workload(workload).requests;
         let make = || self.registry.histogram("seam_gateway_seconds", vec![class.clone()]);
         duration.get_or_init(make).record(elapsed.as_secs_f64());
+    }
+
+    /// Counts a request that has met or missed its targets.
+    pub(crate) fn gateway_targets(&self, workload: &WorkloadName, judgement: Judgement) {
+        let Requests { class, targets, .. } = &self.workload(workload).requests;
+        let verdicts = [("ttft", judgement.met_ttft), ("tpot", judgement.met_tpot)];
+        for ((target, is_met), counters) in verdicts.into_iter().zip(targets) {
+            let Some(is_met) = is_met else { continue };
+            // Both series begin together, so that their ratio exists before the first miss.
+            let [met, missed] = counters.get_or_init(|| {
+                ["met", "missed"].map(|result| {
+                    let labels = vec![class.clone(), Label::new("target", target), Label::new("result", result)];
+                    self.registry.counter("seam_gateway_targets_total", labels)
+                })
+            });
+            if is_met { met } else { missed }.increment(1);
+        }
+    }
+
+    /// Counts a request that has missed a target of its class.
+    pub(crate) fn gateway_missed(&self, workload: &WorkloadName, cause: MissCause) {
+        let labels = vec![self.workload(workload).requests.class.clone(), Label::new("cause", cause.as_str())];
+        self.registry.counter("seam_gateway_misses_total", labels).increment(1);
+    }
+
+    pub(crate) fn set_target_shares(&self, classes: &[WorkloadConfig]) {
+        let shares = classes.iter().filter_map(|class| Some((vec![class.name.to_string()], class.target_share()?)));
+        self.replace("seam_gateway_target_share", shares);
+    }
+
+    /// Counts a slice of a long prompt.
+    pub(crate) fn gateway_sliced(&self, result: &'static str) {
+        self.registry.counter("seam_gateway_slices_total", vec![Label::new("result", result)]).increment(1);
     }
 
     /// Counts an attempt that failed at an engine.

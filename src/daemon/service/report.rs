@@ -83,6 +83,10 @@ impl Service {
         let unset = config.rails.iter().filter(|rail| rail.bandwidth_gbps.is_none());
         let unset = unset.filter(|rail| device_gbps(&rail.name).is_none());
         let nics = inner.parts.nics.borrow().clone();
+        if inner.parts.gateway.get().is_some() {
+            report.attainment = inner.parts.gateway_log.attainment(cores.clock.now().mono, &config);
+            report.model_uses = cores.router.read(|fleet, _| fleet.model_uses(1.0 - config.highest_target_share()));
+        }
         Ok(Report {
             failures: inner.parts.gateway.get().map(|_| inner.parts.gateway_log.failures()),
             wrong_output,

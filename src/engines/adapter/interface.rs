@@ -45,6 +45,8 @@ pub struct Adapter {
     pub wanted_flags: &'static [WantedFlag],
     /// Whether requests may have `ignore_eos`, which is not part of OpenAI's API.
     pub(crate) takes_ignore_eos: bool,
+    /// Whether `/tokenize` renders a chat, and a completion of some of its token ids fills the same prefix cache.
+    pub computes_slices: bool,
     /// Whether a chat may have `continue_final_message`, which is not part of OpenAI's API.
     pub continues_chats: bool,
     /// The connector, if this kind of engine supports only one. Engines with a fixed connector also report their own

@@ -18,6 +18,7 @@ pub(super) const ADAPTER: Adapter = Adapter {
     request_id_field: None,
     wanted_flags: &[],
     takes_ignore_eos: false,
+    computes_slices: false,
     continues_chats: false,
     fixed_connector: None,
     // Forward these routes, because the server may be vLLM or SGLang with its status routes hidden. Other servers

@@ -26,6 +26,7 @@ pub(super) const ADAPTER: Adapter = Adapter {
         "Add --enable-metrics, so that Seam notices a slow engine, and can tell it from a slow network",
     )],
     takes_ignore_eos: true,
+    computes_slices: true,
     continues_chats: true,
     fixed_connector: Some(Connector::Sglang),
     native_routes: &["/generate"],

@@ -41,6 +41,7 @@ pub(super) const ADAPTER: Adapter = Adapter {
         ),
     ],
     takes_ignore_eos: true,
+    computes_slices: true,
     continues_chats: true,
     fixed_connector: None,
     native_routes: &["/inference/v1/generate"],
@@ -169,10 +170,34 @@ struct Rank {
     /// The rank has looked up prompts in a KV connector.
     asks_connector: bool,
     has_nixl: bool,
+    /// The decode legs that have their KV caches, but do not run yet.
+    fetched: u32,
     /// The prompt tokens that were looked up in the prefix cache, which happens as a request starts to run.
     queried_tokens: Option<f64>,
     cached_tokens: f64,
     prompt_tokens: f64,
+}
+
+impl Rank {
+    fn finish(self, keeps_kv: bool) -> EngineMetrics {
+        let Self { metrics, kv_usage, queried_tokens, cached_tokens, prompt_tokens, asks_connector, fetched, .. } =
+            self;
+        // vLLM looks a prompt up in the prefix cache when it starts on that prompt, so `queried_tokens` counts the tokens
+        // of all prompts that have started. Without prefix caching there are no lookups, so fall back to
+        // `prompt_tokens`, which counts a prompt only when it is done.
+        let begun = queried_tokens.map_or(0.0, |queried| if queried > 0.0 { queried } else { prompt_tokens });
+        let computed_tokens = (begun - cached_tokens - metrics.fetched_tokens).max(0.0);
+        let kv_tokens_free = (metrics.kv_tokens as f64 * (1.0 - kv_usage)) as u64;
+        // If the rank uses a connector but has no NIXL metrics, treat the connector as an offload cache of unknown size.
+        let offload_tokens = metrics.offload_tokens.or((keeps_kv && asks_connector).then_some(0));
+        // A fetch takes no slot, so the queue of a full decode engine consists of legs that have their KV caches. vLLM
+        // reports them as deferred. Every leg is in that stage for one step, so a few of them are no queue.
+        let mut queued = metrics.queued;
+        if fetched > 2 + metrics.running / 16 {
+            queued = Some(queued.unwrap_or(0).saturating_add(fetched));
+        }
+        EngineMetrics { kv_tokens_free, keeps_kv, computed_tokens, offload_tokens, queued, ..metrics }
+    }
 }
 
 /// The function that adds a series to its rank; `None` for series that Seam does not read.
@@ -246,10 +271,10 @@ fn reader(name: &str) -> Option<fn(&mut Rank, &Series<'_>)> {
         "nixl_xfer_time_seconds_bucket" => |rank, series| {
             series.bound().into_iter().for_each(|bound| rank.metrics.fetch_seconds.add(bound, series.value));
         },
-        "num_requests_kv_fetch_by_stage" => |rank, series| {
-            if series.label("stage") == Some("in_progress") {
-                rank.metrics.fetching = Some(series.value as u32);
-            }
+        "num_requests_kv_fetch_by_stage" => |rank, series| match series.label("stage") {
+            Some("in_progress") => rank.metrics.fetching = Some(series.value as u32),
+            Some("completed_waiting") => rank.fetched = series.value as u32,
+            _ => {}
         },
         "nixl_num_declined_expired_reads_total" => |rank, series| rank.metrics.declined_fetches = series.value as u64,
         // Only failures are read for Mooncake. Its timings measure the sender's individual calls, and one request may
@@ -289,26 +314,13 @@ pub(crate) fn parse_metrics(text: &str) -> (RankMetrics, Facts, bool) {
         }
     }
     let keeps_kv = ranks.values().any(|rank| rank.would_show_connector) && !ranks.values().any(|rank| rank.has_nixl);
-    let finish =
-        |(id, Rank { metrics, kv_usage, queried_tokens, cached_tokens, prompt_tokens, asks_connector, .. })| {
-            // vLLM looks a prompt up in the prefix cache when it starts on that prompt, so `queried_tokens` counts the
-            // tokens of all prompts that have started. Without prefix caching there are no lookups, so fall back to
-            // `prompt_tokens`, which counts a prompt only when it is done.
-            let begun = queried_tokens.map_or(0.0, |queried| if queried > 0.0 { queried } else { prompt_tokens });
-            let computed_tokens = (begun - cached_tokens - metrics.fetched_tokens).max(0.0);
-            let kv_tokens_free = (metrics.kv_tokens as f64 * (1.0 - kv_usage)) as u64;
-            // If the rank uses a connector but has no NIXL metrics, treat the connector as an offload cache of unknown
-            // size.
-            let offload_tokens = metrics.offload_tokens.or((keeps_kv && asks_connector).then_some(0));
-            (id, EngineMetrics { kv_tokens_free, keeps_kv, computed_tokens, offload_tokens, ..metrics })
-        };
     // Keep either all ranks or none. Requests select a rank by its position, so dropping a rank that has no request
     // count yet would shift the others.
     let has_counts = ranks.values().any(|rank| rank.has_request_count);
     if !has_counts {
         ranks.clear();
     }
-    (ranks.into_iter().map(finish).collect(), facts, lacks_prefix_cache)
+    (ranks.into_iter().map(|(id, rank)| (id, rank.finish(keeps_kv))).collect(), facts, lacks_prefix_cache)
 }
 
 #[cfg(test)]
@@ -335,6 +347,20 @@ vllm:external_prefix_cache_hits_total{engine="9"} 100.0
 vllm:num_requests_waiting{engine="9"
 process_start_time_seconds 1.7e9
 "#;
+
+    #[test]
+    fn deferred_legs_that_have_their_kv_caches_are_a_queue() {
+        for (fetched, queued) in [(0, 0), (2, 0), (30, 30)] {
+            let text = format!(
+                "vllm:num_requests_running{{engine=\"0\"}} 8\n\
+                 vllm:num_requests_waiting_by_reason{{engine=\"0\",reason=\"capacity\"}} 0\n\
+                 vllm:num_requests_waiting_by_reason{{engine=\"0\",reason=\"deferred\"}} 30\n\
+                 vllm:num_requests_kv_fetch_by_stage{{engine=\"0\",stage=\"completed_waiting\"}} {fetched}\n"
+            );
+            let (ranks, ..) = parse_metrics(&text);
+            assert_eq!(Vec::from_iter(ranks.into_iter().map(|(_, rank)| rank.queued)), [Some(queued)]);
+        }
+    }
 
     #[test]
     fn each_rank_has_its_own_metrics_in_numeric_order() {

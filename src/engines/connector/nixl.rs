@@ -9,6 +9,7 @@ pub(super) const PROTOCOL: Protocol = Protocol {
     holds_cancelled_slots: false,
     prefill_must_finish: false,
     prefill_awaits_transfer: false,
+    rejects_before_transfer: None,
     pushes_by_id: false,
     counts_fetched_as_cached: true,
     add_prompt_logprobs: None,

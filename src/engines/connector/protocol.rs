@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::Version;
+
 /// The number of send queues among which the gateway chooses. This is SGLang's default. If an engine has a multiple of
 /// it, each of these queues stands for several of the engine's.
 pub const SEND_QUEUES: u8 = 4;
@@ -22,6 +24,9 @@ pub struct Protocol {
     pub prefill_must_finish: bool,
     /// Whether a prefill leg ends only when its KV cache has been transferred.
     pub prefill_awaits_transfer: bool,
+    /// The oldest version whose prefill engine transfers nothing for a request that it rejects. A decode engine's first
+    /// token then proves that the prefill leg was accepted. `None` if only that leg's response proves it.
+    pub rejects_before_transfer: Option<Version>,
     /// Whether the prefill engine pushes the KV cache to the decode engine, matching the two legs by a shared id. With
     /// such a connector, the decode engine has no transfer metrics, and only a transfer frees a KV cache.
     pub pushes_by_id: bool,

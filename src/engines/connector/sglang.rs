@@ -4,6 +4,7 @@ use serde_json::Value;
 
 use super::protocol::url_host;
 use super::{BootstrapServer, Calls, ConcurrentLegs, LegFields, Protocol, Rank, SEND_QUEUES};
+use crate::Version;
 
 pub(super) const PROTOCOL: Protocol = Protocol {
     calls: Calls::Concurrent(legs),
@@ -20,6 +21,8 @@ pub(super) const PROTOCOL: Protocol = Protocol {
     holds_cancelled_slots: true,
     prefill_must_finish: false,
     prefill_awaits_transfer: true,
+    // Version 0.5.11 sent the KV cache of a stub instead, and the decode engine answered with wrong text.
+    rejects_before_transfer: Some(Version(0, 5, 23)),
     pushes_by_id: false,
     counts_fetched_as_cached: false,
     add_prompt_logprobs: Some(add_prompt_logprobs),

@@ -81,6 +81,7 @@ fn route(request: &RequestRecord) -> String {
             format!("served on {engine} without a split ({prefill_why})")
         }
         _ if request.ended.is_none() => "queued, or waiting for an engine's first byte".to_owned(),
+        _ if request.stage_ms.slices.is_some() => "only slices of its prompt were sent".to_owned(),
         _ => "no engine was called".to_owned(),
     };
     let status = if request.status == 0 { String::new() } else { format!("status {}, ", request.status) };
@@ -111,6 +112,16 @@ fn times(request: &RequestRecord) -> Option<String> {
     {
         text += &format!("; the last after {} ms", number(last_ms));
     }
+    if let Some(judgement) = request.judgement
+        && let Some(cause) = judgement.cause
+    {
+        let miss = match (judgement.met_ttft, judgement.met_tpot) {
+            (Some(false), _) => "missed its ttft_target",
+            (_, Some(false)) => "missed its tpot_target",
+            _ => "was very late",
+        };
+        text += &format!("; it {miss} because of {}", cause.words());
+    }
     Some(text)
 }
 
@@ -123,6 +134,7 @@ fn subject(request: &RequestRecord, stage: &str) -> &'static str {
     match stage {
         "receive" => "its upload to the gateway",
         "queue" => "the gateway's queue",
+        "slices" => "the slices of its prompt, and the more urgent prompts between them",
         "retry" => "attempts that failed or stalled",
         "prefill" if request.has_transfer_in_prefill() => "the prefill and the KV transfer",
         "prefill" => "the prefill",
@@ -146,7 +158,7 @@ fn cause(request: &RequestRecord, decisions: &[&DecisionRecord]) -> Option<Strin
     let is_transfer = if is_pushed { stage == "prefill" } else { stage.starts_with("transfer") };
     match (stage, prefill.zip(decode)) {
         ("queue", _) if request.timed().is_none() => text += ", and no engine could take the request",
-        ("queue", _) => text += ", where it waited for an engine with capacity, or for an agent's choice",
+        ("queue", _) => text += ", where it waited for an engine with capacity, for its turn, or for an agent's choice",
         ("receive" | "retry", _) => {}
         (_, Some((prefill, decode))) if is_transfer => {
             text += &format!(" from {prefill} to {decode}");
@@ -176,7 +188,7 @@ fn cause(request: &RequestRecord, decisions: &[&DecisionRecord]) -> Option<Strin
             }
         }
         _ => {
-            let engine = if stage == "prefill" { prefill.or(decode) } else { decode };
+            let engine = if matches!(stage, "slices" | "prefill") { prefill.or(decode) } else { decode };
             text.extend(engine.map(|engine| format!(" on {engine}, including that engine's own queue")));
             if stage.starts_with("prefill")
                 && let Some((tokens, cached)) = request.prompt_and_cached_tokens

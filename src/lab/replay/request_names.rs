@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use seam_journal::{Entry, Said};
-use seam_router::{Input, is_id_of, loggable_id};
+use seam_router::{Input, RequestRecord, is_id_of, loggable_id};
 use seam_types::model::{InvalidName, RequestId};
 
 use super::journal::{History, Life, What};
@@ -47,8 +47,26 @@ pub fn recorded_id(logs: &RoutingLogs, id: &str) -> Result<RequestId, InvalidNam
                 found = in_flight.get(&request).cloned();
             }
         }
+        RoutingEntry::Request { .. } | RoutingEntry::Event { .. } => {}
     });
     RequestId::new(found.as_deref().unwrap_or(id)).or_else(|_| RequestId::new(&loggable_id(id)))
+}
+
+/// The record of the request whose recorded id is `id`. Of several, it is the one that arrived nearest to `at_ms`, or
+/// else the newest.
+#[must_use]
+pub fn request_record(logs: &RoutingLogs, id: &str, at_ms: Option<u64>) -> Option<RequestRecord> {
+    let at_ms = at_ms.unwrap_or(u64::MAX);
+    let mut nearest = None::<RequestRecord>;
+    logs.read(|_, entry| {
+        if let RoutingEntry::Request { record, .. } = entry
+            && (record.request_id == id || record.tries.iter().any(|attempt| is_attempt(&attempt.name, id)))
+            && nearest.as_ref().is_none_or(|known| record.ts.abs_diff(at_ms) < known.ts.abs_diff(at_ms))
+        {
+            nearest = Some(*record);
+        }
+    });
+    nearest
 }
 
 /// When the first request with this id arrived or was decided, in milliseconds since the Unix epoch.

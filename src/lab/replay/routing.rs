@@ -6,6 +6,7 @@ mod comparison;
 mod export;
 mod logs;
 pub(crate) mod playback;
+mod post_mortem;
 mod rule_changes;
 mod shadow;
 mod tally;
@@ -15,10 +16,11 @@ pub use alternative::{Alternatives, ChangedRequest, Outcomes, Route, alternative
 pub use comparison::{BASELINES, ComparedRequest, Comparison, ComparisonSettings, compare};
 pub use export::{TraceRow, export};
 pub use logs::{FileReport, FileState, LogFile, RoutingLogs};
+pub use post_mortem::{ClassTotal, Incident, IncidentKind, PostMortem};
 pub use rule_changes::RuleChanges;
 pub use tally::{ChosenPath, PathCounts, PathRow};
 pub use verify::{Difference, GatewayReport, Verification, verify};
 
 pub use super::class_changes::ClassChanges;
-pub use super::request_names::{recorded_id, request_time};
+pub use super::request_names::{recorded_id, request_record, request_time};
 pub use seam_journal::routing::{ROUTING_EXTENSION, RoutingEntry, Snapshot};

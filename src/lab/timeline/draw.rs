@@ -3,6 +3,7 @@
 mod captions;
 mod example;
 mod head;
+mod incidents;
 mod members;
 mod paths;
 mod processes;
@@ -39,6 +40,7 @@ pub(super) fn draw(facts: &Facts, folded: &Folded<'_>, options: &Options, window
     let top = sheet.y;
     sheet.y += 22.0;
     shown.draw(&mut sheet);
+    incidents::draw(&mut sheet, &facts.incidents);
     members::draw(&mut sheet, facts);
     members::overrides(&mut sheet, facts);
     paths::draw(&mut sheet, facts, folded);

@@ -11,6 +11,7 @@ use super::lack::HoleCauses;
 use super::options::Options;
 use super::time::LAST_MS;
 use crate::replay::journal::{Axis, utc};
+use crate::replay::routing::Incident;
 
 /// The maximum number of decisions and transfers that are kept. The picture notes how many more were omitted.
 pub const MAX_EVENTS: usize = 200_000;
@@ -54,6 +55,8 @@ pub(super) struct Facts {
     pub(super) unknown_leases: u64,
     /// Notes to print below the picture, such as the findings and caveats of a Dynamo trace.
     pub(super) notes: Vec<String>,
+    /// The outages, missed targets and events in the routing logs.
+    pub(super) incidents: Vec<Incident>,
 }
 
 /// One incarnation of a node.
@@ -215,6 +218,7 @@ impl Facts {
             left_out: 0,
             unknown_leases: 0,
             notes: Vec::new(),
+            incidents: Vec::new(),
         }
     }
 

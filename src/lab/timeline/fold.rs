@@ -9,6 +9,7 @@ use super::error::TimelineError;
 use super::facts::{Ended, Facts, Lane, Window};
 use super::options::Options;
 use super::spans::{Span, spans};
+use crate::replay::routing::IncidentKind;
 
 /// The maximum number of paths that get their own lane.
 pub const MAX_LANES: usize = 400;
@@ -57,12 +58,17 @@ pub(super) fn fold<'a>(facts: &'a Facts, options: &Options, window: Window) -> R
     for node in facts.refused.keys() {
         groups.entry(node).or_default();
     }
+    let mut outages = BTreeMap::new();
+    for outage in facts.incidents.iter().filter(|it| it.kind == IncidentKind::Outage) {
+        outages.entry(outage.subject.as_str()).or_insert(outage.from_ms.max(window.from));
+    }
     let mut bad = Vec::new();
     for lane in facts.lanes.iter().filter(wanted) {
         let end = facts.incarnations.get(lane.incarnation).map_or(window.to, |incarnation| incarnation.last);
         let spans = spans(lane, end, window);
         let known = spans.iter().any(|span| span.state.is_some());
-        match trouble(lane, &spans, window) {
+        let outage = [&lane.path.source, &lane.path.destination].map(|end| outages.get(end.as_str()).copied());
+        match outage.into_iter().flatten().chain(trouble(lane, &spans, window)).min() {
             Some(trouble) => bad.push(Shown { lane, spans, trouble }),
             None if known || !lane.decisions.is_empty() => {
                 groups.entry(&lane.observer).or_default().healthy.push(lane);

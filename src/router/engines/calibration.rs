@@ -40,22 +40,23 @@ impl Engines {
     /// Gives each endpoint two medians over the endpoints of its model: the time per prompt token, and the queueing
     /// delay.
     pub(super) fn refresh_paces(&mut self, now: Mono) {
-        let mut by_model: BTreeMap<&str, [Vec<f64>; 3]> = BTreeMap::new();
+        let mut by_model: BTreeMap<&str, [Vec<f64>; 4]> = BTreeMap::new();
         for (engine, model) in self.iter().filter_map(|engine| Some((engine, engine.base_model()?))) {
-            let [means, current, delays] = by_model.entry(model).or_default();
+            let [means, current, quartiles, delays] = by_model.entry(model).or_default();
             means.extend(engine.endpoints.iter().filter_map(|rank| rank.pace.mean_us()));
             current.extend(engine.endpoints.iter().filter_map(|rank| rank.pace.current_us(now)));
+            quartiles.extend(engine.endpoints.iter().filter_map(|rank| rank.pace.quartile_us()));
             delays.extend(engine.endpoints.iter().map(|rank| rank.queue.own_delay_us as f64).filter(|us| *us > 0.0));
         }
         let medians =
             BTreeMap::from_iter(by_model.into_iter().map(|(model, values)| (model, values.map(lower_median))));
         let medians: Vec<_> = self.iter().map(|engine| medians.get(engine.base_model()?).copied()).collect();
         for (engine, medians) in self.all.iter_mut().zip(medians) {
-            let [usual, current, delay] = medians.unwrap_or_default();
+            let [usual, current, quartile, delay] = medians.unwrap_or_default();
             for Endpoint { pace, prompts, queue, shared_step, .. } in &mut engine.endpoints {
                 // Do not compare a rank with the median if it runs in lockstep, because its siblings then determine
                 // most of its timing.
-                pace.refresh(now, usual, if shared_step.is_some() { None } else { current });
+                pace.refresh(now, usual, if shared_step.is_some() { None } else { current }, quartile);
                 prompts.expire(now, pace.own_us);
                 queue.usual_delay_us = delay.map(|us| us as u64);
             }

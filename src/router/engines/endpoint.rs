@@ -14,16 +14,19 @@ use super::lockstep::SharedStep;
 use super::outside_traffic::OutsideTraffic;
 use super::pace::Pace;
 use super::preemption::Preemption;
-use super::prompts::Prompts;
+use super::prompts::{MAX_QUEUE_US, Prompts};
 use super::target::EngineId;
+use super::turns::{SharedTurns, Turns};
 use crate::cache::{Misses, Offload, PrefixIndex, YoungTokens};
 use crate::copy_on_write::CopyOnWrite;
 use crate::health::{ErrorRate, Silence, Speed};
 use crate::placement::{Quote, Terms, Weights, cost};
 use crate::request::RequestProfile;
 
-/// The cap on an endpoint's queue time, which keeps sums of costs far from overflowing.
-pub(crate) const MAX_QUEUE_US: u64 = 1 << 50;
+/// A prefill endpoint is full if it owes this many tokens, which are two of vLLM's steps, and at least this many
+/// microseconds. That keeps it busy until the gateway hears that a prompt is done.
+const FULL_PREFILL_TOKENS: u64 = 16_384;
+const FULL_PREFILL_US: u64 = 500_000;
 
 /// The work that one gateway has in flight on an endpoint. The serialized names are those of the mesh protocol.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,15 +48,18 @@ pub struct Work {
     pub(crate) young_tokens: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) least_urgency: Option<u8>,
+    #[serde(skip_serializing_if = "SharedTurns::is_empty")]
+    pub(crate) turns: SharedTurns,
 }
 
 impl Work {
     pub fn sum(all: impl Iterator<Item = Self> + Clone) -> Self {
         let least_urgency = all.clone().filter_map(|it| it.least_urgency).min();
-        all.fold(Self { least_urgency, ..Self::default() }, |sum, it| sum.plus(&it))
+        let turns = all.clone().fold(SharedTurns::default(), |sum, it| sum.merge(it.turns));
+        all.fold(Self { least_urgency, turns, ..Self::default() }, |sum, it| sum.plus(&it))
     }
 
-    /// Adds the counts, but does not merge `least_urgency`. Placement calls this for every candidate, so it has to be
+    /// Adds the counts, but does not merge `least_urgency` and `turns`. Placement calls this for every candidate, so it has to be
     /// cheap.
     #[inline]
     fn plus(self, other: &Self) -> Self {
@@ -121,6 +127,7 @@ pub struct Endpoint {
     /// The sequence number of the routing choice that caused the first of the overload backoffs counted in `backoffs`.
     pub(crate) overloaded_by: u64,
     pub prompts: Prompts,
+    pub(crate) turns: Turns,
     /// Set on a prefill rank that steps together with its siblings.
     pub(crate) shared_step: Option<SharedStep>,
     /// See [`Work`].
@@ -274,21 +281,55 @@ impl Endpoint {
         is_unlimited || self.free_sessions() > 0
     }
 
-    /// How many more requests may be sent before the endpoint's own queue reaches its limit.
+    /// How many more responses the endpoint may be asked for before its own queue reaches its limit.
     #[inline]
     pub(crate) fn openings(&self, admission: Admission) -> u32 {
-        let unanswered = self.silence.unanswered();
         match admission {
-            Admission::Normal | Admission::Backlog => self.queue.openings(unanswered, admission),
-            Admission::BelowReserve if self.load.is_read => self.queue.openings(unanswered, admission),
-
-            Admission::BelowReserve | Admission::Granted | Admission::InEngine | Admission::Exempt => u32::MAX,
+            Admission::BelowReserve if !self.load.is_read => u32::MAX,
+            Admission::Normal | Admission::Backlog | Admission::BelowReserve => {
+                self.queue.openings(self.silence.unanswered(), admission).min(self.openings_for_fetches(admission))
+            }
+            Admission::Granted | Admission::InEngine | Admission::Exempt => u32::MAX,
         }
     }
 
-    /// Whether a request of this urgency would start at once, by preempting another. A limit that the operator has set
-    /// counts preempted requests too.
-    pub(crate) fn would_preempt_for(&self, now: Mono, urgency: u8) -> bool {
+    /// Limits a backlog to the batch size at which the endpoint was last full, and a few more. A KV fetch takes no slot
+    /// in vLLM, so a single free slot lets it begin the fetches of all legs, and report an empty queue for a moment.
+    #[inline]
+    fn openings_for_fetches(&self, admission: Admission) -> u32 {
+        match (self.full_at, self.fetching) {
+            (Some(full_at), Some(fetching)) if admission != Admission::Normal => {
+                let spare = fetching.saturating_add((full_at / 4).max(4));
+                full_at.saturating_add(spare).saturating_sub(self.batch_size())
+            }
+            _ => u32::MAX,
+        }
+    }
+
+    /// Whether the endpoint may be sent a prefill leg. Such legs differ a hundredfold in size, so they count by their
+    /// time. A request that is not part of a backlog waits only if the engine has reported a queue.
+    #[inline]
+    pub(crate) fn takes_prefill(&self, now: Mono, admission: Admission) -> bool {
+        let full_us = |token_us: u64| (FULL_PREFILL_TOKENS * token_us).max(FULL_PREFILL_US);
+        match admission {
+            Admission::Granted | Admission::InEngine | Admission::Exempt => true,
+            _ if self.queue.is_full => self.queue_us(now) < full_us(self.pace.own_us),
+            // The prompt in progress does not count, so the endpoint has room again when a prompt ends. That wakes the
+            // gateway's queue, which the passing of time would not.
+            Admission::Backlog | Admission::BelowReserve => {
+                self.owed_us(now) - self.prompts.first_owed_us(now, &self.pace) < full_us(self.pace.best_us)
+            }
+            Admission::Normal => true,
+        }
+    }
+
+    /// Whether a request of this urgency and size would start at once, by preempting another. A limit that the operator
+    /// has set counts preempted requests too.
+    pub(crate) fn would_preempt_for(&self, now: Mono, urgency: u8, tokens: u64) -> bool {
+        // SGLang preempts only for a slot. If it lacks memory too, it preempts further requests of any class.
+        if self.lacks_memory(tokens) || self.batch_size() < self.load.max_sessions {
+            return false;
+        }
         let outranked = self.preemption.outranked_by(urgency);
         let Work { responses, cancelled, .. } = self.work();
         let staying = responses.saturating_add(cancelled).saturating_sub(outranked);
@@ -314,9 +355,10 @@ impl Endpoint {
     }
 
     /// This gateway's work on the endpoint, as it is reported to other gateways.
-    pub(crate) fn shared_work(&self) -> Work {
+    pub(crate) fn shared_work(&self, now: Mono) -> Work {
         let young_tokens = u32::try_from(self.young.tokens).unwrap_or(u32::MAX);
-        Work { young_tokens, least_urgency: self.young.by_urgency.keys().next().copied(), ..self.own_work() }
+        let least_urgency = self.young.by_urgency.keys().next().copied();
+        Work { young_tokens, least_urgency, turns: self.shared_turns(now), ..self.own_work() }
     }
 
     /// The number of young tokens (cached tokens that are protected from eviction) that other gateways have on this
@@ -333,13 +375,15 @@ impl Endpoint {
         self.own_work().plus(&self.peer_work)
     }
 
-    pub(crate) fn set_peer_work(&mut self, gateway: &NodeName, work: Work) {
+    pub(crate) fn set_peer_work(&mut self, now: Mono, gateway: &NodeName, work: Work) {
         let is_empty = work == Work::default();
         let previous = if is_empty { self.peers.remove(gateway) } else { self.peers.insert(gateway.clone(), work) };
         let previous = previous.unwrap_or_default();
         if previous != work {
             self.record_ended(previous.responses.saturating_sub(work.responses));
             self.peer_work = Work::sum(self.peers.values().copied());
+            self.turns.set_of_peers(now, self.peer_work.turns);
+            self.turns.adopt_recovery(now, work.turns);
         }
     }
 
@@ -397,6 +441,7 @@ impl Endpoint {
             slow_us: self.speed.if_slow().map_or(0, |times| cost::slow_us(times, demand.max_output_tokens)),
             adapter_us: self.adapters.cost_us(now, demand, self.load.token_time_ms),
             leaves_session,
+            slows_streams: false,
             has_faulty_nic: self.nic_is_down.is_some(),
             suspicions,
             path_us,

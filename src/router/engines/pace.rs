@@ -28,6 +28,14 @@ const COMPARABLE_TOKENS: u64 = 2_048;
 /// An endpoint counts as faster or slower than the median only if it differs by more than this factor. Smaller
 /// differences may be due to the prompts alone, because attention makes each token of a long prompt slower.
 const MIN_RATIO: f64 = 1.5;
+/// At this position in a prompt, attention takes as long as the rest of a token's work. The figure is that of
+/// Llama 3.1 8B, and it is somewhat higher for larger models.
+const DOUBLING_CONTEXT: u64 = 32_000;
+
+/// The number of tokens at the start of a prompt that take as long as `tokens` after `start`.
+pub(super) fn weighted(start: u64, tokens: u64) -> u64 {
+    tokens + tokens.saturating_mul(start + tokens / 2) / DOUBLING_CONTEXT
+}
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Sample {
@@ -54,11 +62,16 @@ pub struct Pace {
     /// The engine's totals in its last report.
     reported: Option<Prefills>,
     /// The fixed part of a prompt's time, in microseconds.
-    pub(super) fixed_us: u64,
+    pub(crate) fixed_us: u64,
+    /// An endpoint with the same model has been timed, so the times per token are more than a default.
+    pub(crate) is_measured: bool,
     /// The endpoint's time per prompt token, in microseconds.
     pub(crate) own_us: u64,
     /// The median of all endpoints with the same model, in microseconds per token.
     pub(crate) usual_us: u64,
+    /// The endpoint's time per token when nothing else holds a prompt up, in microseconds. A wait for a slot or a KV
+    /// transfer raises `own_us`, and must not make the gateway hold prompts back from an endpoint that is idle.
+    pub(crate) best_us: u64,
 }
 
 impl Default for Pace {
@@ -66,7 +79,17 @@ impl Default for Pace {
         let (samples, short_samples, timed_at, reported) = Default::default();
         let own_us = DEFAULT_US;
         let usual_us = DEFAULT_US;
-        Self { samples, short_samples, timed_at, reported, fixed_us: 0, own_us, usual_us }
+        Self {
+            samples,
+            short_samples,
+            timed_at,
+            reported,
+            fixed_us: 0,
+            is_measured: false,
+            own_us,
+            usual_us,
+            best_us: DEFAULT_US,
+        }
     }
 }
 
@@ -104,14 +127,23 @@ impl Pace {
         }
     }
 
-    /// Updates the endpoint's time per token. The arguments `usual_us` and `current_us` are the medians of the methods
-    /// `mean_us` and `current_us` over all endpoints with the same model. The endpoint gets `usual_us`, which is scaled
+    /// Updates the endpoint's time per token. The arguments are the medians of the methods `mean_us`, `current_us` and
+    /// `quartile_us` over all endpoints with the same model. The endpoint gets `usual_us`, which is scaled
     /// only if the endpoint's current time differs from the median by more than `MIN_RATIO`.
-    pub(super) fn refresh(&mut self, now: Mono, usual_us: Option<f64>, current_us: Option<f64>) {
+    pub(super) fn refresh(
+        &mut self,
+        now: Mono,
+        usual_us: Option<f64>,
+        current_us: Option<f64>,
+        quartile_us: Option<f64>,
+    ) {
+        self.is_measured = usual_us.is_some();
         let usual = usual_us.unwrap_or(DEFAULT_US as f64);
         let ratio = self.current_us(now).zip(current_us).map(|(own, median)| own / median);
         let ratio = ratio.filter(|ratio| !(1.0 / MIN_RATIO..=MIN_RATIO).contains(ratio)).unwrap_or(1.0);
-        [self.own_us, self.usual_us] = [usual * ratio, usual].map(|us| us.round().clamp(1.0, MAX_US) as u64);
+        let best = quartile_us.unwrap_or(usual).min(usual);
+        [self.own_us, self.usual_us, self.best_us] =
+            [usual * ratio, usual, best * ratio].map(|us| us.round().clamp(1.0, MAX_US) as u64);
     }
 
     fn fresh(&self, now: Mono) -> impl Iterator<Item = &Sample> {
@@ -121,6 +153,24 @@ impl Pace {
     pub(crate) fn mean_us(&self) -> Option<f64> {
         let tokens: u64 = self.samples.iter().map(|it| it.tokens).sum();
         (tokens > 0).then(|| self.samples.iter().map(|it| it.us(self.fixed_us)).sum::<f64>() / tokens as f64)
+    }
+
+    /// The lower quartile of the samples' times per token.
+    pub(super) fn quartile_us(&self) -> Option<f64> {
+        let mut all = Vec::from_iter(self.samples.iter().map(|it| it.us(self.fixed_us) / it.tokens as f64));
+        all.sort_by(f64::total_cmp);
+        all.get(all.len() / 4).copied()
+    }
+
+    /// The time to compute `tokens` after the first `start` tokens of a prompt, if nothing holds it up, in microseconds.
+    pub(crate) fn compute_us(&self, start: u64, tokens: u64) -> u64 {
+        weighted(start, tokens).saturating_mul(self.best_us)
+    }
+
+    /// The inverse of [`compute_us`](Self::compute_us), approximately.
+    pub(crate) fn tokens_within(&self, start: u64, us: u64) -> u64 {
+        let budget = us / self.best_us;
+        budget * DOUBLING_CONTEXT / (DOUBLING_CONTEXT + start + budget / 2)
     }
 
     /// The median of the newest three comparable samples. A single sample is unreliable, because its prompt may have

@@ -1,9 +1,12 @@
-//! Tracks this gateway's requests on an endpoint that preempts by priority, to tell how many a more urgent request
-//! could displace.
+//! Tracks the priorities of this gateway's responses on an endpoint. They tell whose streams a prompt would stall, and
+//! how many requests a more urgent one could displace from an engine that preempts.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+
+use super::ByStrictness;
+use crate::request::is_strict;
 
 /// A request's priority inside the engine. The engine preempts the lowest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -13,7 +16,7 @@ pub(crate) struct EnginePriority {
     pub(crate) is_protected: bool,
 }
 
-/// The priorities of the requests in flight on one endpoint. Empty unless the engine preempts.
+/// The priorities of the requests in flight on one endpoint.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Preemption {
     /// See [`EngineStatus::preemption_threshold`](seam_engines::EngineStatus::preemption_threshold).
@@ -25,10 +28,20 @@ pub(crate) struct Preemption {
 
 impl Preemption {
     pub(crate) fn add(&mut self, choice: u64, priority: EnginePriority) {
-        if self.threshold.is_some() {
-            self.requests.insert(choice, priority);
-            *self.counts.entry(priority).or_default() += 1;
+        self.requests.insert(choice, priority);
+        *self.counts.entry(priority).or_default() += 1;
+    }
+
+    pub(super) fn most_urgent(&self) -> Option<u8> {
+        self.counts.last_key_value().map(|(priority, _)| priority.urgency)
+    }
+
+    pub(crate) fn responses(&self) -> ByStrictness {
+        let mut responses = ByStrictness::default();
+        for (priority, count) in &self.counts {
+            responses.add(f64::from(*count), is_strict(priority.urgency));
         }
+        responses
     }
 
     pub(crate) fn release(&mut self, choice: u64) {

@@ -5,7 +5,10 @@ use std::collections::VecDeque;
 use seam_types::core::Mono;
 use serde::{Deserialize, Serialize};
 
-use super::pace::Pace;
+use super::pace::{Pace, weighted};
+
+/// The cap on an endpoint's queue time, which keeps sums of costs far from overflowing.
+pub(crate) const MAX_QUEUE_US: u64 = 1 << 50;
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Prompt {
@@ -14,6 +17,8 @@ pub struct Prompt {
     pub sent_at: Mono,
     /// The prompt's uncached tokens.
     pub tokens: u64,
+    /// The cached tokens before them.
+    pub(crate) start: u64,
     /// The gateway will see when the prompt is computed. False for an aggregated request that is not streamed.
     pub is_observed: bool,
     /// The use count of the prefix index before the prompt was added.
@@ -36,6 +41,8 @@ pub struct Prompts {
     /// measure the prefill speed when the prompt completes.
     queue: VecDeque<(Prompt, Run)>,
     tokens: u64,
+    /// The same, with each token weighted by the attention that its position needs.
+    weighted_tokens: u64,
     /// The time at which the endpoint began the first prompt.
     since: Mono,
     /// Prompts up to this id are not used to measure prefill speed, because the queue was not served in order.
@@ -49,6 +56,7 @@ impl Prompts {
             self.since = now;
         }
         self.tokens += prompt.tokens;
+        self.weighted_tokens += weighted(prompt.start, prompt.tokens);
         self.queue.push_back((prompt, Run { since: self.since, tokens: self.tokens + other_tokens }));
     }
 
@@ -56,6 +64,11 @@ impl Prompts {
     /// including the prompt's own.
     pub(crate) fn start_of(&self, id: u64) -> Option<(Mono, u64)> {
         self.queue.get(self.position(id)?).map(|(prompt, run)| (prompt.sent_at, run.tokens))
+    }
+
+    /// The prompt that was queued last.
+    pub(crate) fn newest(&self) -> Option<Prompt> {
+        self.queue.back().map(|(prompt, _)| *prompt)
     }
 
     /// Removes a computed prompt. Returns its run, if that is a valid sample of the endpoint's prefill speed.
@@ -102,6 +115,7 @@ impl Prompts {
     fn take(&mut self, at: usize) -> Option<(Prompt, Run)> {
         let (prompt, run) = self.queue.remove(at)?;
         self.tokens -= prompt.tokens;
+        self.weighted_tokens -= weighted(prompt.start, prompt.tokens);
         Some((prompt, run))
     }
 
@@ -127,6 +141,21 @@ impl Prompts {
         let elapsed = now.ms_since(self.since) * 1_000;
         let overdue = if first.is_observed { elapsed.saturating_sub(all).saturating_sub(pace.fixed_us) } else { 0 };
         all.saturating_sub(elapsed) + overdue
+    }
+
+    /// The time until all prompts should be computed, in microseconds.
+    #[inline]
+    pub(super) fn owed_us(&self, now: Mono, pace: &Pace) -> u64 {
+        self.weighted_tokens
+            .saturating_mul(pace.best_us)
+            .min(MAX_QUEUE_US)
+            .saturating_sub(now.ms_since(self.since) * 1_000)
+    }
+
+    /// The part of `owed_us` that is left of the first prompt.
+    pub(super) fn first_owed_us(&self, now: Mono, pace: &Pace) -> u64 {
+        let tokens = self.queue.front().map_or(0, |(first, _)| weighted(first.start, first.tokens));
+        tokens.saturating_mul(pace.best_us).min(MAX_QUEUE_US).saturating_sub(now.ms_since(self.since) * 1_000)
     }
 
     /// The time for which the first prompt has been awaited, in microseconds.

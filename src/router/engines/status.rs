@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use seam_engines::{Connector, Credentials, EngineKind, EngineStatus, MAX_RANKS, RankStatus, State};
 use seam_types::core::Mono;
-use seam_types::model::NodeName;
+use seam_types::model::{NodeName, Role};
 
 use super::checkpoint::Checkpoint;
 use super::endpoint::Endpoint;
@@ -103,7 +103,12 @@ impl Engine {
             };
             endpoint.preemption.threshold = status.preemption_threshold;
             endpoint.adapters.report(now, &status);
-            endpoint.report(now, reported.unwrap_or_else(whole), !status.aggregated_only);
+            let mut of_rank = reported.unwrap_or_else(whole);
+            if !status.aggregated_only && status.roles.contains(&Role::Decode) {
+                // A decode engine counts the tokens that it has fetched as computed, in a fraction of their time.
+                of_rank.prefills = None;
+            }
+            endpoint.report(now, of_rank, !status.aggregated_only);
             let has_no_prefill = counts_prefills || endpoint.load.kv_tokens_free == endpoint.load.kv_tokens;
             let is_idle = endpoint.load.is_read && endpoint.load.requests() == 0 && has_no_prefill;
             endpoint.idle_since = is_idle.then(|| endpoint.idle_since.unwrap_or(now));

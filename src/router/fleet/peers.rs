@@ -8,11 +8,11 @@ use serde::{Deserialize, Serialize};
 
 use super::Fleet;
 use crate::cache::{BLOCKS_PER_SAMPLE, Blocks, PREFIX_HASH_VERSION, samples};
-use crate::engines::{Endpoint, EngineNotes, Engines, Work};
+use crate::engines::{EngineNotes, Engines, Work};
 use crate::health::{CheckMode, SharedCheck, SharedVerdict};
 use crate::paths::{SharedMember, SharedSample};
 use crate::placement::RecentPrompts;
-use crate::queue::Backlogs;
+use crate::queue::{Backlogs, Expectation};
 
 /// One gateway's update for another. Later versions may add fields.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -33,6 +33,9 @@ pub struct PeerUpdate {
     /// The requests queued in the gateway itself.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     backlogs: Backlogs,
+    /// The classes that have recently sent requests to the gateway.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    expected: Vec<Expectation>,
     /// The samples of KV transfers since the last update.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub samples: Vec<SharedSample>,
@@ -97,10 +100,11 @@ impl Fleet {
             verdicts: self.checker().shared_verdicts(),
             notes: self.engines.notes(),
             backlogs: self.demand.backlogs.clone(),
+            expected: self.queue.expected.shared(),
             ..PeerUpdate::default()
         };
         for engine in self.engines.iter() {
-            let ranks = engine.endpoints.iter().map(Endpoint::shared_work);
+            let ranks = engine.endpoints.iter().map(|endpoint| endpoint.shared_work(self.now));
             let total = Work::sum(ranks.clone());
             if total != Work::default() {
                 update.work.insert(engine.contact.name.clone(), total);
@@ -128,6 +132,7 @@ impl Fleet {
             self.other_gateways.insert(gateway.clone());
         }
         self.demand.set_peer_backlogs(gateway, &update.backlogs);
+        self.queue.expected.set_of_peer(gateway, &update.expected);
         self.update_checks(|checker| checker.set_peer(gateway, update.check_ticket, &update.verdicts));
         // An inherited verdict begins a cache epoch. The notes come second, so that this is not one beyond the peer's.
         self.engines.set_peer_notes(gateway, &update.notes);
@@ -164,7 +169,7 @@ impl Fleet {
                 if work.responses > 0 || work.prefills > 0 {
                     endpoint.served_at = self.now;
                 }
-                endpoint.set_peer_work(gateway, work);
+                endpoint.set_peer_work(self.now, gateway, work);
             }
         }
     }

@@ -17,6 +17,9 @@ use crate::engines::EngineId;
 
 /// How long a suspect waits behind others, in milliseconds.
 const PATIENCE_MS: u64 = 15_000;
+/// It waits for up to this long if it would otherwise wait as long in an engine's queue, which it could not leave when
+/// the crashed engine is back.
+const MAX_PATIENCE_MS: u64 = 60_000;
 
 /// The engines of an attempt's prefill leg and of its response.
 pub(crate) type Legs = [Option<EngineId>; 2];
@@ -79,8 +82,16 @@ impl Trials {
         }
     }
 
-    /// Adds a suspect unless it is known, and returns whether it is its turn.
-    pub(crate) fn may_start(&mut self, now: Mono, request: u64, pool: Option<u64>, suspicion: Suspicion) -> bool {
+    /// Adds a suspect unless it is known, and returns whether it is its turn. `delay_ms` is the expected time until its
+    /// first token once it starts.
+    pub(crate) fn may_start(
+        &mut self,
+        now: Mono,
+        request: u64,
+        pool: Option<u64>,
+        suspicion: Suspicion,
+        delay_ms: u64,
+    ) -> bool {
         if suspicion.is_prime() {
             self.bystanders.remove(&request);
             if self.bystanders.values().any(|other| *other == pool) {
@@ -102,7 +113,8 @@ impl Trials {
         if now < *ready_at {
             return false;
         }
-        let has_waited_enough = passed_at.is_some_and(|at| now.ms_since(at) >= PATIENCE_MS);
+        let patience_ms = delay_ms.clamp(PATIENCE_MS, MAX_PATIENCE_MS);
+        let has_waited_enough = passed_at.is_some_and(|at| now.ms_since(at) >= patience_ms);
         // Identical requests never run together, because each of them could crash another engine.
         if self.of_pool(pool).any(|(_, it)| it.suspicion.fingerprint == suspicion.fingerprint && it.may_crash(now)) {
             return false;

@@ -7,7 +7,7 @@ use seam_types::core::Mono;
 use super::move_budget::MoveBudget;
 use super::step::Step;
 use crate::cache::{Blocks, PinnedPrompt};
-use crate::engines::Target;
+use crate::engines::{EndpointId, Target, Turns};
 use crate::fleet::Fleet;
 use crate::health::Trials;
 use crate::placement::Choice;
@@ -34,6 +34,14 @@ impl Dispatcher<'_> {
         &mut self.fleet.queue
     }
 
+    pub(crate) fn turns_mut(&mut self, id: EndpointId) -> Option<&mut Turns> {
+        self.fleet.engines.endpoint_mut(id).map(|endpoint| &mut endpoint.turns)
+    }
+
+    pub(crate) fn record_yield(&mut self) {
+        self.fleet.yielded_at = Some(self.fleet.now);
+    }
+
     pub(crate) fn trials_mut(&mut self) -> &mut Trials {
         &mut self.fleet.health.trials
     }
@@ -46,7 +54,7 @@ impl Dispatcher<'_> {
                 [Some(prefill), Some(decode)]
             }
             Step::Aggregated { target } => [None, Some(target)],
-            Step::Wait(_) | Step::Reject(_) => return,
+            Step::Slice(_) | Step::Wait(_) | Step::Reject(_) => return,
         };
         let engines = legs.map(|leg| leg.map(|target| target.endpoint.engine));
         self.fleet.health.trials.start(self.fleet.now, request, engines);

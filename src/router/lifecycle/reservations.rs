@@ -13,7 +13,7 @@ impl Dispatcher<'_> {
     /// the leg's prompt, and then its response or its claim on a decode endpoint.
     pub(crate) fn reserve(&mut self, demand: &RequestProfile, choice: &Choice, source: Option<&Target>) {
         let now = self.fleet.now;
-        let Choice { target, purpose, remembers_prompt, .. } = choice;
+        let Choice { target, purpose, remembers_prompt, is_slice, .. } = choice;
         self.fleet.health.record_start(now, target, source);
         self.fleet.health.outliers.record_attempt(&mut self.fleet.engines, target.endpoint);
         self.fleet.placement.record(now, demand, choice);
@@ -22,6 +22,9 @@ impl Dispatcher<'_> {
         }
         if source.is_none() {
             self.fleet.paths.delay_by_prompt(now, &self.fleet.engines, target.endpoint, target.uncached_tokens);
+        }
+        if *purpose == Purpose::Aggregated {
+            self.record_stall(choice);
         }
         let Some(endpoint) = self.fleet.engines.endpoint_mut(target.endpoint) else { return };
         *if *purpose == Purpose::Prefill { &mut endpoint.prefills } else { &mut endpoint.responses } += 1;
@@ -54,13 +57,23 @@ impl Dispatcher<'_> {
         } else {
             let id = target.choice;
             let tokens = target.uncached_tokens;
-            let is_observed = *purpose == Purpose::Prefill || demand.is_streamed && !lacks_slot;
-            let prompt = Prompt { id, sent_at: now, tokens, is_observed, index_uses, new_blocks };
+            let is_observed = *purpose == Purpose::Prefill || *is_slice || demand.is_streamed && !lacks_slot;
+            let prompt = Prompt { id, sent_at: now, tokens, start: choice.start, is_observed, index_uses, new_blocks };
             endpoint.prompts.push(now, prompt, endpoint.peer_tokens());
         }
     }
 
-    /// Records an aggregated request's priority in its engine, until its response is released.
+    fn record_stall(&mut self, Choice { target, start, .. }: &Choice) {
+        let Some(engine) = self.fleet.engines.by_id(target.endpoint.engine) else { return };
+        if let Some(pace) = self.fleet.queue.expected.stream_pace(engine.model_key())
+            && let Some(endpoint) = self.fleet.engines.endpoint_mut(target.endpoint)
+        {
+            let stall_us = endpoint.pace.compute_us(*start, target.uncached_tokens);
+            endpoint.record_stall(self.fleet.now, pace, stall_us);
+        }
+    }
+
+    /// Records a request's priority on the endpoint that generates its response, until that response is released.
     pub(crate) fn record_priority(&mut self, target: &Target, priority: EnginePriority) {
         if let Some(endpoint) = self.fleet.engines.endpoint_mut(target.endpoint) {
             endpoint.preemption.add(target.choice, priority);
@@ -88,6 +101,7 @@ impl Dispatcher<'_> {
     /// Records that a prompt has been computed, and samples the endpoint's prefill speed.
     pub(crate) fn finish_prompt(&mut self, target: &Target) {
         self.record_success(target, None);
+        self.fleet.queue.unblock_turns(Some(target.endpoint));
         let now = self.fleet.now;
         if let Some(endpoint) = self.fleet.engines.endpoint_mut(target.endpoint) {
             let start = endpoint.prompts.start_of(target.choice);
@@ -96,6 +110,23 @@ impl Dispatcher<'_> {
             if let Some((sent_at, tokens)) = start {
                 self.fleet.engines.record_step(self.fleet.now, target.endpoint, sent_at, tokens);
             }
+        }
+    }
+
+    /// Records that a slice has been computed. Its time is no sample of the endpoint's speed, because it would be too
+    /// long if the earlier slices were lost, and that has to be noticed.
+    pub(crate) fn finish_slice(&mut self, target: &Target) {
+        self.record_success(target, None);
+        self.fleet.queue.unblock_turns(Some(target.endpoint));
+        if let Some(endpoint) = self.fleet.engines.endpoint_mut(target.endpoint) {
+            endpoint.prompts.finish(self.fleet.now, target.choice);
+        }
+    }
+
+    /// Takes a prompt out of an endpoint's prefix index, after its slices have been given up.
+    pub(crate) fn forget_prompt(&mut self, id: EndpointId, prompt: Prompt) {
+        if let Some(endpoint) = self.fleet.engines.endpoint_mut(id) {
+            endpoint.prefixes.undo(prompt.index_uses, prompt.new_blocks);
         }
     }
 

@@ -11,11 +11,13 @@
 //! ```
 //!
 //! With a connector that sends both legs at once, the decode endpoint is chosen first, and CONCURRENT replaces
-//! PREFILLING. A transferred KV cache can be used only once, so a retry computes the prompt again.
+//! PREFILLING. A transferred KV cache can be used only once, so a retry computes the prompt again. A long prompt that
+//! yields to other requests alternates between WAITING and SLICING before its first attempt.
 
 mod aggregated;
 mod blame;
 mod choices;
+mod congestion;
 mod deferral;
 mod handover;
 mod hanging;
@@ -28,8 +30,10 @@ mod poison;
 mod preemption;
 mod rejections;
 mod retry;
+mod slices;
 mod split;
 mod stalls;
+mod turns;
 mod waiting;
 
 use seam_cores::policy::limits::Limits;
@@ -54,7 +58,9 @@ use moves::MoveHistory;
 pub use moves::{Move, MoveCause, Progress, Verdict};
 use parts::{Deferral, Excluded, Hedge, QueuePlace, Retries, Trail};
 use retry::FailedLeg;
+use slices::Slices;
 pub use stalls::Remedy;
+use turns::Turn;
 #[cfg(test)]
 pub(crate) use waiting::QUEUE_FULL;
 
@@ -98,6 +104,8 @@ pub(crate) struct RequestState {
     excluded: Excluded,
     retries: Retries,
     place: QueuePlace,
+    turn: Turn,
+    slices: Slices,
     trail: Trail,
     hedge: Hedge,
 }
@@ -106,6 +114,7 @@ pub(crate) struct RequestState {
 enum Stage {
     New,
     Waiting(NextAttempt),
+    Slicing { target: Target, next: NextAttempt, is_aggregated: bool },
     Placing { prefill: Target },
     Prefilling { prefill: Target, plan: DecodePlan },
     Concurrent { prefill: Target, decode: Target },
@@ -189,6 +198,8 @@ impl RequestState {
             excluded: Excluded::for_both_legs(excluded),
             retries: Retries::default(),
             place: QueuePlace { leaves: class.leaves, ..QueuePlace::default() },
+            turn: Turn::default(),
+            slices: Slices::default(),
             trail: Trail::default(),
             hedge: Hedge::default(),
         }
@@ -262,6 +273,7 @@ impl RequestState {
             (Stage::Placing { prefill }, StepResult::Placed(placed)) => self.on_placed(fleet, prefill, placed),
             (Stage::Prefilling { prefill, plan }, StepResult::Prefilled(placed)) => {
                 fleet.finish_prompt(&prefill);
+                self.check_slices_found(fleet, None);
                 fleet.unpin(self.pinned.take(), true);
                 fleet.release_decode_claim(&prefill);
                 self.on_prefilled(fleet, prefill, plan, placed)
@@ -295,6 +307,11 @@ impl RequestState {
                 self.update_attempt(|attempt| attempt.failed = Some(message));
                 self.proceed(fleet, NextAttempt::Aggregated)
             }
+            (Stage::Slicing { target, next, is_aggregated }, StepResult::Sliced(result)) => {
+                self.on_sliced(fleet, &target, result);
+                release_slice(fleet, &target, is_aggregated);
+                self.proceed(fleet, next)
+            }
             (Stage::Waiting(next), StepResult::Waited) => self.on_waited(fleet, next),
             (stage, result) => {
                 self.stage = stage;
@@ -315,9 +332,15 @@ impl RequestState {
             // cannot generate may still be able to reject requests and count tokens.
             _ if self.outcome == Outcome::Invalid || self.demand.route.only_tokenizes() => {}
             Stage::Decoding { prefill, decode } => fleet.record_success(decode, Some(prefill)),
-            Stage::Aggregated { target } => fleet.finish_prompt(target),
+            Stage::Aggregated { target } => {
+                fleet.finish_prompt(target);
+                if self.demand.is_streamed {
+                    self.check_slices_found(fleet, None);
+                }
+            }
             Stage::New
             | Stage::Waiting(_)
+            | Stage::Slicing { .. }
             | Stage::Placing { .. }
             | Stage::Prefilling { .. }
             | Stage::Concurrent { .. }
@@ -362,7 +385,12 @@ impl RequestState {
             Stage::Prefilling { prefill: target, .. }
             | Stage::Concurrent { prefill: target, .. }
             | Stage::Aggregated { target } => fleet.discard_prompt(target),
-            Stage::New | Stage::Waiting(_) | Stage::Placing { .. } | Stage::Decoding { .. } | Stage::Done => {}
+            Stage::New
+            | Stage::Waiting(_)
+            | Stage::Slicing { .. }
+            | Stage::Placing { .. }
+            | Stage::Decoding { .. }
+            | Stage::Done => {}
         }
     }
 
@@ -372,7 +400,7 @@ impl RequestState {
             Stage::Prefilling { prefill: target, .. } | Stage::Aggregated { target } => Some(target),
             // Ignore a decode engine's count of cached tokens, because it includes the tokens that the engine fetched.
             Stage::Decoding { .. } | Stage::Concurrent { .. } => None,
-            Stage::New | Stage::Waiting(_) | Stage::Placing { .. } | Stage::Done => return,
+            Stage::New | Stage::Waiting(_) | Stage::Slicing { .. } | Stage::Placing { .. } | Stage::Done => return,
         };
         fleet.record_usage(&self.demand, usage, computed_on);
     }
@@ -384,10 +412,13 @@ impl RequestState {
         self.leave_queue(fleet, false);
         self.settle_charge(fleet, None);
         self.release_share(fleet);
+        self.release_endpoint_claim(fleet);
+        self.give_up_slices(fleet);
         fleet.trials_mut().end(self.number);
         fleet.unpin(self.pinned.take(), self.outcome == Outcome::Responding);
         match std::mem::replace(&mut self.stage, Stage::Done) {
             Stage::New | Stage::Waiting(_) | Stage::Done => {}
+            Stage::Slicing { target, is_aggregated, .. } => release_slice(fleet, &target, is_aggregated),
             Stage::Placing { prefill } | Stage::Prefilling { prefill, .. } => fleet.release_prefill(&prefill),
             Stage::Concurrent { prefill, decode } => {
                 if self.has_abandoned_legs {
@@ -433,6 +464,7 @@ impl RequestState {
             attempts: std::mem::take(&mut self.trail.attempts),
             choices: std::mem::take(&mut self.trail.choices),
             faults: std::mem::take(&mut self.trail.faults),
+            congestion: self.trail.congestion,
         })
     }
 
@@ -442,6 +474,7 @@ impl RequestState {
             Stage::Decoding { decode: target, .. } | Stage::Aggregated { target } => Some(target),
             Stage::New
             | Stage::Waiting(_)
+            | Stage::Slicing { .. }
             | Stage::Placing { .. }
             | Stage::Prefilling { .. }
             | Stage::Concurrent { .. }
@@ -460,7 +493,12 @@ impl RequestState {
                 Some((Some(prefill), decode))
             }
             Stage::Aggregated { target } => Some((None, target)),
-            Stage::New | Stage::Waiting(_) | Stage::Placing { .. } | Stage::Prefilling { .. } | Stage::Done => None,
+            Stage::New
+            | Stage::Waiting(_)
+            | Stage::Slicing { .. }
+            | Stage::Placing { .. }
+            | Stage::Prefilling { .. }
+            | Stage::Done => None,
         }
     }
 
@@ -500,4 +538,12 @@ impl RequestState {
 fn release_aggregated(fleet: &mut Dispatcher<'_>, target: &Target) {
     fleet.release_prompt(target);
     fleet.release_response(target);
+}
+
+fn release_slice(fleet: &mut Dispatcher<'_>, target: &Target, is_aggregated: bool) {
+    if is_aggregated {
+        release_aggregated(fleet, target);
+    } else {
+        fleet.release_prefill(target);
+    }
 }

@@ -5,7 +5,7 @@ use seam_types::model::{DecisionId, LeaseId, NodeName};
 
 use crate::engines::Target;
 use crate::placement::PlacementQuery;
-use crate::report::{Attempt, KnownFaults, NotSplit, PathChoice, ServingMode};
+use crate::report::{Attempt, Congestion, KnownFaults, NotSplit, PathChoice, ServingMode};
 use crate::request::Rejection;
 use crate::response::Failure;
 
@@ -52,10 +52,34 @@ pub enum Step {
         /// The endpoint that serves the request.
         target: Target,
     },
+    /// Have an endpoint compute the start of the prompt into its prefix cache.
+    Slice(Slice),
     /// Wait until [`Router::next_waiter`](crate::Router::next_waiter) names the request, but not beyond this time.
     Wait(Mono),
     /// Respond with an error.
     Reject(Rejection),
+}
+
+/// A request for one token, whose prompt is a prefix of the client's prompt.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Slice {
+    /// The endpoint that computes it.
+    pub target: Target,
+    /// The id by which the engine knows it.
+    pub name: String,
+    /// The length of the prefix, in tokens. No slice is sent unless the prompt is longer.
+    pub end: u64,
+    /// The slice counts as failed after this many milliseconds.
+    pub timeout_ms: u64,
+}
+
+/// What the engine has reported about a slice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SliceReport {
+    /// The length of the whole prompt.
+    pub prompt_tokens: u64,
+    /// The slice's cache hits, if the engine reports them.
+    pub cached_tokens: Option<u64>,
 }
 
 impl Step {
@@ -89,6 +113,8 @@ pub enum StepResult {
     Failed(Failure),
     /// The agent refused a lease for [`Step::Aggregated`], with this message.
     LeaseRefused(String),
+    /// [`Step::Slice`] has ended.
+    Sliced(Result<SliceReport, Failure>),
     /// [`Step::Wait`] has ended.
     Waited,
 }
@@ -128,4 +154,6 @@ pub struct Trace {
     pub choices: Vec<PathChoice>,
     /// What was known to be faulty when the endpoints of the last attempt were chosen.
     pub faults: KnownFaults,
+    /// The load that the request has met.
+    pub congestion: Congestion,
 }

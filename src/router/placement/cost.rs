@@ -104,6 +104,8 @@ pub struct Quote<'a> {
     pub(crate) adapter_us: u64,
     /// The request belongs to a session on another endpoint.
     pub(crate) leaves_session: bool,
+    /// The request is less urgent than streams on the endpoint that have no time to spare.
+    pub(crate) slows_streams: bool,
     pub(crate) has_faulty_nic: bool,
     /// The number of reasons to doubt the endpoint. Each of these counts as one: a blamed host, a lost agent, and a
     /// sibling rank that has failed the request.
@@ -133,7 +135,7 @@ pub(crate) struct Cost {
     transfer: u64,
     /// Taking a bad KV path, and waiting for the transfers ahead on it.
     path: u64,
-    /// See [`Work::Decode`].
+    /// See [`Work::Decode`] and [`Quote::slows_streams`].
     headroom: u64,
     /// Sharing the batch.
     batch: u64,
@@ -179,11 +181,12 @@ impl Quote<'_> {
             offload: weighted(hits.offloaded * self.pace_us, weights.offload_percent),
             ..cost
         };
-        let response = |cost| Cost {
+        let response = |cost: Cost| Cost {
             batch: (self.responses as f64 * self.slowdown * f64::from(weights.batch_us)).min(1e15) as u64,
             context: weighted(self.context_tokens.saturating_mul(self.usual_pace_us), weights.context_percent),
             adapter: self.adapter_us,
             slow: self.slow_us,
+            headroom: cost.headroom.max(u64::from(self.slows_streams) * SUSPICION_US),
             ..cost
         };
         let nic = u64::from(self.has_faulty_nic) * SUSPICION_US;
@@ -323,6 +326,7 @@ mod tests {
         responses: 5,
         slowdown: 1.5,
         leaves_session: false,
+        slows_streams: false,
         backlog_us: 0,
         adapter_us: 0,
         slow_us: 0,

@@ -2,7 +2,7 @@
 
 use seam_cores::policy::limits::Limits;
 
-use crate::engines::{Admission, EndpointId, EngineId, Target};
+use crate::engines::{Admission, EndpointId, EngineId, StreamPace, Target};
 use crate::health::BreakerKey;
 use crate::paths::{Needs, Part};
 
@@ -27,6 +27,10 @@ pub struct Exclusions {
     /// If set, this is the request's urgency for preemption. A full endpoint then counts as open if it would preempt
     /// another request to admit this one.
     pub(crate) preempts_as: Option<u8>,
+    /// The request's prompt would wait for a turn, behind the prompts that already wait for an endpoint.
+    pub(crate) awaits_turn: bool,
+    /// The streams whose pace the request has to respect.
+    pub(crate) spares: Option<StreamPace>,
 }
 
 impl Exclusions {

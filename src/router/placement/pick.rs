@@ -24,6 +24,19 @@ pub(crate) struct Choice {
     pub(crate) purpose: Purpose,
     pub(super) prefix_use: Option<PrefixUse>,
     pub(crate) remembers_prompt: bool,
+    /// The number of tokens before those that the endpoint has to compute.
+    pub(crate) start: u64,
+    /// The choice is for a slice of the prompt.
+    pub(crate) is_slice: bool,
+}
+
+impl Choice {
+    /// Makes this the choice for a further part of a prompt that placement has already recorded on the endpoint.
+    pub(crate) fn continue_prompt(&mut self) {
+        self.remembers_prompt = false;
+        self.prefix_use = None;
+        self.target.prefix_use = None;
+    }
 }
 
 /// The reason for a pick.
@@ -78,7 +91,14 @@ impl Pick<'_> {
         let may_fit = demand.tokens as f64 * TOKEN_RATIOS.start() <= self.engine.max_model_len as f64;
         let is_cached_there = self.engine.obeys_rank(demand) && self.engine.keeps_prompts() && may_fit;
         let remembers_prompt = self.policy == Policy::Seam && is_cached_there && !demand.blocks.is_empty();
-        Choice { target, purpose: self.purpose, prefix_use: self.prefix_use, remembers_prompt }
+        Choice {
+            target,
+            purpose: self.purpose,
+            prefix_use: self.prefix_use,
+            remembers_prompt,
+            start: self.cached_tokens,
+            is_slice: false,
+        }
     }
 
     pub(crate) fn uncached_tokens(&self, demand: &RequestProfile) -> u64 {

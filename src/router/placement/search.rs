@@ -216,13 +216,23 @@ impl<'a> Placer<'a> {
     #[inline(always)]
     pub(super) fn capacity(self, search: Search<'_>, candidate: Candidate<'_>, endpoint: &Endpoint) -> Capacity {
         let Search { demand, excluded, .. } = search;
-        let preempts = excluded.preempts_as.is_some_and(|urgency| endpoint.would_preempt_for(self.now, urgency));
+        let preempts =
+            excluded.preempts_as.is_some_and(|urgency| endpoint.would_preempt_for(self.now, urgency, demand.tokens));
         let has_slot = !candidate.is_stranded
             && (!excluded.is_copy || endpoint.makes_progress())
             && (preempts || endpoint.has_slot(self.now, excluded.admission))
             && excluded.needs_room_for.is_none_or(|urgency| endpoint.has_room(demand, urgency));
-        let openings = if has_slot { endpoint.openings(excluded.admission).max(preempts.into()) } else { 0 };
+        let openings = if has_slot { self.openings(search, endpoint).max(preempts.into()) } else { 0 };
         Capacity { has_slot, openings }
+    }
+
+    #[inline(always)]
+    fn openings(self, search: Search<'_>, endpoint: &Endpoint) -> u32 {
+        match search.purpose {
+            Purpose::Prefill if endpoint.takes_prefill(self.now, search.excluded.admission) => u32::MAX,
+            Purpose::Prefill => 0,
+            Purpose::Decode { .. } | Purpose::Aggregated => endpoint.openings(search.excluded.admission),
+        }
     }
 
     /// The best endpoint if the prompt's first `free_tokens` count as cached everywhere. With `may_join_queue`, a full
@@ -233,7 +243,7 @@ impl<'a> Placer<'a> {
         (free_tokens, may_join_queue): (u64, bool),
         engines: impl Iterator<Item = Candidate<'a>>,
     ) -> Option<Scan<'a>> {
-        let Search { purpose, policy, demand, excluded } = search;
+        let Search { purpose, policy, demand, .. } = search;
         let is_adaptive = policy == Policy::Seam;
         let session = self.session_endpoint(demand, purpose);
         let mut leader = None::<Leader<'a>>;
@@ -313,7 +323,7 @@ impl<'a> Placer<'a> {
             is_in_session: is_adaptive && session == Some(id),
             candidates,
         };
-        let is_over_limit = !pick.is_held && best_unlimited != verdict && endpoint.openings(excluded.admission) == 0;
+        let is_over_limit = !pick.is_held && best_unlimited != verdict && self.openings(search, endpoint) == 0;
         Some(Scan { pick, least_load_us, is_over_limit })
     }
 
@@ -328,6 +338,14 @@ impl<'a> Placer<'a> {
         let mut quote = rank.quote((self.now, self.weights), terms, search.demand, session.is_some_and(|it| it != id));
         if terms.differs_by_rank {
             quote.path_us += self.rank_path_us(search.purpose, search.demand, search.excluded.needs(), (id, rank));
+        }
+        if search.excluded.awaits_turn {
+            let recovery_us = search.excluded.spares.map_or(0, |pace| rank.recovery_us(self.now, pace));
+            // The queue counts twice, because more urgent prompts will pass this one while it waits.
+            quote.queue_us = (2 * quote.queue_us).max(recovery_us) + rank.claimed_us();
+        }
+        if let Some(pace) = search.excluded.spares {
+            quote.slows_streams = rank.is_strained(pace);
         }
         quote
     }

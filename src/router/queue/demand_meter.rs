@@ -7,6 +7,7 @@ use seam_types::core::Mono;
 use seam_types::model::NodeName;
 use serde::{Deserialize, Serialize};
 
+use super::utilization::RoleLoad;
 use crate::engines::{EndpointId, EngineRole};
 
 /// The time constant of the EWMA, in milliseconds.
@@ -24,6 +25,8 @@ pub(crate) struct Backlog {
     pub(super) tokens: u64,
     /// The number of those requests that are waiting for cache space.
     pub(crate) deferred: u64,
+    /// The number of those requests that had to wait although a decode endpoint had room.
+    pub(super) for_prefill: u64,
 }
 
 impl Backlog {
@@ -31,6 +34,7 @@ impl Backlog {
         self.requests = self.requests.saturating_add(other.requests);
         self.tokens = self.tokens.saturating_add(other.tokens);
         self.deferred = self.deferred.saturating_add(other.deferred);
+        self.for_prefill = self.for_prefill.saturating_add(other.for_prefill);
     }
 }
 
@@ -39,8 +43,10 @@ pub(crate) type Backlogs = BTreeMap<String, Backlog>;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct DemandMeter {
-    sampled_at: Option<Mono>,
+    pub(super) sampled_at: Option<Mono>,
     pub(super) averages: BTreeMap<(String, EngineRole), f64>,
+    /// The moving averages of each role's load, without the backlogs.
+    pub(super) loads: BTreeMap<(String, EngineRole), RoleLoad>,
     /// The time of the last rejection for each known model.
     pub(super) rejected: BTreeMap<String, Mono>,
     /// This gateway's backlogs at the last sample.

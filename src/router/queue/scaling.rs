@@ -9,7 +9,8 @@ use seam_types::core::Mono;
 
 use super::Queue;
 use super::demand_meter::{Backlog, Backlogs, DemandMeter};
-use crate::engines::{Admission, Endpoint, EndpointId, Engine, EngineRole, Engines};
+use super::utilization::RoleLoad;
+use crate::engines::{ByStrictness, Endpoint, EndpointId, Engine, EngineRole, Engines};
 
 /// A prefill backlog counts as the number of engines needed to clear it in this many microseconds.
 const BACKLOG_HORIZON_US: f64 = 5e6;
@@ -41,6 +42,7 @@ struct Pool {
     sessions: f64,
     kv_tokens: f64,
     tokens_per_us: f64,
+    load: RoleLoad,
 }
 
 impl Pool {
@@ -58,7 +60,7 @@ impl Pool {
 }
 
 impl Deployment<'_> {
-    fn demand(&self, now: Mono, plateaus: &BTreeMap<EndpointId, (u32, Mono)>) -> BTreeMap<EngineRole, f64> {
+    fn pools(&self, now: Mono, plateaus: &BTreeMap<EndpointId, (u32, Mono)>) -> BTreeMap<EngineRole, Pool> {
         let held = self.share_held_by_prompts();
         let mut pools = BTreeMap::<EngineRole, Pool>::new();
         for engine in &self.engines {
@@ -71,19 +73,26 @@ impl Deployment<'_> {
             for (id, rank) in engine.ranks().filter(|(_, rank)| engine.status.is_late || !rank.state.is_down()) {
                 let plateau = plateaus.get(&id).filter(|(_, since)| now.ms_since(*since) >= PLATEAU_MS);
                 let sessions = f64::from(plateau.map_or(rank.load.max_sessions, |(size, _)| *size));
-                let used = match role {
-                    EngineRole::Prefill => rank.prefill_use(),
-                    EngineRole::Decode => rank.decode_use(sessions, held),
-                    EngineRole::Both => rank.decode_use(sessions, 0.0).max(rank.prefill_use()),
+                let (prefill_use, decode_use) = match role {
+                    EngineRole::Prefill => (rank.prefill_use(), 0.0),
+                    EngineRole::Decode => (0.0, rank.decode_use(sessions, held)),
+                    EngineRole::Both => (rank.prefill_use(), rank.decode_use(sessions, 0.0)),
                 };
-                pool.used += used.max(rank.young_share()) / engine.endpoints.len() as f64;
+                pool.used += prefill_use.max(decode_use).max(rank.young_share()) / engine.endpoints.len() as f64;
+                // An engine that queues requests is full, even if its limit is not known.
+                let is_full = role == EngineRole::Decode && rank.queued > Some(0) && rank.load.running > 0;
+                pool.load.add(rank, prefill_use, if is_full { 1.0 } else { decode_use });
                 pool.sessions += sessions;
                 pool.kv_tokens += rank.load.kv_tokens as f64;
                 pool.tokens_per_us += ratio(1.0, rank.pace.own_us as f64);
             }
         }
+        pools
+    }
+
+    fn demand(&self, pools: &BTreeMap<EngineRole, Pool>) -> BTreeMap<EngineRole, f64> {
         let mut demand: BTreeMap<_, _> = pools.iter().map(|(role, pool)| (*role, pool.used)).collect();
-        let awaited = self.awaited_role(now, held);
+        let awaited = self.awaited_role();
         if let Some((backlog, pool)) = self.backlog.zip(pools.get(&awaited)) {
             demand.insert(awaited, pool.used + pool.needed_for(awaited, backlog));
         }
@@ -119,12 +128,10 @@ impl Deployment<'_> {
     }
 
     /// The role whose capacity the gateways' queues wait for.
-    fn awaited_role(&self, now: Mono, held: f64) -> EngineRole {
+    fn awaited_role(&self) -> EngineRole {
         let available = |role| self.with_role(role).filter(|engine| engine.is_serving());
-        let mut prefills = available(EngineRole::Prefill).flat_map(|engine| &engine.endpoints).peekable();
-        let is_full = |rank: &Endpoint| !rank.has_slot(now, Admission::Normal) || rank.openings(Admission::Normal) == 0;
-        let lacks_cache = self.backlog.is_some_and(|it| it.deferred > it.requests / 2);
-        if prefills.peek().is_some() && (lacks_cache || held > 0.5 || prefills.all(is_full)) {
+        let lacks_prefill = self.backlog.is_some_and(|it| it.for_prefill.max(it.deferred) > it.requests / 2);
+        if available(EngineRole::Prefill).next().is_some() && (lacks_prefill || self.share_held_by_prompts() > 0.5) {
             EngineRole::Prefill
         } else if available(EngineRole::Decode).next().is_some() || self.with_role(EngineRole::Both).next().is_none() {
             EngineRole::Decode
@@ -217,12 +224,22 @@ impl DemandMeter {
         for (model, backlog) in self.peer_backlogs.values().chain([&self.backlogs]).flatten() {
             models.entry(model).or_default().backlog.get_or_insert_default().add(*backlog);
         }
-        let samples = models.into_iter().flat_map(|(model, deployment)| {
-            let demand = deployment.demand(now, &self.plateaus);
-            demand.into_iter().map(move |(role, engines)| ((model.to_owned(), role), engines))
-        });
-        let samples = samples.collect();
+        let mut samples = BTreeMap::new();
+        let mut loads = BTreeMap::new();
+        for (model, deployment) in models {
+            let pools = deployment.pools(now, &self.plateaus);
+            for (role, engines) in deployment.demand(&pools) {
+                samples.insert((model.to_owned(), role), engines);
+            }
+            for (role, pool) in pools {
+                loads.insert((model.to_owned(), role), pool.load);
+            }
+        }
+        self.smooth_loads(now, loads);
         self.smooth(now, samples);
+        for endpoint in engines.endpoints_mut() {
+            endpoint.turns.unsampled = ByStrictness::default();
+        }
     }
 
     fn own_backlogs(&self, now: Mono, engines: &Engines, queue: &Queue) -> Backlogs {

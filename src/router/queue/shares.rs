@@ -14,7 +14,7 @@ use seam_types::core::Mono;
 use serde::{Deserialize, Serialize};
 
 /// The share of the engines' time that the less urgent classes without a reserve get together.
-pub(super) const COMMON_SHARE: f64 = 0.1;
+pub(crate) const COMMON_SHARE: f64 = 0.1;
 /// Keeps a share such as 0.3 of 10 requests from being rounded down to 2.
 const ROUNDING: f64 = 1e-9;
 

@@ -23,6 +23,8 @@ pub enum Decision {
     Concurrent(EndpointName, EndpointName),
     /// Send the whole request to this endpoint.
     Aggregated(EndpointName),
+    /// Have this endpoint compute this many tokens of the prompt.
+    Slice(EndpointName, u64),
     /// Wait for capacity, at most until this time.
     Wait(Mono),
     /// Respond with the error of this code.
@@ -48,6 +50,7 @@ impl Decision {
                 Step::Decode { decode, .. } => Self::Decode(decode.into()),
                 Step::Concurrent { prefill, decode, .. } => Self::Concurrent(prefill.into(), decode.into()),
                 Step::Aggregated { target } => Self::Aggregated(target.into()),
+                Step::Slice(slice) => Self::Slice((&slice.target).into(), slice.end),
                 Step::Wait(until) => Self::Wait(*until),
                 Step::Reject(rejection) => Self::Reject(rejection.reason.response().1.to_owned()),
             },
@@ -74,6 +77,7 @@ impl fmt::Display for Decision {
             Self::Decode(decode) => write!(f, "decode on {decode}"),
             Self::Concurrent(prefill, decode) => write!(f, "prefill on {prefill}, decode on {decode}"),
             Self::Aggregated(endpoint) => write!(f, "serve on {endpoint}"),
+            Self::Slice(endpoint, end) => write!(f, "compute the first {end} tokens on {endpoint}"),
             Self::Wait(until) => write!(f, "wait until {} ms after the start", until.ms_since(Mono(0))),
             Self::Reject(code) => write!(f, "reject with {code}"),
             Self::Stay => f.write_str("leave the stream where it is"),

@@ -178,7 +178,9 @@ impl Fleet {
         let failing = ejected.chain(checker.unanswered_pairs());
         let mut pairs = BTreeSet::from_iter(failing.map(|(from, to)| [&from.contact.name, &to.contact.name]));
         pairs.retain(|pair| {
-            let is_gray = gray.iter().any(|it| it.parts.iter().all(|name| pair.contains(&name)));
+            // A finding about a rack or the fabric names no engine, and does not explain a single pair.
+            let is_gray =
+                gray.iter().any(|it| !it.parts.is_empty() && it.parts.iter().all(|name| pair.contains(&name)));
             !is_gray && pair.iter().all(|name| !faulty.contains(name))
         });
         let mut counts = BTreeMap::<&NodeName, usize>::new();

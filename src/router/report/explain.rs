@@ -33,6 +33,7 @@ pub fn explain(request: &RequestRecord) -> String {
     }
     if request.tries.is_empty() {
         match request.ended {
+            Some(_) if request.stage_ms.slices.is_some() => page.line(2, "only slices of its prompt were sent"),
             Some(_) => page.line(2, "no engine was called"),
             None => page.line(2, "it is queued or has no first byte yet; its attempts appear when its response begins"),
         }

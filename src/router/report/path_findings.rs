@@ -44,6 +44,14 @@ impl PathFinding {
         format!("KV transfers {} are {}", self.scope, self.symptom)
     }
 
+    /// Whether both findings describe one fault. Findings that name no engine may have unrelated causes, so they are the
+    /// same only if they concern the same model, and if either both or neither lose transfers.
+    pub fn is_same_fault(&self, other: &Self) -> bool {
+        let is_wide = self.prefill.is_none() && self.decode.is_none();
+        self.scope == other.scope
+            && (!is_wide || self.is_lost == other.is_lost && self.example.model == other.example.model)
+    }
+
     pub fn diagnosis(&self) -> Diagnosis {
         let found = Diagnosis::new(Topic::Paths, self.headline())
             .with_evidence(&self.evidence)
@@ -85,7 +93,7 @@ pub(crate) trait PathNames {
         for (part, suspect) in self.paths().gray_parts() {
             let Some(new) = self.finding_of_part(part, suspect) else { continue };
             let is_harmless = self.paths().is_harmless(part, suspect);
-            match findings.iter_mut().find(|known| known.scope == new.scope) {
+            match findings.iter_mut().find(|known| known.is_same_fault(&new)) {
                 Some(known) => known.is_harmless &= is_harmless,
                 None => findings.push(PathFinding { is_harmless, ..new }),
             }

@@ -6,6 +6,7 @@ use seam_engines::connector::Connector;
 use seam_types::model::{DecisionId, LeaseId, NodeName, WorkloadName, coded};
 use serde::{Deserialize, Serialize};
 
+use super::attainment::{Congestion, Judgement};
 use super::known_faults::KnownFaults;
 use super::stage_times::StageTimes;
 use super::timing::{Estimated, Stage, StageKind};
@@ -33,6 +34,8 @@ coded!(
         NoPath = "no_path",
         /// One transferred KV cache cannot serve the request.
         CannotSplit = "cannot_split",
+        /// Only a decode engine could compute the prompt within the request's target.
+        Target = "target",
     }
 );
 
@@ -123,6 +126,12 @@ pub struct RequestRecord {
     /// What was known to be faulty when the endpoints of `timed_attempt` were chosen.
     #[serde(default)]
     pub faults: KnownFaults,
+    /// The load that `timed_attempt` met.
+    #[serde(default)]
+    pub congestion: Congestion,
+    /// How the request has fared against its class's targets; `None` while it is in flight, or if it cannot be judged.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub judgement: Option<Judgement>,
     /// The id in the body of the response, unless it is derived from an attempt's name. It can give access to a stored
     /// response, so it is used only to look up the request.
     #[serde(skip)]
@@ -159,8 +168,26 @@ impl RequestRecord {
             timed_attempt: String::new(),
             connector: None,
             faults: KnownFaults::default(),
+            congestion: Congestion::default(),
+            judgement: None,
             response_id: None,
         }
+    }
+
+    /// The record as a journal may store it: without the client's name, and without the error texts, which may quote
+    /// a prompt. `route` replaces the URL's path, which may have the id of a stored response.
+    #[must_use]
+    pub fn for_journal(&self, route: &str) -> Self {
+        let mut record = Self { client: None, route: route.to_owned(), stages: Vec::new(), ..self.clone() };
+        if record.status >= 400 || record.is_failed {
+            record.ended = Some("failed".to_owned());
+        }
+        for attempt in &mut record.tries {
+            if let Some(text) = &mut attempt.failed {
+                "the reason is in the gateway's log".clone_into(text);
+            }
+        }
+        record
     }
 
     /// The last attempt, apart from continuations that were not used.

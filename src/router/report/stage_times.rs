@@ -16,6 +16,9 @@ pub struct StageTimes {
     /// The time spent on legs that failed, or before the start of a copy that responded first.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retry: Option<f64>,
+    /// An engine computed the start of a long prompt in slices, and more urgent prompts between them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub slices: Option<f64>,
     /// An engine queued and computed the prompt.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prefill: Option<f64>,
@@ -38,7 +41,7 @@ pub struct StageTimes {
 
 impl StageTimes {
     /// The number of different stages.
-    pub const COUNT: usize = 9;
+    pub const COUNT: usize = 10;
 
     /// All stages with their names, in the order in which a request passes them.
     pub fn all(&self) -> [(&'static str, Option<f64>); Self::COUNT] {
@@ -56,6 +59,7 @@ impl StageTimes {
             ("receive", &mut self.receive),
             ("queue", &mut self.queue),
             ("retry", &mut self.retry),
+            ("slices", &mut self.slices),
             ("prefill", &mut self.prefill),
             ("transfer", &mut self.transfer),
             ("first_step", &mut self.first_step),

@@ -8,6 +8,8 @@ coded!(
     StageKind {
         /// Capacity, or an agent's choice of a decode host.
         Queue = "queue",
+        /// The slices of a long prompt, and the waits between them.
+        Slices = "slices",
         /// The prompt's computation. On an aggregated engine it lasts until the first token.
         Prefill = "prefill",
         /// The KV transfer, until the decode engine's first token.

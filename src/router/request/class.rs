@@ -8,6 +8,32 @@ use seam_cores::policy::limits::{BATCH_TRANSFER_SLA_MS, Limits};
 use seam_types::model::{Workload, WorkloadName};
 use serde::{Deserialize, Serialize};
 
+/// Without a target, a strict request is late after this multiple of its first token on an idle fleet, but not before
+/// `MIN_LATE_MS`.
+const LATE_FACTOR: f64 = 10.0;
+const MIN_LATE_MS: f64 = 2_000.0;
+
+/// What is promised to a request.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Targets {
+    /// The time from its arrival to its first token, in microseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ttft_us: Option<u64>,
+    /// The mean time between its tokens, in microseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tpot_us: Option<u64>,
+}
+
+impl Targets {
+    /// No target is set.
+    pub const NONE: Self = Self { ttft_us: None, tpot_us: None };
+
+    pub(crate) fn is_none(&self) -> bool {
+        *self == Self::NONE
+    }
+}
+
 /// The priority of a request, and its terms in the queue.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Class {
@@ -21,11 +47,31 @@ pub struct Class {
     pub wait_ms: Option<u64>,
     /// The client's limit on the wait before the first attempt, in milliseconds. It can only shorten the wait.
     pub ttl_ms: Option<u64>,
+    /// The targets of the class. Other requests yield so that these are met.
+    pub targets: Targets,
+    /// The targets that the client has set for this request. No other request yields to them.
+    pub client_targets: Targets,
 }
 
 impl Class {
     /// A class that yields to no other.
-    pub const FIRST: Self = Self { urgency: 100, leaves: 0.0, share: None, wait_ms: None, ttl_ms: None };
+    pub const FIRST: Self = Self {
+        urgency: 100,
+        leaves: 0.0,
+        share: None,
+        wait_ms: None,
+        ttl_ms: None,
+        targets: Targets::NONE,
+        client_targets: Targets::NONE,
+    };
+
+    /// The targets by which the request itself is judged.
+    pub fn own_targets(&self) -> Targets {
+        Targets {
+            ttft_us: self.client_targets.ttft_us.or(self.targets.ttft_us),
+            tpot_us: self.client_targets.tpot_us.or(self.targets.tpot_us),
+        }
+    }
 
     /// The limits for a request that has none. A strict request tolerates no gray path, and any other gets the limits
     /// of `batch`.
@@ -56,6 +102,16 @@ impl Class {
         let equal = all.iter().filter(|other| hundredths(other.effective_criticality()) == self.urgency);
         equal.filter_map(|other| reserve.get(&other.name).copied()).reduce(|sum, share| sum + share)
     }
+}
+
+/// The time after which a first token without a target is late, if it takes `idle_ms` on an idle fleet.
+pub(crate) fn late_after_ms(idle_ms: f64) -> f64 {
+    MIN_LATE_MS.max(LATE_FACTOR * idle_ms)
+}
+
+/// Whether a class of this urgency is strict.
+pub(crate) fn is_strict(urgency: u8) -> bool {
+    Class { urgency, ..Class::FIRST }.default_limits().is_strict()
 }
 
 fn hundredths(criticality: f64) -> u8 {

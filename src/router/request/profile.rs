@@ -11,6 +11,11 @@ use serde::{Deserialize, Serialize};
 use super::route::Route;
 use crate::cache::{Blocks, prefix};
 
+/// A prompt is not sliced if its request has one of these fields.
+///
+/// With the first, the engine computes other tokens than it returns from `/tokenize`. With the second,
+/// it reports cache hits outside the usage, where the gateway could not take the slices out of them.
+const UNSLICEABLE_FIELDS: [&str; 2] = ["truncate_prompt_tokens", "return_cached_tokens_details"];
 /// The plausible range of tokens per four bytes of text. A ratio outside this range means that the engine counted input
 /// that the gateway does not see.
 pub(crate) const TOKEN_RATIOS: RangeInclusive<f64> = 0.1..=4.0;
@@ -62,6 +67,9 @@ pub struct RequestProfile {
     /// The engine downloads media before it counts the request as running.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub fetches_media: bool,
+    /// The prompt can be computed in slices.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub can_be_sliced: bool,
     /// The adapter that the body names beside its model. [`Fleet::prepare`](crate::Fleet::prepare) puts it into `model`.
     #[serde(skip)]
     pub lora_path: Option<Arc<str>>,
@@ -71,6 +79,16 @@ pub struct RequestProfile {
 }
 
 impl RequestProfile {
+    /// Whether the request may be sliced if its prompt is only text or token ids. `field` returns a top-level field.
+    pub(super) fn allows_slices<'a>(&self, field: impl Fn(&str) -> Option<&'a str>) -> bool {
+        // An engine ignores its prefix cache if it has to return something for each token of the prompt.
+        let prompt_outputs = Features::of(&[Feature::PromptLogprobs, Feature::PromptOutputs]);
+        matches!(self.route, Route::Chat | Route::Completions)
+            && self.unsplittable.is_none()
+            && !self.features.intersects(prompt_outputs)
+            && UNSLICEABLE_FIELDS.into_iter().all(|name| field(name).is_none())
+    }
+
     /// A request without a prompt.
     pub fn empty(route: Route) -> Self {
         Self {
@@ -94,6 +112,7 @@ impl RequestProfile {
             is_key_removed: false,
             priority: 0,
             fetches_media: false,
+            can_be_sliced: false,
             lora_path: None,
             adapter: None,
         }

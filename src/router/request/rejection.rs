@@ -34,6 +34,8 @@ pub enum RejectReason {
     NoPair,
     /// The request timed out waiting for capacity.
     WaitTimeout,
+    /// The client's time to live has expired in the queue.
+    TtlExpired,
     /// Too many requests are waiting.
     QueueFull,
     /// The request would have had to wait in a stopping gateway. Only stored routing logs contain this.
@@ -58,6 +60,7 @@ impl RejectReason {
             Self::NoEngine => (503, "no_engine", RETRY),
             Self::NoPair => (503, "no_way", RETRY),
             Self::WaitTimeout | Self::QueueFull => (503, "engines_full", RETRY),
+            Self::TtlExpired => (429, "ttl_expired", None),
             Self::Stopping => (503, "draining", RETRY),
             Self::Deadline => (504, "deadline_exceeded", None),
         }

@@ -26,6 +26,7 @@ impl Input {
                 | StepResult::PrefillFailed(_)
                 | StepResult::Failed(_)
                 | StepResult::LeaseRefused(_)
+                | StepResult::Sliced(_)
                 | StepResult::Waited,
             )
             | Self::Tick
@@ -61,6 +62,7 @@ impl Input {
             | Self::Invalid(_)
             | Self::FirstByte(_)
             | Self::Usage(..)
+            | Self::SlicesFound(..)
             | Self::Generated(..)
             | Self::Garbled(_)
             | Self::Broken(..)
@@ -94,6 +96,7 @@ impl Input {
             | Self::Invalid(request)
             | Self::FirstByte(request)
             | Self::Usage(request, _)
+            | Self::SlicesFound(request, _)
             | Self::Generated(request, _)
             | Self::Stored(request, _)
             | Self::Garbled(request)

@@ -163,3 +163,12 @@ fn the_engines_totals_give_the_prefill_rate_until_the_gateway_times_prompts_itse
     gateway.serve(&long('a'), 25);
     assert_eq!(report(&mut gateway, 2, 2_000, 9_000), "40000");
 }
+
+#[test]
+fn a_decode_engines_totals_give_no_prefill_rate_because_they_include_its_fetches() {
+    let mut gateway = Gateway::direct([("d0", ranked(unlimited(decode()), 0..1))]);
+    for (prompts, tokens, ms) in [(100, 1_000, 900), (102, 9_000, 1_000)] {
+        gateway.change("d0", |it| it.ranks[0].prefills = Some(seam_engines::Prefills { prompts, tokens, ms }));
+    }
+    assert_eq!(rate(&mut gateway), "10000");
+}

@@ -168,6 +168,10 @@ impl Lab {
         let demand = RequestProfile { is_streamed, ..self.new_prompt() };
         self.only(pair, |lab| {
             let (request, _) = lab.gateway.begin_as(&demand, class, None);
+            while let Step::Wait(turn) = *lab.gateway.step(request) {
+                lab.run(turn.ms_since(lab.gateway.now).next_multiple_of(STEP_MS));
+                lab.gateway.next(request, StepResult::Waited);
+            }
             assert!(lab.proceed(request).contains(pair.1), "{:?}", lab.gateway.step(request));
             request
         })

@@ -93,7 +93,7 @@ fn a_suspect_starts_when_the_last_has_passed_its_point_and_a_crash_in_company_pr
 }
 
 #[test]
-fn suspects_wait_for_each_other_for_at_most_fifteen_seconds() {
+fn suspects_wait_for_each_other_for_fifteen_seconds_unless_the_engines_have_longer_queues() {
     let status = EngineStatus { is_pooled: true, ..unlimited(worker()) };
     let mut gateway = Gateway::direct([("w0", status.clone())]);
     let requests = ['a', 'b', 'c'].map(|letter| gateway.begin(&long(letter), "aggregated w0"));
@@ -101,7 +101,14 @@ fn suspects_wait_for_each_other_for_at_most_fifteen_seconds() {
         gateway.after(60_000).poll(next, status.clone());
         crash(&mut gateway, &requests);
     }
+    let mut busy = gateway.clone();
     assert_eq!([750, 14_249, 751].map(|ms| wake(&mut gateway, ms, &requests).len()), [1, 0, 2]);
+
+    // They wait longer for a restart than join a queue of a minute.
+    busy.begin(&prompt(&"z".repeat(2_400_000)), "aggregated w2");
+    assert_eq!([750, 20_000].map(|ms| wake(&mut busy, ms, &requests).len()), [1, 0]);
+    busy.poll("w3", status);
+    assert_eq!(wake(&mut busy, 250, &requests).len(), 2);
 }
 
 #[test]

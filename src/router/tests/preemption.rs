@@ -69,6 +69,16 @@ fn nothing_is_preempted_where_a_request_without_a_priority_would_go_first() {
 }
 
 #[test]
+fn nothing_is_preempted_for_a_request_that_would_lack_memory() {
+    let mut gateway = full_of_batch(preempting(), None);
+    gateway.change("w0", |status| {
+        status.load = Load { is_read: true, running: 4, kv_tokens: 9_000, kv_tokens_free: 500, ..status.load.clone() };
+    });
+    assert_eq!(started(gateway.clone(), &long('a'), INTERACTIVE), 0);
+    assert_eq!(started(gateway, &short(), INTERACTIVE), 4);
+}
+
+#[test]
 fn an_open_engine_comes_before_a_preemption() {
     let mut gateway = full_of_batch(preempting(), None);
     gateway.poll("w1", preempting());

@@ -49,7 +49,16 @@ impl Simulation {
             rng: ChaCha8Rng::seed_from_u64(seed),
             connector: [Connector::Nixl, Connector::Sglang, Connector::Mooncake][seed as usize % 3],
             resizes: seed % 2 == 1,
-            demands: vec![short(), long('a'), long('b'), long('c'), responses, embeddings, native],
+            demands: vec![
+                short(),
+                long('a'),
+                long('b'),
+                long('c'),
+                runs(&[('d', 9_000)]),
+                responses,
+                embeddings,
+                native,
+            ],
             in_flight: BTreeSet::new(),
             prefilled: BTreeSet::new(),
             log: Vec::new(),
@@ -148,6 +157,8 @@ impl Simulation {
 
     fn arrival(&mut self) -> Input {
         let demand = self.pick(&self.demands.clone());
+        self.gateway.terms.targets =
+            self.pick(&[Targets::NONE, Targets { ttft_us: Some(450_000), tpot_us: Some(40_000) }]);
         let class = self.pick(&[Class::FIRST, Class::FIRST, Class { urgency: 20, leaves: 0.25, ..Class::FIRST }]);
         let deadline = (self.below(5) == 0).then(|| self.gateway.now.plus_ms(1_500));
         let (request, input) = self.gateway.begin_input(&demand, class, deadline);
@@ -181,6 +192,11 @@ impl Simulation {
             Step::Decode { .. } | Step::Concurrent { .. } | Step::Aggregated { .. } => {
                 return Input::FirstByte(request);
             }
+            Step::Slice(_) if fails => StepResult::Sliced(Err(cause.because("test failure"))),
+            Step::Slice(_) => {
+                let cached_tokens = self.pick(&[None, Some(0), Some(9_000)]);
+                StepResult::Sliced(Ok(SliceReport { prompt_tokens: self.pick(&[9_000, 9_000, 900]), cached_tokens }))
+            }
             Step::Wait(_) | Step::Reject(_) => StepResult::Waited,
         };
         self.prefilled.remove(&request);
@@ -193,7 +209,13 @@ impl Simulation {
         let prefills = steps().filter(|step| matches!(step, Step::Place { .. } | Step::Prefill { .. }));
         let responses = steps()
             .filter(|step| matches!(step, Step::Decode { .. } | Step::Concurrent { .. } | Step::Aggregated { .. }));
-        [prefills.count() as u64, responses.count() as u64]
+        let mut work = [prefills.count() as u64, responses.count() as u64];
+        for request in &self.in_flight {
+            if matches!(self.gateway.step(*request), Step::Slice(_)) {
+                work[usize::from(self.gateway.router.is_slice_aggregated(*request))] += 1;
+            }
+        }
+        work
     }
 
     /// The prefill legs and the responses in flight, according to the router.
@@ -237,7 +259,7 @@ fn each_request_counts_once_and_nothing_stays_reserved() {
         let work = &serde_json::to_value(gateway.fleet().peer_update(&mut None).0).unwrap()["work"];
         assert_eq!(*work, json!({}), "seed {seed}: cancelled requests hold no slots any more");
     }
-    for kind in ["place", "prefill", "decode", "concurrent", "aggregated", "wait", "502", "503", "504"] {
+    for kind in ["place", "prefill", "decode", "concurrent", "aggregated", "slice", "wait", "502", "503", "504"] {
         assert!(kinds.contains(kind), "no sequence reached the step {kind}");
     }
 }

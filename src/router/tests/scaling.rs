@@ -115,6 +115,28 @@ fn the_queue_counts_for_the_role_that_it_waits_for() {
 }
 
 #[test]
+fn a_backlog_of_batch_prompts_counts_for_prefill() {
+    let mut gateway =
+        Gateway::direct([("p", unlimited(prefill())), ("d", unlimited(decode()))]).with_rules(always_split());
+    let batch = Class { urgency: 20, leaves: 0.1, ..Class::FIRST };
+    for letter in 'a'..='t' {
+        gateway.begin_as(&runs(&[(letter, 10_000)]), batch, None);
+    }
+    assert!(!gateway.fleet().queue.is_empty());
+    let demand = gateway.run(1_000).fleet().demand.gauges().map(|(.., engines)| engines > 0.0);
+    assert_eq!(Vec::from_iter(demand), [true, false]);
+}
+
+#[test]
+fn a_decode_engine_that_queues_is_fully_busy_however_small_its_batch() {
+    let mut status = ranked(loaded(decode(), (2, 4), 0), 0..1);
+    status.ranks[0].queued = Some(4);
+    let mut gateway = Gateway::direct([("p", prefill()), ("d", status)]);
+    let uses = gateway.run(SETTLED_MS).fleet().model_uses(0.01);
+    assert_eq!(Vec::from_iter(uses[0].roles.iter().map(|it| (10.0 * it.busy).round())), [0.0, 10.0]);
+}
+
+#[test]
 fn every_gateway_of_a_mesh_reports_the_whole_demand() {
     let mut one = with_queue(2);
     let mut other = with_queue(6);

@@ -99,6 +99,7 @@ impl World {
         let target = match self.gateway.step(request).clone() {
             Step::Prefill { prefill: target, .. }
             | Step::Decode { decode: target, .. }
+            | Step::Slice(Slice { target, .. })
             | Step::Aggregated { target } => target,
             Step::Wait(_) => return,
             step => panic!("no engine has failed, but the router chose {step:?}"),
@@ -159,6 +160,10 @@ impl World {
             if matches!(self.gateway.step(request), Step::Prefill { .. }) {
                 self.gateway.next(request, prefilled());
                 self.perform(request);
+            } else if matches!(self.gateway.step(request), Step::Slice(_)) {
+                let report = SliceReport { prompt_tokens: 15_000, cached_tokens: None };
+                self.gateway.next(request, StepResult::Sliced(Ok(report)));
+                self.perform(request);
             } else {
                 self.gateway.send(Input::FirstByte(request));
                 self.gateway.end(request);
@@ -194,7 +199,9 @@ fn no_request_is_refused_or_cut_without_proof() {
         World::new(seed, seed % 4 == 3).run(|world| {
             for (request, (target, at)) in &world.sent {
                 let remedy = world.gateway.router.remedy(Some(*request), target, (*at, false));
-                assert!(!matches!(remedy, Some(Remedy::Abandon(_))), "seed {seed}: {remedy:?}");
+                // A request whose slice is given up goes on with its whole prompt.
+                let is_slice = matches!(world.gateway.step(*request), Step::Slice(_));
+                assert!(is_slice || !matches!(remedy, Some(Remedy::Abandon(_))), "seed {seed}: {remedy:?}");
                 assert_eq!(world.gateway.fleet().engines.death(target.endpoint, true, u64::MAX), None, "seed {seed}");
             }
         });

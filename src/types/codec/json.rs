@@ -50,7 +50,7 @@ fn add_skipped_fields(prefix: &str, stored: &Value, kept: &Value, paths: &mut Ve
 }
 
 /// Any value, decoded without knowing its type.
-pub struct Json(Value);
+struct Json(Value);
 
 impl From<Json> for Value {
     fn from(Json(value): Json) -> Self {

@@ -41,6 +41,7 @@ pub(super) struct Flow {
     /// The tokens that the client has got from earlier flows.
     pub(super) earlier_tokens: u64,
     pub(super) phase: Phase,
+    pub(super) slice: Option<CallId>,
     pub(super) prefill: Option<(CallId, Target)>,
     pub(super) responder: Option<(CallId, Target)>,
     pub(super) holdings: Holdings,
@@ -70,6 +71,7 @@ fn demand_of(request: usize, body: Request, parents: &BTreeMap<u64, (u64, u64)>)
         fingerprint: request as u64,
         blocks: blocks.collect(),
         client: body.client,
+        can_be_sliced: true,
         ..RequestProfile::empty(Route::Chat)
     }
 }
@@ -94,6 +96,7 @@ impl Seam {
             demand,
             earlier_tokens: 0,
             phase: Phase::Routing,
+            slice: None,
             prefill: None,
             responder: None,
             holdings: Holdings::default(),
@@ -134,6 +137,8 @@ impl Seam {
         }
         if body.is_batch {
             class = Class { urgency: 20, leaves: reserve, ..class };
+        } else {
+            class.targets.ttft_us = world.incident.pools[body.pool].ttft_target_ms.map(|ms| ms * 1_000);
         }
         let demand = self.flow(id).demand.clone();
         let limits = Limits::builtin(if body.is_batch { "batch" } else { "interactive" }).map(|(_, limits)| limits);
@@ -178,6 +183,7 @@ impl Seam {
                 self.use_placement(world, id, is_placed);
                 self.send_legs(world, id, Some(prefill), Some(decode));
             }
+            Step::Slice(slice) => self.send_slice(world, id, &slice),
             Step::Wait(until) => {
                 self.hurry_polls(world, gateway);
                 self.at(world, time_of(until), Timer::WaitEnds(id, until));
@@ -356,6 +362,9 @@ impl Seam {
         self.cancel_successor(world, id);
         self.abandon_legs(world, id);
         self.close_legs(world, id);
+        if let Some(call) = self.flow(id).slice {
+            world.close(call);
+        }
         self.report(world, id, last_input);
         self.flows.remove(&id);
     }

@@ -1,4 +1,4 @@
-//! The rules of the queue: a class's own wait and its least share, equal work for clients, and preemption. They are
+//! The rules of the queue: a class's own wait and its least share, equal work for clients, preemption and targets. They are
 //! judged only in pools without faults.
 
 use std::collections::BTreeMap;
@@ -7,10 +7,11 @@ use super::{Comparison, Detail, Loss, MAX_HELD, seconds};
 use crate::incident::{CLASS_WAIT, Setting};
 use crate::play::{Ending, Play, SAMPLE_INTERVAL};
 use crate::traffic::answer_time;
-use crate::world::Time;
+use crate::world::{MS, Time};
 
 /// While all clients have a backlog, one may hold this many times as many sessions as another.
 const MAX_SESSION_RATIO: f64 = 1.5;
+const MAX_LATE_PERCENT: usize = 1;
 
 impl Comparison<'_> {
     /// Whether a request has left the queue because the wait of its class was over, as the operator has asked.
@@ -21,6 +22,22 @@ impl Comparison<'_> {
             && matches!(outcome.ending, Some(Ending::Failed(_)))
             && outcome.calls.is_empty()
             && time_in_queue(play, request) >= CLASS_WAIT
+    }
+
+    pub(super) fn judge_target(&self, losses: &mut BTreeMap<Loss, Detail>) {
+        let Some(target_ms) = self.incident.pools[self.pool].ttft_target_ms else { return };
+        let mut streams = 0;
+        let mut late = 0;
+        for at in self.requests().filter(|at| self.ours.requests[*at].is_streamed && !self.ours.requests[*at].is_batch)
+        {
+            let outcome = &self.ours.outcomes[at];
+            streams += 1;
+            late += usize::from(outcome.first_byte_at.is_none_or(|it| it > outcome.sent_at.unwrap() + target_ms * MS));
+        }
+        if self.faults().next().is_none() && 100 * late > MAX_LATE_PERCENT * streams {
+            let text = format!("{late} of {streams} strict streams missed their target");
+            losses.insert(Loss::MissedTarget, Detail::count(late, text));
+        }
     }
 
     pub(super) fn judge_queue(&self, losses: &mut BTreeMap<Loss, Detail>) {

@@ -16,6 +16,12 @@ spec:
             group by (cluster, namespace, node) (
             label_replace(group by (cluster, namespace, host) (seam_drained), "node", "$1", "host", "(.+)")
             or last_over_time(seam_drained{state="self"}[7d]) and on (cluster, namespace, host) seam_drained)
+        # Each target's successful scrapes. A counter that was in all of them is not new: Prometheus has only just begun to
+        # scrape its target.
+        - record: seam:scrapes:sum2m
+          expr: max by (cluster, namespace, node) (sum_over_time(up{job="seam"}[2m]))
+        - record: seam:scrapes:sum10m
+          expr: max by (cluster, namespace, node) (sum_over_time(up{job="seam"}[10m]))
         # Path severity: 0 healthy, 0.2 usable, 0.55 restricted, 0.8 about to be quarantined, 1 quarantined.
         # Only the series of engines without agents have a source. Their node is the gateway.
         - record: seam:path_severity:max
@@ -32,7 +38,8 @@ spec:
         - record: seam:decisions:increase5m
           expr: >-
             sum by (cluster, namespace, node, workload, outcome) (
-            (seam_decisions_total unless last_over_time(seam_decisions_total[5m] offset 5m))
+            (seam_decisions_total unless last_over_time(seam_decisions_total[5m] offset 5m)
+            unless count_over_time(seam_decisions_total[10m]) >= on (cluster, namespace, node) group_left () seam:scrapes:sum10m)
             or increase(seam_decisions_total[5m]))
         - record: seam:no_pool:ratio5m
           expr: >-
@@ -47,17 +54,20 @@ spec:
         - record: seam:lease_requests:increase1m
           expr: >-
             sum by (cluster, namespace, node, result) (
-            (seam_lease_requests_total unless last_over_time(seam_lease_requests_total[1m] offset 1m))
+            (seam_lease_requests_total unless last_over_time(seam_lease_requests_total[1m] offset 1m)
+            unless count_over_time(seam_lease_requests_total[2m]) >= on (cluster, namespace, node) group_left () seam:scrapes:sum2m)
             or increase(seam_lease_requests_total[1m]))
         - record: seam:transfers:increase1m
           expr: >-
             sum by (cluster, namespace, node, result) (
-            (seam_transfers_total unless last_over_time(seam_transfers_total[1m] offset 1m))
+            (seam_transfers_total unless last_over_time(seam_transfers_total[1m] offset 1m)
+            unless count_over_time(seam_transfers_total[2m]) >= on (cluster, namespace, node) group_left () seam:scrapes:sum2m)
             or increase(seam_transfers_total[1m]))
         - record: seam:queue_dropped:increase5m
           expr: >-
             sum by (cluster, namespace, node, queue) (
-            (seam_queue_dropped_total unless last_over_time(seam_queue_dropped_total[5m] offset 5m))
+            (seam_queue_dropped_total unless last_over_time(seam_queue_dropped_total[5m] offset 5m)
+            unless count_over_time(seam_queue_dropped_total[10m]) >= on (cluster, namespace, node) group_left () seam:scrapes:sum10m)
             or increase(seam_queue_dropped_total[5m]))
         - record: seam:lease_refusals:ratio1m
           expr: >-
@@ -73,7 +83,8 @@ spec:
         - record: seam:gateway_requests:increase1m
           expr: >-
             sum by (cluster, namespace, node, code) (
-            (seam_gateway_requests_total unless last_over_time(seam_gateway_requests_total[1m] offset 1m))
+            (seam_gateway_requests_total unless last_over_time(seam_gateway_requests_total[1m] offset 1m)
+            unless count_over_time(seam_gateway_requests_total[2m]) >= on (cluster, namespace, node) group_left () seam:scrapes:sum2m)
             or increase(seam_gateway_requests_total[1m]))
         - record: seam:gateway_failures:ratio1m
           expr: >-
@@ -82,12 +93,14 @@ spec:
         - record: seam:gateway_requests:increase5m
           expr: >-
             sum by (cluster, namespace, node, workload, code) (
-            (seam_gateway_requests_total unless last_over_time(seam_gateway_requests_total[5m] offset 5m))
+            (seam_gateway_requests_total unless last_over_time(seam_gateway_requests_total[5m] offset 5m)
+            unless count_over_time(seam_gateway_requests_total[10m]) >= on (cluster, namespace, node) group_left () seam:scrapes:sum10m)
             or increase(seam_gateway_requests_total[5m]))
         - record: seam:gateway_unfinished:increase5m
           expr: >-
             sum by (cluster, namespace, node, workload, reason) (
-            (seam_gateway_unfinished_total unless last_over_time(seam_gateway_unfinished_total[5m] offset 5m))
+            (seam_gateway_unfinished_total unless last_over_time(seam_gateway_unfinished_total[5m] offset 5m)
+            unless count_over_time(seam_gateway_unfinished_total[10m]) >= on (cluster, namespace, node) group_left () seam:scrapes:sum10m)
             or increase(seam_gateway_unfinished_total[5m]))
         - record: seam:gateway_failures:ratio5m
           expr: >-
@@ -96,13 +109,30 @@ spec:
         - record: seam:model_requests:increase5m
           expr: >-
             sum by (cluster, namespace, node, model) (
-            (seam_gateway_model_requests_total unless last_over_time(seam_gateway_model_requests_total[5m] offset 5m))
+            (seam_gateway_model_requests_total unless last_over_time(seam_gateway_model_requests_total[5m] offset 5m)
+            unless count_over_time(seam_gateway_model_requests_total[10m]) >= on (cluster, namespace, node) group_left () seam:scrapes:sum10m)
             or increase(seam_gateway_model_requests_total[5m]))
         - record: seam:model_errors:increase5m
           expr: >-
             sum by (cluster, namespace, node, model) (
-            (seam_gateway_model_errors_total unless last_over_time(seam_gateway_model_errors_total[5m] offset 5m))
+            (seam_gateway_model_errors_total unless last_over_time(seam_gateway_model_errors_total[5m] offset 5m)
+            unless count_over_time(seam_gateway_model_errors_total[10m]) >= on (cluster, namespace, node) group_left () seam:scrapes:sum10m)
             or increase(seam_gateway_model_errors_total[5m]))
+        # The share of a class's requests that have missed a target, at all gateways together.
+        - record: seam:targets_missed:ratio1m
+          expr: >-
+            sum by (cluster, namespace, workload, target) (rate(seam_gateway_targets_total{result="missed"}[1m]))
+            / (sum by (cluster, namespace, workload, target) (rate(seam_gateway_targets_total[1m])) > 0)
+        - record: seam:targets_missed:ratio5m
+          expr: >-
+            sum by (cluster, namespace, workload, target) (rate(seam_gateway_targets_total{result="missed"}[5m]))
+            / (sum by (cluster, namespace, workload, target) (rate(seam_gateway_targets_total[5m])) > 0)
+        - record: seam:targets_missed:ratio1h
+          expr: >-
+            sum by (cluster, namespace, workload, target) (rate(seam_gateway_targets_total{result="missed"}[1h]))
+            / (sum by (cluster, namespace, workload, target) (rate(seam_gateway_targets_total[1h])) > 0)
+        - record: seam:targets_allowance:min
+          expr: 1 - max by (cluster, namespace, workload) (seam_gateway_target_share)
         - record: seam:transfer_seconds:p99
           expr: histogram_quantile(0.99, sum by (cluster, namespace, node, le) (rate(seam_transfer_seconds_bucket[1m])))
         - record: seam:route_seconds:p99
@@ -385,6 +415,20 @@ spec:
           annotations:
             summary: "{{ $labels.node }}: an engine or pair gives wrong output ({{ $labels.action }})"
             runbook: docs/alerts.md#seamwrongoutput
+        # A fast burn uses up the allowance of misses at ten times its rate, and a slow one at twice. The shorter window of
+        # each ends the alert soon after the misses. A class that allows many misses burns fast if half of it misses.
+        - alert: SeamTargetMissed
+          expr: >-
+            ((seam:targets_missed:ratio5m > on (cluster, namespace, workload) group_left () clamp_max(10 * seam:targets_allowance:min, 0.5)
+            and seam:targets_missed:ratio1m > on (cluster, namespace, workload) group_left () seam:targets_allowance:min)
+            or (seam:targets_missed:ratio1h > on (cluster, namespace, workload) group_left () 2 * seam:targets_allowance:min
+            and seam:targets_missed:ratio5m > on (cluster, namespace, workload) group_left () 2 * seam:targets_allowance:min))
+            and sum by (cluster, namespace, workload, target) (increase(seam_gateway_targets_total{result="missed"}[5m])) >= 3
+          for: 1m
+          labels: {severity: warning}
+          annotations:
+            summary: "{{ $value | humanizePercentage }} of the class {{ $labels.workload }} miss its {{ $labels.target }}_target"
+            runbook: docs/alerts.md#seamtargetmissed
         - alert: SeamGatewayFailures
           expr: >-
             (seam:gateway_failures:ratio5m > 0.02

@@ -37,6 +37,20 @@ ROWS = [
         ("table", "Alerts", [('ALERTS{alertstate="firing"}', "")], {"none": "no firing alerts"}),
         ("table", "Version and profile by host", [("sum by (node, version, profile) (seam_build_info)", "")], {}),
     ]),
+    ("Do the classes meet their targets?", [
+        ("timeseries", "Share that met each target, in five minutes",
+         [("1 - seam:targets_missed:ratio5m", "{{workload}} {{target}}"),
+          ("max by (workload) (seam_gateway_target_share)", "{{workload}} should")],
+         {"unit": "percentunit", "max": 1, "none": "no class has a target"}),
+        ("timeseries", "Share that met each target, in an hour",
+         [("1 - seam:targets_missed:ratio1h", "{{workload}} {{target}}"),
+          ("max by (workload) (seam_gateway_target_share)", "{{workload}} should")],
+         {"unit": "percentunit", "max": 1, "none": "no class has a target"}),
+        ("timeseries", "Misses by cause, per minute",
+         [(news("workload, cause", "seam_gateway_misses_total"), "{{workload}}: {{cause}}")], {"none": "0"}),
+        ("timeseries", "Slices of long prompts, per minute",
+         [(news("result", "seam_gateway_slices_total"), "{{result}}")], {"none": "0"}),
+    ]),
     ("Do clients of the gateway get responses?", [
         # These six are the console's charts, under the same names.
         ("timeseries", "Requests per second",

@@ -273,6 +273,20 @@ groups:
         annotations:
           summary: "{{ $labels.node }}: an engine or pair gives wrong output ({{ $labels.action }})"
           runbook: docs/alerts.md#seamwrongoutput
+      # A fast burn uses up the allowance of misses at ten times its rate, and a slow one at twice. The shorter window of
+      # each ends the alert soon after the misses. A class that allows many misses burns fast if half of it misses.
+      - alert: SeamTargetMissed
+        expr: >-
+          ((seam:targets_missed:ratio5m > on (cluster, namespace, workload) group_left () clamp_max(10 * seam:targets_allowance:min, 0.5)
+          and seam:targets_missed:ratio1m > on (cluster, namespace, workload) group_left () seam:targets_allowance:min)
+          or (seam:targets_missed:ratio1h > on (cluster, namespace, workload) group_left () 2 * seam:targets_allowance:min
+          and seam:targets_missed:ratio5m > on (cluster, namespace, workload) group_left () 2 * seam:targets_allowance:min))
+          and sum by (cluster, namespace, workload, target) (increase(seam_gateway_targets_total{result="missed"}[5m])) >= 3
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the class {{ $labels.workload }} miss its {{ $labels.target }}_target"
+          runbook: docs/alerts.md#seamtargetmissed
       - alert: SeamGatewayFailures
         expr: >-
           (seam:gateway_failures:ratio5m > 0.02

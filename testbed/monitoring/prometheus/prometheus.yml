@@ -8,6 +8,8 @@ rule_files: [rules.yml, alerts.yml]
 
 scrape_configs:
   - job_name: seam
+    # seam_gateway_demand has a `role` of its own, which must not be renamed.
+    honor_labels: true
     authorization:
       credentials_file: /etc/seam/token
     static_configs:

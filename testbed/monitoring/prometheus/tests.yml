@@ -841,3 +841,50 @@ tests:
             exp_annotations:
               summary: "g0: gateway cannot watch its pods, and serves from the last known ones"
               runbook: docs/alerts.md#seamdiscoverydown
+
+  - name: a burst of misses at two gateways is one alert, which ends with the misses
+    interval: 15s
+    input_series:
+      - {series: 'seam_gateway_target_share{node="g0", workload="chat"}', values: "0.99x240"}
+      - {series: 'seam_gateway_targets_total{node="g0", workload="chat", target="ttft", result="met"}', values: "0+100x40 4050+50x23 5300+100x60"}
+      - {series: 'seam_gateway_targets_total{node="g0", workload="chat", target="ttft", result="missed"}', values: "0x40 50+50x23 1200x60"}
+      - {series: 'seam_gateway_target_share{node="g1", workload="chat"}', values: "0.99x240"}
+      - {series: 'seam_gateway_targets_total{node="g1", workload="chat", target="ttft", result="met"}', values: "0+100x40 4050+50x23 5300+100x60"}
+      - {series: 'seam_gateway_targets_total{node="g1", workload="chat", target="ttft", result="missed"}', values: "0x40 50+50x23 1200x60"}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: SeamTargetMissed, exp_alerts: []}
+      - eval_time: 16m
+        alertname: SeamTargetMissed
+        exp_alerts:
+          - exp_labels: {severity: warning, workload: chat, target: ttft}
+            exp_annotations: {summary: "50% of the class chat miss its ttft_target", runbook: docs/alerts.md#seamtargetmissed}
+      - {eval_time: 22m, alertname: SeamTargetMissed, exp_alerts: []}
+
+  - name: a slow burn raises the alert, but misses within the allowance and targets of clients do not
+    interval: 15s
+    input_series:
+      - {series: 'seam_gateway_target_share{node="g0", workload="chat"}', values: "0.99x240"}
+      - {series: 'seam_gateway_targets_total{node="g0", workload="chat", target="ttft", result="met"}', values: "0+97x240"}
+      - {series: 'seam_gateway_targets_total{node="g0", workload="chat", target="ttft", result="missed"}', values: "0+3x240"}
+      - {series: 'seam_gateway_target_share{node="g0", workload="voice"}', values: "0.99x240"}
+      - {series: 'seam_gateway_targets_total{node="g0", workload="voice", target="ttft", result="met"}', values: "0+199x240"}
+      - {series: 'seam_gateway_targets_total{node="g0", workload="voice", target="ttft", result="missed"}', values: "0+1x240"}
+      - {series: 'seam_gateway_targets_total{node="g0", workload="batch", target="ttft", result="met"}', values: "0x240"}
+      - {series: 'seam_gateway_targets_total{node="g0", workload="batch", target="ttft", result="missed"}', values: "0+10x240"}
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: SeamTargetMissed
+        exp_alerts:
+          - exp_labels: {severity: warning, workload: chat, target: ttft}
+            exp_annotations: {summary: "3% of the class chat miss its ttft_target", runbook: docs/alerts.md#seamtargetmissed}
+
+  - name: what a gateway has counted before its first scrape is not recent, but what it counts just after is
+    interval: 15s
+    input_series:
+      - {series: 'up{job="seam", node="g0"}', values: "_x40 1x20"}
+      - {series: 'seam_queue_dropped_total{node="g0", queue="old"}', values: "_x40 7x20"}
+      - {series: 'seam_queue_dropped_total{node="g0", queue="new"}', values: "_x44 2x16"}
+    promql_expr_test:
+      - expr: seam:queue_dropped:increase5m > 0
+        eval_time: 12m
+        exp_samples: [{labels: 'seam:queue_dropped:increase5m{node="g0", queue="new"}', value: 2}]

@@ -74,6 +74,13 @@ fn text_of<'a>(events: impl IntoIterator<Item = &'a Value>) -> String {
     events.into_iter().map(|event| format!("{event}\n")).collect()
 }
 
+#[test]
+fn events_without_the_file_sinks_wrapper_give_the_same_report() {
+    let wrapped = HEALTHY.events();
+    let bare = Vec::from_iter(wrapped.iter().map(|line| line["event"].clone()));
+    assert_eq!(Recording::of(&bare).report(), Recording::of(&wrapped).report());
+}
+
 /// A directory with the workers' names, and with a trace in segments.
 struct Recording(TempDir);
 

@@ -14,6 +14,7 @@ spec:
       # The labels that the alerts, the dashboard and the autoscaler expect.
       relabelings:
         - {action: replace, targetLabel: job, replacement: seam}
+        - {action: replace, targetLabel: cluster, replacement: {{ quote .Release.Name }}}
         - {action: replace, targetLabel: node, sourceLabels: [__meta_kubernetes_pod_name]}
         - {action: replace, targetLabel: role, sourceLabels: [__meta_kubernetes_pod_label_seam_role]}
       # seam_gateway_demand has a `role` of its own, which must not be renamed.

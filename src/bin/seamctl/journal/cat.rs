@@ -134,6 +134,10 @@ impl Cat {
             RoutingEntry::Response { request, output_tokens, ids } => {
                 json!({ "kind": "response", "part": "routing", "request": request, "output_tokens": output_tokens, "ids": ids })
             }
+            RoutingEntry::Request { record, target_share } => {
+                json!({ "kind": "request", "part": "routing", "record": to_json(record)?, "target_share": target_share })
+            }
+            RoutingEntry::Event { ts, text } => json!({ "kind": "event", "part": "routing", "ts": ts, "text": text }),
         })
     }
 

@@ -5,12 +5,17 @@ use std::sync::Arc;
 
 use seam_config::WorkloadConfig;
 use seam_cores::policy::explain::explain;
+use seam_findings::found::Found;
+use seam_findings::why::Explanation;
 use seam_lab::replay::journal::{History, Overview, StrayReport, utc};
 use seam_lab::replay::retrial::{
     Change, Choice, Chooser, ClassRow, Explained, Report, Retrial, Row, Rules, Settings, ThresholdChange,
 };
-use seam_lab::replay::routing::{Alternatives, ClassChanges, ComparedRequest, Comparison, RoutingLogs, recorded_id};
+use seam_lab::replay::routing::{
+    Alternatives, ClassChanges, ComparedRequest, Comparison, RoutingLogs, recorded_id, request_record,
+};
 use seam_lab::timeline::parse_time;
+use seam_router::RequestRecord;
 use seam_sim::baselines::Choosable;
 use seam_types::model::{Profile, RequestId, Workload};
 use serde::Serialize;
@@ -20,7 +25,7 @@ use super::journal::text::notable;
 use super::progress::Progress;
 use super::{Replay, classes, config, import, paths, routing};
 use crate::exit::{Failure, print, print_json};
-use crate::paint::one_line;
+use crate::paint::{one_line, printable};
 use crate::table::{count, numbers, or_dash, paragraph};
 
 /// Maximum changes to print; `--json` has all that were kept.
@@ -56,7 +61,8 @@ pub(super) fn run(
         let distance = |time: u64| at.map_or(0, |at| time.abs_diff(at));
         let of_agent = explained.iter().min_by_key(|it| distance(it.at));
         let of_gateway = compared.and_then(|it| it.explained.iter().min_by_key(|it| distance(it.at)));
-        if of_agent.is_none() && of_gateway.is_none() {
+        let record = request_record(logs, request.as_str(), at);
+        if of_agent.is_none() && of_gateway.is_none() && record.is_none() {
             let why = match compared {
                 Some(it) if it.not_reproduced > 0 => routing::not_reproduced(it.not_reproduced),
                 _ => "its records are incomplete".to_owned(),
@@ -67,16 +73,16 @@ pub(super) fn run(
         }
         if replay.json {
             let agents = With { asked: &asked, report: &of_agent, seen: &seen };
-            return print_json(&WithGateways { agents, routing: None, paths: None, gateway: of_gateway });
+            return print_json(&WithGateways { agents, routing: None, paths: None, gateway: of_gateway, record });
         }
         let of_agent = of_agent.map(|found| request_text(replay, &request, found, &asked, &seen));
-        return print(&paragraphs([of_gateway.map(paths::request_text), of_agent]));
+        return print(&paragraphs([record.and_then(record_text), of_gateway.map(paths::request_text), of_agent]));
     }
     let is_empty =
         report.requests == 0 && compared.is_none_or(|it| it.requests == 0) && routed.is_none_or(|it| it.requests == 0);
     if replay.json {
         let agents = With { asked: &asked, report: &report, seen: &seen };
-        print_json(&WithGateways { agents, routing: routed, paths: compared, gateway: None })?;
+        print_json(&WithGateways { agents, routing: routed, paths: compared, gateway: None, record: None })?;
     } else if !is_empty {
         let agents = match (report.requests, report.not_tried + report.not_decided) {
             // A gateway's own journal has no decisions.
@@ -109,6 +115,12 @@ pub(super) fn run(
     Err(Failure::failed(anyhow::anyhow!("{}", message.trim_end())))
 }
 
+/// Explains a request as `seamctl explain --verbose` did while its gateway ran.
+fn record_text(record: RequestRecord) -> Option<String> {
+    let found = Found { requests: vec![record], ..Found::default() };
+    Some(printable(Explanation::of("", &found).ok()?.into_why().text.trim_end()) + "\n")
+}
+
 /// Why the agents' journals gave no request to compare.
 fn why_empty(report: &Report) -> String {
     match (&report.imported, report.not_tried + report.not_decided) {
@@ -129,6 +141,8 @@ struct WithGateways<'a, T> {
     paths: Option<&'a Comparison>,
     #[serde(skip_serializing_if = "Option::is_none")]
     gateway: Option<&'a ComparedRequest>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    record: Option<RequestRecord>,
 }
 
 /// The parameters of the what-if run.

@@ -15,6 +15,8 @@ use crate::metrics::Metrics;
 const PAUSE_MS: u64 = 5_000;
 /// The assumed size of an engine's status.
 const STATUS_BYTES: usize = 4_096;
+/// The assumed size of a request's record, and of each attempt in it.
+const ATTEMPT_BYTES: usize = 1_024;
 
 /// The sending end of a routing log.
 pub(crate) struct RoutingRecorder {
@@ -67,6 +69,8 @@ fn bytes_of(entry: &RoutingEntry) -> usize {
         RoutingEntry::Response { ids, .. } => {
             return size_of::<RoutingEntry>() + ids.iter().map(String::len).sum::<usize>();
         }
+        RoutingEntry::Request { record, .. } => return ATTEMPT_BYTES * (record.tries.len() + 1),
+        RoutingEntry::Event { text, .. } => return size_of::<RoutingEntry>() + text.len(),
         RoutingEntry::Snapshot { .. } => return size_of::<RoutingEntry>(),
     };
     size_of::<RoutingEntry>()

@@ -38,7 +38,7 @@ function marksOf({ points, step_ms }, history) {
   return marks;
 }
 
-function chart({ title, lines, format, top, className = "" }, points, marks) {
+function chart({ title, lines, format, top, target, className = "" }, points, marks) {
   const names = Object.keys(lines);
   top ??= roundUp(Math.max(0, ...points.flatMap(([, figures]) => names.map((name) => figures[name] ?? 0))));
   // A line ends where nothing was measured. Its round caps show a single point.
@@ -48,6 +48,7 @@ function chart({ title, lines, format, top, className = "" }, points, marks) {
   const cursor = upright(-1, "cursor");
   const picture = shape("svg", { viewBox: `0 0 ${points.length} 100`, preserveAspectRatio: "none", "aria-hidden": true },
     marks.flatMap((all, x) => [...new Set(all.map((mark) => mark.look))].map((look) => upright(x, look))),
+    target ? shape("path", { class: "mark warning", d: `M0 ${100 - (100 * target) / top}H${points.length}` }) : [],
     names.map((name) => shape("path", { class: `line ${lines[name]} ${className}`, d: path(name) })), cursor);
   const value = make("span");
   const axis = make("div", { className: "axis" }, [points[0], points.at(-1)].map(([ts]) => make("span", null, clock(ts))));
@@ -62,20 +63,26 @@ function chart({ title, lines, format, top, className = "" }, points, marks) {
 
 const classesOf = (points) => [...new Set(points.flatMap(([, figures]) => Object.keys(figures.first_token_by_class)))].sort(byName);
 
-/** One chart of first tokens for each class, if there are several. They share a scale, so that they can be compared. */
-function classCharts(points, marks) {
+/** One chart of first tokens for each class, if there are several or one has a target. Those without one share a scale. */
+function classCharts(points, marks, attainment) {
   const names = classesOf(points).slice(0, MAX_CLASS_CHARTS);
-  if (names.length < 2) return [];
+  const targets = names.map((name) => attainment.find((it) => it.class === name)?.goal?.ttft_ms);
+  if (names.length < 2 && !targets[0]) return [];
   const series = names.map((name) => points.map(([ts, figures]) => [ts, figures.first_token_by_class[name] ?? {}]));
-  const shared = { lines: { p50_ms: "p50", p99_ms: "p99" }, format: duration, top: roundUp(Math.max(...series.flat().map(([, times]) => times.p99_ms ?? 0))) };
-  return names.map((name, at) => chart({ title: `First token of ${name}`, ...shared }, series[at], marks));
+  const highest = (all) => Math.max(...all.map(([, times]) => times.p99_ms ?? 0));
+  return names.map((name, at) => {
+    const target = targets[at];
+    const title = `First token of ${name}${target ? `, target ${duration(target)}` : ""}`;
+    const top = roundUp(target ? Math.max(1.1 * target, highest(series[at])) : highest(series.flat()));
+    return chart({ title, target, top, lines: { p50_ms: "p50", p99_ms: "p99" }, format: duration }, series[at], marks);
+  });
 }
 
-function showCharts(traffic, history) {
+function showCharts(traffic, { history, attainment }) {
   const { points } = traffic;
   const marks = marksOf(traffic, history);
   show($("charts"), [points, marks], () => {
-    const groups = [CHARTS.map((one) => chart(one, points, marks)), classCharts(points, marks)];
+    const groups = [CHARTS.map((one) => chart(one, points, marks)), classCharts(points, marks, attainment)];
     const charts = groups.flat();
     const point = (ms) => {
       pointedMs = ms;

@@ -44,6 +44,7 @@ function draw(mesh) {
     const line = ({ text, by, end }) => make("li", null, text, make("small", null, ` (given at ${by}) `), end && orderButton(end, "link", "Cancel order"));
     return orders.length ? orders.map(line) : make("li", null, "No active orders.");
   });
+  showTargets(mesh);
   showHosts(mesh.hosts, new Map(Object.entries(mesh.nics ?? {})), mesh.is_watching);
   showMatrix(mesh);
   showHour(mesh);

@@ -15,7 +15,7 @@ function bars(request, stages) {
 }
 
 /** The stages before a first token, in the order in which a request passes them. */
-const STAGES = ["receive", "queue", "retry", "prefill", "transfer", "first_step", "decode", "transfer_and_decode", "prefill_and_decode"];
+const STAGES = ["receive", "queue", "retry", "slices", "prefill", "transfer", "first_step", "decode", "transfer_and_decode", "prefill_and_decode"];
 const inOrder = (times) => Object.entries(times).sort(([one], [other]) => STAGES.indexOf(one) - STAGES.indexOf(other));
 const sumOf = (times) => Object.values(times).reduce((sum, ms) => sum + ms, 0);
 

@@ -50,7 +50,7 @@ async function loadTraffic() {
   // A gateway that only watches has no traffic to show. A filter that matches nothing must stay within reach.
   const hasTraffic = traffic.requests.length > 0 || traffic.points.some(([, figures]) => Object.values(figures).some((value) => value > 0));
   $("traffic").hidden = $("notable").hidden = !hasTraffic && !$("model").value && !$("range").value;
-  showCharts({ ...traffic, points: traffic.points.filter(([ts]) => ts + traffic.step_ms > from) }, newest.history);
+  showCharts({ ...traffic, points: traffic.points.filter(([ts]) => ts + traffic.step_ms > from) }, newest);
   showClassStages(traffic.stage_ms_by_class);
   showModels(traffic.models);
   showEngines(traffic.engines);

@@ -6,7 +6,6 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use seam_engines::{EngineStatus, State};
-use seam_findings::Kind;
 use seam_types::core::Mono;
 use seam_types::model::NodeName;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -228,8 +227,7 @@ impl Watcher<'_> {
             log_status(engine, new);
         }
         if new.state != old.state && !(is_first && new.state == State::Up) {
-            let text = format!("{engine}: engine {}", new.state.as_str());
-            self.direct.console.history.record_shared(engine, Kind::Engine, text);
+            self.direct.console.history.record_engine_state(engine, new.state);
         }
     }
 }

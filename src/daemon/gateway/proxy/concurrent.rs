@@ -24,7 +24,7 @@ impl Proxy {
         self.activate_lease(is_placed);
         let pair = Pair { prefill: self.owned_call(attempt, prefill), decode: self.owned_call(attempt, decode), legs };
         let on_prefilled = |response: &Bytes| {
-            if let Some(counts) = PromptCounts::find(response) {
+            if let Some(counts) = PromptCounts::find(response).map(|counts| self.without_slices(counts)) {
                 self.tokens.count_cache_hits(Usage::of(self.route, counts));
                 if prefill.engine.pairing.connector.protocol().counts_fetched_as_cached {
                     self.prefill_counts = Some(counts);

@@ -50,7 +50,9 @@ impl Proxy {
         };
         match outcome {
             Ok(Outcome::Served((counts, kv))) => {
+                let counts = counts.map(|counts| self.without_slices(counts));
                 if prefill.engine.pairing.connector.protocol().counts_fetched_as_cached
+                    && !self.follows_slices
                     && !kv.as_ref().is_some_and(|kv| kv.offer.has_cache_hits())
                 {
                     self.prefill_counts = counts;

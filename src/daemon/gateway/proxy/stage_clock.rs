@@ -32,6 +32,7 @@ impl StageClock {
         let ms = self.advance(now);
         let sum = match stage {
             None | Some(StageKind::Queue) => &mut self.times.queue,
+            Some(StageKind::Slices) => &mut self.times.slices,
             Some(StageKind::Prefill) => &mut self.times.prefill,
             Some(StageKind::Transfer) => &mut self.times.transfer,
             Some(StageKind::Decode) => &mut self.times.decode,
@@ -49,7 +50,7 @@ impl StageClock {
                 self.prefill_transfer_ms = None;
             }
             Step::Decode { .. } => self.times.discard_decode_leg(),
-            Step::Wait(_) | Step::Place { .. } | Step::Reject(_) => {}
+            Step::Slice(_) | Step::Wait(_) | Step::Place { .. } | Step::Reject(_) => {}
         }
     }
 

@@ -18,6 +18,8 @@ impl Proxy {
             // A request may alternate several times between waiting and asking an agent. All of that is one queue
             // stage.
             Step::Wait(_) | Step::Place { .. } if matches!(self.stage, Some((StageKind::Queue, _))) => return,
+            Step::Wait(_) | Step::Slice(_) if matches!(self.stage, Some((StageKind::Slices, _))) => return,
+            Step::Slice(_) => (Some(StageKind::Slices), None),
             Step::Wait(_) | Step::Place { .. } => (Some(StageKind::Queue), None),
             Step::Prefill { prefill, .. } | Step::Concurrent { prefill, .. } => {
                 (Some(StageKind::Prefill), Some(prefill))
@@ -36,7 +38,7 @@ impl Proxy {
                 self.connector = Some(prefill.engine.pairing.connector);
             }
             Step::Aggregated { .. } => self.connector = None,
-            Step::Decode { .. } | Step::Wait(_) | Step::Place { .. } | Step::Reject(_) => {}
+            Step::Decode { .. } | Step::Slice(_) | Step::Wait(_) | Step::Place { .. } | Step::Reject(_) => {}
         }
         attempt.name.clone_into(&mut self.attempt);
         // Ignore the cache hits that a decode engine reports, because it counts fetched tokens as cached.
@@ -44,7 +46,11 @@ impl Proxy {
         self.awaits_transfer_time = matches!(step, Step::Decode { .. });
         if let Some(target) = computes_prompt {
             self.prefill_counts = None;
-            self.tokens = TokenCounts::expect(attempt.request.demand.tokens, target.uncached_tokens);
+            self.follow_slices(target, matches!(step, Step::Aggregated { .. }));
+            let tokens = attempt.request.demand.tokens;
+            let own_hits = self.prefill_counts.and_then(|counts| counts.cached);
+            let uncached = own_hits.map_or(target.uncached_tokens, |hits| tokens.saturating_sub(hits.into()));
+            self.tokens = TokenCounts::expect(tokens, uncached);
             self.awaits_usage = !self.is_continuation;
             self.accounting.set_prompt(&self.tokens);
         }

@@ -2,7 +2,7 @@
 //! the schema version.
 
 use serde::Deserialize;
-use serde::de::IgnoredAny;
+use serde::de::{DeserializeOwned, Error as _, IgnoredAny};
 
 use crate::trace::{Lines, MAX_TOKENS, TraceError};
 
@@ -11,20 +11,26 @@ const EVENT_TYPE: &str = "request_end";
 /// The upper limit on timestamps and durations, in milliseconds. Their sums still fit into 64 bits as nanoseconds.
 const MAX_MS: f64 = 4e12;
 
-#[derive(Deserialize)]
-struct Line<R> {
-    event: Event<R>,
-}
-
+/// Dynamo's file sink wraps each event in the field `event`, and its S3 sink does not.
 #[derive(Deserialize)]
 struct Event<R> {
+    event: Option<Box<Event<R>>>,
     schema: Option<String>,
     event_type: Option<String>,
     event_time_unix_ms: Option<f64>,
     request: Option<R>,
 }
 
-impl<R> Event<R> {
+impl<R: DeserializeOwned> Event<R> {
+    fn parse(line: &str) -> Result<Self, serde_json::Error> {
+        let outer: Self = serde_json::from_str(line)?;
+        match outer.event {
+            Some(event) => Ok(*event),
+            None if outer.schema.is_some() => Ok(outer),
+            None => Err(serde_json::Error::missing_field("event")),
+        }
+    }
+
     fn is_request_end(&self) -> bool {
         self.schema.as_deref() == Some(SCHEMA) && self.event_type.as_deref() == Some(EVENT_TYPE)
     }
@@ -71,11 +77,10 @@ struct Prompt {
 impl Record {
     /// Parses a line. Returns `None` if the event is not the end of a request.
     pub(super) fn parse(line: &str) -> Result<Option<Self>, serde_json::Error> {
-        let event = match serde_json::from_str::<Line<Self>>(line) {
-            Ok(line) => line.event,
+        let event = match Event::<Self>::parse(line) {
+            Ok(event) => event,
             Err(error) => {
-                let is_other =
-                    serde_json::from_str::<Line<IgnoredAny>>(line).is_ok_and(|it| !it.event.is_request_end());
+                let is_other = Event::<IgnoredAny>::parse(line).is_ok_and(|it| !it.is_request_end());
                 return if is_other { Ok(None) } else { Err(error) };
             }
         };

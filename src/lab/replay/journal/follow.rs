@@ -251,7 +251,7 @@ fn size_and_hash(snapshot: &Snapshot) -> (u64, blake3::Hash) {
     let mut buffered = BufWriter::new(&mut hasher);
     // Errors can be ignored: a value that fails to serialise cannot be in a journal, and writing to a hasher cannot
     // fail.
-    let _ = snapshot.write_to(&mut buffered);
+    let _ = seam_journal::write_snapshot(snapshot, &mut buffered);
     let _ = buffered.flush();
     drop(buffered);
     (hasher.count(), hasher.finalize())

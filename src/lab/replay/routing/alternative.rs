@@ -96,7 +96,12 @@ impl Progress {
             Decision::Aggregated(endpoint) => (None, Some(endpoint), None),
             Decision::Reject(code) => (None, None, Some(code)),
             Decision::Wait(_) => return self.has_queued = true,
-            Decision::Place(_) | Decision::Stay | Decision::MoveLater | Decision::Move(_) | Decision::NotResumed => {
+            Decision::Place(_)
+            | Decision::Slice(..)
+            | Decision::Stay
+            | Decision::MoveLater
+            | Decision::Move(_)
+            | Decision::NotResumed => {
                 return;
             }
         };
@@ -177,7 +182,7 @@ pub fn alternatives(logs: &RoutingLogs, rules: &[(String, RuleChanges)]) -> Alte
                 }
             }
         }
-        RoutingEntry::Response { .. } => {}
+        RoutingEntry::Response { .. } | RoutingEntry::Request { .. } | RoutingEntry::Event { .. } => {}
     });
     Alternatives { requests, outcomes, files }
 }

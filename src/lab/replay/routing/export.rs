@@ -51,6 +51,7 @@ pub fn export(logs: &RoutingLogs, model: Option<&str>) -> (impl Iterator<Item = 
                 request.output_tokens = output_tokens;
             }
         }
+        RoutingEntry::Request { .. } | RoutingEntry::Event { .. } => {}
         RoutingEntry::Step { now, input, .. } => match input {
             Input::Begin { request, demand, .. }
                 if !demand.route.is_auxiliary() && (model.is_none() || demand.model.as_deref() == model) =>

@@ -143,7 +143,7 @@ impl Playback {
                 }
                 event
             }
-            RoutingEntry::Response { .. } => None,
+            RoutingEntry::Response { .. } | RoutingEntry::Request { .. } | RoutingEntry::Event { .. } => None,
         }
     }
 

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use seam_router::{
-    Decision, Input, NoPlacement, Output, Placement, PlacementQuery, Router, Step, StepResult, Trace, Usage,
+    Cause, Decision, Input, NoPlacement, Output, Placement, PlacementQuery, Router, Step, StepResult, Trace, Usage,
 };
 use seam_types::core::{Core as _, Now};
 
@@ -113,12 +113,16 @@ impl Run<'_> {
     }
 
     /// Answers the router's placement queries on behalf of the agents, until the request reaches another kind of step,
-    /// such as calling an engine or waiting.
+    /// such as calling an engine or waiting. A slice that was not recorded has no time, so its prompt goes whole.
     fn place(&mut self, request: u64, mut step: Option<Step>) -> Option<Step> {
-        while let Some(Step::Place { query, .. }) = &step {
-            step = self.step(Input::Result(request, StepResult::Placed(cheapest(query))));
+        loop {
+            let result = match &step {
+                Some(Step::Place { query, .. }) => StepResult::Placed(cheapest(query)),
+                Some(Step::Slice(_)) => StepResult::Sliced(Err(Cause::Unsupported.because("a replay has no slices"))),
+                _ => return step,
+            };
+            step = self.step(Input::Result(request, result));
         }
-        step
     }
 
     fn resume(&mut self, request: u64, result: StepResult) -> Option<Step> {

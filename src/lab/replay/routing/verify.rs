@@ -128,7 +128,7 @@ pub fn verify(logs: &RoutingLogs) -> Verification {
                     router = None;
                 }
             }
-            RoutingEntry::Response { .. } => {}
+            RoutingEntry::Response { .. } | RoutingEntry::Request { .. } | RoutingEntry::Event { .. } => {}
         }
     });
     Verification { gateways, files }

@@ -8,7 +8,7 @@ use seam_types::core::Now;
 use seam_types::model::{NodeName, Outcome};
 
 use crate::replay::routing::playback::{Event, FirstPath, Playback, RankPath, Request};
-use crate::replay::routing::{FileReport, RoutingEntry, RoutingLogs};
+use crate::replay::routing::{FileReport, PostMortem, RoutingEntry, RoutingLogs};
 use crate::timeline::Timeline;
 use crate::timeline::facts::{Decision, Ended, Facts, Transfer};
 
@@ -16,6 +16,7 @@ use crate::timeline::facts::{Decision, Ended, Facts, Transfer};
 /// the number of requests that are left out because this build's router diverged from the recorded decisions.
 pub fn feed_timeline(timeline: &mut Timeline, logs: &RoutingLogs) -> (Vec<FileReport>, u64) {
     let facts = &mut timeline.facts;
+    facts.incidents = PostMortem::of(logs, &(facts.requested.from..=facts.requested.to)).incidents;
     let agents = facts.lanes.iter().map(|lane| lane.observer.clone()).collect();
     let mut lanes = Lanes { facts, agents, paths: BTreeMap::new(), incarnation: 0, at: 0 };
     let mut playback = Playback::default();
@@ -25,7 +26,7 @@ pub fn feed_timeline(timeline: &mut Timeline, logs: &RoutingLogs) -> (Vec<FileRe
         match &entry {
             RoutingEntry::Snapshot { .. } => lanes.facts.start_segment(file.header),
             RoutingEntry::Step { now, .. } => lanes.advance_to(*now),
-            RoutingEntry::Response { .. } => {}
+            RoutingEntry::Response { .. } | RoutingEntry::Request { .. } | RoutingEntry::Event { .. } => {}
         }
         match (playback.follow(file, entry), playback.router()) {
             (Some(Event::Interrupted), _) => lanes.forget(),
@@ -82,7 +83,11 @@ impl Lanes<'_> {
 
     fn update(&mut self, fleet: &Fleet) {
         for (lane, path) in &self.paths {
-            self.facts.change(*lane, self.incarnation, self.at, path.health(fleet).map(|health| health.state));
+            // Nothing is known about the path to an engine that is down.
+            let is_up =
+                [path.from, path.to].iter().all(|end| fleet.engines.by_id(end.engine).is_some_and(|it| it.is_up()));
+            let state = if is_up { path.health(fleet).map(|health| health.state) } else { None };
+            self.facts.change(*lane, self.incarnation, self.at, state);
         }
     }
 

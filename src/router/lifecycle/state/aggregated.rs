@@ -17,7 +17,9 @@ impl RequestState {
             };
         }
         let best = self.choose_aggregated(fleet);
-        let (choice, why) = match self.admit(fleet, best) {
+        let is_split_next = !self.is_pooled && self.demand.unsplittable.is_none() && reason != NotSplit::Short;
+        let next = NextAttempt::split_if(is_split_next);
+        let (mut choice, mut why) = match self.admit(fleet, best) {
             Ok(Some(pick)) => (pick.choice(&self.demand), self.explain(&pick)),
             // Engines that serve only in pairs may still have capacity.
             _ if reason == NotSplit::Short
@@ -27,13 +29,12 @@ impl RequestState {
                 return self.split(fleet);
             }
             Ok(None) => return self.reject_no_engine(fleet),
-            Err(why) => {
-                let split = !self.is_pooled && self.demand.unsplittable.is_none() && reason != NotSplit::Short;
-                return self.wait(fleet, NextAttempt::split_if(split), why);
-            }
+            Err(why) => return self.wait(fleet, next, why),
         };
-        self.pinned = fleet.pin(&self.demand, self.class.urgency, &choice);
-        fleet.reserve(&self.demand, &choice, None);
+        if let Some(step) = self.take_turn(fleet, &mut choice, &mut why, next) {
+            return step;
+        }
+        self.reserve_prompt(fleet, &choice);
         let target = choice.target;
         fleet.record_priority(&target, self.engine_priority());
         let not_split = match reason {
@@ -43,6 +44,7 @@ impl RequestState {
             NotSplit::NoPath if self.hedge.is_hedged && self.is_copy() => "the KV path of its original is gray",
             NotSplit::NoPath if fleet.engines.has_only_unpaired_prefill(&self.demand) => NO_PARTNER,
             NotSplit::NoPath => "no decode engine could take the KV cache",
+            NotSplit::Target => "the prefill engines are too busy for its target, and this engine's streams have slack",
             NotSplit::CannotSplit => self.demand.unsplittable.map_or("it cannot be split", |why| why.as_str()),
         };
         let not_split = self.local_costs.map_or_else(
@@ -57,6 +59,7 @@ impl RequestState {
         );
         self.start_attempt();
         self.trail.faults = why.faults;
+        self.note_responder(fleet, None, &target);
         self.update_attempt(|attempt| {
             attempt.prefill_why = not_split;
             attempt.decode = Some(target.engine.name.clone());

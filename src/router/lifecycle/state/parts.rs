@@ -7,7 +7,7 @@ use crate::engines::{EngineId, Target};
 use crate::health::BreakerKey;
 use crate::placement::Exclusions;
 use crate::queue::{Charge, ShareClaim, Ticket, WaitReason};
-use crate::report::{Attempt, KnownFaults, PathChoice};
+use crate::report::{Attempt, Congestion, KnownFaults, PathChoice};
 
 /// What the next attempt of a request may not use, for each leg.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -108,6 +108,7 @@ pub(super) struct Trail {
     pub(super) choices: Vec<PathChoice>,
     /// What was known to be faulty when the endpoints of the last attempt were chosen.
     pub(super) faults: KnownFaults,
+    pub(super) congestion: Congestion,
     pub(super) attempt_count: u32,
     pub(super) is_traced: bool,
 }

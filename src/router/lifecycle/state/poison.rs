@@ -64,7 +64,8 @@ impl RequestState {
         };
         let pool = fleet.engines.pool_of(&self.demand);
         let now = fleet.now;
-        fleet.trials_mut().may_start(now, self.number, pool, suspicion)
+        let offer = fleet.offer(&self.demand, self.rules.allows_aggregated(fleet, &self.demand), &self.excluded.decode);
+        fleet.trials_mut().may_start(now, self.number, pool, suspicion, offer.map_or(0, |it| it.delay_ms))
     }
 
     /// Rejects a request that is proven to crash engines.

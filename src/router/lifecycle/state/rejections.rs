@@ -84,7 +84,7 @@ impl RequestState {
             }
             NotSplit::NoPrefill => "no prefill engine is available",
             NotSplit::NoPath if fleet.engines.has_only_unpaired_prefill(&self.demand) => NO_PARTNER,
-            NotSplit::NoPath | NotSplit::Short => "no decode engine with free capacity is reachable",
+            NotSplit::NoPath | NotSplit::Short | NotSplit::Target => "no decode engine with free capacity is reachable",
         };
         self.reject(RejectReason::NoPair, format!("{problem}, and {obstacle}"))
     }

@@ -44,11 +44,14 @@ impl RequestState {
         let excluded = self.excluded_prefills(fleet);
         let best = fleet.placer().choose_prefill(&self.demand, self.rules.prefill_policy, &excluded);
         if let Some((costs, stall)) = best.as_ref().and_then(|best| self.avoids_gray_unsplit(fleet, best)) {
-            fleet.charge_stall(stall);
+            // A prompt that yields comes here again for each of its turns.
+            if !self.turn.has_yielded {
+                fleet.charge_stall(stall);
+            }
             self.local_costs = Some(costs);
             return self.aggregate(fleet, NotSplit::NoPath);
         }
-        let (choice, why) = match best {
+        let (mut choice, mut why) = match best {
             Some(pick) if self.prefers_aggregated(fleet, pick.verdict, pick.is_held) => {
                 return self.aggregate(fleet, if pick.is_own_fault() { NotSplit::NoPrefill } else { NotSplit::NoPath });
             }
@@ -61,8 +64,13 @@ impl RequestState {
                 Err(why) => return self.wait(fleet, NextAttempt::Split, why),
             },
         };
-        self.pinned = fleet.pin(&self.demand, self.class.urgency, &choice);
-        fleet.reserve(&self.demand, &choice, None);
+        if self.may_stay_local(fleet) && self.is_in_time_only_unsplit(fleet, &choice) {
+            return self.aggregate(fleet, NotSplit::Target);
+        }
+        if let Some(step) = self.take_turn(fleet, &mut choice, &mut why, NextAttempt::Split) {
+            return step;
+        }
+        self.reserve_prompt(fleet, &choice);
         self.excluded.decode.permit = fleet.take_permit(&choice.target, self.limits());
         let prefill = choice.target;
         self.not_split = None;
@@ -193,7 +201,8 @@ impl RequestState {
         match (&self.stage, self.mode()) {
             (Stage::Decoding { decode, .. }, _) => fleet.record_split(decode),
             (Stage::Aggregated { target }, (_, Some(reason)))
-                if reason != NotSplit::Short && self.demand.tokens >= self.rules.local_below_tokens =>
+                if !matches!(reason, NotSplit::Short | NotSplit::Target)
+                    && self.demand.tokens >= self.rules.local_below_tokens =>
             {
                 let failure =
                     self.trail.attempts.iter().rfind(|it| it.prefill.is_some()).and_then(|it| it.failed.as_deref());
@@ -209,6 +218,7 @@ impl RequestState {
             fleet.finish_prompt(prefill);
             fleet.unpin(self.pinned.take(), true);
             self.stage = Stage::Decoding { prefill: prefill.clone(), decode: decode.clone() };
+            self.check_slices_found(fleet, None);
         }
     }
 
@@ -256,7 +266,7 @@ impl RequestState {
             Stage::Prefilling { prefill: target, .. }
             | Stage::Decoding { decode: target, .. }
             | Stage::Aggregated { target } => fleet.record_abandoned(target),
-            Stage::New | Stage::Waiting(_) | Stage::Placing { .. } | Stage::Done => {}
+            Stage::New | Stage::Waiting(_) | Stage::Slicing { .. } | Stage::Placing { .. } | Stage::Done => {}
         }
     }
 
@@ -323,8 +333,10 @@ impl RequestState {
         self.record_split(fleet, (prefill.endpoint, choice.target.endpoint), placement.is_some());
         fleet.reserve(&self.demand, &choice, Some(prefill));
         let target = choice.target;
+        fleet.record_priority(&target, self.engine_priority());
         let is_placed = placement.is_some();
         self.trail.faults.extend(why.faults);
+        self.note_responder(fleet, Some(prefill), &target);
         self.update_attempt(|attempt| {
             attempt.decode = Some(target.engine.name.clone());
             attempt.explain_decode(placement.as_ref().map(|it| it.why.as_str()), why.text);

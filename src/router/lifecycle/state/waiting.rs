@@ -15,7 +15,7 @@ use crate::lifecycle::dispatcher::Dispatcher;
 use crate::lifecycle::outcomes::BACKOFF_MS;
 use crate::lifecycle::step::Step;
 use crate::placement::Pick;
-use crate::queue::{LaneId, WaitReason};
+use crate::queue::{LaneId, Obstacle, Order, WaitReason};
 use crate::report::NotSplit;
 use crate::request::RejectReason;
 
@@ -105,10 +105,12 @@ impl RequestState {
         {
             self.place.deferral = Deferral::Over;
         }
+        self.stop_yielding_at_limit(fleet.now);
         let lane = (!fleet.queue.is_empty() && !self.history.is_optional).then(|| self.lane(fleet, next));
         let claim = self.share_claim(fleet);
         if lane.is_some_and(|lane| fleet.queue.is_behind(lane, self.place.ticket, claim)) {
-            return self.enqueue(fleet, next, self.place.waited_for.unwrap_or(WaitReason::Capacity));
+            let usual = if self.turn.lane.is_some() { WaitReason::Turn } else { WaitReason::Capacity };
+            return self.enqueue(fleet, next, self.place.waited_for.unwrap_or(usual));
         }
         if awaits_restart {
             return self.wait(fleet, next, WaitReason::Engine);
@@ -126,6 +128,12 @@ impl RequestState {
             self.excluded.decode.admission = if has_backlog { Admission::Backlog } else { Admission::Normal };
             self.excluded.prefill.admission = self.excluded.decode.admission;
         }
+        self.release_endpoint_claim(fleet);
+        self.attempt(fleet, next)
+    }
+
+    /// Looks for an endpoint, and returns the first step of an attempt or a wait.
+    pub(super) fn attempt(&mut self, fleet: &mut Dispatcher<'_>, next: NextAttempt) -> Step {
         match next {
             NextAttempt::Undecided => self.classify(fleet),
             NextAttempt::Split => self.split(fleet),
@@ -135,8 +143,14 @@ impl RequestState {
 
     /// Takes the request out of the queue unless `step` is another wait, and returns `step`.
     pub(super) fn settle(&mut self, fleet: &mut Dispatcher<'_>, step: Step) -> Step {
+        self.claim_endpoint(fleet, &step);
         match step {
             Step::Wait(_) => return step,
+            Step::Slice(_) => {
+                self.place.was_admitted = true;
+                self.place.waited_for = None;
+                self.sent_at = fleet.now;
+            }
             Step::Reject(_) if self.trail.attempt_count == 0 => fleet.record_rejection(self.demand.model.as_deref()),
             Step::Reject(_) => {}
             _ => {
@@ -199,28 +213,40 @@ impl RequestState {
             self.excluded.decode.is_retry,
             self.demand.route.only_tokenizes(),
         );
+        let yielding = self.turn.lane.filter(|_| !is_deferred);
         let needs = (next, kind, size, fleet.storing_engine(&self.demand), failed);
         LaneId {
             urgency: Reverse(self.class.urgency),
             needs: fleet.engines.fingerprint(&self.demand, needs),
             is_deferred,
+            yielding: yielding.map(|lane| lane.kind),
+            endpoint: yielding.and_then(|lane| lane.endpoint),
         }
     }
 
     /// Queues a request that has tried to start, and could not.
     pub(super) fn wait(&mut self, fleet: &mut Dispatcher<'_>, next: NextAttempt, reason: WaitReason) -> Step {
         match reason {
-            WaitReason::Capacity => {}
+            WaitReason::Turn | WaitReason::Capacity => {}
             WaitReason::Cache => self.place.deferral = Deferral::Waiting,
             WaitReason::Engine => fleet.request_polls(self.arrived),
         }
         let step = self.enqueue(fleet, next, reason);
-        self.place.ticket.into_iter().for_each(|ticket| fleet.queue_mut().block(ticket));
+        self.block_lane(fleet, Obstacle::Capacity);
         step
     }
 
-    fn enqueue(&mut self, fleet: &mut Dispatcher<'_>, next: NextAttempt, reason: WaitReason) -> Step {
-        let wake_at = if self.place.deferral == Deferral::Waiting { self.next_look(fleet) } else { Mono(u64::MAX) };
+    pub(super) fn block_lane(&self, fleet: &mut Dispatcher<'_>, obstacle: Obstacle) {
+        if let Some(ticket) = self.place.ticket {
+            fleet.queue_mut().block(ticket, obstacle);
+        }
+    }
+
+    pub(super) fn enqueue(&mut self, fleet: &mut Dispatcher<'_>, next: NextAttempt, reason: WaitReason) -> Step {
+        let mut wake_at = if self.place.deferral == Deferral::Waiting { self.next_look(fleet) } else { Mono(u64::MAX) };
+        if self.turn.lane.is_some() {
+            wake_at = wake_at.min(self.yield_limit());
+        }
         let step = self.wait_within_limits(fleet.now, next, wake_at);
         if !matches!(step, Step::Wait(_)) {
             return step;
@@ -238,11 +264,14 @@ impl RequestState {
             self.leave_queue(fleet, false);
             let priority = match self.place.deferral {
                 _ if self.place.was_admitted => None,
+                _ if self.has_yielded_to_limit(fleet.now) => Some(i64::MIN),
                 Deferral::Over => Some(i64::MIN),
                 Deferral::None | Deferral::Waiting => Some(fleet.engines.ascending_priority(&self.demand)),
             };
+            let order = Order { priority, due: self.turn.lane.map(|lane| lane.due) };
             let claim = self.share_claim(fleet);
-            self.place.ticket = Some(fleet.queue_mut().enter(lane, self.number, &self.demand, priority, claim));
+            let role = self.awaited_role(fleet);
+            self.place.ticket = Some(fleet.queue_mut().enter(lane, self.number, &self.demand, order, claim, role));
         }
         step
     }
@@ -262,6 +291,10 @@ impl RequestState {
         }
         let since = *self.place.waiting_since.get_or_insert(now);
         let limit = since.plus_ms(self.wait_ms());
+        if limit <= now && self.wait_ms() < self.rules.wait_ms {
+            let message = format!("x-llm-d-inference-ttl: the request has waited for {} ms", now.ms_since(since));
+            return self.reject(RejectReason::TtlExpired, message);
+        }
         if limit <= now {
             let seconds = now.ms_since(since) / 1_000;
             let reserved = if self.class.leaves > 0.0 {

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::Class;
+use super::{Class, Targets};
 
 #[derive(Serialize, Deserialize)]
 struct Fields {
@@ -26,6 +26,10 @@ struct Terms {
     ttl_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     share: Option<f64>,
+    #[serde(skip_serializing_if = "Targets::is_none")]
+    targets: Targets,
+    #[serde(skip_serializing_if = "Targets::is_none")]
+    client_targets: Targets,
 }
 
 impl Terms {
@@ -35,12 +39,15 @@ impl Terms {
 }
 
 pub(crate) fn serialize<S: Serializer>(class: &Class, serializer: S) -> Result<S::Ok, S::Error> {
-    let Class { urgency, leaves, share, wait_ms, ttl_ms } = *class;
-    Fields { class: Priority { urgency, leaves }, terms: Terms { wait_ms, ttl_ms, share } }.serialize(serializer)
+    let Class { urgency, leaves, share, wait_ms, ttl_ms, targets, client_targets } = *class;
+    Fields { class: Priority { urgency, leaves }, terms: Terms { wait_ms, ttl_ms, share, targets, client_targets } }
+        .serialize(serializer)
 }
 
 pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Class, D::Error> {
-    let Fields { class: Priority { urgency, leaves }, terms: Terms { wait_ms, ttl_ms, share } } =
-        Fields::deserialize(deserializer)?;
-    Ok(Class { urgency, leaves, share, wait_ms, ttl_ms })
+    let Fields {
+        class: Priority { urgency, leaves },
+        terms: Terms { wait_ms, ttl_ms, share, targets, client_targets },
+    } = Fields::deserialize(deserializer)?;
+    Ok(Class { urgency, leaves, share, wait_ms, ttl_ms, targets, client_targets })
 }

@@ -29,7 +29,7 @@ fn a_prefill_engine_with_only_gray_paths_gets_batch_when_the_other_is_busy() {
     lab.runs_tests = false;
     lab.run(3_000);
     assert_eq!(burst(&lab, [BATCH]), ["prefill p1"], "the gray path would only make it slow");
-    assert_eq!(burst(&lab, [Class::FIRST, BATCH, BATCH]), ["prefill p1", "prefill p0", "prefill p1"]);
+    assert_eq!(burst(&lab, [Class::FIRST, BATCH, BATCH]), ["prefill p1", "prefill p0", "wait"]);
 }
 
 #[test]

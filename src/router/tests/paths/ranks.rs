@@ -1,5 +1,6 @@
 //! Fleets under a steady load, with several ranks, racks and handshakes.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use seam_types::model::PathState;
@@ -59,6 +60,41 @@ fn a_slow_link_between_racks_is_one_finding() {
         assert_eq!(cluster.lab.findings(), [format!("KV transfers {expected} are slow")]);
         assert_eq!(cluster.run(30, HEALTHY).last().unwrap(), "");
     }
+}
+
+#[test]
+fn a_slow_fabric_does_not_hide_a_pair_whose_requests_fail() {
+    let mut lab = Lab::warm(Rules::default());
+    lab.runs_tests = false;
+    lab.set(">", SLOW_MS);
+    for (prefill, decode) in lab.pairs().iter().cycle().take(18) {
+        lab.transfer_over((prefill, decode));
+    }
+    for _ in 0..3 {
+        // The decode engine serves its other partner well, so only the pair is at fault.
+        for _ in 0..8 {
+            lab.transfer_over(("p1", "d0"));
+        }
+        let request = lab.begin_over(("p0", "d0"), BATCH, true);
+        lab.gateway.next(request, failed(Cause::ServerError));
+        lab.proceed(request);
+        lab.gateway.send(Input::FirstByte(request));
+        lab.gateway.send(Input::End(request));
+    }
+    let all = lab.gateway.fleet().diagnoses(&name("g"), &[], |_| None, PathFinding::diagnosis);
+    let lines = Vec::from_iter(all.iter().map(|it| it.line.as_str()));
+    assert_eq!(lines, ["split requests from p0 to d0 fail", "KV transfers between many engines are slow"]);
+}
+
+#[test]
+fn many_slow_pairs_do_not_hide_one_that_fails() {
+    let mut cluster = Cluster::warm(&["p0", "p1", "p2", "d0", "d1", "d2", "d3"], 1);
+    cluster.run(120, |from, to, _| match (from, to) {
+        ("p2", "d2") => None,
+        pair => slow_if(pair == ("p0", "d0") || pair == ("p1", "d1")),
+    });
+    let findings = cluster.lab.gateway.fleet().path_findings();
+    assert_eq!(BTreeSet::from_iter(findings.iter().map(|it| it.is_lost)), [false, true].into(), "{findings:?}");
 }
 
 #[test]

@@ -1,0 +1,48 @@
+//! The classes' attainment and the models' capacity, as `status` and `top` show them.
+
+use seam_findings::Overview;
+use seam_findings::attainment::{Goal, Tally};
+
+use crate::paint::one_line;
+use crate::table::{or_dash, unwrapped};
+
+/// The maximum number of capacity lines. `--json` has all of them.
+const MAX_MODELS: usize = 10;
+
+/// A table of the classes that have targets and traffic, and a line for each model that has traffic.
+pub(crate) fn text(mesh: &Overview) -> String {
+    let mut rows = Vec::new();
+    for class in &mesh.attainment {
+        if let Some(goal) = class.goal {
+            let cause = or_dash(class.hour.commonest_cause().map(|(cause, _)| cause.words()));
+            rows.push([class.class.to_string(), targets(goal), met(&class.minute), met(&class.hour), cause]);
+        }
+    }
+    let mut text = String::new();
+    if !rows.is_empty() {
+        text = unwrapped(["class", "targets", "met, last minute", "met, last hour", "commonest miss"], rows) + "\n";
+    }
+    for model in mesh.capacity.iter().take(MAX_MODELS) {
+        text += &format!("Capacity of {}\n", one_line(&model.line));
+    }
+    if !mesh.capacity.is_empty() {
+        text.push('\n');
+    }
+    text
+}
+
+fn targets(goal: Goal) -> String {
+    let ttft = goal.ttft_ms.map(|ms| format!("{ms} ms"));
+    let tpot = goal.tpot_ms.map(|ms| format!("{ms} ms/token"));
+    format!("{} in {}", percent(goal.share), Vec::from_iter(ttft.into_iter().chain(tpot)).join(", "))
+}
+
+/// A target share, such as `99.9 %`.
+pub(crate) fn percent(share: f64) -> String {
+    format!("{} %", (share * 1e6).round() / 1e4)
+}
+
+/// The share of requests that have met their targets, and their number.
+pub(crate) fn met(tally: &Tally) -> String {
+    or_dash(tally.percent().map(|percent| format!("{percent} of {}", tally.requests)))
+}

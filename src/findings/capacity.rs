@@ -1,0 +1,99 @@
+//! One line for each model: how busy its engines are, how much more strict traffic fits, and what to add.
+
+use std::collections::BTreeMap;
+
+use seam_router::{EngineRole, ModelUse, RoleUse};
+use serde::{Deserialize, Serialize};
+
+/// An estimate beyond this factor says only that the fleet is nearly idle.
+const MAX_GROWTH: f64 = 10.0;
+
+/// The capacity of one base model.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Capacity {
+    pub model: String,
+    pub roles: Vec<RoleUse>,
+    /// The figures as text.
+    pub line: String,
+}
+
+impl Capacity {
+    /// Each gateway reports the use of the whole fleet. Of several reports, this keeps the most cautious one.
+    pub(crate) fn merge(all: impl IntoIterator<Item = ModelUse>) -> Vec<Self> {
+        let mut models = BTreeMap::<String, Vec<RoleUse>>::new();
+        for ModelUse { model, roles } in all {
+            if models.get(&model).is_none_or(|known| growth(&roles) < growth(known)) {
+                models.insert(model, roles);
+            }
+        }
+        models.into_iter().map(|(model, roles)| Self { line: line(&model, &roles), model, roles }).collect()
+    }
+}
+
+fn growth(roles: &[RoleUse]) -> f64 {
+    roles.iter().filter_map(|it| it.growth).fold(f64::INFINITY, f64::min)
+}
+
+fn line(model: &str, roles: &[RoleUse]) -> String {
+    let uses = Vec::from_iter(
+        roles
+            .iter()
+            .map(|it| format!("{} {:.0} % busy ({:.0} % strict)", name(it.role), 100.0 * it.busy, 100.0 * it.strict)),
+    );
+    format!("{model}: {}. {}", uses.join(", "), outlook(roles))
+}
+
+fn outlook(roles: &[RoleUse]) -> String {
+    let factor = growth(roles);
+    let limiting = roles.iter().find(|it| it.growth == Some(factor));
+    let Some(short) = limiting.or(roles.iter().max_by(|one, other| one.busy.total_cmp(&other.busy))) else {
+        return String::new();
+    };
+    let add = format!("add {} engines", name(short.role));
+    if limiting.is_none() {
+        format!("For more throughput, {add}.")
+    } else if factor > MAX_GROWTH {
+        format!("Over {MAX_GROWTH} times the strict traffic would fit.")
+    } else if factor >= 1.0 {
+        format!("About {factor:.1} times the strict traffic would fit; beyond that, {add}.")
+    } else {
+        // The factor is based on what was served, so it understates an overload.
+        format!("The strict traffic is more than fits; {add}, or use faster ones.")
+    }
+}
+
+fn name(role: EngineRole) -> &'static str {
+    if role == EngineRole::Both { "aggregated" } else { role.as_str() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn model(prefill: Option<f64>, decode: Option<f64>) -> ModelUse {
+        let roles = vec![
+            RoleUse { role: EngineRole::Prefill, busy: 0.89, strict: 0.3, growth: prefill },
+            RoleUse { role: EngineRole::Decode, busy: 0.35, strict: 0.25, growth: decode },
+        ];
+        ModelUse { model: "m".to_owned(), roles }
+    }
+
+    #[test]
+    fn the_line_names_the_role_that_strict_traffic_would_exhaust_first() {
+        let busy = "m: prefill 89 % busy (30 % strict), decode 35 % busy (25 % strict). ";
+        for (prefill, decode, outlook) in [
+            (Some(2.31), Some(3.0), "About 2.3 times the strict traffic would fit; beyond that, add prefill engines."),
+            (Some(2.31), Some(0.8), "The strict traffic is more than fits; add decode engines, or use faster ones."),
+            (Some(31.0), None, "Over 10 times the strict traffic would fit."),
+            (None, None, "For more throughput, add prefill engines."),
+        ] {
+            assert_eq!(Capacity::merge([model(prefill, decode)])[0].line, format!("{busy}{outlook}"));
+        }
+    }
+
+    #[test]
+    fn several_gateways_give_one_line() {
+        let all = Capacity::merge([model(None, None), model(Some(2.0), None), model(Some(2.2), None)]);
+        assert_eq!(Vec::from_iter(all.iter().map(|it| it.roles[0].growth)), [Some(2.0)]);
+    }
+}

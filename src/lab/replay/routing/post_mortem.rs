@@ -1,0 +1,316 @@
+//! What happened to a fleet, according to its gateways' routing logs: outages of engines, missed targets, and the events
+//! of the console's history. It needs no replay, so any build gives the same report.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use seam_engines::State;
+use seam_findings::attainment::Tally;
+use seam_router::Input;
+use seam_types::model::{NodeName, WorkloadName};
+use serde::Serialize;
+
+use super::{FileReport, RoutingEntry, RoutingLogs};
+
+/// Misses are judged in intervals of this many milliseconds.
+const INTERVAL_MS: u64 = 10_000;
+/// Misses that are less than this many milliseconds apart belong to one incident.
+const SAME_MISSES_MS: u64 = 60_000;
+/// Gateways that see the same thing do so within this many milliseconds of each other.
+const SAME_SIGHT_MS: u64 = 5_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum IncidentKind {
+    /// An engine was dead, stuck or asleep, or its agent was gone.
+    Outage,
+    /// A class missed its targets.
+    Misses,
+    /// Something else happened at one moment, such as an order or the start of a gray path.
+    Event,
+}
+
+/// One line of the report. Times are milliseconds since the Unix epoch.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Incident {
+    pub kind: IncidentKind,
+    /// The engine or the class; empty for an event.
+    pub subject: String,
+    pub from_ms: u64,
+    pub to_ms: u64,
+    /// The outage had not ended when the logs did.
+    pub is_ongoing: bool,
+    pub text: String,
+}
+
+/// The requests of one class in the whole range.
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+pub struct ClassTotal {
+    pub requests: u64,
+    pub failed: u64,
+    /// `None` if the class had no target.
+    pub target_share: Option<f64>,
+    pub judged: Tally,
+    #[serde(skip)]
+    intervals: BTreeMap<u64, Tally>,
+}
+
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct PostMortem {
+    /// The first and the last time that the logs cover within the range; `None` if they cover none of it.
+    pub covered_ms: Option<(u64, u64)>,
+    /// In the order in which they began.
+    pub incidents: Vec<Incident>,
+    pub classes: BTreeMap<WorkloadName, ClassTotal>,
+    /// How far each file could be read.
+    #[serde(skip)]
+    pub files: Vec<FileReport>,
+}
+
+/// The state of the engines at one gateway, while its log is read.
+#[derive(Default)]
+struct Outages {
+    /// What is wrong with each engine that is out, and since when.
+    ongoing: BTreeMap<NodeName, (&'static str, u64)>,
+    /// The host of each engine that an agent reports.
+    hosts: BTreeMap<NodeName, NodeName>,
+    last_ms: u64,
+    all: Vec<Incident>,
+}
+
+impl Outages {
+    fn follow(&mut self, input: Input) {
+        match input {
+            Input::Status(update) => {
+                self.set_state(&update.name, update.status.state);
+                if let Some(host) = update.agent {
+                    self.hosts.insert(update.name, host);
+                }
+            }
+            Input::EngineRemoved(engine) => self.end(&engine, false),
+            Input::AgentGone(host) => {
+                for engine in self.take_engines_of(&host) {
+                    self.ongoing.entry(engine).or_insert(("without a live agent", self.last_ms));
+                }
+            }
+            Input::AgentLeft(host) => {
+                for engine in self.take_engines_of(&host) {
+                    self.end(&engine, false);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn take_engines_of(&mut self, host: &NodeName) -> Vec<NodeName> {
+        let engines = self.hosts.iter().filter(|(_, own)| *own == host).map(|(engine, _)| engine.clone()).collect();
+        self.hosts.retain(|_, own| own != host);
+        engines
+    }
+
+    fn set_state(&mut self, engine: &NodeName, state: State) {
+        if self.ongoing.get(engine).is_some_and(|(known, _)| *known != state.as_str()) {
+            self.end(engine, false);
+        }
+        if state.is_down() {
+            self.ongoing.entry(engine.clone()).or_insert((state.as_str(), self.last_ms));
+        }
+    }
+
+    fn end(&mut self, engine: &NodeName, is_ongoing: bool) {
+        if let Some((trouble, from_ms)) = self.ongoing.remove(engine) {
+            self.all.push(Incident {
+                kind: IncidentKind::Outage,
+                subject: engine.to_string(),
+                from_ms,
+                to_ms: self.last_ms,
+                is_ongoing,
+                text: format!("the engine {engine} was {trouble}"),
+            });
+        }
+    }
+
+    fn end_log(&mut self) {
+        self.hosts.clear();
+        while let Some(engine) = self.ongoing.keys().next().cloned() {
+            self.end(&engine, true);
+        }
+    }
+}
+
+impl PostMortem {
+    /// Reads the logs, and keeps what overlaps `range`. A request counts at the time of its arrival.
+    #[must_use]
+    pub fn of(logs: &RoutingLogs, range: &RangeInclusive<u64>) -> Self {
+        let mut report = Self::default();
+        let mut outages = Outages::default();
+        let mut incidents = Vec::new();
+        let files = logs.read(|file, entry| match entry {
+            RoutingEntry::Snapshot { .. } if !file.follows_previous => {
+                outages.end_log();
+                if file.header.segment == 0 {
+                    incidents
+                        .push(event(file.header.opened.wall_ms, format!("the gateway {} started", file.header.node)));
+                }
+            }
+            RoutingEntry::Snapshot { .. } | RoutingEntry::Response { .. } => {}
+            RoutingEntry::Step { now, input, .. } => {
+                outages.last_ms = now.wall_ms;
+                if range.contains(&now.wall_ms) {
+                    let (first, last) = report.covered_ms.unwrap_or((now.wall_ms, now.wall_ms));
+                    report.covered_ms = Some((first.min(now.wall_ms), last.max(now.wall_ms)));
+                }
+                outages.follow(input);
+            }
+            RoutingEntry::Event { ts, text } => incidents.push(event(ts, text)),
+            RoutingEntry::Request { record, target_share } if range.contains(&record.ts) => {
+                let class = report.classes.entry(record.workload).or_default();
+                class.requests += 1;
+                class.failed += u64::from(record.is_failed);
+                class.target_share = target_share.or(class.target_share);
+                if let Some(judgement) = record.judgement {
+                    class.judged.count(judgement);
+                    class.intervals.entry(record.ts - record.ts % INTERVAL_MS).or_default().count(judgement);
+                }
+            }
+            RoutingEntry::Request { .. } => {}
+        });
+        outages.end_log();
+        incidents.append(&mut outages.all);
+        for (name, class) in &report.classes {
+            // An interval may begin before the logs do, or end after them.
+            let (first_ms, last_ms) = report.covered_ms.unwrap_or((0, u64::MAX));
+            for mut misses in class.incidents(name) {
+                misses.from_ms = misses.from_ms.clamp(first_ms, last_ms);
+                misses.to_ms = misses.to_ms.clamp(first_ms, last_ms);
+                incidents.push(misses);
+            }
+        }
+        incidents.retain(|it| it.from_ms <= *range.end() && it.to_ms >= *range.start());
+        Self { incidents: merged(incidents), files, ..report }
+    }
+}
+
+impl ClassTotal {
+    /// The periods in which the class clearly missed its targets.
+    fn incidents(&self, class: &WorkloadName) -> Vec<Incident> {
+        let mut periods = Vec::<(u64, u64)>::new();
+        for (start, _) in self.intervals.iter().filter(|(_, tally)| tally.is_below(self.target_share)) {
+            match periods.last_mut() {
+                Some((_, end)) if *start < *end + SAME_MISSES_MS => *end = start + INTERVAL_MS,
+                _ => periods.push((*start, start + INTERVAL_MS)),
+            }
+        }
+        let mut incidents = Vec::new();
+        for (from_ms, to_ms) in periods {
+            let mut sum = Tally::default();
+            for (_, tally) in self.intervals.range(from_ms..to_ms) {
+                sum.add(tally);
+            }
+            if sum.is_clearly_below(self.target_share)
+                && let Some(found) = sum.diagnosis(class, self.target_share.is_some(), "")
+            {
+                let text = found.to_string();
+                let subject = class.to_string();
+                incidents.push(Incident {
+                    kind: IncidentKind::Misses,
+                    subject,
+                    from_ms,
+                    to_ms,
+                    is_ongoing: false,
+                    text,
+                });
+            }
+        }
+        incidents
+    }
+}
+
+fn event(ts: u64, text: String) -> Incident {
+    Incident { kind: IncidentKind::Event, subject: String::new(), from_ms: ts, to_ms: ts, is_ongoing: false, text }
+}
+
+/// Sorts the incidents by time, and makes one of those that several gateways have seen.
+fn merged(mut incidents: Vec<Incident>) -> Vec<Incident> {
+    incidents.sort_by_key(|it| it.from_ms);
+    let mut all = Vec::<Incident>::new();
+    let mut newest = BTreeMap::<String, usize>::new();
+    for incident in incidents {
+        match newest.get(&incident.text).and_then(|index| all.get_mut(*index)) {
+            Some(known) if incident.from_ms <= known.to_ms + SAME_SIGHT_MS => {
+                if incident.kind == IncidentKind::Outage && incident.to_ms > known.to_ms {
+                    known.to_ms = incident.to_ms;
+                    known.is_ongoing = incident.is_ongoing;
+                }
+            }
+            _ => {
+                newest.insert(incident.text.clone(), all.len());
+                all.push(incident);
+            }
+        }
+    }
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use seam_router::{Judgement, MissCause};
+
+    use super::*;
+
+    #[test]
+    fn what_two_gateways_have_seen_is_reported_once() {
+        let mut outages = Outages::default();
+        let engine = "d1".parse().unwrap();
+        for (ms, state) in [(0, State::Up), (10_000, State::Dead), (11_000, State::Dead), (30_000, State::Up)] {
+            outages.last_ms = ms;
+            outages.set_state(&engine, state);
+        }
+        outages.last_ms = 10_400;
+        outages.set_state(&engine, State::Dead);
+        outages.last_ms = 20_000;
+        outages.end_log();
+        let drains = [12_000, 12_300, 90_000].map(|ts| event(ts, "drain d1".to_owned()));
+        let all = merged(outages.all.into_iter().chain(drains).collect());
+        let lines = Vec::from_iter(all.iter().map(|it| (it.from_ms, it.to_ms, it.is_ongoing, it.text.as_str())));
+        let expected = [
+            (10_000, 30_000, false, "the engine d1 was dead"),
+            (12_000, 12_000, false, "drain d1"),
+            (90_000, 90_000, false, "drain d1"),
+        ];
+        assert_eq!(lines, expected);
+    }
+
+    #[test]
+    fn a_host_that_dies_with_its_agent_is_an_outage_and_one_that_leaves_is_none() {
+        let [d0, d1] = ["d0", "d1"].map(|name| name.parse::<NodeName>().unwrap());
+        let hosts = [(d0.clone(), d0.clone()), (d1.clone(), d1.clone())].into();
+        let mut outages = Outages { hosts, ..Outages::default() };
+        for input in [Input::AgentLeft(d0.clone()), Input::AgentGone(d0), Input::AgentGone(d1)] {
+            outages.follow(input);
+        }
+        outages.end_log();
+        assert_eq!(Vec::from_iter(outages.all.iter().map(|it| &it.text)), ["the engine d1 was without a live agent"]);
+    }
+
+    #[test]
+    fn a_run_of_misses_is_one_incident_and_a_stray_miss_is_none() {
+        let mut class = ClassTotal { target_share: Some(0.99), ..ClassTotal::default() };
+        for interval in 0..60 {
+            let misses = match interval {
+                5 => 1,
+                30 | 31 | 33 => 10,
+                _ => 0,
+            };
+            for request in 0..50 {
+                let cause = if request < misses { Some(MissCause::DecodeWait) } else { None };
+                let tally = class.intervals.entry(interval * INTERVAL_MS).or_default();
+                tally.count(Judgement { cause, ..Judgement::default() });
+            }
+        }
+        let [incident] = &class.incidents(&"chat".parse().unwrap())[..] else { panic!() };
+        assert_eq!((incident.from_ms, incident.to_ms), (300_000, 340_000));
+        let start = "chat missed its targets in 30 of 200 requests (the cause was a wait for decode in 30): add ";
+        assert!(incident.text.starts_with(start), "{}", incident.text);
+    }
+}
