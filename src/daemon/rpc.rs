@@ -2,6 +2,7 @@
 //! defaults, and an unknown RPC gets no response.
 
 pub(crate) mod client;
+pub(crate) mod gateway_call;
 pub(crate) mod gray_pair;
 pub(crate) mod kv_ports;
 
@@ -20,6 +21,7 @@ use seam_types::model::{
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
+use self::gateway_call::GatewayCall;
 use self::gray_pair::GrayPair;
 use self::kv_ports::{ConnectRequest, PortsRequest};
 use crate::store::DecisionFilter;
@@ -95,6 +97,8 @@ pub(crate) enum Rpc {
     Traffic(TrafficQuery),
     /// This gateway's pairs of engines, or the ranks of one pair: [`Pairs`](seam_findings::pairs::Pairs).
     Pairs { ranks_of: Option<(NodeName, NodeName)> },
+    /// A call of this gateway's API: its JSON response, or the text of its error.
+    Gateway { call: GatewayCall },
 }
 
 impl Rpc {
@@ -116,6 +120,7 @@ impl Rpc {
             | Self::Report
             | Self::Paths { .. }
             | Self::Pairs { .. }
+            | Self::Gateway { .. }
             | Self::Decisions(_)
             | Self::Order { .. }
             | Self::Orders

@@ -7,6 +7,7 @@ mod drain;
 pub mod engines;
 pub mod evacuation;
 mod forward;
+mod gateway_calls;
 mod holders;
 mod limits;
 mod mesh;

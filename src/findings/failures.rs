@@ -1,7 +1,5 @@
-//! The requests that failed at a gateway in the last minute, and the gateway's findings that an engine produces wrong
-//! output. Such a finding may explain the failures.
+//! The requests that failed at a gateway in the last minute.
 
-use seam_router::{Finding, NotExcluded, Part};
 use seam_types::diagnosis::names;
 use seam_types::diagnosis::{Diagnosis, Topic};
 use seam_types::model::NodeName;
@@ -27,34 +25,6 @@ pub struct LastFailure {
     pub error: String,
     /// The request's id; `None` if the request was rejected before it had a record.
     pub request_id: Option<String>,
-}
-
-/// A finding of a gateway's output check.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct WrongOutput {
-    /// A summary of the problem. Gateways that have found the same problem send the same headline.
-    pub headline: String,
-    /// The headline together with the evidence and the next step.
-    pub text: String,
-    /// The engine that is excluded from routing because of this finding, if any.
-    pub excluded: Option<NodeName>,
-    pub is_drained: bool,
-}
-
-impl From<&Finding> for WrongOutput {
-    fn from(finding: &Finding) -> Self {
-        let is_whole_engine = finding.part == Part::Engine && finding.ranks.is_empty();
-        // Do not suggest listing requests if the gateway only observes, because such a gateway may have no clients.
-        let is_observing = finding.not_excluded == Some(NotExcluded::Observing);
-        let next = if is_observing { "take it out of service" } else { "run seamctl check --requests" };
-        Self {
-            headline: finding.headline(),
-            text: format!("{finding}; {next}"),
-            excluded: (is_whole_engine && finding.not_excluded.is_none()).then(|| finding.engine.clone()),
-            is_drained: finding.not_excluded == Some(NotExcluded::Drained),
-        }
-    }
 }
 
 impl Failures {

@@ -1,6 +1,8 @@
 //! Turns host reports into findings: one for each problem, the most harmful first, with advice that fits the set-up.
 
 pub(crate) mod listed;
+mod locate;
+mod merge;
 mod network;
 mod shared;
 
@@ -52,11 +54,12 @@ pub struct Finding {
     pub diagnosis: Diagnosis,
 }
 
-/// The sort key for findings of the same level. A fault of a single pair does less harm than an engine that is down, so
-/// it sorts later.
+/// The sort key for findings of the same level. Late transfers, and the fault of a single pair, do less harm than an
+/// engine that is down, so they sort later.
 fn harm_rank(diagnosis: &Diagnosis) -> (Topic, Option<Topic>) {
+    let is_minor = diagnosis.parts.len() == 2 || !diagnosis.loses_transfers();
     match diagnosis.topic {
-        topic @ (Topic::KvNetwork | Topic::Paths) if diagnosis.parts.len() == 2 => (Topic::Host, Some(topic)),
+        topic @ (Topic::KvNetwork | Topic::Paths) if is_minor => (Topic::Host, Some(topic)),
         topic => (topic, None),
     }
 }
@@ -65,6 +68,8 @@ fn harm_rank(diagnosis: &Diagnosis) -> (Topic, Option<Topic>) {
 pub(super) struct Findings<'a> {
     mesh: &'a Overview,
     evidence: &'a Evidence,
+    /// The faults as each source has reported them, until they are merged.
+    faults: Vec<Diagnosis>,
     all: Vec<Finding>,
 }
 
@@ -74,13 +79,13 @@ impl<'a> Findings<'a> {
         reports: &BTreeMap<&NodeName, &Report>,
         evidence: &'a Evidence,
     ) -> Vec<Finding> {
-        let mut found = Self { mesh, evidence, all: Vec::new() };
+        let mut found = Self { mesh, evidence, faults: Vec::new(), all: Vec::new() };
         let failures = Failures::diagnose(&evidence.failures);
         let are_clients_failing = failures.as_ref().is_some_and(|it| it.is_critical);
         found.admission(reports, mesh.traffic.requests > 0 && !are_clients_failing);
         found.paths(reports);
         mesh.hosts.iter().for_each(|host| found.host(host));
-        found.diagnoses();
+        found.merge_faults();
         found.agents(reports);
         found.unmeasured();
         for missed in mesh.attainment.iter().filter_map(Attainment::diagnosis) {
@@ -110,15 +115,18 @@ impl<'a> Findings<'a> {
         nodes.into_iter().filter(|node| self.is_drained(node)).cloned().collect()
     }
 
+    /// Records which of the blamed hosts are drained. Wrong output is left as it is, because only the gateway knows
+    /// whether that output still reaches clients.
+    fn mark_drained(&self, diagnosis: &mut Diagnosis) {
+        if diagnosis.topic != Topic::Output {
+            diagnosis.drained.extend(self.drained_among(&diagnosis.parts));
+        }
+    }
+
     /// Adds a finding for the diagnosis. It is a warning, unless the diagnosis is critical, is only informational, or
     /// concerns a drained host. If a drain would help, the advice also says how to move traffic off the host in this
     /// deployment.
     fn warn(&mut self, mut diagnosis: Diagnosis) {
-        // Record which of the blamed hosts are drained, because a finding about a drained host is only a notice. Skip
-        // this for a finding of wrong output, because only the gateway knows whether that output still reaches clients.
-        if diagnosis.topic != Topic::Output {
-            diagnosis.drained.extend(self.drained_among(&diagnosis.parts));
-        }
         if !diagnosis.drained.is_empty() {
             let separator = if diagnosis.advice.is_empty() { "" } else { "; " };
             let advice = format!("{}{separator}already drained: {}", diagnosis.advice, names(&diagnosis.drained));
@@ -129,8 +137,10 @@ impl<'a> Findings<'a> {
             Topic::Unmeasured | Topic::Hint => Level::Notice,
             _ => Level::Warning,
         };
-        let mut next = None;
-        if diagnosis.wants_drain
+        let mut next = self.take_out(&diagnosis);
+        if next.is_some() {
+            diagnosis.advice += "; taking it out also moves the tolerant classes off it";
+        } else if diagnosis.wants_drain
             && let [node] = &diagnosis.parts[..]
         {
             let advice = &diagnosis.advice;
@@ -242,37 +252,21 @@ impl<'a> Findings<'a> {
         }
     }
 
-    /// Adds the members' own diagnoses, except those that repeat another member's diagnosis or a host's condition.
-    fn diagnoses(&mut self) {
-        let evidence = self.evidence;
-        let mut seen = BTreeSet::new();
-        let known = self.all.len();
-        // Several members may send the same summary line with different severities. For example, a gray path is only a
-        // hint for a gateway whose classes all tolerate it. Only the first diagnosis with each line is kept, so sort
-        // the most severe ones first.
-        let mut diagnoses = Vec::from_iter(&evidence.diagnoses);
-        diagnoses.sort_by_key(|it| (!it.is_critical, it.topic == Topic::Hint));
-        for diagnosis in diagnoses.into_iter().filter(|it| seen.insert(&it.line)) {
+    /// Adds one finding for each fault that the members' diagnoses, the paths and the hosts' conditions show.
+    fn merge_faults(&mut self) {
+        let mut faults = std::mem::take(&mut self.faults);
+        for diagnosis in &self.evidence.diagnoses {
             // Probes of a host that is gone say nothing about the network.
-            if diagnosis.topic == Topic::KvNetwork && !diagnosis.parts.iter().all(|part| self.is_reachable(part)) {
-                continue;
+            if diagnosis.topic != Topic::KvNetwork || diagnosis.parts.iter().all(|part| self.is_reachable(part)) {
+                faults.push(diagnosis.clone());
             }
-            let is_same = |it: &Diagnosis| {
-                it.topic == diagnosis.topic
-                    && !it.parts.is_empty()
-                    && it.parts.iter().all(|part| diagnosis.parts.contains(part))
-            };
-            match self.all.iter_mut().take(known).find(|it| is_same(&it.diagnosis)) {
-                Some(Finding { diagnosis: same, text, .. })
-                    if same.topic == Topic::Paths && same.parts == diagnosis.parts =>
-                {
-                    let separator = if same.evidence.is_empty() { "" } else { "; " };
-                    same.evidence = format!("{}: {}{separator}{}", diagnosis.line, diagnosis.evidence, same.evidence);
-                    *text = same.to_string();
-                }
-                Some(_) => {}
-                None => self.warn(diagnosis.clone()),
-            }
+        }
+        for fault in &mut faults {
+            self.mark_drained(fault);
+        }
+        locate::locate(&mut faults, &Vec::from_iter(self.mesh.rows.iter().map(|row| row.cells.as_slice())));
+        for fault in merge::merge(faults, MAX_FINDINGS) {
+            self.warn(fault);
         }
     }
 
@@ -286,7 +280,7 @@ impl<'a> Findings<'a> {
             Condition::Ready | Condition::Full => {}
             Condition::EngineSlow => {
                 let found = of_engine.with_advice(Diagnosis::CHECK_GPU).with_alert("SeamEngineSlow");
-                self.warn(Diagnosis { topic: Topic::Speed, wants_drain: true, ..found });
+                self.faults.push(Diagnosis { topic: Topic::Speed, wants_drain: true, ..found });
             }
             Condition::EngineDown => {
                 let Some(engine) = &host.engine else { return };
@@ -298,24 +292,25 @@ impl<'a> Findings<'a> {
                     }
                     _ => "check the engine's log, and restart it",
                 };
-                self.warn(of_engine.with_evidence(&engine.detail).with_advice(advice).with_alert("SeamEngineDown"));
+                self.faults
+                    .push(of_engine.with_evidence(&engine.detail).with_advice(advice).with_alert("SeamEngineDown"));
             }
             Condition::EngineSilent => {
-                self.warn(of_engine.with_advice("check that it is running").with_alert("SeamEngineSilent"))
+                self.faults.push(of_engine.with_advice("check that it is running").with_alert("SeamEngineSilent"))
             }
             Condition::Unanswered => {
                 let found = about(Topic::Agent, format!("{node} {words}"));
-                self.warn(found.with_advice("check whether its agent is stalled").with_alert("SeamAgentDown"));
+                self.faults.push(found.with_advice("check whether its agent is stalled").with_alert("SeamAgentDown"));
             }
             Condition::Down if self.evidence.coverage.iter().any(|it| it.serving_without_agent.contains(node)) => {
                 let found = about(Topic::Agent, format!("the agent of {node} is {words}"))
                     .with_evidence("its engine still gets requests");
-                self.warn(found.with_advice("restart seam-agent there").with_alert("SeamMembersLost"));
+                self.faults.push(found.with_advice("restart seam-agent there").with_alert("SeamMembersLost"));
             }
-            Condition::Down if self.is_drained(node) => self.warn(of_host),
+            Condition::Down if self.is_drained(node) => self.faults.push(of_host),
             Condition::Down => {
                 let found = of_host.with_advice("check the host's power, its network and its agent");
-                self.warn(found.with_alert("SeamMembersLost"));
+                self.faults.push(found.with_alert("SeamMembersLost"));
             }
             Condition::Recovering => {
                 let found = of_host.with_advice("wait until its engine reports or its earlier leases expire");
@@ -325,7 +320,7 @@ impl<'a> Findings<'a> {
                 self.add(Level::Notice, of_host, None);
                 if let Some(engine) = host.engine.as_ref().filter(|engine| engine.state != "up") {
                     let found = about(Topic::Host, format!("{node}: engine {}", engine.state));
-                    self.warn(found.with_evidence(&engine.detail));
+                    self.faults.push(found.with_evidence(&engine.detail));
                 }
             }
         }
@@ -354,14 +349,11 @@ impl<'a> Findings<'a> {
             let found = Diagnosis::new(Topic::Agent, line).with_advice("see seam_queue_dropped_total");
             self.warn_of(&dropping, found.with_alert("SeamQueueDropped"));
         }
-        let Evidence { wrong, diagnoses, repeated, .. } = self.evidence;
-        let known = BTreeSet::from_iter(
-            wrong.iter().map(|it| it.text.clone()).chain(diagnoses.iter().chain(repeated).map(ToString::to_string)),
-        );
         let mut notes: BTreeMap<&str, Vec<&NodeName>> = BTreeMap::new();
         for (node, report) in reports {
-            let others = report.notes.iter().filter(|note| !known.contains(*note));
-            others.for_each(|note| notes.entry(note).or_default().push(node));
+            for note in &report.setup_notes {
+                notes.entry(note).or_default().push(node);
+            }
         }
         for (note, nodes) in notes.into_iter().take(MAX_FINDINGS) {
             self.warn_of(&nodes, Diagnosis::new(Topic::Other, format!("{}: {note}", names(&nodes))));

@@ -227,7 +227,7 @@ impl Overview {
         // Mark the engines that are excluded for wrong output only after the findings are built. Otherwise the findings
         // would also report these engines as down.
         for host in mesh.hosts.iter_mut().filter(|host| host.takes_work()) {
-            if evidence.wrong.iter().any(|it| it.excluded.as_ref() == Some(&host.node)) {
+            if evidence.excluded_engines.contains(&host.node) {
                 host.condition = Condition::EngineDown;
                 host.words = "wrong output".to_owned();
             }

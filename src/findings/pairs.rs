@@ -1,6 +1,6 @@
 //! The KV paths between engines as gateways have timed them, and what their faults mean for each class.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use seam_cores::policy::limits::Limits;
 use seam_engines::connector::Connector;
@@ -92,7 +92,7 @@ pub struct PairFault {
     /// The measurements of the faulty part. Their latency is the delay that this part adds to a transfer. Their state
     /// is a degraded one if the part is gray.
     pub health: PathHealth,
-    /// The start of its first late transfer, in milliseconds since the Unix epoch.
+    /// The start of its first late transfer, in milliseconds since the Unix epoch; `None` if only probes have found it.
     pub since_ms: Option<u64>,
     /// What was measured, as text.
     pub evidence: String,
@@ -166,9 +166,10 @@ impl EnginePair {
     }
 
     /// Whether a list of paths can omit this pair of engines, and show only the path between their agents. This is the
-    /// case if both engines have agents and the pair is not degraded.
+    /// case if both engines have agents, unless the pair's own transfers have shown it to be degraded.
     pub fn is_covered_by_agents(&self) -> bool {
-        self.hosts.is_some() && self.health().is_none_or(|health| !health.state.is_degraded())
+        let is_gray = self.fault.as_ref().is_some_and(|it| it.health.state.is_degraded() && it.since_ms.is_some());
+        self.hosts.is_some() && !is_gray
     }
 
     /// The pair's entry in a list of paths. A pair that is not measured is left out, because every entry has to have a
@@ -199,6 +200,8 @@ impl EnginePair {
 /// wall-clock time.
 pub struct PathReporter {
     pub classes: Vec<(WorkloadName, Limits)>,
+    /// The classes that have had requests recently.
+    pub in_use: BTreeSet<WorkloadName>,
     pub now: Now,
 }
 
@@ -231,7 +234,7 @@ impl PathReporter {
 
     /// Turns a finding into a diagnosis, and adds its start time and the classes that avoid its paths.
     pub fn diagnose(&self, fleet: &Fleet, rules: &Rules, finding: &PathFinding) -> Diagnosis {
-        let effect = fleet.effect_on_classes(finding, rules, &self.classes);
+        let effect = fleet.effect_on_classes(finding, rules, &self.classes, &self.in_use);
         let mut found = finding.diagnosis();
         found.line += &self.since(finding.since);
         found.evidence = format!("{}; {effect}", found.evidence);
@@ -262,7 +265,7 @@ mod tests {
     fn the_start_of_a_fault_is_shown_on_the_wall_clock() {
         let start = Mono::default().plus_ms(5_000);
         let now = Now { mono: start.plus_ms(600_000), wall_ms: 3_600_000 };
-        assert_eq!(PathReporter { classes: Vec::new(), now }.since(start), " since 00:50");
+        assert_eq!(PathReporter { classes: Vec::new(), in_use: BTreeSet::new(), now }.since(start), " since 00:50");
     }
 
     #[test]

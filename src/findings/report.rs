@@ -11,7 +11,7 @@ use seam_types::model::{DecisionId, NodeName, Outcome, PathState, RailName, Reas
 use serde::{Deserialize, Serialize};
 
 use super::attainment::Attainment;
-use super::failures::{Failures, WrongOutput};
+use super::failures::Failures;
 use super::{Cell, CellReading};
 
 /// Milliseconds for which an agent keeps its events.
@@ -51,8 +51,8 @@ pub struct Report {
     pub frozen: bool,
     /// The work that a drain still waits for, as text.
     pub busy: Vec<String>,
-    /// Other problems, as text.
-    pub notes: Vec<String>,
+    /// Warnings about its set-up.
+    pub setup_notes: Vec<String>,
     /// Its paths, one cell per destination.
     pub cells: Vec<Cell>,
     /// Its traffic in the last minute.
@@ -64,8 +64,9 @@ pub struct Report {
     /// The gateway's recent request failures; `None` if this host has no gateway.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failures: Option<Failures>,
+    /// The engines that its gateway excludes for wrong output.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub wrong_output: Vec<WrongOutput>,
+    pub excluded_engines: Vec<NodeName>,
     /// The rails whose bandwidth is neither configured nor known from their device, and the default assumed for each.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub assumed_gbps: BTreeMap<RailName, f64>,

@@ -2,13 +2,14 @@
 
 mod diagnoses;
 mod drains;
+mod merging;
 mod shared;
 
 use proptest::prelude::*;
 use seam_router::Coverage;
 use seam_types::api::MemberLine;
 use seam_types::core::{Mono, Now};
-use seam_types::diagnosis::{Diagnosis, Topic};
+use seam_types::diagnosis::{Diagnosis, NetworkFault, Sensor, Site, Topic};
 use seam_types::model::{Action, Mode, NodeName, Order, PathId};
 use serde_json::{Value, json};
 
@@ -88,8 +89,8 @@ fn a_faulty_nic_is_named_as_the_cause_of_bad_paths_unless_it_is_for_management()
     };
     assert_eq!(
         findings("mlx5_0"),
-        ["mlx5_0 on d1 flaps since 18:09 (the network to d1 is slow): drain it; then check its cable, switch port \
-          and slot"]
+        ["mlx5_0 on d1 flaps since 18:09 (the network to d1 is slow since 18:09): drain it; then check its cable, \
+          switch port and slot; seamctl engines shows the ranks that use it"]
     );
     let apart = [
         "the network to d1 is slow since 18:09: drain it; then check its NIC and its link",
@@ -375,21 +376,15 @@ proptest! {
 
 #[test]
 fn wrong_output_is_reported_once_and_before_the_failures_that_it_causes() {
-    use super::failures::{Failures, WrongOutput};
+    use super::failures::Failures;
 
-    let wrong = ["d1 gives wrong output: !!!", "d1 gives wrong output: ???"].map(|text| WrongOutput {
-        headline: "d1 gives wrong output".to_owned(),
-        text: text.to_owned(),
-        excluded: Some(node("d1")),
-        is_drained: false,
-    });
-    let gateways = ["p0", "p1"].into_iter().zip(&wrong).map(|(name, it)| (name, json!({"notes": [it.text]})));
-    let members = gateways.chain(["d0", "d1"].map(|name| (name, json!({}))));
+    let members = ["p0", "p1", "d0", "d1"].map(|name| (name, json!({})));
     let failures = [(node("p0"), Failures { requests: 9, failed: 3, last: None })].into();
-    let found = Diagnosis::new(Topic::Output, &wrong[0].headline);
+    let found = Diagnosis::new(Topic::Output, "d1 gives wrong output");
     let diagnoses = vec![Diagnosis { is_critical: true, ..found.with_alert("SeamWrongOutput") }; 2];
-    let mesh = mesh_with(members, &Evidence { failures, diagnoses, wrong: wrong.to_vec(), ..Evidence::default() });
-    assert_eq!(mesh.headline, wrong[0].headline);
+    let excluded_engines = vec![node("d1")];
+    let mesh = mesh_with(members, &Evidence { failures, diagnoses, excluded_engines, ..Evidence::default() });
+    assert_eq!(mesh.headline, "d1 gives wrong output");
     let alerts = Vec::from_iter(mesh.findings.iter().map(|finding| finding.alert.as_deref()));
     assert_eq!(alerts, [Some("SeamWrongOutput"), Some("SeamGatewayFailures")]);
     assert!(answer(&mesh, "Why is nothing").contains("1 of 2 decode hosts"), "{:?}", mesh.answers);

@@ -91,6 +91,8 @@ pub enum TraceFormat {
     BurstGpt,
     /// CSV with `timestamp` or `arrival_s` (s), `input_tokens` or `text_tokens`, `output_tokens`.
     ServeGen,
+    /// The request trace of Dynamo's frontend, from its file sink or its S3 sink.
+    Dynamo,
 }
 
 impl TraceFormat {
@@ -103,6 +105,7 @@ impl TraceFormat {
             Self::Azure => "Azure",
             Self::BurstGpt => "BurstGPT",
             Self::ServeGen => "ServeGen",
+            Self::Dynamo => "Dynamo",
         }
     }
 }

@@ -18,6 +18,7 @@ mod requests;
 pub mod retrial;
 pub mod routing;
 mod summary;
+pub mod tally;
 pub(crate) mod timestamp;
 
 use std::io::Read;
@@ -36,7 +37,7 @@ use known::{Pools, RequestIds};
 use outcomes::{InFlight, Losses, Ms, Outcomes};
 pub use requests::MAX_CANDIDATES;
 use requests::{Request, Requests};
-use summary::{Facts, Tally, Totals};
+use summary::{Counts, Facts, Totals};
 pub use summary::{Metrics, STRICT_CLASSES, Summary, TOLERANT_CLASS, TOLERANT_UP_TO};
 
 /// Settings for replaying a CSV trace.
@@ -150,13 +151,13 @@ pub struct Replay {
 struct Player {
     /// The baseline policy; `None` for Seam itself.
     baseline: Option<Box<dyn Rival + Send>>,
-    tally: Tally,
+    tally: Counts,
     losses: Losses,
 }
 
 impl Player {
     fn new(baseline: Option<Box<dyn Rival + Send>>, seed: u64) -> Self {
-        Self { baseline, tally: Tally::default(), losses: Losses::new(seed) }
+        Self { baseline, tally: Counts::default(), losses: Losses::new(seed) }
     }
 }
 
@@ -242,7 +243,7 @@ impl Replay {
     #[must_use]
     pub fn finish(self) -> Summary {
         let totals = self.totals;
-        let metrics = self.players.iter().map(|player| player.tally.metrics(&totals));
+        let metrics = self.players.iter().map(|player| player.tally.metrics());
         Summary {
             profile: self.settings.profile,
             rivals_see: self.settings.rivals_see,

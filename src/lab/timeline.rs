@@ -15,6 +15,7 @@ mod error;
 mod facts;
 mod fold;
 pub mod gather;
+mod incidents;
 mod lack;
 mod options;
 mod page;

@@ -1,4 +1,6 @@
-//! A problem as it is shown to an operator.
+//! A problem as its source reports it. The overview of a mesh merges these into findings.
+
+mod network;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -6,6 +8,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{NodeName, WorkloadName};
+pub use network::{NetworkFault, Sensor, Site};
 
 /// What a problem is about, ordered by the harm to clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -57,6 +60,9 @@ pub struct Diagnosis {
     pub drained: BTreeSet<NodeName>,
     /// The engines or hosts at fault.
     pub parts: Vec<NodeName>,
+    /// Set if the fault lies in the network that carries KV caches.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub network: Option<NetworkFault>,
     /// The class whose limits are at fault.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub class: Option<WorkloadName>,
@@ -73,6 +79,17 @@ impl Diagnosis {
 
     pub fn new(topic: Topic, line: impl Into<String>) -> Self {
         Self { topic, line: line.into(), ..Self::default() }
+    }
+
+    /// Places the fault in the network, and blames the hosts of its site.
+    pub fn in_network(self, fault: NetworkFault) -> Self {
+        let blamed = self.blaming(fault.site.hosts());
+        Self { network: Some(fault), ..blamed }
+    }
+
+    /// Whether the fault lies in the network, and makes transfers hang or fail.
+    pub fn loses_transfers(&self) -> bool {
+        self.network.as_ref().is_some_and(|fault| fault.is_lost)
     }
 
     pub fn with_evidence(self, evidence: impl Into<String>) -> Self {

@@ -21,6 +21,7 @@ SHOTS = Path("target/console")
 MARKUP = "<img src=x onerror=alert(1)><b>&amp;"
 SLOW_HOST = re.compile(rf"the network to {SLOW} is slow since \d\d:\d\d")
 VERDICT = re.compile(rf"{SLOW_NIC} on {SLOW} runs at 100 of 400 Gb/s since \d\d:\d\d")
+HEADLINE = re.compile(rf"{DEAD}: engine dead since \d\d:\d\d")
 # Violations observed in any page.
 problems: list[str] = []
 
@@ -42,7 +43,13 @@ def row(page: Page, host: str) -> Locator:
 
 
 def finds_what_is_wrong(page: Page) -> None:
-    expect(page.get_by_role("heading", level=1)).to_have_text(VERDICT)
+    expect(page.get_by_role("heading", level=1)).to_have_text(HEADLINE)
+    expect(page.locator("#findings li", has_text=SLOW)).to_contain_text([VERDICT])
+    expect(page.locator("#pairs")).to_be_hidden()
+    page.get_by_role("button", name="Show the engines' transfers").click()
+    expect(page.locator("#pair-matrix button").first).to_be_visible()
+    expect(page.locator("#paths")).to_be_hidden()
+    page.get_by_role("button", name="Show the agents' paths").click()
     expect(row(page, DEAD)).to_contain_text(re.compile(r"engine dead since \d\d:\d\d"))
     expect(row(page, RECOVERING)).to_contain_text("recovering")
     expect(row(page, DRAINED)).to_contain_text("empty now, you can stop it")
@@ -72,8 +79,8 @@ def shows_the_traffic(page: Page) -> None:
         expect(page.locator("figcaption", has_text=title)).to_contain_text(re.compile(value))
     expect(page.locator("#class-stages")).to_contain_text(re.compile(r"mean first token.*prefill.*transfer.*interactive"))
     expect(page.locator("figure").first.locator(".mark.critical").first).to_be_attached()
-    expect(page.locator("#engines p", has_text=DEAD)).to_contain_text("dead")
-    expect(page.locator("#basis")).to_contain_text(re.compile("Evidence: .*GFS.*Action: drain it"))
+    expect(row(page, DEAD).locator(".ranks .critical").first).to_be_visible()
+    expect(page.locator("#findings")).to_contain_text(re.compile("Evidence: .*GFS.*Action: drain it"))
     expect(page.locator("#answers")).not_to_contain_text("drain it")
     expect(page.locator("#answers")).not_to_contain_text("Why is nothing admitted?")
 
@@ -131,18 +138,18 @@ def switches_modes_and_drains(incident: Incident, page: Page) -> None:
     until("all hosts enforce again", lambda: modes() == {"enforce"})
     expect(page.locator("main img")).to_have_count(0)
 
-    page.locator("#next").get_by_role("button", name=f"Drain {SLOW}").click()
+    page.locator("#findings").get_by_role("button", name=f"Drain {SLOW}").click()
     page.get_by_label("Reason").fill("slow")
     page.keyboard.press("Enter")
     expect(row(page, SLOW)).to_contain_text("empty now, you can stop it")
     page.locator("#orders").get_by_role("button", name=f"Undrain {SLOW}").click()
-    expect(page.get_by_role("heading", level=1)).to_have_text(VERDICT)
+    expect(page.locator("#findings").get_by_role("button", name=f"Drain {SLOW}")).to_be_visible()
 
 
 def fits_three_screens(page: Page) -> None:
     for name, width in (("desk", 1280), ("tablet", 820), ("phone", 375)):
         page.set_viewport_size({"width": width, "height": 900})
-        expect(page.get_by_role("heading", level=1)).to_have_text(VERDICT)
+        expect(page.get_by_role("heading", level=1)).to_have_text(HEADLINE)
         if page.evaluate("document.documentElement.scrollWidth") > width:
             problems.append(f"the page is wider than a {name}")
         for scheme in "dark", "light":
@@ -188,23 +195,29 @@ def shows_a_large_fleet(incident: Incident, page: Page) -> None:
         load = {"rank": number, "requests": (engine * 7 + number * 13) % 64, "token_time_ms": 20 * (slow or 1)}
         return {**model["ranks"][0], **load, "slow": slow}
 
+    model["agent"] = None
     traffic["engines"] = [{**model, "name": f"gpu-{n}", "ranks": [rank(n, r) for r in range(8)]} for n in range(100)]
+    mesh = incident.overview()
+    host = next(host for host in mesh["hosts"] if host["condition"] == "ready" and host["engine"])
+    mesh["hosts"] = [{**host, "node": f"gpu-{n}"} for n in range(100)]
+    page.route("**/stream", lambda route: route.fulfill(body=f"data: {json.dumps(mesh)}\n\n"))
     traffic["models"][MARKUP] = traffic["models"]["tiny"] = traffic["points"][-1][1]
     page.route("**/traffic?*", lambda route: route.fulfill(json=traffic))
     began = time.monotonic()
     page.reload()
     page.wait_for_function("() => document.querySelectorAll('.ranks span').length === 800")
     print(f"a page with 100 engines of 8 ranks loaded in {time.monotonic() - began:.2f} s")
-    expect(page.locator("#engines p").first).to_contain_text("gpu-77 rank 3 slow")
+    expect(page.locator("#hosts tbody tr").first).to_contain_text(re.compile("gpu-77.*rank 3 slow"))
     expect(page.locator("#models")).to_contain_text(MARKUP)
-    page.locator("#fleet").screenshot(path=SHOTS / "fleet.png")
+    page.locator("#hosts").screenshot(path=SHOTS / "fleet.png")
     page.unroute("**/traffic?*")
+    page.unroute("**/stream")
     page.reload()
 
 
 def enforces_access_control(incident: Incident, browser: Browser) -> None:
     page = opened(browser, incident.api["guarded"])
-    for token, expected in (("another", "not this agent's token"), (TOKEN, VERDICT)):
+    for token, expected in (("another", "not this agent's token"), (TOKEN, HEADLINE)):
         page.get_by_label("API token").fill(token)
         page.keyboard.press("Enter")
         expect(page.get_by_role("heading", level=1)).to_contain_text(expected)
@@ -238,7 +251,7 @@ def seamctl_agrees(incident: Incident) -> None:
     def says(pattern: str, *words: str) -> None:
         until(f"seamctl {' '.join(words)}", lambda: re.search(pattern, output(*words)))
 
-    says(rf"^{VERDICT.pattern}\n  Evidence: .*\n  Action: .*\n  Next: seamctl drain {SLOW}", "status", "--all")
+    says(rf"warning: {VERDICT.pattern}\n  Evidence: .*\n  Action: .*\n  Next: seamctl drain {SLOW}", "status", "--all")
     says(rf">{SLOW}/r0/mock +degraded\w+ +\d\d:\d\d +{SLOW}", "paths", "--all")
     says(r"^Request .* went to prefill-\d and decode-", "why", MARKUP)
     says(r"interactive", "decisions", "--all")
@@ -284,7 +297,7 @@ def main() -> None:
         page = opened(browser, incident.api["gateway"])
         expect(page.get_by_role("heading", level=1)).to_contain_text("all well")
         incident.inject_faults()
-        expect(page.get_by_role("heading", level=1)).to_have_text(SLOW_HOST)
+        expect(page.locator("#findings")).to_contain_text(SLOW_HOST)
         incident.slow_down_nic()
         for number in range(40):
             incident.request(f"request-{number}")

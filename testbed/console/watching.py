@@ -39,7 +39,7 @@ def shows_only_engines(watching: Watching, page: Page, shots: Path) -> None:
     watching.set_faults("wrong", garble=True)
     call(f"{watching.api['gateway']}/v1/checks", {"is_quick": True})
     expect(headline).to_contain_text("wrong gives wrong output")
-    expect(page.locator("#engines")).to_contain_text("wrong output")
+    expect(page.locator("#hosts")).to_contain_text("wrong output")
     for panel in "traffic", "notable", "h-answers", "pairs", "paths", "h-orders", "recent":
         expect(page.locator(f"#{panel}")).to_be_hidden()
     page.screenshot(path=shots / "watching.png", full_page=True)

@@ -34,6 +34,8 @@ use crate::traffic::Request;
 use crate::world::{Call, CallId, Event, MS, Reply, SECOND, Time, World};
 
 const TICK: Time = 250 * MS;
+/// As in the real gateway, peers are updated this often while prompts take turns.
+const TURNS_UPDATE_INTERVAL: Time = 20 * MS;
 
 /// The prefill and the decode engine of a finding. One about an engine lacks the other, and one about many lacks both.
 pub(crate) type PathEnds = (Option<usize>, Option<usize>);
@@ -41,6 +43,7 @@ pub(crate) type PathEnds = (Option<usize>, Option<usize>);
 #[derive(Clone, Copy)]
 enum Timer {
     Tick,
+    UpdatePeers(usize),
     Join(usize),
     Watch(usize),
     PollTimesOut(usize),
@@ -308,6 +311,7 @@ impl Seam {
             self.plan_checks(world, gateway);
             if self.gateways.len() > 1 {
                 self.update_peers(world.now, gateway);
+                self.plan_updates_of_turns(world, gateway);
             }
         }
         self.time_out_checks(world);
@@ -316,6 +320,14 @@ impl Seam {
             self.review_flows(world);
         }
         self.at(world, world.now + TICK, Timer::Tick);
+    }
+
+    fn plan_updates_of_turns(&mut self, world: &mut World<'_>, gateway: usize) {
+        if self.gateways[gateway].router.fleet().is_taking_turns() {
+            for number in 1..=TICK / TURNS_UPDATE_INTERVAL {
+                self.at(world, world.now + number * TURNS_UPDATE_INTERVAL, Timer::UpdatePeers(gateway));
+            }
+        }
     }
 
     /// A gateway that leaves finishes its requests first.
@@ -373,6 +385,8 @@ impl Front for Seam {
     fn on_timer(&mut self, world: &mut World<'_>, timer: usize) {
         match self.timers[timer] {
             Timer::Tick => self.tick(world),
+            Timer::UpdatePeers(gateway) if self.gateways[gateway].is_running => self.update_peers(world.now, gateway),
+            Timer::UpdatePeers(_) => {}
             Timer::Join(gateway) => self.join(world, gateway),
             Timer::Watch(engine) => self.watch(world, engine),
             Timer::PollTimesOut(engine) => self.end_poll(world, engine),

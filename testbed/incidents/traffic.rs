@@ -110,7 +110,10 @@ fn conversation(dice: &mut Dice, pool: &Pool, first: Request) -> Vec<Request> {
         adapter: first.conversation / pool.turns % pool.adapters.max(1),
         ..first
     };
-    let prompt_tokens = pool.document_tokens.filter(|_| common.is_batch).unwrap_or(pool.prompt_tokens);
+    let prompt_tokens = match pool.document_tokens {
+        Some(tokens) if common.is_batch => tokens,
+        _ => pool.prompt_tokens,
+    };
     let mut history = 0;
     let turn = |turn| {
         let prompt = history + dice.around(prompt_tokens);

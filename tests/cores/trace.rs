@@ -231,3 +231,20 @@ fn recorded_traces_are_read_to_their_last_request() {
         assert!(count > 1000, "{file}: {count}");
     }
 }
+
+#[test]
+fn dynamos_trace_gives_its_requests_in_order_of_arrival_with_or_without_its_wrapper() {
+    let events =
+        [(1_700_000_000_250_u64, 30), (1_700_000_000_000, 20), (1_700_000_000_300, 0)].map(|(at_ms, tokens)| {
+            serde_json::json!({"schema": "dynamo.request.trace.v1", "event_type": "request_end",
+            "request": {"request_received_ms": at_ms, "input_tokens": tokens, "output_tokens": 5}})
+        });
+    let wrapped = events.each_ref().map(|event| serde_json::json!({"timestamp": 1, "event": event}));
+    for lines in [events, wrapped] {
+        let text = lines.map(|line| line.to_string()).join("\n");
+        let reader = TraceReader::from_reader("trace", std::io::Cursor::new(text)).unwrap();
+        assert_eq!(reader.format(), TraceFormat::Dynamo);
+        let requests = reader.map(Result::unwrap).map(|it| (it.arrival_ms, it.input_tokens, it.output_tokens));
+        assert_eq!(Vec::from_iter(requests), [(0.0, 20, 5), (250.0, 30, 5)]);
+    }
+}

@@ -249,6 +249,24 @@ async fn another_router_is_not_advised_to_use_a_host_with_wrong_output_until_it_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_agent_lists_and_checks_the_engines_through_a_gateway_of_its_mesh() {
+    let mut mesh = Mesh::new();
+    let (p0, d0) = (mesh.host("p0", "prefill").await, mesh.host("d0", "decode").await);
+    assert_eq!(d0.seamctl("engines").await.0, 1, "the mesh has no gateway yet");
+    let gateway = mesh.gateway().await;
+    gateway.knows(2).await;
+    until("the agent lists both engines", async || d0.seamctl("engines").await.1.contains("2 engines: 2 up")).await;
+    assert_eq!(d0.client.get::<Value>("/v1/engines").await.unwrap_err().status(), Some(409));
+    d0.engine().set_faults(|faults| faults.garble = true);
+    until("the check finds the engine", async || {
+        let (status, text) = p0.seamctl("check --quick").await;
+        status == 1 && text.contains("d0 gives wrong output")
+    })
+    .await;
+    end([gateway, p0, d0]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_status_says_what_an_engine_is_doing_that_has_not_failed() {
     let mut loading = aggregated();
     loading.faults.loading = true;

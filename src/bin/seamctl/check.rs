@@ -59,12 +59,14 @@ impl Check {
         }
         let client = self.flags.agent.client()?;
         let engine = self.engine.as_deref().map(|engine| format!("&engine={}", segment(engine))).unwrap_or_default();
-        let path = format!("{PATH}?requests={}{engine}", self.requests);
+        let forward = crate::engines::forwarding(&client).await;
+        let path = format!("{PATH}?requests={}{engine}&{forward}", self.requests);
         if self.requests {
             let report: CheckReport = client.get(&path).await.map_err(failure)?;
             return if self.flags.json { print_json(&report) } else { print_requests(&report, self.engine.as_deref()) };
         }
-        client.post::<Done>(PATH, &CheckOrder { engine: self.engine, is_quick: self.quick }).await.map_err(failure)?;
+        let order = CheckOrder { engine: self.engine, is_quick: self.quick };
+        client.post::<Done>(&format!("{PATH}?{forward}"), &order).await.map_err(failure)?;
         let mut report = settled(&client, &path).await?;
         report.findings.retain(|finding| finding.ended_ms.is_none());
         if self.flags.json { print_json(&report) } else { print(&text(&report)) }?;

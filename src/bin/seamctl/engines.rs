@@ -79,9 +79,12 @@ impl Engines {
         let client = self.flags.agent.client()?;
         let json = self.flags.json;
         match self.change {
-            None if json => print_json(&client.get::<Value>(PATH).await?),
             None => {
-                let engines: Vec<EngineView> = client.get(PATH).await?;
+                let path = format!("{PATH}?{}", forwarding(&client).await);
+                if json {
+                    return print_json(&client.get::<Value>(&path).await?);
+                }
+                let engines: Vec<EngineView> = client.get(&path).await?;
                 let status = client.get::<Status>("/v1/status").await.ok();
                 let evidence = crate::check::evidence(&client).await;
                 print(&text::with_notes(&engines, &evidence, status.iter().flat_map(Status::discovery_notes)))
@@ -100,6 +103,12 @@ impl Engines {
             }
         }
     }
+}
+
+/// The query with which an agent that has no gateway passes a call on to one; empty for a gateway.
+pub(crate) async fn forwarding(client: &Client) -> &'static str {
+    let is_agent = client.get::<Value>(PATH).await.is_err_and(|error| error.status() == Some(409));
+    if is_agent { "forward=true" } else { "" }
 }
 
 impl Add {

@@ -175,6 +175,7 @@ pub(crate) async fn paths(flags: QueryFlags) -> Result<(), Failure> {
     let Some(Paths { mut paths, not_asked }) = paths? else { return Ok(()) };
     let assumed = assumed.unwrap_or_default().assumed_gbps;
     let pairs = pairs::EnginePairs::fetch(&client).await;
+    pairs.remove_twins(&mut paths);
     paths.sort_by_key(|path| std::cmp::Reverse((path.health.state, path.overridden.is_some())));
     let rows = paths.iter().map(|detail| {
         let path = &detail.path;

@@ -1,6 +1,7 @@
 //! `seamctl replay`: runs recorded traces or journals through the policies again.
 
 mod classes;
+mod comparison;
 mod config;
 pub(crate) mod dynamo;
 mod files;
@@ -20,15 +21,16 @@ use std::path::{Path, PathBuf};
 use clap::{Args, ValueEnum};
 use seam_io::trace::dynamo::DynamoTrace;
 use seam_lab::replay::routing::ClassChanges;
-use seam_lab::replay::{Placed, ReplayError, Settings, Sink, Summary};
+use seam_lab::replay::tally::Chooser;
+use seam_lab::replay::{Metrics, Placed, ReplayError, Settings, Sink, Summary};
 use seam_lab::timeline::parse_time;
 use seam_sim::baselines::{Choosable, Policy};
 use seam_types::model::Profile;
 
 use crate::exit::{Failure, print, print_json};
 use crate::number::integer;
-use crate::paint::colour;
-use crate::table::{count, numbers, paragraph};
+use crate::table::count;
+use comparison::Line;
 use config::With;
 use files::Files;
 pub(crate) use journal::{OTHER_FORMATS, find_segments, open_beside};
@@ -87,7 +89,7 @@ pub(crate) struct Replay {
     /// or milliseconds since 1970.
     #[arg(long, value_name = "TIME", allow_negative_numbers = true)]
     at: Option<String>,
-    /// Begin the report on a gateway's journal at this time, in the format of --at [default: the first entry].
+    /// Begin the report on journals at this time, in the format of --at [default: the first entry].
     #[arg(long, value_name = "TIME", allow_negative_numbers = true, value_parser = parse_time, conflicts_with_all = NOT_A_REPORT)]
     from: Option<u64>,
     /// End that report at this time [default: the last entry].
@@ -230,31 +232,12 @@ impl Replay {
 
     fn text(&self, report: &With<'_, Summary>, written: &[PathBuf]) -> String {
         let summary = report.report;
-        let percent = |share: Option<f64>| share.map_or_else(|| "-".to_owned(), |share| format!("{share:.1}"));
-        let rows = summary.policy_metrics.iter().map(|(policy, metrics)| {
-            [
-                policy.to_string(),
-                percent(metrics.strict_healthy_pct),
-                percent(metrics.tolerant_degraded_pct),
-                metrics.strict_choice_count.to_string(),
-                metrics.strict_protected_count.to_string(),
-                metrics.headroom_preserved_count.to_string(),
-                metrics.no_pool_count.to_string(),
-            ]
-        });
-        let head = [
-            "\npolicy",
-            "strict on\nhealthy %",
-            "tolerant on\ndegraded %",
-            "strict\nplaced",
-            "strict\nprotected",
-            "headroom\npreserved",
-            "not\nplaced",
-        ];
-        let table = numbers(head, rows);
-        let lines = table.lines().enumerate();
-        let mut text = result(summary).unwrap_or_default();
-        text.extend(lines.map(|(number, line)| paint(summary, number, line) + "\n"));
+        let lines = Vec::from_iter(summary.policy_metrics.iter().map(line));
+        let mut text = comparison::headline(&lines, Chooser::Seam);
+        if !text.is_empty() {
+            text.push('\n');
+        }
+        text += &comparison::table(&lines);
         let others = match self.rivals_see.unwrap_or_default() {
             _ if summary.policy_metrics.iter().all(|(policy, _)| *policy == Policy::Seam) => "",
             RivalsSee::Admissible => "The baselines chose from the pools that Seam admits (--rivals-see admissible).\n",
@@ -296,31 +279,19 @@ impl Replay {
     }
 }
 
-/// Compares Seam with the baseline that did best. The table has the others.
-fn result(summary: &Summary) -> Option<String> {
-    let (_, seam) = summary.policy_metrics.iter().find(|(policy, _)| *policy == Policy::Seam)?;
-    let mut text = format!(
-        "Seam gave {:.1} % of {} a healthy pool, and refused {} of all {}.",
-        seam.strict_healthy_pct?,
-        count(summary.strict_requests as usize, "strict request"),
-        seam.no_pool_count,
-        count(summary.replay_requests as usize, "request")
-    );
-    let baselines = summary.policy_metrics.iter().filter(|(policy, _)| *policy != Policy::Seam);
-    let shares = baselines.filter_map(|(policy, it)| Some((policy, it.strict_healthy_pct?, it.no_pool_count)));
-    if let Some((policy, share, refused)) = shares.min_by(|a, b| b.1.total_cmp(&a.1).then(a.2.cmp(&b.2))) {
-        text += &format!(" The best baseline, {policy}, gave {share:.1} % a healthy pool, and refused {refused}.");
+fn line((policy, metrics): &(Policy, Metrics)) -> Line<'static> {
+    Line {
+        chooser: if *policy == Policy::Seam { Chooser::Seam } else { Chooser::Rival(*policy) },
+        class: None,
+        tally: metrics.tally,
+        strict_on_healthy_pct: metrics.strict_healthy_pct,
+        tolerant_on_degraded_pct: metrics.tolerant_degraded_pct,
+        more: vec![
+            ("strict\nplaced", metrics.strict_choice_count),
+            ("strict\nprotected", metrics.strict_protected_count),
+            ("headroom\npreserved", metrics.headroom_preserved_count),
+        ],
     }
-    Some(paragraph(&text, 0) + "\n")
-}
-
-/// Prints the header and Seam's row in bold on a terminal.
-fn paint(summary: &Summary, number: usize, line: &str) -> String {
-    const HEAD_LINES: usize = 2;
-    let policy = number.checked_sub(HEAD_LINES).and_then(|row| summary.policy_metrics.get(row));
-    let stands_out = policy.is_none_or(|(policy, _)| *policy == Policy::Seam);
-    let bold = anstyle::Style::new().bold();
-    if colour() && stands_out { format!("{bold}{line}{bold:#}") } else { line.to_owned() }
 }
 
 /// Checks that a trace can be opened, before any output is written. Skips pipes and other special files, which cannot

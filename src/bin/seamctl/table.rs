@@ -22,8 +22,11 @@ pub(crate) fn unwrapped<const N: usize>(head: [&str; N], rows: impl IntoIterator
 }
 
 /// Like [`table`], but right-aligns every column except the first.
-pub(crate) fn numbers<const N: usize>(head: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
-    let mut table = arranged(&head, rows.into_iter().map(Vec::from));
+pub(crate) fn numbers<'a>(
+    head: impl AsRef<[&'a str]>,
+    rows: impl IntoIterator<Item = impl Into<Vec<String>>>,
+) -> String {
+    let mut table = arranged(head.as_ref(), rows.into_iter().map(Into::into));
     for column in table.column_iter_mut().skip(1) {
         column.set_cell_alignment(CellAlignment::Right);
     }

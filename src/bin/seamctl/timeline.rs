@@ -1,6 +1,6 @@
 //! `seamctl timeline`: draws an incident timeline from journals, or from Dynamo's request trace.
 
-mod journals;
+pub(crate) mod journals;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use seam_types::diagnosis::{Diagnosis, Topic, names};
+use seam_types::diagnosis::{Diagnosis, NetworkFault, Sensor, Site, Topic, names};
 use seam_types::model::NodeName;
 
 use super::carrier::Carrier;
@@ -195,13 +195,21 @@ fn diagnose(node: &NodeName, link: &Link, is_local: bool) -> Option<Diagnosis> {
         let evidence = format!("probes {}; the KV caches bypass this link, so no request avoids it", link.ends());
         return Some(found.with_evidence(evidence).with_advice(fault.advice()).blaming([node, peer]));
     }
-    let (line, evidence) = if is_local {
-        (format!("the KV network from {node} {fault}"), format!("probes from {} to most hosts", link.own.name))
+    let (site, evidence) = if is_local {
+        (Site::From(node.clone()), format!("probes from {} to most hosts", link.own.name))
     } else {
-        (format!("the KV network from {node} to {peer} {fault}"), format!("probes {}", link.ends()))
+        (Site::Pair { from: node.clone(), to: peer.clone() }, format!("probes {}", link.ends()))
     };
     let alert = if fault.is_severe() { "SeamPathQuarantined" } else { "SeamPathGray" };
-    let found =
-        Diagnosis::new(Topic::KvNetwork, line).with_evidence(evidence).with_advice(fault.advice()).with_alert(alert);
-    Some(if is_local { found.blaming([node]) } else { found.blaming([node, peer]) })
+    let found = Diagnosis::new(Topic::KvNetwork, fault_line(&site, &fault.to_string()))
+        .with_evidence(evidence)
+        .with_advice(fault.advice())
+        .with_alert(alert);
+    let sensor = Sensor::KvProbes { symptom: fault.to_string() };
+    Some(found.in_network(NetworkFault { site, sensor, is_lost: fault.is_severe() }))
+}
+
+/// Says what the probes have found.
+pub fn fault_line(site: &Site, symptom: &str) -> String {
+    format!("the KV network {site} {symptom}")
 }

@@ -18,6 +18,7 @@ use super::body::{at_most, json, large_json, optional_json, query, segment};
 use super::guard::is_operator;
 use super::problem::Refusal;
 use super::state::ApiState;
+use crate::rpc::gateway_call::{CheckQuery, GatewayCall};
 use crate::server::trace_context::traceparent;
 use crate::service::DecisionFilter;
 
@@ -185,8 +186,16 @@ pub(super) async fn classes(State(api): Api) -> JsonResult<impl Serialize> {
     Ok(Json(api.service.classes()?))
 }
 
-pub(super) async fn engines(State(api): Api) -> JsonResult<impl Serialize> {
-    Ok(Json(api.service.engines()?))
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Forwarding {
+    /// An agent without a gateway asks one of its mesh.
+    forward: bool,
+}
+
+pub(super) async fn engines(State(api): Api, uri: Uri) -> JsonResult<impl Serialize> {
+    let Forwarding { forward } = query(&uri)?;
+    Ok(Json(api.service.call_gateway(GatewayCall::Engines, forward).await?))
 }
 
 pub(super) async fn add_engine(State(api): Api, request: Request) -> JsonResult<impl Serialize> {
@@ -199,11 +208,15 @@ pub(super) async fn remove_engine(State(api): Api, Path(name): Path<String>) -> 
 }
 
 pub(super) async fn checks(State(api): Api, uri: Uri) -> JsonResult<impl Serialize> {
-    Ok(Json(api.service.check_report(&query(&uri)?)?))
+    let query: CheckQuery = query(&uri)?;
+    let forward = query.forward;
+    Ok(Json(api.service.call_gateway(GatewayCall::CheckReport(query), forward).await?))
 }
 
-pub(super) async fn order_checks(State(api): Api, request: Request) -> JsonResult<Done> {
-    Ok(Json(api.service.order_checks(&optional_json(&api, request).await?)?))
+pub(super) async fn order_checks(State(api): Api, request: Request) -> JsonResult<impl Serialize> {
+    let Forwarding { forward } = query(request.uri())?;
+    let call = GatewayCall::OrderChecks(optional_json(&api, request).await?);
+    Ok(Json(api.service.call_gateway(call, forward).await?))
 }
 
 pub(super) async fn paths(State(api): Api) -> JsonResult<impl Serialize> {

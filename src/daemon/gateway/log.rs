@@ -1,7 +1,7 @@
 //! What a gateway remembers for operators: the newest requests, the failures of the last minute, and the traffic of the
 //! last hour.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -26,6 +26,8 @@ const WINDOW: Duration = Duration::from_secs(60);
 const BUCKET: Duration = Duration::from_secs(1);
 /// A transfer counts toward its pair's percentiles for this long.
 const TRANSFERS_WINDOW: Duration = Duration::from_secs(300);
+/// A class is in use for this long after its last request.
+const IN_USE_FOR: Duration = Duration::from_secs(600);
 const MAX_ERROR_CHARS: usize = 300;
 
 /// The record of one request, which is updated until the request ends.
@@ -35,6 +37,8 @@ pub(crate) type Entry = Arc<Mutex<RequestRecord>>;
 pub struct Log {
     /// The request records, oldest first.
     entries: Mutex<VecDeque<Entry>>,
+    /// The arrival of each class's last request, in milliseconds since the Unix epoch.
+    last_arrivals: Mutex<BTreeMap<WorkloadName, u64>>,
     window: Mutex<Window>,
     series: Mutex<Series>,
     judgements: Mutex<Judgements>,
@@ -42,6 +46,7 @@ pub struct Log {
 
 impl Log {
     pub(super) fn add(&self, record: RequestRecord) -> Entry {
+        self.last_arrivals.lock().unwrap_or_else(PoisonError::into_inner).insert(record.workload.clone(), record.ts);
         let entry = Arc::new(Mutex::new(record));
         let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
         entries.push_back(Arc::clone(&entry));
@@ -49,6 +54,13 @@ impl Log {
         drop(entries);
         drop(oldest);
         entry
+    }
+
+    pub(crate) fn classes_in_use(&self) -> BTreeSet<WorkloadName> {
+        let since_ms = wall_ms().saturating_sub(millis(IN_USE_FOR));
+        let mut arrivals = self.last_arrivals.lock().unwrap_or_else(PoisonError::into_inner);
+        arrivals.retain(|_, ts| *ts >= since_ms);
+        arrivals.keys().cloned().collect()
     }
 
     /// The requests with one of these request, response or attempt ids, newest first.

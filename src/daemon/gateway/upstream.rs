@@ -102,7 +102,9 @@ impl Upstream {
         if let Some(editor) = &mut self.editor {
             frame = frame.map_data(|data| editor.edit(data));
             // Only an engine that has computed the prompt itself says whether it has found the slices.
-            if let Some(hits) = editor.take_replaced_hits().filter(|_| self.proxy.sliced_tokens.is_some()) {
+            if let Some(hits) = editor.take_replaced_hits()
+                && self.proxy.sliced_tokens.is_some()
+            {
                 self.proxy.report_slices_found(hits);
             }
         }

@@ -2,31 +2,10 @@
 
 use seam_router::{CheckMode, CheckReport, Input, Part};
 use seam_types::api::Done;
-use serde::{Deserialize, Serialize};
 
 use super::{Service, ServiceError};
-
-/// The body of `POST /v1/checks`.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct CheckOrder {
-    /// The name or URL of the engine to check with its pairs; `None` for all.
-    #[serde(default)]
-    pub engine: Option<String>,
-    /// Send only the short prompt.
-    #[serde(default)]
-    pub is_quick: bool,
-}
-
-/// The query of `GET /v1/checks`.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub(crate) struct CheckQuery {
-    /// Only what concerns the engine with this name or URL.
-    engine: Option<String>,
-    /// List the requests of each finding.
-    requests: bool,
-}
+pub use crate::rpc::gateway_call::CheckOrder;
+use crate::rpc::gateway_call::CheckQuery;
 
 impl Service {
     pub(crate) fn check_report(&self, query: &CheckQuery) -> Result<CheckReport, ServiceError> {

@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use seam_findings::engines::as_member;
-use seam_findings::failures::WrongOutput;
 use seam_findings::{Condition, Host, Report};
-use seam_router::{EngineRole, EngineView};
+use seam_router::{EngineRole, EngineView, Part};
 use seam_types::api::MemberLine;
 use seam_types::diagnosis::{Diagnosis, Topic};
 use seam_types::model::{Action, NodeName, Role};
@@ -101,8 +100,11 @@ impl ServiceInner {
         pending.describe().filter(|(count, _)| *count > 0).map(|(count, what)| format!("{what}: {count}")).collect()
     }
 
-    pub(super) fn wrong_output(&self) -> Vec<WrongOutput> {
-        self.cores.router.findings().iter().map(WrongOutput::from).collect()
+    /// The engines that get no requests at all, because they give wrong output.
+    pub(super) fn excluded_engines(&self) -> Vec<NodeName> {
+        let findings = self.cores.router.findings();
+        let whole = findings.iter().filter(|it| it.part == Part::Engine && it.ranks.is_empty());
+        whole.filter(|it| it.not_excluded.is_none()).map(|it| it.engine.clone()).collect()
     }
 
     /// The problems that this member knows of, other than those that its host's condition already shows.

@@ -97,6 +97,8 @@ impl ServiceInner {
     /// The problems that the router knows of. `wrong` are the output check's findings.
     pub(super) fn router_diagnoses(&self, wrong: &[Finding]) -> Vec<Diagnosis> {
         let reporter = self.path_reporter();
+        let mut in_use = reporter.classes.clone();
+        in_use.retain(|(name, _)| reporter.in_use.contains(name));
         let last_errors = &self.cores.router.last_errors;
         self.cores.router.read_router(|router| {
             let fleet = router.fleet();
@@ -104,7 +106,7 @@ impl ServiceInner {
             let of_path = |finding: &PathFinding| reporter.diagnose(fleet, rules, finding);
             let mut all = fleet.diagnoses(&self.node, wrong, |engine| last_errors.get(engine), of_path);
             all.extend(fleet.ignored_faults(&self.node, rules));
-            all.extend(fleet.unseen_limits(&reporter.classes));
+            all.extend(fleet.unseen_limits(&in_use));
             all
         })
     }
@@ -112,6 +114,6 @@ impl ServiceInner {
     fn path_reporter(&self) -> PathReporter {
         let config = self.config.borrow().clone();
         let classes = config.workloads().iter().map(|class| (class.name.clone(), config.limits(class))).collect();
-        PathReporter { classes, now: self.cores.clock.now() }
+        PathReporter { classes, in_use: self.parts.gateway_log.classes_in_use(), now: self.cores.clock.now() }
     }
 }

@@ -6,7 +6,6 @@ use seam_cores::policy::explain::explain_candidate;
 use seam_engines::State;
 use seam_findings::{Cell, CellReading, Doubt, PathDetail, Refusal, Report, reading};
 use seam_types::api::EngineLine;
-use seam_types::diagnosis::{Diagnosis, Topic};
 use seam_types::model::{NodeName, PathHealth, PathId, RailName, Reason};
 
 use super::overrides::override_line;
@@ -22,21 +21,13 @@ impl Service {
         let (inner, cores) = self.inner().map(|inner| (inner, &inner.cores))?;
         let now_ms = cores.clock.now().wall_ms;
         let history = &inner.parts.console.history;
-        let wrong_output = inner.wrong_output();
         let paths = inner.path_details(None).await?;
         let mut diagnoses = inner.diagnoses();
         diagnoses.extend(inner.limit_diagnoses(&paths).await);
-        let is_shown_otherwise =
-            |it: &&Diagnosis| it.topic == Topic::Host || wrong_output.iter().any(|wrong| wrong.headline == it.line);
-        let notes = diagnoses
-            .iter()
-            .filter(|it| !is_shown_otherwise(it) && !matches!(it.topic, Topic::Unmeasured | Topic::Hint))
-            .map(ToString::to_string);
-        let notes = wrong_output.iter().map(|it| it.text.clone()).chain(notes).chain(inner.setup_notes()).collect();
         let mut report = Report {
             now_ms,
             draining_since_ms: cores.drain.draining_since_ms(),
-            notes,
+            setup_notes: inner.setup_notes(),
             cells: Cell::all(&paths),
             traffic: history.last_minute(cores.metrics.traffic()),
             refusal: inner.parts.store.last_refusal().and_then(|(record, is_newest)| {
@@ -75,7 +66,7 @@ impl Service {
             report.kv_used =
                 (load.is_read && load.kv_tokens > 0).then(|| 1.0 - load.kv_tokens_free as f64 / load.kv_tokens as f64);
             if status.state == State::Up && !status.detail.is_empty() {
-                report.notes.push(format!("the engine is up, with a problem: {}", status.detail));
+                report.setup_notes.push(format!("the engine is up, with a problem: {}", status.detail));
             }
         }
         let config = inner.config.borrow().clone();
@@ -89,7 +80,7 @@ impl Service {
         }
         Ok(Report {
             failures: inner.parts.gateway.get().map(|_| inner.parts.gateway_log.failures()),
-            wrong_output,
+            excluded_engines: inner.excluded_engines(),
             assumed_gbps: unset.map(|rail| (rail.name.clone(), rail.bandwidth_gbps())).collect(),
             diagnoses,
             coverage: inner.parts.gateway.get().map(|_| cores.router.read(|fleet, _| fleet.coverage())),

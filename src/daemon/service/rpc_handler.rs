@@ -121,6 +121,10 @@ async fn serve(inner: Arc<ServiceInner>, rpc: &[u8], responses: mpsc::Sender<Vec
             let _ = respond(&responses, &Ack { changed }).await;
         }
         Rpc::Pairs { ranks_of } => _ = respond(&responses, &inner.own_pairs(ranks_of.as_ref())).await,
+        Rpc::Gateway { call } => {
+            let response = service.serve_gateway_call(&call).map_err(|error| error.to_string());
+            let _ = respond(&responses, &response).await;
+        }
         Rpc::Traffic(query) => _ = respond(&responses, &has_gateway.then(|| Box::new(inner.traffic(&query)))).await,
         Rpc::Orders => _ = respond(&responses, &parts.console.orders.shared()).await,
         Rpc::LocalDrain { host, generation, is_on: true } => {

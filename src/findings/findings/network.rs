@@ -2,15 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use seam_cores::nics::{Nic, NicsByHost};
-use seam_types::diagnosis::{Diagnosis, Topic};
+use seam_cores::nics::Nic;
+use seam_types::diagnosis::{Diagnosis, NetworkFault, Sensor, Site, Topic};
 use seam_types::model::{Action, Blame, NodeName};
 
 use super::{Findings, Level, MAX_FINDINGS, OTHERS_FOR};
 use crate::text::since;
 use crate::{Cell, CellReading, Condition, Host, OrderRequest, Report};
 
-const CHECK_NIC: &str = "check its cable, switch port and slot";
+const CHECK_NIC: &str = "check its cable, switch port and slot; seamctl engines shows the ranks that use it";
 
 impl<'a> Findings<'a> {
     /// Every cell of the matrix, with its source.
@@ -22,7 +22,6 @@ impl<'a> Findings<'a> {
     /// own finding. A frozen agent (one that is short of CPU time) cannot measure latency, so its paths are reported
     /// only if they lose packets.
     pub(super) fn paths(&mut self, reports: &BTreeMap<&NodeName, &Report>) {
-        let nics = &self.evidence.nics;
         let cells =
             self.cells().filter(|(source, cell)| cell.lossy || reports.get(source).is_none_or(|report| !report.frozen));
         let bad = cells.filter(|(_, cell)| cell.is_bad() && self.is_reachable(&cell.to));
@@ -50,7 +49,7 @@ impl<'a> Findings<'a> {
         for (&(node, blame), cells) in &blamed {
             self.blamed_host(node, blame, cells);
         }
-        self.nics(nics, |node| blamed.keys().any(|(blamed, _)| *blamed == node));
+        self.nics();
         let is_reported =
             |source, to| [(source, Blame::Source), (to, Blame::Destination)].iter().any(|it| blamed.contains_key(it));
         let mut unattributed: Vec<_> = bad.iter().filter(|(source, cell)| !is_reported(*source, &cell.to)).collect();
@@ -75,34 +74,24 @@ impl<'a> Findings<'a> {
         faults.any(|fault| fault.parts.iter().all(|part| part == source || part == to))
     }
 
-    /// Reports each faulty NIC, the slowest first. A NIC is skipped if the finding about its host's paths already names
-    /// it.
-    fn nics(&mut self, nics: &NicsByHost, is_blamed: impl Fn(&NodeName) -> bool) {
+    /// Reports each faulty NIC, the slowest first. Only a NIC that may carry KV caches can explain its host's paths.
+    fn nics(&mut self) {
         let mut faults = Vec::new();
-        for (node, nics) in nics {
-            let named = if is_blamed(node) { likely_cause(nics) } else { None };
-            let others = nics.iter().filter(|nic| Some(*nic) != named);
-            for nic in others {
-                let Some(fault) = self.nic_fault(node, nic) else { continue };
-                let mut found =
-                    Diagnosis { drained: self.drained_among([node]), ..Diagnosis::new(Topic::Paths, fault) };
-                // Blame the host, so that a gateway's finding about the same host is merged into this finding as
-                // evidence.
-                if likely_cause(nics) == Some(nic) && self.transfer_faults().any(|it| it.parts.iter().eq([node])) {
-                    found = found.blaming([node]);
+        for (node, nics) in &self.evidence.nics {
+            for nic in nics {
+                let Some(fault) = &nic.fault else { continue };
+                let line = format!("{} on {node} {fault}{}", nic.name, since(nic.since_ms, self.mesh.now_ms));
+                let mut found = Diagnosis::new(Topic::Paths, line).with_advice(CHECK_NIC).with_alert("SeamNicFault");
+                found.drained = self.drained_among([node]);
+                if likely_cause(nics) == Some(nic) {
+                    let site = Site::Host(node.clone());
+                    found = found.in_network(NetworkFault { site, sensor: Sensor::Nic, is_lost: false });
                 }
                 faults.push((nic.bandwidth_ratio.unwrap_or(1.0), found));
             }
         }
         faults.sort_by(|one, other| one.0.total_cmp(&other.0));
-        for (_, found) in faults {
-            let advice = format!("{CHECK_NIC}; seamctl engines shows the ranks that use it");
-            self.warn(found.with_advice(advice).with_alert("SeamNicFault"));
-        }
-    }
-
-    fn nic_fault(&self, node: &NodeName, nic: &Nic) -> Option<String> {
-        Some(format!("{} on {node} {}{}", nic.name, nic.fault.as_ref()?, since(nic.since_ms, self.mesh.now_ms)))
+        self.faults.extend(faults.into_iter().map(|(_, found)| found));
     }
 
     fn reading(&self, source: &NodeName, cell: &Cell) -> Option<&CellReading> {
@@ -129,29 +118,20 @@ impl<'a> Findings<'a> {
     }
 
     fn blamed_host(&mut self, node: &NodeName, blame: Blame, cells: &[(&NodeName, &Cell)]) {
-        let network = format!("the network {} {node}", if blame == Blame::Source { "from" } else { "to" });
+        let site = if blame == Blame::Source { Site::From(node.clone()) } else { Site::To(node.clone()) };
+        let network = format!("the network {site}");
+        if self.report_recovery(&network, cells) {
+            return;
+        }
         let symptom = if cells.iter().all(|(_, cell)| cell.lossy) { "loses packets" } else { "is slow" };
-        let effect = format!("{network} {symptom}{}", on_rail(cells));
-        let figures = self.figures(cells);
-        let found = match self.evidence.nics.get(node).and_then(|nics| self.nic_fault(node, likely_cause(nics)?)) {
-            Some(fault) => {
-                let evidence = if figures.is_empty() { effect } else { format!("{effect}: {figures}") };
-                Diagnosis::new(Topic::Paths, fault)
-                    .with_evidence(evidence)
-                    .with_advice(CHECK_NIC)
-                    .with_alert("SeamNicFault")
-            }
-            None if self.report_recovery(&network, cells) => return,
-            None => {
-                let since = since(cells.iter().filter_map(|(_, cell)| cell.since_ms).min(), self.mesh.now_ms);
-                Diagnosis::new(Topic::Paths, effect + &since)
-                    .with_evidence(figures)
-                    .with_advice("check its NIC and its link")
-                    .with_alert("SeamNodeGfsHigh")
-            }
-        };
+        let since = since(cells.iter().filter_map(|(_, cell)| cell.since_ms).min(), self.mesh.now_ms);
+        let found = Diagnosis::new(Topic::Paths, format!("{network} {symptom}{}{since}", on_rail(cells)))
+            .with_evidence(self.figures(cells))
+            .with_advice("check its NIC and its link")
+            .with_alert("SeamNodeGfsHigh")
+            .in_network(fault_of_paths(site, cells));
         let wants_drain = cells.iter().any(|(_, cell)| cell.only_rail.is_none());
-        self.warn(Diagnosis { wants_drain, ..found.blaming([node]) });
+        self.faults.push(Diagnosis { wants_drain, ..found });
     }
 
     /// Whether `source` can still send if this cell's worst path is taken out.
@@ -163,8 +143,7 @@ impl<'a> Findings<'a> {
     }
 
     fn path(&mut self, source: &NodeName, cell: &Cell) {
-        let rail = cell.only_rail.as_ref().map(|rail| format!("/{rail}")).unwrap_or_default();
-        let path = format!("{source}>{}{rail}", cell.to);
+        let path = path_name(source, cell);
         let since = since(cell.since_ms, self.mesh.now_ms);
         if self.report_recovery(&path, &[(source, cell)]) {
             return;
@@ -174,28 +153,38 @@ impl<'a> Findings<'a> {
             None => "check both hosts' links, as there are too few other hosts to locate the fault",
         };
         let state = if cell.state.carries() { "gray" } else { "unusable" };
+        let site = Site::Pair { from: source.clone(), to: cell.to.clone() };
         let found = Diagnosis::new(Topic::Paths, format!("{path} is {state}{since}"))
             .with_evidence(self.figures(&[(source, cell)]))
             .with_advice(check)
-            .blaming([source, &cell.to]);
-        if !cell.state.carries() {
-            self.warn(found.with_alert("SeamPathQuarantined"));
-        } else if self.evidence.is_watching()
-            || self.is_drained(source)
-            || self.is_drained(&cell.to)
-            || !self.has_other_route(source, cell)
-        {
-            self.warn(found.with_alert("SeamPathGray"));
-        } else {
-            let next = OrderRequest {
-                path: Some(path),
-                ttl: Some(OTHERS_FOR.to_owned()),
-                ..OrderRequest::of(Action::TakeOut)
-            };
-            let advice = format!("{check}; taking it out also moves the tolerant classes off it");
-            self.add(Level::Warning, found.with_advice(advice).with_alert("SeamPathGray"), Some(next));
-        }
+            .with_alert(if cell.state.carries() { "SeamPathGray" } else { "SeamPathQuarantined" })
+            .in_network(fault_of_paths(site, &[(source, cell)]));
+        self.faults.push(found);
     }
+
+    /// The order that takes a gray path between two agents out of service, if its source has another route.
+    pub(super) fn take_out(&self, diagnosis: &Diagnosis) -> Option<OrderRequest> {
+        let Some(NetworkFault { site: Site::Pair { from, to }, sensor: Sensor::Paths, is_lost: false }) =
+            &diagnosis.network
+        else {
+            return None;
+        };
+        let (_, cell) = self.cells().find(|(source, cell)| *source == from && cell.to == *to)?;
+        if self.evidence.is_watching() || !self.has_other_route(from, cell) {
+            return None;
+        }
+        let ttl = Some(OTHERS_FOR.to_owned());
+        Some(OrderRequest { path: Some(path_name(from, cell)), ttl, ..OrderRequest::of(Action::TakeOut) })
+    }
+}
+
+fn path_name(source: &NodeName, cell: &Cell) -> String {
+    let rail = cell.only_rail.as_ref().map(|rail| format!("/{rail}")).unwrap_or_default();
+    format!("{source}>{}{rail}", cell.to)
+}
+
+pub(super) fn fault_of_paths(site: Site, cells: &[(&NodeName, &Cell)]) -> NetworkFault {
+    NetworkFault { site, sensor: Sensor::Paths, is_lost: cells.iter().all(|(_, cell)| !cell.state.carries()) }
 }
 
 /// The first faulty NIC that may carry KV caches.

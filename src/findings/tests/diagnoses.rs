@@ -67,17 +67,18 @@ fn a_fault_of_the_kv_network_replaces_the_finding_of_its_path_unless_the_peer_is
 
 #[test]
 fn a_path_that_gateways_have_reported_adds_no_finding_to_theirs() {
-    for parts in [vec![], vec![node("d1")], vec![node("d1-8001")]] {
+    for site in [Site::Area { model: 0, name: "between many engines".to_owned() }, Site::To(node("d1"))] {
         for (blame, is_reported, count) in [("source", true, 1), ("destination", true, 1), ("source", false, 2)] {
             let reading = CellReading { is_reported, ..CellReading::default() };
             let readings = [(node("p0"), [(node("d1"), reading)].into())].into();
             let mut evidence = Evidence { readings, ..Evidence::default() };
             for line in ["one in five transfers stalls", "one in six transfers stalls"] {
-                evidence.add_diagnoses(vec![Diagnosis::new(Topic::Paths, line).blaming(&parts)]);
+                let fault = NetworkFault { site: site.clone(), sensor: Sensor::Transfers, is_lost: false };
+                evidence.diagnoses.push(Diagnosis::new(Topic::Paths, line).in_network(fault));
             }
             let findings = fleet(gray("d1", blame), &evidence).findings;
             assert_eq!(findings.len(), count, "{findings:?}");
-            assert!(findings.last().unwrap().text.starts_with("one in five"), "{findings:?}");
+            assert!(findings.iter().any(|it| it.text == "one in five transfers stalls"), "{findings:?}");
         }
     }
 }

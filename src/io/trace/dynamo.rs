@@ -11,6 +11,7 @@ use super::TraceError;
 pub use record::Record;
 pub use segment::Remainder;
 use segment::Segment;
+pub(super) use segment::{arrivals, is_event};
 pub use workers::WorkerNames;
 
 /// The maximum number of segments that may overlap in time. Each frontend writes one segment at a time.

@@ -5,10 +5,10 @@ use std::io::Read;
 use std::path::Path;
 
 use super::fields::Fields;
-use super::lines::open_lines;
+use super::lines::{Lines, open_lines};
 use super::mooncake::Mooncake;
 use super::table::Table;
-use super::{TraceError, TraceFormat, TraceRequest};
+use super::{TraceError, TraceFormat, TraceRequest, dynamo};
 
 /// An iterator over a trace's requests, which ends after the first error.
 pub struct TraceReader {
@@ -23,6 +23,17 @@ pub struct TraceReader {
 enum Rows {
     Mooncake(Mooncake),
     Table(Box<Table>),
+    Dynamo(std::vec::IntoIter<TraceRequest>),
+}
+
+impl Rows {
+    fn of_json(name: &str, lines: Lines, first: String) -> Result<(TraceFormat, Self), TraceError> {
+        if dynamo::is_event(&first) {
+            return Ok((TraceFormat::Dynamo, Self::Dynamo(dynamo::arrivals(name, lines, first)?.into_iter())));
+        }
+        let (format, rows) = Mooncake::new(lines, first);
+        Ok((format, Self::Mooncake(rows)))
+    }
 }
 
 impl TraceReader {
@@ -48,8 +59,7 @@ impl TraceReader {
             return Err(lines.malformed("the file", "no line", "at least one request"));
         }
         let (format, rows) = if first.begins_json() {
-            let (format, rows) = Mooncake::new(lines, first.into_line());
-            (format, Rows::Mooncake(rows))
+            Rows::of_json(name, lines, first.into_line())?
         } else {
             let (format, table) = Table::new(lines, first)?;
             (format, Rows::Table(Box::new(table)))
@@ -67,6 +77,7 @@ impl TraceReader {
         let (row, line) = match &mut self.rows {
             Rows::Mooncake(rows) => (rows.next_row()?, rows.line()),
             Rows::Table(rows) => (rows.next_row()?, rows.line()),
+            Rows::Dynamo(rows) => (rows.next(), 1),
         };
         let Some(row) = row else {
             if self.first_ms.is_none() {

@@ -42,6 +42,7 @@ use serde::Serialize;
 use super::class_changes::ClassChanges;
 use super::journal::{Item, What};
 use super::request_names::is_attempt;
+pub use super::tally::Chooser;
 use import::{Arrivals, Stream};
 pub use import::{Import, Imported};
 pub use pending::{Change, Choice, Explained, Rule};
@@ -88,32 +89,6 @@ pub enum RetrialError {
     /// The imported trace cannot be read.
     #[error(transparent)]
     Trace(#[from] TraceError),
-}
-
-/// The source of a choice: one row of the report.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Chooser {
-    /// The final recorded decision, made after the decode hosts had answered the lease requests.
-    Recorded,
-    /// Seam's first choice under the recorded rules.
-    Seam,
-    /// Seam's first choice under the changed rules.
-    Changed,
-    /// A baseline policy.
-    #[serde(untagged)]
-    Rival(Policy),
-}
-
-impl std::fmt::Display for Chooser {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.pad(match self {
-            Self::Recorded => "as recorded",
-            Self::Seam => "seam",
-            Self::Changed => "seam, changed",
-            Self::Rival(policy) => policy.as_str(),
-        })
-    }
 }
 
 /// The result of a retrial.

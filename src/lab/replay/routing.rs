@@ -18,7 +18,7 @@ pub use export::{TraceRow, export};
 pub use logs::{FileReport, FileState, LogFile, RoutingLogs};
 pub use post_mortem::{ClassTotal, Incident, IncidentKind, PostMortem};
 pub use rule_changes::RuleChanges;
-pub use tally::{ChosenPath, PathCounts, PathRow};
+pub use tally::{ChosenPath, PathRow};
 pub use verify::{Difference, GatewayReport, Verification, verify};
 
 pub use super::class_changes::ClassChanges;

@@ -6,6 +6,8 @@ use seam_types::model::{PathState, Profile, Workload};
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 
+use super::tally::{Place, Tally};
+
 /// The strict classes of the published trace.
 pub const STRICT_CLASSES: [&str; 3] = ["interactive", "release", "strict-online"];
 /// The tolerant class of the published trace.
@@ -38,6 +40,9 @@ pub struct Metrics {
     pub strict_protected_count: u64,
     /// Requests that were not placed.
     pub no_pool_count: u64,
+    /// The counts behind these figures.
+    #[serde(skip)]
+    pub tally: Tally,
 }
 
 /// The results of a whole replay.
@@ -163,41 +168,33 @@ impl Facts {
 
 /// Counters for one policy.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Tally {
-    placed: u64,
-    strict_placed: u64,
-    strict_on_healthy: u64,
+pub(super) struct Counts {
+    tally: Tally,
     strict_protected: u64,
-    tolerant_on_degraded: u64,
     headroom_preserved: u64,
 }
 
-impl Tally {
+impl Counts {
     /// Counts a request. `chosen` is the state of the pool it was placed on, if any.
     pub(super) fn count(&mut self, facts: &Facts, chosen: Option<PathState>) {
+        self.tally.count(facts.strict, chosen.map_or(Place::Nowhere, Place::On));
         let Some(state) = chosen else { return };
         let healthy = state == PathState::Healthy;
-        self.placed += 1;
-        if facts.strict {
-            self.strict_placed += 1;
-            self.strict_on_healthy += u64::from(healthy);
-            self.strict_protected += u64::from(healthy && facts.admissible_not_healthy);
-        }
-        if facts.tolerant {
-            self.tolerant_on_degraded += u64::from(state == PathState::DegradedUsable);
-            self.headroom_preserved += u64::from(!healthy && facts.admissible_healthy_crowded);
-        }
+        self.strict_protected += u64::from(facts.strict && healthy && facts.admissible_not_healthy);
+        self.headroom_preserved += u64::from(facts.tolerant && !healthy && facts.admissible_healthy_crowded);
     }
 
-    pub(super) fn metrics(&self, totals: &Totals) -> Metrics {
+    pub(super) fn metrics(&self) -> Metrics {
+        let Tally { strict, tolerant } = self.tally;
         Metrics {
-            requests: totals.requests,
-            strict_choice_count: self.strict_placed,
-            strict_healthy_pct: percent(self.strict_on_healthy, totals.strict),
-            tolerant_degraded_pct: percent(self.tolerant_on_degraded, totals.tolerant),
+            requests: self.tally.requests(),
+            strict_choice_count: strict.total() - strict.no_path,
+            strict_healthy_pct: percent(strict.never_degraded(), strict.total()),
+            tolerant_degraded_pct: percent(tolerant.usable, tolerant.total()),
             headroom_preserved_count: self.headroom_preserved,
             strict_protected_count: self.strict_protected,
-            no_pool_count: totals.requests - self.placed,
+            no_pool_count: self.tally.no_path(),
+            tally: self.tally,
         }
     }
 }

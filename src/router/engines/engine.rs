@@ -143,6 +143,11 @@ impl Engine {
         self.agent.as_ref().filter(|agent| agent.orphan.is_none()).map(|agent| &agent.host)
     }
 
+    /// The name of its host, or its own name if it has never had an agent.
+    pub(crate) fn host_name(&self) -> &NodeName {
+        self.last_host.as_ref().unwrap_or(&self.contact.name)
+    }
+
     /// Whether an agent or the gateway polls the engine, so that its status is current.
     pub fn is_watched(&self) -> bool {
         self.direct_name.is_some() || self.live_agent().is_some() || self.is_polled_orphan()

@@ -27,6 +27,8 @@ pub(crate) struct SharedTurns {
     /// The time until its streams have made up for their stalls.
     recovery_ms: u32,
     claimed_tokens: u32,
+    /// The gateways in which prompts wait for the endpoint.
+    claimants: u32,
     most_urgent_stream: Option<u8>,
 }
 
@@ -40,6 +42,7 @@ impl SharedTurns {
             owed_ms: self.owed_ms.saturating_add(other.owed_ms),
             recovery_ms: self.recovery_ms.max(other.recovery_ms),
             claimed_tokens: self.claimed_tokens.saturating_add(other.claimed_tokens),
+            claimants: self.claimants.saturating_add(other.claimants),
             most_urgent_stream: self.most_urgent_stream.max(other.most_urgent_stream),
         }
     }
@@ -100,6 +103,11 @@ impl Turns {
 
     pub(super) fn adopt_recovery(&mut self, now: Mono, of_peer: SharedTurns) {
         self.recovered_at = self.recovered_at.max(now.plus_ms(of_peer.recovery_ms.into()));
+    }
+
+    /// The number of gateways, this one included, among which the endpoint's minimum shares are divided.
+    pub(crate) fn sharing_gateways(&self) -> f64 {
+        1.0 + f64::from(self.of_peers.claimants)
     }
 
     /// The number of unfinished prompts of at least this urgency.

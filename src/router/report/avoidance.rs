@@ -1,5 +1,7 @@
 //! Determines whether requests really avoid a fault, so that no finding claims a remedy that is not in effect.
 
+use std::collections::BTreeSet;
+
 use seam_cores::policy::limits::Limits;
 use seam_types::diagnosis::{Diagnosis, Topic};
 use seam_types::model::{NodeName, WorkloadName};
@@ -23,31 +25,34 @@ enum Avoidance {
 }
 
 impl Fleet {
-    /// Says which of the `classes` avoid the paths of `finding`.
+    /// Says which of the `classes` avoid the paths of `finding`. Only those `in_use` are named.
     pub fn effect_on_classes(
         &self,
         finding: &PathFinding,
         rules: &Rules,
         classes: &[(WorkloadName, Limits)],
+        in_use: &BTreeSet<WorkloadName>,
     ) -> String {
-        let mut admitted = Vec::new();
-        let mut refused = Vec::new();
+        let mut admitted = BTreeSet::new();
+        let mut refused = BTreeSet::new();
         for (name, limits) in classes {
             if self.paths.assess(finding.example, (*limits).into()).is_admissible {
-                admitted.push(name.as_str());
+                admitted.insert(name.clone());
             } else {
-                refused.push(name.as_str());
+                refused.insert(name.clone());
             }
         }
-        let admitted = admitted.join(", ");
-        let refused = refused.join(", ");
+        let avoiding = listed(&refused, in_use).unwrap_or_else(|| "stricter classes".to_owned());
         match self.avoidance(finding, rules) {
             Avoidance::OtherRouter => "your router may still use these paths".to_owned(),
             Avoidance::FixedPolicy => "every class still uses these paths, because of the gateway's policy".to_owned(),
             Avoidance::ByClass if finding.is_lost || admitted.is_empty() => "avoided by every class".to_owned(),
             _ if refused.is_empty() => "within the limits of every class".to_owned(),
-            Avoidance::NoHealthyPath => format!("over the limits of {refused}, but no healthy path is left"),
-            Avoidance::ByClass => format!("avoided by {refused}; within the limits of {admitted}"),
+            Avoidance::NoHealthyPath => format!("over the limits of {avoiding}, but no healthy path is left"),
+            Avoidance::ByClass => match listed(&admitted, in_use) {
+                Some(tolerating) => format!("avoided by {avoiding}; within the limits of {tolerating}"),
+                None => format!("avoided by {avoiding}"),
+            },
         }
     }
 
@@ -110,4 +115,10 @@ impl Fleet {
             .with_evidence("this policy ignores gray paths and slow engines");
         Some(found.with_advice(format!("remove --{} or gateway.{key}", key.replace('_', "-"))))
     }
+}
+
+/// Lists those of the `classes` that are in use, if any is.
+fn listed(classes: &BTreeSet<WorkloadName>, in_use: &BTreeSet<WorkloadName>) -> Option<String> {
+    let names = Vec::from_iter(classes.intersection(in_use).map(WorkloadName::as_str));
+    if names.is_empty() { None } else { Some(names.join(", ")) }
 }

@@ -1,12 +1,13 @@
 //! Says what is wrong with a gateway's engines and pairs. An engine gets one diagnosis, that of its worst symptom, and
 //! a pair gets one only if neither of its engines explains it.
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
 use seam_engines::State;
 use seam_engines::copy_prompt::PromptKind;
 use seam_types::core::Mono;
-use seam_types::diagnosis::{Diagnosis, Topic};
+use seam_types::diagnosis::{Diagnosis, NetworkFault, Sensor, Site, Topic};
 use seam_types::model::NodeName;
 
 use super::coverage::Coverage;
@@ -176,27 +177,40 @@ impl Fleet {
             .ejected_pairs(self.now)
             .filter_map(|(from, to)| self.engines.by_id(from).zip(self.engines.by_id(to)));
         let failing = ejected.chain(checker.unanswered_pairs());
-        let mut pairs = BTreeSet::from_iter(failing.map(|(from, to)| [&from.contact.name, &to.contact.name]));
-        pairs.retain(|pair| {
+        let mut pairs = BTreeMap::new();
+        for (from, to) in failing {
+            let ends = [&from.contact.name, &to.contact.name];
             // A finding about a rack or the fabric names no engine, and does not explain a single pair.
-            let is_gray =
-                gray.iter().any(|it| !it.parts.is_empty() && it.parts.iter().all(|name| pair.contains(&name)));
-            !is_gray && pair.iter().all(|name| !faulty.contains(name))
-        });
+            let is_explained = gray.iter().any(|it| {
+                it.loses_transfers() && !it.parts.is_empty() && it.parts.iter().all(|name| ends.contains(&name))
+            });
+            if !is_explained && ends.iter().all(|name| !faulty.contains(name)) {
+                pairs.insert(ends, (from.host_name().clone(), to.host_name().clone()));
+            }
+        }
         let mut counts = BTreeMap::<&NodeName, usize>::new();
-        pairs.iter().flatten().for_each(|name| *counts.entry(name).or_default() += 1);
-        let sides = pairs.iter().map(|&[from, to]| match counts.get(from).cmp(&counts.get(to)) {
-            std::cmp::Ordering::Greater => (format!("from {from}"), vec![from]),
-            std::cmp::Ordering::Less => (format!("to {to}"), vec![to]),
-            std::cmp::Ordering::Equal => (format!("from {from} to {to}"), vec![from, to]),
-        });
-        let diagnose = |(side, parts): (String, Vec<&NodeName>)| {
-            Diagnosis::new(Topic::Paths, format!("split requests {side} fail"))
+        for name in pairs.keys().flatten() {
+            *counts.entry(name).or_default() += 1;
+        }
+        let mut sides = BTreeSet::new();
+        for ([from, to], (sender, receiver)) in pairs {
+            sides.insert(match counts.get(from).cmp(&counts.get(to)) {
+                Ordering::Greater => (format!("from {from}"), vec![from], Site::From(sender)),
+                Ordering::Less => (format!("to {to}"), vec![to], Site::To(receiver)),
+                Ordering::Equal => {
+                    (format!("from {from} to {to}"), vec![from, to], Site::Pair { from: sender, to: receiver })
+                }
+            });
+        }
+        let mut all = Vec::new();
+        for (side, parts, site) in sides {
+            let found = Diagnosis::new(Topic::Paths, format!("split requests {side} fail"))
                 .with_evidence("several in a row ended with an error or a timeout")
                 .with_advice("read the engines' logs, and check that the side channel or bootstrap port can be reached")
-                .blaming(parts)
-        };
-        BTreeSet::from_iter(sides).into_iter().map(diagnose).collect()
+                .in_network(NetworkFault { site, sensor: Sensor::Transfers, is_lost: true });
+            all.push(found.blaming(parts));
+        }
+        all
     }
 
     /// Reports the kinds of check prompt that all engines of a model fail. Such a failure cannot be confirmed as one

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use seam_types::core::Mono;
-use seam_types::diagnosis::{Diagnosis, Topic};
+use seam_types::diagnosis::{Diagnosis, NetworkFault, Sensor, Site, Topic};
 use seam_types::model::NodeName;
 
 use crate::engines::{EndpointId, EngineId};
@@ -32,6 +32,7 @@ pub struct PathFinding {
     pub is_harmless: bool,
     /// The path of its last late transfer.
     pub example: Path,
+    site: Site,
     symptom: &'static str,
     evidence: String,
     advice: String,
@@ -56,6 +57,7 @@ impl PathFinding {
         let found = Diagnosis::new(Topic::Paths, self.headline())
             .with_evidence(&self.evidence)
             .with_advice(&self.advice)
+            .in_network(NetworkFault { site: self.site.clone(), sensor: Sensor::Transfers, is_lost: self.is_lost })
             .blaming(self.prefill.iter().chain(&self.decode));
         if self.is_harmless { Diagnosis { topic: Topic::Hint, ..found } } else { found.with_alert("SeamPathGray") }
     }
@@ -72,6 +74,11 @@ pub(crate) trait PathNames {
     fn paths(&self) -> &Paths;
 
     fn engine_name(&self, id: EngineId) -> Option<NodeName>;
+
+    /// The name under which the network's faults are merged: that of the engine's host, if it has an agent.
+    fn host_name(&self, id: EngineId) -> Option<NodeName> {
+        self.engine_name(id)
+    }
 
     /// The end's display name; `None` if the end is down or silent. Such an end also delays transfers, but is reported
     /// in a separate finding.
@@ -183,10 +190,12 @@ pub(crate) trait PathNames {
             Symptom::Hanging => "hanging",
             Symptom::Failed => "failing",
         };
-        let name = |end: Option<End>| self.engine_name(end?.engine);
+        let [sender, receiver] = [from, to].map(|end| self.host_name(end?.engine));
+        let site = Site::between(sender.as_ref(), receiver.as_ref());
         Some(PathFinding {
-            prefill: name(from),
-            decode: name(to),
+            prefill: from.and_then(|end| self.engine_name(end.engine)),
+            decode: to.and_then(|end| self.engine_name(end.engine)),
+            site: site.unwrap_or_else(|| Site::Area { model: last.model, name: scope.clone() }),
             scope,
             since: suspect.since,
             is_lost,
@@ -250,6 +259,10 @@ impl PathNames for Fleet {
 
     fn engine_name(&self, id: EngineId) -> Option<NodeName> {
         Some(self.engines.by_id(id)?.contact.name.clone())
+    }
+
+    fn host_name(&self, id: EngineId) -> Option<NodeName> {
+        Some(self.engines.by_id(id)?.host_name().clone())
     }
 
     fn name_of(&self, end: End) -> Option<String> {

@@ -120,7 +120,8 @@ impl Fleet {
                 health,
                 since,
                 evidence,
-                blame: assessment.fault_site(),
+                // Only the agents can locate what their probes have found.
+                blame: since.and(assessment.fault_site()),
             }),
         })
     }

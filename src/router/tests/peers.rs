@@ -55,7 +55,7 @@ fn an_update_has_each_engines_total() {
     let update = update_of(&gateway);
     let work = json!({
         "tokens": 2_000, "computing": 0, "answering": 2, "cancelled": 0, "working_set_tokens": 2_048, "least_urgency": 100,
-        "turns": {"owed_ms": 202, "recovery_ms": 0, "claimed_tokens": 0, "most_urgent_stream": 100}
+        "turns": {"owed_ms": 202, "recovery_ms": 0, "claimed_tokens": 0, "claimants": 0, "most_urgent_stream": 100}
     });
     assert_eq!(update["work"], json!({"w0": work}));
     assert_eq!(update["sent"], json!([["w0", long('a').blocks], ["w0", long('b').blocks]]));

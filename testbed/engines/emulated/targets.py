@@ -2,6 +2,7 @@
 
 import argparse
 import asyncio
+import itertools
 import json
 import os
 import random
@@ -32,6 +33,11 @@ RIVALS = {
     "smg": "--log-level error --policy least_load --load-monitor-interval 1",
     "vllm-router": "--log-level error --policy power_of_two",
 }
+# How many times slower `--slow` makes each part.
+SLOWNESS = {"prefill": 4, "decode": 6, "link": 60}
+# The estimate of the capacity should be within this share of the sustainable load.
+TOLERANCE = 0.15
+POLL_S = 2
 TUNING = ("--scheduling-policy", "priority", "--long-prefill-token-threshold", "1024")
 CLASSES = f"""
 [[policy.workloads]]
@@ -62,6 +68,9 @@ def parse_arguments() -> argparse.Namespace:
     add("--tuned", action="store_true", help="the engines schedule by priority, and split long prompts")
     add("--one-class", action="store_true", help="clients name no class")
     add("--endless", action="store_true", help="the documents that are left when the last chat ends are given up")
+    add("--kv-tokens", type=within(40_000, 10**6), default=KV_TOKENS, help=f"of each engine (default: {KV_TOKENS})")
+    add("--slow", choices=SLOWNESS, help="makes the prefill engines, the decode engines or the links slow")
+    add("--check-capacity", action="store_true", help="adds a heat on either side of the load that Seam predicts")
     add("--max-missed", type=within(0.0, 1.0), help="fail if a heat has a larger share of misses, or a failed request")
     add("--installed", type=Path, help=argparse.SUPPRESS)
     add("--programs", type=Path, help=argparse.SUPPRESS)
@@ -132,16 +141,23 @@ def overview() -> dict[str, Any]:
     return dict(json.loads(get(f"{gateway.API}/v1/mesh") or "{}"))
 
 
-async def send_and_read_capacity(
+async def send_and_watch(
     args: argparse.Namespace, requests: Sequence[target_loads.Request], urls: Sequence[str]
-) -> list[Any]:
-    """Returns Seam's estimate of the capacity, as of the last arrival."""
+) -> tuple[list[Any], list[str]]:
+    """Returns Seam's estimate of the capacity as of the last arrival, and its last warning on each topic until then."""
     sending = target_loads.send(requests, urls, args.output_tokens, not args.one_class, args.endless, args.tuned)
     task = asyncio.create_task(sending)
-    await asyncio.wait([task], timeout=args.seconds)
-    capacity = (await asyncio.to_thread(overview)).get("capacity", [])
+    end = time.monotonic() + args.seconds
+    mesh: dict[str, Any] = {}
+    warnings = {}
+    while time.monotonic() < end and not task.done():
+        await asyncio.wait([task], timeout=POLL_S)
+        mesh = await asyncio.to_thread(overview)
+        for finding, diagnosis in zip(mesh.get("findings", []), mesh.get("diagnoses", [])):
+            if finding["level"] != "notice":
+                warnings[diagnosis["topic"]] = finding["text"]
     await task
-    return list(capacity)
+    return list(mesh.get("capacity", [])), list(warnings.values())
 
 
 def run_heat(
@@ -149,9 +165,9 @@ def run_heat(
 ) -> dict[str, Any]:
     roles = ["both"] * 4 if args.pool else ["prefill"] * args.prefills + ["decode"] * (4 - args.prefills)
     computing = [engine for engine, role in zip(engines, roles) if role != "decode"]
-    for engine in engines:
+    for engine, role in zip(engines, roles):
         engine.reset()
-        engine.set_factor(STRETCH)
+        engine.set_factor(STRETCH * SLOWNESS[role] if role == args.slow else STRETCH)
     dice, vocabulary = random.Random(f"{seed} {load}"), list(words(args.installed / "model/distilgpt2"))
     requests = []
     for workload, lengths in target_loads.read_lengths(args.traces).items():
@@ -160,18 +176,27 @@ def run_heat(
     workers = [routers.Worker(engine.url, role) for engine, role in zip(engines, roles)]
     with serving(args, router, workers, state) as urls, cpu.sampling() as samples:
         began, earlier_tokens = time.monotonic(), computed_tokens(computing)
-        capacity = asyncio.run(send_and_read_capacity(args, requests, urls))
+        capacity, warnings = asyncio.run(send_and_watch(args, requests, urls))
         busy = busy_s(computed_tokens(computing) - earlier_tokens, requests) / (time.monotonic() - began)
         attainment = overview().get("attainment", [])
     result: dict[str, Any] = {"load": load, "router": router, "seed": seed, "seconds": args.seconds}
     result |= {"pool": args.pool, "one_class": args.one_class, "endless": args.endless, "chat_share": args.chat_share}
     result |= {"prefills": len(computing), "tuned": args.tuned, "output_tokens": args.output_tokens}
+    result |= {"kv_tokens": args.kv_tokens, "slow_part": args.slow, "seams_warnings": warnings}
     result |= target_loads.figures(requests)
     if attainment and attainment[0]["goal"]:
         result["seams_misses"] = attainment[0]["hour"]["misses"]
     if capacity:
         result["seams_capacity"] = capacity[0]["roles"]
     return result | {"busy_pct": round(100 * busy / len(computing)), "cpu_pct": cpu.mean_percent(samples)}
+
+
+def loads_around_prediction(result: dict[str, Any]) -> list[float]:
+    """If the prediction is within its tolerance, the first of these loads is sustainable and the second is not."""
+    growths = [role["growth"] for role in result.get("seams_capacity", []) if role["growth"]]
+    if not growths:
+        return []
+    return [round(result["load"] * min(growths) / factor, 3) for factor in (1 + TOLERANCE, 1 - TOLERANCE)]
 
 
 def main() -> int:
@@ -182,17 +207,25 @@ def main() -> int:
         return 0
     # The output check gets its answers without a model, which would take the CPUs from the engines.
     os.environ["TIMED_GPU_COPIES"] = "1"
+    if args.slow == "link":
+        os.environ["TIMED_LINK_FACTOR"] = str(SLOWNESS["link"])
     args.results.parent.mkdir(parents=True, exist_ok=True)
     has_failed = False
     flags = TUNING if args.tuned else ()
-    with fleet.running(args.installed, KV_TOKENS, flags, "" if args.pool else "nixl") as (state, engines):
-        for load, router in args.heats:
-            for seed in args.seeds:
-                result = run_heat(args, engines, state, load, router, seed)
-                print(json.dumps(result), flush=True)
-                jsonl.append(args.results, result)
-                if args.max_missed is not None:
-                    has_failed |= result["failed"] > 0 or result["missed"] > args.max_missed * result["chats"]
+    with fleet.running(args.installed, args.kv_tokens, flags, "" if args.pool else "nixl") as (state, engines):
+
+        def run(load: float, router: str, seed: int) -> dict[str, Any]:
+            result = run_heat(args, engines, state, load, router, seed)
+            print(json.dumps(result), flush=True)
+            jsonl.append(args.results, result)
+            return result
+
+        for (load, router), seed in itertools.product(args.heats, args.seeds):
+            result = run(load, router, seed)
+            if args.max_missed is not None:
+                has_failed |= result["failed"] > 0 or result["missed"] > args.max_missed * result["chats"]
+            for other_load in loads_around_prediction(result) if args.check_capacity else []:
+                run(other_load, router, seed)
     return int(has_failed)
 
 

@@ -5,6 +5,7 @@ No KV moves: a request waits for as long as its transfer would take.
 
 import contextlib
 import json
+import os
 import socket
 import time
 from typing import Any
@@ -20,7 +21,7 @@ from timed_gpu import TimedGpu
 
 # In seconds: 128 KiB for a token at 200 Gbit/s, which is also about what PCIe 4.0 x16 carries.
 TRANSFER = 2e-3
-PER_TOKEN = 5.2e-6
+PER_TOKEN = 5.2e-6 * float(os.environ.get("TIMED_LINK_FACTOR", "1"))
 # A step without tokens takes this long, or an engine that only waits for transfers would spin.
 EMPTY_STEP = 2e-3
 

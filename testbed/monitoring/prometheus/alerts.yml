@@ -1,7 +1,8 @@
 # Each alert's `runbook` annotation points to its section in docs/alerts.md.
 # An alert is about the smallest thing that is broken, whatever its share of the traffic, and only that thing's own
 # drain silences it. The alerts about failed requests and lack of capacity always apply.
-# A gateway's series about engines have the label `source` or `engine`. `seam:drained:group` has neither, so matching on
+# One fault raises one alert, so the alerts about engines, models and paths do not name the member that has seen it.
+# A gateway's series about engines have the label `engine`. `seam:drained:group` does not, so matching on
 # that label keeps the gateway's drain from silencing them.
 groups:
   - name: seam-alerts
@@ -43,36 +44,34 @@ groups:
           summary: "{{ $labels.node }}: {{ $value | humanizePercentage }} of routing decisions{{ with $labels.workload }} for the class {{ . }}{{ end }} find no admissible decode pool"
           runbook: docs/alerts.md#seamnopool
       - alert: SeamPathGray
-        expr: >-
-          seam:path_severity:max >= 0.2 < 0.8
-          unless on (cluster, namespace, node, source) seam:drained:group
-          unless on (cluster, namespace, source) label_replace(seam_drained, "source", "$1", "host", "(.+)")
-          unless on (cluster, namespace, peer) label_replace(seam_drained, "peer", "$1", "host", "(.+)")
+        expr: seam:path_fault:max < 0.8
         for: 30s
         labels: {severity: warning}
         annotations:
-          summary: "path from {{ or $labels.source $labels.node }} to {{ $labels.peer }}{{ with $labels.rail }} on rail {{ . }}{{ end }} is gray (severity {{ $value }})"
+          summary: "{{ if and $labels.source $labels.peer }}the path{{ else }}the network{{ end }}{{ with $labels.source }} from {{ . }}{{ end }}{{ with $labels.peer }} to {{ . }}{{ end }}{{ with $labels.rail }} on rail {{ . }}{{ end }} is gray (severity {{ $value }})"
           runbook: docs/alerts.md#seampathgray
       - alert: SeamPathQuarantined
-        expr: >-
-          seam:path_severity:max >= 0.8
-          unless on (cluster, namespace, node, source) seam:drained:group
-          unless on (cluster, namespace, source) label_replace(seam_drained, "source", "$1", "host", "(.+)")
-          unless on (cluster, namespace, peer) label_replace(seam_drained, "peer", "$1", "host", "(.+)")
+        expr: seam:path_fault:max >= 0.8
         for: 15s
         labels: {severity: critical}
         annotations:
-          summary: "path from {{ or $labels.source $labels.node }} to {{ $labels.peer }}{{ with $labels.rail }} on rail {{ . }}{{ end }} is quarantined or about to be"
+          summary: "{{ if and $labels.source $labels.peer }}the path{{ else }}the network{{ end }}{{ with $labels.source }} from {{ . }}{{ end }}{{ with $labels.peer }} to {{ . }}{{ end }}{{ with $labels.rail }} on rail {{ . }}{{ end }} is quarantined or about to be"
           runbook: docs/alerts.md#seampathquarantined
       - alert: SeamNodeGfsHigh
+        # `host` is the engine of a gateway's series, and the node of an agent's.
         expr: >-
-          max by (cluster, namespace, node, engine, perspective) (seam_node_gfs) >= 0.4
-          unless on (cluster, namespace, node, engine) seam:drained:group
-          unless on (cluster, namespace, engine) label_replace(seam_drained, "engine", "$1", "host", "(.+)")
+          max by (cluster, namespace, host, perspective) (
+          label_replace(label_join(
+          seam_node_gfs >= 0.4 unless on (cluster, namespace, node, engine) seam:drained:group,
+          "host", ";", "engine", "node"), "host", "$1", "host", ";?([^;]+).*"))
+          unless on (cluster, namespace, host) seam_drained
+          unless on (cluster, namespace, host) label_replace(seam:path_fault:max, "host", "$1", "source", "(.+)")
+          unless on (cluster, namespace, host) label_replace(seam:path_fault:max, "host", "$1", "peer", "(.+)")
+          unless on (cluster, namespace) seam:fabric_fault:max
         for: 30s
         labels: {severity: warning}
         annotations:
-          summary: "{{ or $labels.engine $labels.node }}: {{ if eq $labels.perspective `source` }}outgoing{{ else }}incoming{{ end }} paths are degraded (gray failure score {{ $value }})"
+          summary: "{{ $labels.host }}: {{ if eq $labels.perspective `source` }}outgoing{{ else }}incoming{{ end }} paths are degraded (gray failure score {{ $value }})"
           runbook: docs/alerts.md#seamnodegfshigh
       - alert: SeamNicFault
         expr: >-
@@ -188,40 +187,35 @@ groups:
         annotations:
           summary: "{{ $labels.node }} is recovering from a crash and grants no leases"
           runbook: docs/alerts.md#seamrecovering
-      # Members before Seam 0.8 name no engine. A gateway itself leaves out the engines on its own drained host.
+      # A gateway itself leaves out the engines on its own drained host.
       - alert: SeamEngineDown
         expr: >-
-          (max by (cluster, namespace, node, engine) (seam_engine_fault{fault="down"})
-          or (min by (cluster, namespace, node, kind) (seam_engine_up) == 0
-          unless on (cluster, namespace, node) seam_engine_fault))
-          unless on (cluster, namespace, engine) label_replace(seam_drained, "engine", "$1", "host", "(.+)")
+          max by (cluster, namespace, engine) (seam_engine_fault{fault="down"}
           unless on (cluster, namespace, node)
-          (seam:drained:group unless on (cluster, namespace, node) seam_gateway_engines)
+          (seam:drained:group unless on (cluster, namespace, node) seam_gateway_engines))
+          unless on (cluster, namespace, engine) label_replace(seam_drained, "engine", "$1", "host", "(.+)")
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.node }}: {{ with $labels.engine }}engine {{ . }}{{ else }}{{ $labels.kind }} engine{{ end }} is dead, asleep or stuck"
+          summary: "engine {{ $labels.engine }} is dead, asleep or stuck"
           runbook: docs/alerts.md#seamenginedown
       # A circuit breaker closes for each trial request, so look back for a minute.
       - alert: SeamEngineFailing
         expr: >-
-          max by (cluster, namespace, node, engine) (max_over_time(seam_engine_fault{fault="failing"}[1m]))
+          max by (cluster, namespace, engine) (max_over_time(seam_engine_fault{fault="failing"}[1m]))
           unless on (cluster, namespace, engine) label_replace(seam_drained, "engine", "$1", "host", "(.+)")
           unless on (cluster, namespace, engine) seam_engine_fault{fault=~"down|drained"}
         for: 3m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.node }}: engine {{ $labels.engine }} is up, but it or one of its ranks fails requests"
+          summary: "engine {{ $labels.engine }} is up, but it or one of its ranks fails requests"
           runbook: docs/alerts.md#seamenginefailing
       - alert: SeamEngineSlow
-        expr: >-
-          max by (cluster, namespace, node, engine) (seam_engine_fault{fault="slow"})
-          or (max by (cluster, namespace, node) (seam_gateway_endpoints{state="slow"}) > 0
-          unless on (cluster, namespace, node) seam_engine_fault)
+        expr: max by (cluster, namespace, engine) (seam_engine_fault{fault="slow"})
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.node }}: {{ with $labels.engine }}engine {{ . }} is far slower than its peers{{ else }}engines or ranks are far slower than their peers (slow: {{ $value }}){{ end }}"
+          summary: "engine {{ $labels.engine }} is far slower than its peers"
           runbook: docs/alerts.md#seamengineslow
       - alert: SeamEngineSilent
         expr: >-
@@ -242,11 +236,11 @@ groups:
           summary: "{{ $labels.node }}: gateway has no available engine"
           runbook: docs/alerts.md#seamgatewaynoengine
       - alert: SeamModelDown
-        expr: min by (cluster, namespace, node, model) (seam_gateway_model_up) == 0
+        expr: min by (cluster, namespace, model) (seam_gateway_model_up) == 0
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.node }}: model {{ $labels.model }} has no engine that can serve it"
+          summary: "model {{ $labels.model }} has no engine that can serve it"
           runbook: docs/alerts.md#seammodeldown
       - alert: SeamModelFailures
         expr: >-
@@ -268,10 +262,10 @@ groups:
           summary: "{{ $labels.node }}: gateway cannot watch its pods, and serves from the last known ones"
           runbook: docs/alerts.md#seamdiscoverydown
       - alert: SeamWrongOutput
-        expr: max by (cluster, namespace, node, action) (seam_gateway_wrong_output{action!="drained"}) > 0
+        expr: max by (cluster, namespace, action) (seam_gateway_wrong_output{action!="drained"}) > 0
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.node }}: an engine or pair gives wrong output ({{ $labels.action }})"
+          summary: "an engine or pair gives wrong output ({{ $labels.action }})"
           runbook: docs/alerts.md#seamwrongoutput
       # A fast burn uses up the allowance of misses at ten times its rate, and a slow one at twice. The shorter window of
       # each ends the alert soon after the misses. A class that allows many misses burns fast if half of it misses.

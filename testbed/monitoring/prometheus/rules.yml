@@ -25,6 +25,42 @@ groups:
         expr: avg by (cluster, namespace, node, source) (seam:path_severity:max >= bool 0.2)
       - record: seam:destination_gray:ratio
         expr: avg by (cluster, namespace, peer) (seam:path_severity:max >= bool 0.2)
+      # The paths between hosts that are in service, each once however many gateways report it. The `source` of an
+      # agent's own path is its `node`. A gateway's series have a `source`, and `seam:drained:group` has none, so the
+      # gateway's own drain does not remove them.
+      - record: seam:path_in_service:max
+        expr: >-
+          max by (cluster, namespace, source, peer, rail) (
+          label_replace(label_join(
+          seam:path_severity:max unless on (cluster, namespace, node, source) seam:drained:group,
+          "source", ";", "source", "node"), "source", "$1", "source", ";?([^;]+).*")
+          unless on (cluster, namespace, source) label_replace(seam_drained, "source", "$1", "host", "(.+)")
+          unless on (cluster, namespace, peer) label_replace(seam_drained, "peer", "$1", "host", "(.+)"))
+      # A host is at fault if most of its paths are gray, and at least two are.
+      - record: seam:receiver_fault:max
+        expr: >-
+          max by (cluster, namespace, peer, rail) (seam:path_in_service:max)
+          and sum by (cluster, namespace, peer, rail) (seam:path_in_service:max >= bool 0.2) >= 2
+          and avg by (cluster, namespace, peer, rail) (seam:path_in_service:max >= bool 0.2) > 0.5
+      - record: seam:sender_fault:max
+        expr: >-
+          max by (cluster, namespace, source, rail) (seam:path_in_service:max)
+          and sum by (cluster, namespace, source, rail) (seam:path_in_service:max >= bool 0.2) >= 2
+          and avg by (cluster, namespace, source, rail) (seam:path_in_service:max >= bool 0.2) > 0.5
+      - record: seam:fabric_fault:max
+        expr: >-
+          max by (cluster, namespace, rail) (seam:path_in_service:max)
+          and count by (cluster, namespace, rail) (seam:receiver_fault:max) >= 2
+          and count by (cluster, namespace, rail) (seam:sender_fault:max) >= 2
+      # One series for each fault: of the fabric, or else of a host, or else of a single path.
+      - record: seam:path_fault:max
+        expr: >-
+          seam:fabric_fault:max
+          or ((seam:receiver_fault:max or seam:sender_fault:max
+          or (seam:path_in_service:max >= 0.2
+          unless on (cluster, namespace, peer, rail) seam:receiver_fault:max
+          unless on (cluster, namespace, source, rail) seam:sender_fault:max))
+          unless on (cluster, namespace, rail) seam:fabric_fault:max)
       - record: seam:decisions:rate1m
         expr: sum by (cluster, namespace, workload, outcome) (rate(seam_decisions_total[1m]))
       # A request whose leases are all refused counts one `admitted` decision per attempt, then one

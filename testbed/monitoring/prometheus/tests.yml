@@ -186,17 +186,17 @@ tests:
       - eval_time: 55s
         alertname: SeamPathGray
         exp_alerts:
-          - exp_labels: {severity: warning, node: p0, peer: d1, pool: a, rail: r0}
+          - exp_labels: {severity: warning, source: p0, peer: d1, rail: r0}
             exp_annotations:
-              summary: "path from p0 to d1 on rail r0 is gray (severity 0.2)"
+              summary: "the path from p0 to d1 on rail r0 is gray (severity 0.2)"
               runbook: docs/alerts.md#seampathgray
       - {eval_time: 100s, alertname: SeamPathGray, exp_alerts: []}
       - eval_time: 100s
         alertname: SeamPathQuarantined
         exp_alerts:
-          - exp_labels: {severity: critical, node: p0, peer: d1, pool: a, rail: r0}
+          - exp_labels: {severity: critical, source: p0, peer: d1, rail: r0}
             exp_annotations:
-              summary: "path from p0 to d1 on rail r0 is quarantined or about to be"
+              summary: "the path from p0 to d1 on rail r0 is quarantined or about to be"
               runbook: docs/alerts.md#seampathquarantined
 
   - name: SeamNodeGfsHigh
@@ -208,7 +208,7 @@ tests:
       - eval_time: 60s
         alertname: SeamNodeGfsHigh
         exp_alerts:
-          - exp_labels: {severity: warning, node: d1, perspective: destination}
+          - exp_labels: {severity: warning, host: d1, perspective: destination}
             exp_annotations: {summary: "d1: incoming paths are degraded (gray failure score 0.45)", runbook: docs/alerts.md#seamnodegfshigh}
 
   - name: a gateway's series name the engines that have no agents, within a minute
@@ -217,16 +217,58 @@ tests:
       - {series: 'seam_node_gfs{node="g0", engine="p0", perspective="source"}', values: "0x1 0.525x10"}
       - {series: 'seam_path_severity{node="g0", source="p0", peer="d0"}', values: "0x1 0.55x10"}
     alert_rule_test:
-      - eval_time: 60s
-        alertname: SeamNodeGfsHigh
-        exp_alerts:
-          - exp_labels: {severity: warning, node: g0, engine: p0, perspective: source}
-            exp_annotations: {summary: "p0: outgoing paths are degraded (gray failure score 0.525)", runbook: docs/alerts.md#seamnodegfshigh}
+      - {eval_time: 60s, alertname: SeamNodeGfsHigh, exp_alerts: []}
       - eval_time: 60s
         alertname: SeamPathGray
         exp_alerts:
-          - exp_labels: {severity: warning, node: g0, source: p0, peer: d0}
-            exp_annotations: {summary: "path from p0 to d0 is gray (severity 0.55)", runbook: docs/alerts.md#seampathgray}
+          - exp_labels: {severity: warning, source: p0, peer: d0}
+            exp_annotations: {summary: "the path from p0 to d0 is gray (severity 0.55)", runbook: docs/alerts.md#seampathgray}
+
+  - name: a host's fault raises one alert, however many gateways and senders see it
+    interval: 15s
+    input_series:
+      - {series: 'up{job="seam", node="g0"}', values: "1x12"}
+      - {series: 'seam_path_severity{node="g0", source="p0", peer="d0"}', values: "0x12"}
+      - {series: 'seam_path_severity{node="g0", source="p0", peer="d1"}', values: "0.55x12"}
+      - {series: 'seam_path_severity{node="g0", source="p1", peer="d0"}', values: "0x12"}
+      - {series: 'seam_path_severity{node="g0", source="p1", peer="d1"}', values: "0.55x12"}
+      - {series: 'seam_path_severity{node="g1", source="p0", peer="d0"}', values: "0x12"}
+      - {series: 'seam_path_severity{node="g1", source="p0", peer="d1"}', values: "0.55x12"}
+      - {series: 'seam_path_severity{node="g1", source="p1", peer="d0"}', values: "0x12"}
+      - {series: 'seam_path_severity{node="g1", source="p1", peer="d1"}', values: "0.55x12"}
+      - {series: 'seam_node_gfs{node="g0", engine="d1", perspective="destination"}', values: "0.5x12"}
+      - {series: 'seam_engine_fault{node="g0", engine="d2", fault="down"}', values: "1x12"}
+      - {series: 'seam_node_gfs{node="g1", engine="d1", perspective="destination"}', values: "0.5x12"}
+      - {series: 'seam_engine_fault{node="g1", engine="d2", fault="down"}', values: "1x12"}
+    promql_expr_test:
+      - expr: count by (alertname, source, peer, engine) (ALERTS{alertstate="firing"})
+        eval_time: 3m
+        exp_samples:
+          - {labels: '{alertname="SeamPathGray", peer="d1"}', value: 1}
+          - {labels: '{alertname="SeamEngineDown", engine="d2"}', value: 1}
+
+  - name: a fault of a whole rail raises one alert, and hides no fault on another rail
+    interval: 15s
+    input_series:
+      - {series: 'seam_path_severity{node="p0", peer="d0", rail="a"}', values: "0.2x4"}
+      - {series: 'seam_path_severity{node="p0", peer="d1", rail="a"}', values: "0.2x4"}
+      - {series: 'seam_path_severity{node="p1", peer="d0", rail="a"}', values: "0x4"}
+      - {series: 'seam_path_severity{node="p1", peer="d1", rail="a"}', values: "0x4"}
+      - {series: 'seam_path_severity{node="p0", peer="d0", rail="b"}', values: "1x4"}
+      - {series: 'seam_path_severity{node="p0", peer="d1", rail="b"}', values: "1x4"}
+      - {series: 'seam_path_severity{node="p1", peer="d0", rail="b"}', values: "1x4"}
+      - {series: 'seam_path_severity{node="p1", peer="d1", rail="b"}', values: "1x4"}
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: SeamPathQuarantined
+        exp_alerts:
+          - exp_labels: {severity: critical, rail: b}
+            exp_annotations: {summary: "the network on rail b is quarantined or about to be", runbook: docs/alerts.md#seampathquarantined}
+      - eval_time: 1m
+        alertname: SeamPathGray
+        exp_alerts:
+          - exp_labels: {severity: warning, source: p0, rail: a}
+            exp_annotations: {summary: "the network from p0 on rail a is gray (severity 0.2)", runbook: docs/alerts.md#seampathgray}
 
   - name: SeamHeadroomNearlyGone uses the highest headroom that any agent reports
     interval: 5s
@@ -481,14 +523,14 @@ tests:
   - name: SeamEngineDown
     interval: 15s
     input_series:
-      - {series: 'seam_engine_up{node="d1", kind="vllm"}', values: "1x2 0x20"}
+      - {series: 'seam_engine_fault{node="d1", engine="d1", fault="down"}', values: "_x3 1x20"}
     alert_rule_test:
       - {eval_time: 2m, alertname: SeamEngineDown, exp_alerts: []}
       - eval_time: 3m
         alertname: SeamEngineDown
         exp_alerts:
-          - exp_labels: {severity: warning, node: d1, kind: vllm}
-            exp_annotations: {summary: "d1: vllm engine is dead, asleep or stuck", runbook: docs/alerts.md#seamenginedown}
+          - exp_labels: {severity: warning, engine: d1}
+            exp_annotations: {summary: "engine d1 is dead, asleep or stuck", runbook: docs/alerts.md#seamenginedown}
 
   - name: SeamGatewayFailures
     interval: 15s
@@ -536,22 +578,6 @@ tests:
               summary: "g0: gateway has no available engine"
               runbook: docs/alerts.md#seamgatewaynoengine
 
-  - name: SeamEngineSlow on a gateway without requests
-    interval: 15s
-    input_series:
-      - {series: 'seam_gateway_endpoints{node="g0", state="slow"}', values: "0x4 1x12 0x8"}
-      - {series: 'seam_gateway_endpoints{node="g0", state="up"}', values: "4x4 3x12 4x8"}
-    alert_rule_test:
-      - {eval_time: 2m, alertname: SeamEngineSlow, exp_alerts: []}
-      - eval_time: 4m
-        alertname: SeamEngineSlow
-        exp_alerts:
-          - exp_labels: {severity: warning, node: g0}
-            exp_annotations:
-              summary: "g0: engines or ranks are far slower than their peers (slow: 1)"
-              runbook: docs/alerts.md#seamengineslow
-      - {eval_time: 6m, alertname: SeamEngineSlow, exp_alerts: []}
-
   - name: SeamWrongOutput while the output check has a finding
     interval: 15s
     input_series:
@@ -562,9 +588,9 @@ tests:
       - eval_time: 2m
         alertname: SeamWrongOutput
         exp_alerts:
-          - exp_labels: {severity: critical, node: g0, action: excluded}
+          - exp_labels: {severity: critical, action: excluded}
             exp_annotations:
-              summary: "g0: an engine or pair gives wrong output (excluded)"
+              summary: "an engine or pair gives wrong output (excluded)"
               runbook: docs/alerts.md#seamwrongoutput
       - {eval_time: 4m, alertname: SeamWrongOutput, exp_alerts: []}
 
@@ -622,20 +648,20 @@ tests:
       - {series: 'seam_members{node="p0", state="alive"}', values: "2x4 1x2 2x9"}
       - {series: 'seam_nic_fault{node="d1", nic="mlx5_0"}', values: "1x4 stale _x2 1x9"}
       - {series: 'seam_path_severity{node="p0", peer="d1", pool="a", rail="r0"}', values: "1x17"}
-      - {series: 'seam_engine_up{node="d1", kind="vllm"}', values: "1x4 stale _x2 0x4 1x4"}
+      - {series: 'seam_engine_fault{node="d1", engine="d1", fault="down"}', values: "_x8 1x4 stale"}
       - {series: 'seam_recovering{node="d1"}', values: "0x4 stale _x2 1x4 0x4"}
     promql_expr_test:
       - expr: count by (alertname, cluster, node) (ALERTS{alertstate="firing"})
         eval_time: 2m
         exp_samples:
           - {labels: '{alertname="SeamNicFault", node="d1"}', value: 1}
-          - {labels: '{alertname="SeamPathQuarantined", node="p0"}', value: 1}
+          - {labels: '{alertname="SeamPathQuarantined"}', value: 1}
       - {expr: 'max_over_time(ALERTS[10m])', eval_time: 13m30s, exp_samples: []}
       - expr: count by (alertname, cluster, node) (ALERTS{alertstate="firing"})
         eval_time: 17m
         exp_samples:
           - {labels: '{alertname="SeamNicFault", node="d1"}', value: 1}
-          - {labels: '{alertname="SeamPathQuarantined", node="p0"}', value: 1}
+          - {labels: '{alertname="SeamPathQuarantined"}', value: 1}
 
   - name: no fault of a drained host alerts, even if it is cut off from its mesh
     interval: 1m
@@ -690,7 +716,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="SeamAgentDown", cluster="west", node="d1"}', value: 1}
           - {labels: '{alertname="SeamMembersLost", cluster="east", node="p0"}', value: 1}
-          - {labels: '{alertname="SeamPathQuarantined", cluster="east", node="p0"}', value: 1}
+          - {labels: '{alertname="SeamPathQuarantined", cluster="east"}', value: 1}
 
   - name: a drained gateway still alerts about the engines and paths that it watches, unless those are drained
     interval: 1m
@@ -704,7 +730,7 @@ tests:
       - {series: 'seam_engine_fault{node="g0", engine="d2", fault="down"}', values: "1x5"}
       - {series: 'seam_engine_fault{node="g0", engine="spare", fault="down"}', values: "1x5"}
       - {series: 'seam_path_severity{node="g0", source="p0", peer="d0"}', values: "0.55x5"}
-      - {series: 'seam_path_severity{node="g0", source="p1", peer="d0"}', values: "1x5"}
+      - {series: 'seam_path_severity{node="g0", source="p1", peer="d3"}', values: "1x5"}
       - {series: 'seam_path_severity{node="g0", source="spare", peer="d0"}', values: "1x5"}
       - {series: 'seam_node_gfs{node="g0", engine="p1", perspective="source"}', values: "1x5"}
       - {series: 'seam_node_gfs{node="g0", engine="spare", perspective="source"}', values: "1x5"}
@@ -716,56 +742,35 @@ tests:
           - {labels: '{alertname="SeamEngineDown", engine="d2"}', value: 1}
           - {labels: '{alertname="SeamPathGray", source="p0"}', value: 1}
           - {labels: '{alertname="SeamPathQuarantined", source="p1"}', value: 1}
-          - {labels: '{alertname="SeamNodeGfsHigh", engine="p1"}', value: 1}
-
-  - name: a drained gateway of 0.7 still alerts about a dead engine, and none alerts about the engine on its own host
-    interval: 1m
-    input_series:
-      - {series: 'seam_drained{node="old", host="old", state="self"}', values: "1x5"}
-      - {series: 'seam_gateway_engines{node="old", state="up"}', values: "3x5"}
-      - {series: 'seam_engine_up{node="old", kind="vllm"}', values: "0x5"}
-      - {series: 'seam_drained{node="new", host="new", state="self"}', values: "1x5"}
-      - {series: 'seam_gateway_engines{node="new", state="up"}', values: "3x5"}
-      - {series: 'seam_engine_up{node="new", kind="vllm"}', values: "0x5"}
-      - {series: 'seam_engine_fault{node="new", engine="new-8000", fault="drained"}', values: "1x5"}
-    alert_rule_test:
-      - eval_time: 5m
-        alertname: SeamEngineDown
-        exp_alerts:
-          - exp_labels: {severity: warning, node: old, kind: vllm}
-            exp_annotations:
-              summary: "old: vllm engine is dead, asleep or stuck"
-              runbook: docs/alerts.md#seamenginedown
 
   - name: the alerts about engines name them, and a brief ejection raises none
     interval: 15s
     input_series:
       - {series: 'seam_engine_fault{node="g0", engine="a", fault="down"}', values: "1x20"}
       - {series: 'seam_engine_fault{node="g0", engine="b", fault="slow"}', values: "1x20"}
-      - {series: 'seam_gateway_endpoints{node="g0", state="slow"}', values: "1x20"}
       - {series: 'seam_engine_fault{node="g0", engine="c", fault="failing"}', values: "1x5 stale 1x5 stale 1x8"}
       - {series: 'seam_engine_fault{node="g0", engine="d", fault="failing"}', values: "1x3 stale"}
     alert_rule_test:
       - eval_time: 4m
         alertname: SeamEngineDown
         exp_alerts:
-          - exp_labels: {severity: warning, node: g0, engine: a}
+          - exp_labels: {severity: warning, engine: a}
             exp_annotations:
-              summary: "g0: engine a is dead, asleep or stuck"
+              summary: "engine a is dead, asleep or stuck"
               runbook: docs/alerts.md#seamenginedown
       - eval_time: 4m
         alertname: SeamEngineSlow
         exp_alerts:
-          - exp_labels: {severity: warning, node: g0, engine: b}
+          - exp_labels: {severity: warning, engine: b}
             exp_annotations:
-              summary: "g0: engine b is far slower than its peers"
+              summary: "engine b is far slower than its peers"
               runbook: docs/alerts.md#seamengineslow
       - eval_time: 4m
         alertname: SeamEngineFailing
         exp_alerts:
-          - exp_labels: {severity: warning, node: g0, engine: c}
+          - exp_labels: {severity: warning, engine: c}
             exp_annotations:
-              summary: "g0: engine c is up, but it or one of its ranks fails requests"
+              summary: "engine c is up, but it or one of its ranks fails requests"
               runbook: docs/alerts.md#seamenginefailing
 
   - name: a model with a hundredth of the traffic raises one alert that names it
@@ -785,9 +790,9 @@ tests:
       - eval_time: 8m
         alertname: SeamModelDown
         exp_alerts:
-          - exp_labels: {severity: critical, node: g0, model: small}
+          - exp_labels: {severity: critical, model: small}
             exp_annotations:
-              summary: "g0: model small has no engine that can serve it"
+              summary: "model small has no engine that can serve it"
               runbook: docs/alerts.md#seammodeldown
       - eval_time: 8m
         alertname: SeamModelFailures

@@ -82,7 +82,7 @@ fn a_verified_journal_and_a_different_one_are_shown() {
     for (args, status) in [
         (&["replay", "sound.journal", "--verify"] as &[&str], 0),
         (&["replay", "changed.journal", "--verify"], 1),
-        (&["replay", "sound.journal"], 0),
+        (&["replay", "sound.journal", "--verbose"], 0),
     ] {
         let output = seamctl(dir.path(), args);
         assert_eq!(output.status.code(), Some(status), "{}", err(&output));
@@ -334,7 +334,9 @@ fn replay_applies_other_rules_and_policies_and_explains_a_request() {
 
     let output = seamctl(dir.path(), &["replay", "sound.journal", "--policy", "round_robin"]);
     assert_eq!(output.status.code(), Some(0), "{}", err(&output));
-    assert!(out(&output).contains("first choices match the recorded decision"), "{}", out(&output));
+    let text = out(&output);
+    let [recorded, seam] = [" as recorded ", " seam "].map(|name| text.lines().find_map(|it| it.strip_prefix(name)));
+    assert_eq!(recorded.unwrap().trim(), seam.unwrap().trim(), "{text}");
     let row = &tried["choosers"][1];
     let counts = ["strict", "tolerant"].map(|kind| row[kind].as_u64().unwrap());
     assert_eq!(counts.iter().sum::<u64>(), requests);

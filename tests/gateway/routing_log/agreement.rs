@@ -53,6 +53,8 @@ async fn live_facts(deciders: &[&Host], [prefill, gray]: [&str; 2], requests: us
     let paths = live(gateway, "paths --all").await;
     let gray_rows = Vec::from_iter(paths.lines().filter(|row| row.starts_with(' ') && row.contains(state)));
     assert!(matches!(gray_rows[..], [row] if row.contains(&format!("{prefill}>{gray}/"))), "{paths}");
+    let rows = paths.lines().filter(|row| row.starts_with(&format!(" {prefill}>")));
+    assert_eq!(rows.count(), 2, "each pair has one row: {paths}");
     if let [gateway] = deciders {
         // The gauges follow the router at an interval.
         gateway.shows(&format!("seam_paths{{state=\"{state}\"}} 1")).await;

@@ -1,7 +1,8 @@
 //! The notes below a table of paths. They give details of the engines' KV transfers that the table has no columns for.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use seam_findings::PathDetail;
 use seam_findings::pairs::{EnginePair, Pairs};
 use seam_router::Resolution;
 use seam_tools::client::Client;
@@ -37,6 +38,24 @@ impl EnginePairs {
     /// The display name of a path. For a pair of engines, the name ends with their connector.
     pub(crate) fn name(&self, path: &PathId) -> String {
         self.names.get(path).cloned().unwrap_or_else(|| path.to_string())
+    }
+
+    /// Two engines with agents have a path, and so do their hosts. This keeps the one that shows a fault.
+    pub(crate) fn remove_twins(&self, paths: &mut Vec<PathDetail>) {
+        let mut of_hosts = BTreeMap::<_, Vec<&PathDetail>>::new();
+        for detail in paths.iter().filter(|it| !self.names.contains_key(&it.path)) {
+            of_hosts.entry((detail.path.source.clone(), detail.path.destination.clone())).or_default().push(detail);
+        }
+        let mut twins = BTreeSet::new();
+        for pair in self.pairs.iter().flat_map(|it| &it.pairs) {
+            let Some(rails) = pair.hosts.as_ref().and_then(|hosts| of_hosts.get(hosts)) else { continue };
+            if pair.is_covered_by_agents() || rails.iter().all(|it| it.health.state.is_degraded()) {
+                twins.insert(pair.path());
+            } else if let [only] = rails[..] {
+                twins.insert(only.path.clone());
+            }
+        }
+        paths.retain(|it| !twins.contains(&it.path));
     }
 
     pub(crate) fn notes(&self) -> String {

@@ -6,8 +6,8 @@ use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use seam_lab::replay::journal::{History, HistoryError, in_step, utc};
-use seam_lab::replay::routing::{PostMortem, RoutingLogs};
+use seam_lab::replay::journal::{History, HistoryError, in_step};
+use seam_lab::replay::routing::RoutingLogs;
 use serde::Serialize;
 
 use super::progress::Progress;
@@ -160,29 +160,25 @@ fn overview(replay: &Replay, history: &History, logs: &RoutingLogs) -> Result<()
             "{option} applies only to baseline policies and traces; give --policy or --trace as well"
         )));
     }
-    let report = post_mortem(replay, logs)?;
+    let report = post_mortem::read(replay, history, logs)?;
     let mut progress = Progress::of_journals(history.bytes());
     let lives = history.overviews(|bytes| progress.passed(bytes));
     progress.end();
     let strays = history.stray_reports();
-    let Some(report) = report else {
-        if replay.json {
-            return print_json(&serde_json::json!({ "lives": lives, "strays": strays }));
-        }
-        let agents = text::of_overviews(&lives, &strays, &[]);
-        return print(&format!("{agents}Next: --verify replays the journal and compares every output\n"));
-    };
     if replay.json {
-        let routed = seam_lab::replay::routing::verify(logs);
-        return print_json(
-            &serde_json::json!({ "report": report, "lives": lives, "strays": strays, "routing": routed }),
-        );
+        let mut json = serde_json::json!({ "report": report, "lives": lives, "strays": strays });
+        if let Some(fields) = json.as_object_mut()
+            && !logs.is_empty()
+        {
+            fields.insert("routing".to_owned(), serde_json::json!(seam_lab::replay::routing::verify(logs)));
+        }
+        return print_json(&json);
     }
-    let mut parts = vec![Some(post_mortem::text(&report))];
+    let mut parts = vec![Some(post_mortem::text(&report, !logs.is_empty()))];
     if replay.verbose {
         let routed = seam_lab::replay::routing::verify(logs);
         let gateways = Vec::from_iter(routed.gateways.iter().map(|it| &it.node));
-        parts.push(Some(routing::summary_text(&routed)));
+        parts.push(Some(routing::summary_text(&routed)).filter(|text| !text.is_empty()));
         parts.push(has_files(history).then(|| text::of_overviews(&lives, &strays, &gateways)));
     } else {
         let notes = routing::problems("Note: ", &report.files) + &text::notable(&lives, &strays);
@@ -190,29 +186,4 @@ fn overview(replay: &Replay, history: &History, logs: &RoutingLogs) -> Result<()
     }
     let next = "--explain REQUEST shows one request; --policy round_robin shows what that policy would have chosen";
     print(&format!("{}\nNext: {next}\n", paragraphs(parts)))
-}
-
-/// The report on the gateways' logs, within the range of time that was asked for; `None` without such logs.
-fn post_mortem(replay: &Replay, logs: &RoutingLogs) -> Result<Option<PostMortem>, Failure> {
-    let range = replay.from.unwrap_or(0)..=replay.to.unwrap_or(u64::MAX);
-    let has_range = replay.from.is_some() || replay.to.is_some();
-    if range.is_empty() {
-        let (from, to) = (utc(*range.start()), utc(*range.end()));
-        return Err(Failure::usage(anyhow::anyhow!("--to: found {to}, allowed a time after --from, which is {from}")));
-    }
-    if logs.is_empty() {
-        let message = "--from and --to apply to a gateway's journal, but the inputs have no routing log (*.routing)";
-        return if has_range { Err(Failure::usage(anyhow::anyhow!(message))) } else { Ok(None) };
-    }
-    let report = PostMortem::of(logs, &range);
-    if has_range
-        && report.covered_ms.is_none()
-        && let Some((first, last)) = PostMortem::of(logs, &(0..=u64::MAX)).covered_ms
-    {
-        let (first, last) = (utc(first), utc(last));
-        return Err(Failure::usage(anyhow::anyhow!(
-            "the logs have nothing in that range; they cover {first} to {last}"
-        )));
-    }
-    Ok(Some(report))
 }

@@ -5,15 +5,15 @@ use seam_cores::policy::explain::explain;
 use seam_lab::replay::journal::utc;
 use seam_lab::replay::retrial::Chooser;
 use seam_lab::replay::routing::{
-    BASELINES, ChosenPath, ClassChanges, ComparedRequest, Comparison, ComparisonSettings, PathCounts, PathRow,
-    RoutingLogs,
+    BASELINES, ChosenPath, ClassChanges, ComparedRequest, Comparison, ComparisonSettings, PathRow, RoutingLogs,
 };
 use seam_sim::baselines::{Choosable, Policy};
 use seam_types::model::RequestId;
 
+use super::comparison::{Line, headline, table};
 use super::{Replay, classes, routing};
 use crate::paint::printable;
-use crate::table::{count, numbers, or_dash, paragraph};
+use crate::table::{count, paragraph};
 
 /// The caveat that applies to every replay of a journal.
 pub(super) const CANNOT_KNOW: &str = "A replay cannot know how long a request would have taken on another path, or \
@@ -64,12 +64,12 @@ pub(super) fn text(replay: &Replay, comparison: &Comparison) -> String {
     let Some(recorded) = choosers.first() else {
         return paragraph(&format!("No KV path was replayed: {}.", why_empty(Some(comparison))), 0);
     };
-    let total = |it: PathCounts| it.healthy + it.degraded + it.not_measured + it.no_path;
     let mut notes = vec![
         format!(
-            "{} replayed ({}); {not_split} more needed no KV path.",
+            "{} replayed ({}); {not_split} more needed no KV path. The gateway rejected {} in all.",
             count(*requests as usize, "request"),
-            classes::counts(total(recorded.strict), total(recorded.tolerant))
+            classes::counts(recorded.tally.strict.total(), recorded.tally.tolerant.total()),
+            count(comparison.rejected as usize, "request")
         ),
         classes::note().trim_end().to_owned(),
         "Percentages are of the requests on measured paths. \"over limit\" counts those beyond a limit of their class."
@@ -93,11 +93,13 @@ pub(super) fn text(replay: &Replay, comparison: &Comparison) -> String {
         notes.push(format!("Not replayed: {policy}, which needs the results of its own choices."));
     }
     notes.push(CANNOT_KNOW.to_owned());
+    let lines = Vec::from_iter(choosers.iter().map(line));
     format!(
-        "{}\n{}\n{}\n{}{}",
-        paragraph(&(warnings(replay, comparison) + &result(comparison, recorded)), 0),
-        table("\nchooser", choosers),
-        table("\nclass, chooser", &comparison.classes),
+        "{}{}\n{}\n{}\n{}{}",
+        warnings(replay, comparison).lines().map(|warning| paragraph(warning, 0)).collect::<String>(),
+        headline(&lines, Chooser::Recorded),
+        table(&lines),
+        table(&Vec::from_iter(comparison.classes.iter().map(line))),
         paragraph(&notes.join("\n"), 0),
         routing::problems("Note: ", &comparison.files),
     )
@@ -124,61 +126,16 @@ fn warnings(replay: &Replay, comparison: &Comparison) -> String {
     text
 }
 
-/// Summarises how the gateway's recorded choices compare with its choices under the changed limits, and with the best
-/// baseline.
-fn result(comparison: &Comparison, recorded: &PathRow) -> String {
-    let on_gray = |row: &PathRow| row.strict.degraded + row.tolerant.degraded;
-    let no_path = |row: &PathRow| row.strict.no_path + row.tolerant.no_path;
-    let mut text = format!(
-        "The gateway sent {} of {} over a gray path, {} of them beyond their class's limits. It found no path for {} \
-         more, and rejected {} in all.",
-        on_gray(recorded),
-        count((comparison.requests - no_path(recorded)) as usize, "split request"),
-        recorded.over_limit,
-        no_path(recorded),
-        count(comparison.rejected as usize, "request")
-    );
-    if let Some(row) = comparison.choosers.iter().find(|row| row.chooser == Chooser::Changed) {
-        text += &format!(" With the changed limits, it would have sent {} over a gray path.", on_gray(row));
+fn line(row: &PathRow) -> Line<'_> {
+    let not_measured = row.tally.strict.not_measured + row.tally.tolerant.not_measured;
+    Line {
+        chooser: row.chooser,
+        class: row.workload.as_ref(),
+        tally: row.tally,
+        strict_on_healthy_pct: row.strict_on_healthy_pct,
+        tolerant_on_degraded_pct: row.tolerant_on_degraded_pct,
+        more: vec![("over\nlimit", row.over_limit), ("not\nmeasured", not_measured)],
     }
-    let baselines = comparison.choosers.iter().filter(|row| matches!(row.chooser, Chooser::Rival(_)));
-    if let Some(row) = baselines.min_by_key(|row| (row.over_limit + no_path(row), on_gray(row))) {
-        text += &format!(
-            " The best baseline, {}, would have sent {} over a gray path, {} of them beyond the limits, and found no \
-             path for {}.",
-            row.chooser,
-            on_gray(row),
-            row.over_limit,
-            no_path(row)
-        );
-    }
-    text
-}
-
-fn table(first: &str, rows: &[PathRow]) -> String {
-    let head = [
-        first,
-        "strict on\nhealthy %",
-        "tolerant on\ndegraded %",
-        "on a gray\npath",
-        "over\nlimit",
-        "not\nmeasured",
-        "no\npath",
-    ];
-    let percent = |share: Option<f64>| or_dash(share.map(|share| format!("{share:.1}")));
-    let cells = |row: &PathRow| {
-        let PathRow { chooser, strict, tolerant, .. } = row;
-        [
-            row.workload.as_ref().map_or_else(|| chooser.to_string(), |class| format!("{class}, {chooser}")),
-            percent(row.strict_on_healthy_pct),
-            percent(row.tolerant_on_degraded_pct),
-            (strict.degraded + tolerant.degraded).to_string(),
-            row.over_limit.to_string(),
-            (strict.not_measured + tolerant.not_measured).to_string(),
-            (strict.no_path + tolerant.no_path).to_string(),
-        ]
-    };
-    numbers(head, rows.iter().map(cells))
 }
 
 pub(super) fn request_text(request: &ComparedRequest) -> String {

@@ -1,8 +1,11 @@
-//! The report with which `seamctl replay` of a gateway's journal begins.
+//! The report with which `seamctl replay` of journals begins.
 
-use seam_lab::replay::journal::utc;
-use seam_lab::replay::routing::{ClassTotal, Incident, IncidentKind, PostMortem};
+use seam_lab::replay::journal::{History, utc};
+use seam_lab::replay::routing::{ClassTotal, Incident, IncidentKind, PostMortem, RoutingLogs};
+use seam_lab::timeline::{Options, Timeline};
 
+use super::Replay;
+use crate::exit::Failure;
 use crate::paint::one_line;
 use crate::table::{or_dash, span, unwrapped};
 use crate::targets::{met, percent};
@@ -10,7 +13,39 @@ use crate::targets::{met, percent};
 /// The maximum number of outages and missed targets that are printed, and the same for other events.
 const MAX_LINES: usize = 100;
 
-pub(super) fn text(report: &PostMortem) -> String {
+/// The report on the range of time that was asked for.
+pub(super) fn read(replay: &Replay, history: &History, logs: &RoutingLogs) -> Result<PostMortem, Failure> {
+    if let Some((from, to)) = replay.from.zip(replay.to)
+        && from >= to
+    {
+        let message = format!("--to: found {}, allowed a time after --from, which is {}", utc(to), utc(from));
+        return Err(Failure::usage(anyhow::anyhow!(message)));
+    }
+    let report = within(replay.from, replay.to, history, logs)?;
+    if report.covered_ms.is_none()
+        && let Some((first, last)) = within(None, None, history, logs)?.covered_ms
+    {
+        let message = format!("the logs have nothing in that range; they cover {} to {}", utc(first), utc(last));
+        return Err(Failure::usage(anyhow::anyhow!(message)));
+    }
+    Ok(report)
+}
+
+fn within(
+    from_ms: Option<u64>,
+    to_ms: Option<u64>,
+    history: &History,
+    logs: &RoutingLogs,
+) -> Result<PostMortem, Failure> {
+    let mut report = PostMortem::of(logs, &(from_ms.unwrap_or(0)..=to_ms.unwrap_or(u64::MAX)));
+    let mut of_agents = Timeline::new(Options { from_ms, to_ms, ..Options::default() }).map_err(Failure::usage)?;
+    // The notes below the report say what is missing or damaged.
+    let _ = crate::timeline::journals::feed(history, &mut of_agents);
+    of_agents.add_to(&mut report);
+    Ok(report)
+}
+
+pub(super) fn text(report: &PostMortem, has_gateways: bool) -> String {
     let Some((from_ms, to_ms)) = report.covered_ms else { return String::new() };
     let mut text = format!("What happened from {} to {}:\n", second(from_ms), second(to_ms));
     let mut events = 0;
@@ -26,7 +61,9 @@ pub(super) fn text(report: &PostMortem) -> String {
     if omitted > 0 {
         text += &format!("  and {omitted} more; narrow the range with --from and --to, or use --json\n");
     }
-    if periods == 0 {
+    if !has_gateways {
+        text += "  Only a gateway's journal records the engines' outages and the classes' attainment.\n";
+    } else if periods == 0 {
         text += "  No engine had an outage.\n";
     }
     if !report.classes.is_empty() {
@@ -41,10 +78,10 @@ fn line(incident: &Incident) -> String {
     let text = one_line(&incident.text);
     let took = span(incident.to_ms.saturating_sub(incident.from_ms));
     match incident.kind {
-        IncidentKind::Outage if incident.is_ongoing => format!("{text} for {took}, until the end of the log"),
-        IncidentKind::Outage => format!("{text} for {took}"),
-        IncidentKind::Misses => format!("for {took}, {text}"),
         IncidentKind::Event => text,
+        IncidentKind::Misses => format!("for {took}, {text}"),
+        _ if incident.is_ongoing => format!("{text} for {took}, until the end of the log"),
+        IncidentKind::Outage | IncidentKind::GrayPaths | IncidentKind::Absence => format!("{text} for {took}"),
     }
 }
 

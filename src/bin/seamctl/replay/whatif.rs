@@ -9,7 +9,7 @@ use seam_findings::found::Found;
 use seam_findings::why::Explanation;
 use seam_lab::replay::journal::{History, Overview, StrayReport, utc};
 use seam_lab::replay::retrial::{
-    Change, Choice, Chooser, ClassRow, Explained, Report, Retrial, Row, Rules, Settings, ThresholdChange,
+    Change, Choice, Chooser, Explained, Report, Retrial, Row, Rules, Settings, ThresholdChange,
 };
 use seam_lab::replay::routing::{
     Alternatives, ClassChanges, ComparedRequest, Comparison, RoutingLogs, recorded_id, request_record,
@@ -17,16 +17,17 @@ use seam_lab::replay::routing::{
 use seam_lab::timeline::parse_time;
 use seam_router::RequestRecord;
 use seam_sim::baselines::Choosable;
-use seam_types::model::{Profile, RequestId, Workload};
+use seam_types::model::{Profile, RequestId, Workload, WorkloadName};
 use serde::Serialize;
 
+use super::comparison::{Line, headline, table};
 use super::journal::paragraphs;
 use super::journal::text::notable;
 use super::progress::Progress;
 use super::{Replay, classes, config, import, paths, routing};
 use crate::exit::{Failure, print, print_json};
 use crate::paint::{one_line, printable};
-use crate::table::{count, numbers, or_dash, paragraph};
+use crate::table::{count, paragraph};
 
 /// Maximum changes to print; `--json` has all that were kept.
 const PRINTED_CHANGES: usize = 20;
@@ -355,36 +356,27 @@ fn request_text(replay: &Replay, request: &RequestId, found: &Explained, asked: 
 }
 
 fn text(report: &Report, asked: &Parameters, seen: &Seen) -> String {
-    let mut text = result(&report.choosers).unwrap_or_default() + "\n";
-    text.push_str(&choosers(&report.choosers));
-    text.push('\n');
-    text.push_str(&paragraph(
-        &format!(
-            "{} replayed. Path states follow the recorded rules. \"worse\" means neither healthy nor restored. \
-             \"observed\" is the latency of the next probe on the chosen path, and \"lost\" counts those probes \
-             that got no reply.",
-            count(report.requests as usize, "request")
-        ),
-        0,
-    ));
+    let lines = Vec::from_iter(report.choosers.iter().map(|row| line_of(None, row)));
+    let mut text = format!("{}\n{}\n", headline(&lines, Chooser::Seam), table(&lines));
+    let requests = count(report.requests as usize, "request");
+    text += &format!("{requests} replayed. Path states follow the recorded rules.\n");
     text.push_str(&asked.rules());
     text.push_str(asked.others(&report.choosers));
     // The class counts are the same for every policy, so take them from Seam's row.
     if let Some(row) = report.choosers.iter().find(|row| row.chooser == Chooser::Seam) {
         text.push_str(&format!("{}.\n{}", classes::counts(row.strict, row.tolerant), classes::note()));
     }
-    text.push_str(&match &report.imported {
-        Some(imported) => import::text(imported),
-        None => paragraph(
-            &format!(
-                "\"as recorded\" is the final outcome, after the hosts responded to lease and quote requests. The \
-                 other rows are first choices, made before any host is asked.\n{} of {} first choices match the \
-                 recorded decision.",
-                report.as_first_chosen, report.requests
-            ),
-            0,
-        ),
-    });
+    if let Some(imported) = &report.imported {
+        text += &import::text(imported);
+    } else if report.as_first_chosen < report.requests {
+        let why = format!(
+            "\"as recorded\" differs from \"seam\" in {}. The other rows are first choices, made before any host is \
+             asked. The agent chose again if a host refused its lease, and it knew of the leases that it held, with \
+             which a host can be full.",
+            count((report.requests - report.as_first_chosen) as usize, "request")
+        );
+        text += &paragraph(&why, 0);
+    }
     text.push_str(&paragraph(paths::CANNOT_KNOW, 0));
     if report.not_tried > 0 {
         let which = count(report.not_tried as usize, "request");
@@ -401,77 +393,22 @@ fn text(report: &Report, asked: &Parameters, seen: &Seen) -> String {
     text
 }
 
-/// Summarises how Seam's choices compare with those under the changed rules, and with the best baseline. When baselines
-/// are ranked, a refusal counts the same as choosing a gray path.
-fn result(rows: &[Row]) -> Option<String> {
-    let seam = rows.iter().find(|row| row.chooser == Chooser::Seam)?;
-    let mut text = format!(
-        "Seam chose a gray path for {} of {}, and refused {} of all {}.",
-        seam.strict_on_degraded,
-        count(seam.strict as usize, "strict request"),
-        seam.refused,
-        count(seam.requests as usize, "request")
-    );
-    let changed = rows.iter().find(|row| row.chooser == Chooser::Changed);
-    let baselines = rows.iter().filter(|row| matches!(row.chooser, Chooser::Rival(_)));
-    let best = baselines.min_by_key(|row| (row.strict_on_degraded + row.refused, row.refused));
-    let changed = changed.map(|row| ("The changed rules".to_owned(), row));
-    let best = best.map(|row| (format!("The best baseline, {},", row.chooser), row));
-    for (name, Row { strict_on_degraded, refused, .. }) in changed.into_iter().chain(best) {
-        text += &format!(" {name} would have chosen a gray path for {strict_on_degraded}, and refused {refused}.");
+fn line_of<'a>(class: Option<&'a WorkloadName>, row: &Row) -> Line<'a> {
+    Line {
+        chooser: row.chooser,
+        class,
+        tally: row.tally,
+        strict_on_healthy_pct: row.strict_on_healthy_pct,
+        tolerant_on_degraded_pct: row.tolerant_on_degraded_pct,
+        more: vec![("differs\nfrom seam", row.differs)],
     }
-    let chose_gray = |row: &Row| row.strict_on_degraded > 0 || row.tolerant_on_degraded_pct.is_some_and(|it| it > 0.0);
-    if !rows.iter().any(chose_gray) {
-        text += " The table shows no use of a gray path: the policies avoided it, or there was no detected fault.";
-    }
-    Some(paragraph(&text, 0))
-}
-
-fn choosers(rows: &[Row]) -> String {
-    numbers(head("chooser"), rows.iter().map(|row| cells(row.chooser.to_string(), row)))
-}
-
-fn head(first: &'static str) -> [&'static str; 10] {
-    [
-        first,
-        "not\nchosen",
-        "differs",
-        "strict:\nhealthy %",
-        "strict:\nworse",
-        "tolerant:\ndegraded %",
-        "tolerant:\nhealthy",
-        "observed\np50 ms",
-        "p99 ms",
-        "lost",
-    ]
-}
-
-fn cells(name: String, row: &Row) -> [String; 10] {
-    let one = |number: Option<f64>| or_dash(number.map(|number| format!("{number:.1}")));
-    let two = |number: Option<f64>| or_dash(number.map(|number| format!("{number:.2}")));
-    [
-        name,
-        row.refused.to_string(),
-        row.differs.to_string(),
-        one(row.strict_on_healthy_pct),
-        row.strict_on_degraded.to_string(),
-        one(row.tolerant_on_degraded_pct),
-        row.tolerant_on_healthy.to_string(),
-        two(row.observed_p50_ms),
-        two(row.observed_p99_ms),
-        row.observed_lost.to_string(),
-    ]
 }
 
 /// Formats the effect of the changed rules, by class and by request.
 fn changes(report: &Report) -> String {
     let mut text = String::from("\nBy class, under the recorded rules and the changed ones:\n\n");
-    let shown = |class: &&ClassRow| matches!(class.row.chooser, Chooser::Seam | Chooser::Changed);
-    let rows = report.classes.iter().filter(shown);
-    text.push_str(&numbers(
-        head("class, chooser"),
-        rows.map(|class| cells(format!("{}, {}", class.workload, class.row.chooser), &class.row)),
-    ));
+    let rows = report.classes.iter().filter(|it| matches!(it.row.chooser, Chooser::Seam | Chooser::Changed));
+    text += &table(&Vec::from_iter(rows.map(|it| line_of(Some(&it.workload), &it.row))));
     let changed = report.changes.len() + report.changes_left_out as usize;
     text.push_str(&format!(
         "\n{} under the changed rules.\n",
@@ -523,66 +460,4 @@ const INDENT: usize = 2;
 
 fn indented(text: &str) -> String {
     text.lines().map(|line| format!("{:INDENT$}{line}\n", "")).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn row(chooser: Chooser, strict_on_degraded: u64) -> Row {
-        Row {
-            chooser,
-            requests: 10,
-            refused: 0,
-            differs: 0,
-            strict: 10,
-            strict_on_healthy_pct: None,
-            strict_on_degraded,
-            tolerant: 0,
-            tolerant_on_degraded_pct: None,
-            tolerant_on_healthy: 0,
-            neither: 0,
-            observed_p50_ms: None,
-            observed_p99_ms: None,
-            observed_lost: 0,
-            not_observed: 0,
-        }
-    }
-
-    fn opening(rows: &[Row]) -> String {
-        result(rows).unwrap_or_default().trim().replace('\n', " ")
-    }
-
-    #[test]
-    fn the_result_compares_seam_with_the_changed_rules() {
-        assert_eq!(
-            opening(&[row(Chooser::Seam, 1), row(Chooser::Changed, 4)]),
-            "Seam chose a gray path for 1 of 10 strict requests, and refused 0 of all 10 requests. The changed rules \
-             would have chosen a gray path for 4, and refused 0."
-        );
-    }
-
-    #[test]
-    fn the_result_gives_seams_refusals_and_names_the_best_baseline() {
-        use seam_sim::baselines::Policy::{BinaryHealthOnly, CapacityOnly, LowestLatency};
-        let rows = [
-            Row { refused: 6, ..row(Chooser::Seam, 1) },
-            row(Chooser::Rival(CapacityOnly), 9),
-            Row { refused: 5, ..row(Chooser::Rival(BinaryHealthOnly), 0) },
-            row(Chooser::Rival(LowestLatency), 2),
-        ];
-        assert_eq!(
-            opening(&rows),
-            "Seam chose a gray path for 1 of 10 strict requests, and refused 6 of all 10 requests. The best baseline, \
-             lowest_latency, would have chosen a gray path for 2, and refused 0."
-        );
-    }
-
-    #[test]
-    fn the_result_doubts_the_fault_only_if_no_request_took_a_gray_path() {
-        let healthy = row(Chooser::Seam, 0);
-        let batch_on_gray = Row { tolerant_on_degraded_pct: Some(50.0), ..healthy.clone() };
-        assert!(opening(&[healthy]).contains("no detected fault"));
-        assert!(!opening(&[batch_on_gray]).contains("no detected fault"));
-    }
 }

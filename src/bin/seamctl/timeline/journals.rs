@@ -4,7 +4,7 @@ use seam_lab::replay::journal::{History, Item, Life, What, missing, not_understo
 use seam_lab::timeline::{Lack, Timeline};
 
 /// Feeds all segments, in order within each incarnation. Returns a message for each missing or unreadable part.
-pub(super) fn feed(history: &History, timeline: &mut Timeline) -> Vec<String> {
+pub(crate) fn feed(history: &History, timeline: &mut Timeline) -> Vec<String> {
     let strays = history.strays().iter().map(|stray| format!("{}: {}", stray.path.display(), stray.error));
     let mut problems: Vec<String> = strays.collect();
     history.lives().iter().for_each(|incarnation| feed_incarnation(incarnation, timeline, &mut problems));

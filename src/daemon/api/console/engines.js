@@ -1,8 +1,10 @@
-// Engines with their ranks as a heat map, and the NICs of a host.
+// The table of hosts, with their engines' ranks as a heat map, and their NICs.
 
 /** A rank is marked from this multiple of its peers' median time per token, before routing counts it as slow. */
 const BEHIND = 1.5;
-const ROLES = { prefill: "Prefill", decode: "Decode", both: "Aggregated" };
+
+/** The engines as the gateways know them. */
+let engineViews = [];
 
 const peersKey = (engine) => JSON.stringify([engine.role, engine.models[0]]);
 
@@ -28,32 +30,54 @@ function paceOf(engine, rank, { median }) {
   return rank.token_time_ms >= BEHIND * median ? ["warning", "behind"] : ["well", "up"];
 }
 
-function showEngines(engines) {
-  $("fleet").hidden = !engines.length;
-  show($("engines"), engines, () => {
-    const scales = scalesOf(engines);
-    const card = (engine) => {
-      const scale = scales.get(peersKey(engine));
-      const paces = engine.ranks.map((rank) => paceOf(engine, rank, scale));
-      const cell = (rank, at) => {
-        const [className, condition] = paces[at];
-        const kv = rank.kv_tokens > 0 && `KV memory ${percent(1 - rank.kv_tokens_free / rank.kv_tokens)}`;
-        const pace = rank.token_time_ms != null && `${duration(rank.token_time_ms)} per token`;
-        const title = [`rank ${rank.rank}: ${condition}`, `${rank.requests} requests`, `${rank.waiting} waiting`, pace, kv].filter(Boolean).join(", ");
-        const load = make("i", { style: { height: `${(100 * rank.requests) / scale.most}%` } });
-        return make("span", { className, title, role: "img", ariaLabel: title }, load, make("b", null, String(rank.requests)));
-      };
-      const troubles = paces.flatMap(([look, condition], at) => (look === "well" ? [] : [[engine.ranks[at].rank, condition]]));
-      const isWhole = troubles.length === paces.length && troubles.every(([, condition]) => condition === troubles[0][1]);
-      const note = isWhole ? troubles[0][1] : troubles.map(([rank, condition]) => `rank ${rank} ${condition}`).join(", ");
-      const head = make("p", { title: engine.url }, make("b", null, engine.name), " ", note);
-      return { engine, isWell: !troubles.length, element: make("div", null, head, make("div", { className: "ranks" }, engine.ranks.map(cell))) };
-    };
-    const cards = engines.map(card).sort((one, other) => one.isWell - other.isWell || byName(one.engine.name, other.engine.name));
-    return Object.entries(ROLES).flatMap(([role, title]) => {
-      const own = cards.filter((one) => one.engine.role === role).map((one) => one.element);
-      return own.length ? [make("h3", { className: "across" }, title), ...own] : [];
-    });
+function rankCell(rank, [className, condition], scale) {
+  const kv = rank.kv_tokens > 0 && `KV memory ${percent(1 - rank.kv_tokens_free / rank.kv_tokens)}`;
+  const pace = rank.token_time_ms != null && `${duration(rank.token_time_ms)} per token`;
+  const title = [`rank ${rank.rank}: ${condition}`, `${rank.requests} requests`, `${rank.waiting} waiting`, pace, kv].filter(Boolean).join(", ");
+  const load = make("i", { style: { height: `${(100 * rank.requests) / scale.most}%` } });
+  return make("span", { className, title, role: "img", ariaLabel: title }, load, make("b", null, String(rank.requests)));
+}
+
+/** An engine's ranks, with a note on those that have trouble. Its name is added if its host has another. */
+function engineCard(engine, scale) {
+  const paces = engine.ranks.map((rank) => paceOf(engine, rank, scale));
+  const troubles = paces.flatMap(([look, condition], at) => (look === "well" ? [] : [[engine.ranks[at].rank, condition]]));
+  const isWhole = troubles.length === paces.length && troubles.every(([, condition]) => condition === troubles[0][1]);
+  const note = isWhole ? troubles[0]?.[1] : troubles.map(([rank, condition]) => `rank ${rank} ${condition}`).join(", ");
+  const words = [engine.agent && engine.agent !== engine.name && engine.name, note].filter(Boolean).join(" ");
+  const ranks = make("div", { className: "ranks" }, engine.ranks.map((rank, at) => rankCell(rank, paces[at], scale)));
+  return { host: engine.agent ?? engine.name, isWell: !troubles.length, element: make("div", { title: engine.url }, ranks, make("small", null, words)) };
+}
+
+function hostRow(host, nics, cards, isWatching) {
+  const { node, roles, pool, condition, words, engine, sessions, waiting, kv_used, token_time_ms } = host;
+  const isDrained = ["draining", "empty"].includes(condition);
+  const takesWork = condition !== "down" && (engine || roles.some((role) => role !== "prefill"));
+  const order = isDrained ? { action: "undrain", host: node } : { action: "drain", host: node, ttl: "1h" };
+  return [
+    [node, nics && nicTags(nics)],
+    make("span", { className: `tag ${condition}` }, words),
+    roles.join(", ").replace("prefill, decode", "both").replace("router", "gateway") + (pool ? ` (${pool})` : ""),
+    engine && [engine.state, ...engine.models.slice(0, 1)].join(", "),
+    cards?.map((card) => card.element),
+    sessions?.join(" of "),
+    waiting?.toString(),
+    kv_used == null ? null : percent(kv_used),
+    token_time_ms == null ? null : `${token_time_ms.toFixed(1)} ms`,
+    takesWork && (isDrained || !isWatching) ? orderButton(order, "link", isDrained ? "Undrain" : "Drain") : "",
+  ];
+}
+
+function showHosts({ hosts, nics: allNics = {}, is_watching }) {
+  show($("hosts"), [hosts, allNics, is_watching, engineViews], () => {
+    const nics = new Map(Object.entries(allNics));
+    const scales = scalesOf(engineViews);
+    const cards = Map.groupBy(engineViews.map((engine) => engineCard(engine, scales.get(peersKey(engine)))), (card) => card.host);
+    const isWell = ({ node, condition }) => condition === "ready" && !nics.get(node)?.some((nic) => nic.fault) && !cards.get(node)?.some((card) => !card.isWell);
+    const rank = (host) => 2 * isWell(host) + !host.roles.includes("decode");
+    const sorted = hosts.toSorted((one, other) => rank(one) - rank(other) || byName(one.node, other.node));
+    const heads = ["host", "state", "role", "engine", "requests by rank", "sessions", "waiting", "KV memory", "token time", "order"];
+    return table(heads, sorted.map((host) => hostRow(host, nics.get(host.node), cards.get(host.node), is_watching)));
   });
 }
 

@@ -27,7 +27,7 @@ function words(source, cell) {
 const hostMatrix = { box: $("matrix"), note: $("pointed"), unit: "hosts", open: openPath };
 
 function showMatrix(mesh) {
-  $("paths").hidden = !mesh.rows.length;
+  chooseMatrix();
   const all = mesh.rows.flatMap(({ source, cells }) => cells.map((cell) => {
     const isAssumed = Object.values(mesh.assumed_gbps?.[source] ?? {}).includes(cell.gbps);
     const [state, more] = words(source, { ...cell, ...mesh.readings?.[source]?.[cell.to], isAssumed });

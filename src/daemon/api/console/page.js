@@ -45,33 +45,10 @@ function draw(mesh) {
     return orders.length ? orders.map(line) : make("li", null, "No active orders.");
   });
   showTargets(mesh);
-  showHosts(mesh.hosts, new Map(Object.entries(mesh.nics ?? {})), mesh.is_watching);
+  showHosts(mesh);
   showMatrix(mesh);
   showHour(mesh);
   refreshTraffic();
-}
-
-function showHosts(hosts, nics, isWatching) {
-  const isWell = (host) => host.condition === "ready" && !nics.get(host.node)?.some((nic) => nic.fault);
-  const rank = (host) => 2 * isWell(host) + !host.roles.includes("decode");
-  const row = ({ node, roles, pool, condition, words, engine, sessions, waiting, kv_used, token_time_ms }) => {
-    const isDrained = ["draining", "empty"].includes(condition);
-    const takesWork = condition !== "down" && (engine || roles.some((role) => role !== "prefill"));
-    const order = isDrained ? { action: "undrain", host: node } : { action: "drain", host: node, ttl: "1h" };
-    return [
-      [node, nics.has(node) && nicTags(nics.get(node))],
-      make("span", { className: `tag ${condition}` }, words),
-      roles.join(", ").replace("prefill, decode", "both").replace("router", "gateway") + (pool ? ` (${pool})` : ""),
-      engine && [engine.state, ...engine.models.slice(0, 1)].join(", "),
-      sessions?.join(" of "),
-      waiting?.toString(),
-      kv_used == null ? null : percent(kv_used),
-      token_time_ms == null ? null : `${token_time_ms.toFixed(1)} ms`,
-      takesWork && (isDrained || !isWatching) ? orderButton(order, "link", isDrained ? "Undrain" : "Drain") : "",
-    ];
-  };
-  const heads = ["host", "state", "role", "engine", "sessions", "waiting", "KV memory", "token time", "order"];
-  show($("hosts"), [hosts, [...nics], isWatching], () => table(heads, hosts.toSorted((one, other) => rank(one) - rank(other) || byName(one.node, other.node)).map(row)));
 }
 
 function runbook(alert) {

@@ -34,6 +34,26 @@ function worstCell(entries) {
 const pairMatrix = { box: $("pair-matrix"), note: $("pair-pointed"), unit: "engines", open: openPair };
 $("scale").append(...[0, 0.2, 0.4, 0.6].map((gfs) => make("span", { className: "tag", style: { background: tint(gfs) } }, String(gfs))));
 
+let hasPairs = false;
+let prefersPairs = false;
+
+/** Shows one matrix. That of the agents comes first, because it also has the faults that gateways have found. */
+function chooseMatrix() {
+  const hasPaths = newest.rows.length > 0;
+  $("pairs").hidden = !hasPairs || (hasPaths && !prefersPairs);
+  $("paths").hidden = !hasPaths || !$("pairs").hidden;
+  $("to-pairs").hidden = $("to-paths").hidden = !hasPairs || !hasPaths;
+}
+
+function switchMatrix() {
+  prefersPairs = !prefersPairs;
+  showMatrix(newest);
+  $(prefersPairs ? "to-paths" : "to-pairs").focus();
+  loadPairs();
+}
+
+$("to-pairs").onclick = $("to-paths").onclick = switchMatrix;
+
 async function loadPairs() {
   const { pairs, omitted, not_asked = [], resolutions = {}, message } = await ask("mesh/pairs").catch((error) => error);
   const silent = not_asked.length && `no report from ${not_asked.slice(0, 3).join(", ")}`;
@@ -42,7 +62,8 @@ async function loadPairs() {
   if (!pairs) return;
   const describe = ([model, it]) => `A handover of ${model} usually takes ${duration(it.usual_ms)}, and a stall of over ${duration(it.least_stall_ms)} is noticed.`;
   $("pairs-resolution").textContent = Object.entries(resolutions).map(describe).join(" ");
-  $("pairs").hidden = !pairs.length;
+  hasPairs = pairs.length > 0;
+  chooseMatrix();
   const groups = [...Map.groupBy(pairs, (pair) => `${pair.prefill}>${pair.decode}`).values()];
   drawMatrix(pairMatrix, groups.map((entries) => ({ from: entries[0].prefill, to: entries[0].decode, ...worstCell(entries) })));
 }

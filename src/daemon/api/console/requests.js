@@ -41,11 +41,14 @@ function firstByte({ stage_ms: times = {}, first_byte_ms: ms, is_streamed }) {
   return ms != null && parts.length > 0 && `${is_streamed ? "First token" : "Response"} after ${duration(ms)} = ${parts.join(" + ")}`;
 }
 
-/** The kind of stage that took longest, with its time. */
-function mostly({ stages }) {
-  const sums = [...Map.groupBy(stages, (stage) => stage.kind)].map(([kind, all]) => [kind, all.reduce((sum, stage) => sum + took(stage), 0)]);
-  const [kind, ms] = sums.sort((one, other) => other[1] - one[1])[0] ?? [];
+/** The kind of stage that took longest, with its time. `times` has pairs of a kind and its milliseconds. */
+function longest(times) {
+  const [kind, ms] = times.toSorted((one, other) => other[1] - one[1])[0] ?? [];
   return kind && `${stageName(kind)} ${duration(ms)}`;
+}
+
+function mostly({ stages }) {
+  return longest([...Map.groupBy(stages, (stage) => stage.kind)].map(([kind, all]) => [kind, all.reduce((sum, stage) => sum + took(stage), 0)]));
 }
 
 function waterfall(request) {
@@ -99,9 +102,9 @@ function showRequests(requests) {
       time(request.per_token_ms),
       time(request.total_ms),
       bars(request, request.stages),
-      [mostly(request), request.tries.length > 1 && `${request.tries.length} attempts`].filter(Boolean).join(", "),
+      [longest(Object.entries(request.stage_ms ?? {})), request.tries.length > 1 && `${request.tries.length} attempts`].filter(Boolean).join(", "),
     ];
-    const heads = ["request", "arrived", "class", "engine", "status", "first token", "per token", "total", "stages", "mostly"];
+    const heads = ["request", "arrived", "class", "engine", "status", "first token", "per token", "total", "stages", "longest before the first token"];
     return requests.length ? table(heads, requests.map(row)) : make("caption", null, "No request has ended in this range.");
   });
 }

@@ -53,11 +53,12 @@ async function loadTraffic() {
   showCharts({ ...traffic, points: traffic.points.filter(([ts]) => ts + traffic.step_ms > from) }, newest);
   showClassStages(traffic.stage_ms_by_class);
   showModels(traffic.models);
-  showEngines(traffic.engines);
+  engineViews = traffic.engines;
+  showHosts(newest);
   showOptions($("request-class"), [...classesOf(traffic.points), ...traffic.requests.map((request) => request.workload)]);
   showRequests(traffic.requests);
   if (gateways.length) await loadPairs();
-  else $("pairs").hidden = true;
+  else hasPairs = false;
 }
 
 /** Called with each overview, so it stops with them and slows down with them in a large mesh. */

@@ -86,7 +86,10 @@ impl Proxy {
         self.follows_slices = false;
         let Some(slices) = &mut self.slices else { return };
         slices.token_ids = Vec::new();
-        let Some(hits) = slices.own_hits.filter(|_| slices.endpoint == target.endpoint) else { return };
+        let Some(hits) = slices.own_hits else { return };
+        if slices.endpoint != target.endpoint {
+            return;
+        }
         self.follows_slices = true;
         self.prefill_counts =
             Some(PromptCounts { tokens: slices.prompt_tokens, cached: Some(hits), ..PromptCounts::default() });

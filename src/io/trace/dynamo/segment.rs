@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use super::record::Record;
-use crate::trace::{Lines, TraceError, open_lines};
+use crate::trace::{Lines, TraceError, TraceRequest, open_lines};
 
 /// The maximum line length. It is higher than for other traces, because a line contains a hash for each block of its
 /// prompt.
@@ -24,6 +24,7 @@ pub(super) struct Segment {
     name: String,
     lines: Lines,
     line: String,
+    is_line_unparsed: bool,
 }
 
 /// Whether this is a regular file whose first line is one of Dynamo's events.
@@ -32,8 +33,29 @@ pub(super) fn is_dynamos(path: &Path) -> bool {
         return false;
     }
     let Ok(mut segment) = Segment::open(path) else { return false };
-    let has_line = segment.lines.read_line(&mut segment.line).unwrap_or(false);
-    has_line && segment.line.trim_start().starts_with('{') && segment.line.contains("\"dynamo.")
+    segment.lines.read_line(&mut segment.line).unwrap_or(false) && is_event(&segment.line)
+}
+
+pub(in crate::trace) fn is_event(line: &str) -> bool {
+    line.trim_start().starts_with('{') && line.contains("\"dynamo.")
+}
+
+/// The requests of a file in the order of their arrival, which is not the file's order. `first` is its first line,
+/// which has been read from `lines`. Requests that failed before their prompt was counted are left out.
+pub(in crate::trace) fn arrivals(name: &str, lines: Lines, first: String) -> Result<Vec<TraceRequest>, TraceError> {
+    let lines = lines.with_max_bytes(MAX_LINE_BYTES);
+    let mut segment = Segment { name: name.to_owned(), lines, line: first, is_line_unparsed: true };
+    let mut requests = Vec::new();
+    while let Some(record) = segment.next_record(&mut Remainder::default())? {
+        if let Some(arrival_ms) = record.request_received_ms
+            && let Some(input_tokens @ 1..) = record.prompt_tokens()
+        {
+            let output_tokens = record.output_tokens.unwrap_or(0);
+            requests.push(TraceRequest { arrival_ms, input_tokens, output_tokens, prefix_hashes: None });
+        }
+    }
+    requests.sort_by(|one, other| one.arrival_ms.total_cmp(&other.arrival_ms));
+    Ok(requests)
 }
 
 impl Segment {
@@ -41,11 +63,11 @@ impl Segment {
         let name = path.display().to_string();
         let file = File::open(path).map_err(|source| TraceError::Io { file: name.clone(), source })?;
         let lines = open_lines(&name, file)?.with_max_bytes(MAX_LINE_BYTES);
-        Ok(Self { name, lines, line: String::new() })
+        Ok(Self { name, lines, line: String::new(), is_line_unparsed: false })
     }
 
     pub(super) fn next_record(&mut self, remainder: &mut Remainder) -> Result<Option<Record>, TraceError> {
-        while self.next_line(remainder)? {
+        while std::mem::take(&mut self.is_line_unparsed) || self.next_line(remainder)? {
             match Record::parse(&self.line) {
                 Ok(Some(record)) => return record.check(&self.lines).map(|()| Some(record)),
                 Ok(None) => remainder.other_events += 1,

@@ -1,16 +1,15 @@
 //! Counts a retrial's results by chooser and class.
 
-use std::collections::BTreeMap;
-
 use seam_cores::policy::explain::explain_candidate;
 use seam_cores::policy::record::DecisionRecord;
-use seam_types::model::{PathId, PathState, Workload, WorkloadName};
+use seam_types::model::{PathId, PathState, WorkloadName};
 use serde::Serialize;
 
 use super::histogram::Histogram;
 use super::pending::{Change, Observed, PendingRequest, Rule};
 use super::{Chooser, Imported, MAX_CHANGES, Report, ThresholdChange, chosen_path};
 use crate::replay::summary::percent;
+use crate::replay::tally::{Place, Rows, Tally};
 
 /// The results of one chooser. Path states are always judged by the recorded rules, whichever chooser the row is for.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -46,6 +45,9 @@ pub struct Row {
     pub observed_lost: u64,
     /// Choices of paths that were not probed soon enough to know.
     pub not_observed: u64,
+    /// The counts behind these figures.
+    #[serde(skip)]
+    pub tally: Tally,
 }
 
 /// One chooser's results for one class.
@@ -62,8 +64,7 @@ pub struct ClassRow {
 pub(super) struct Tallies {
     /// Whether the requests are the recorded ones.
     recorded: bool,
-    rows: BTreeMap<Chooser, Tally>,
-    classes: BTreeMap<(WorkloadName, Chooser), Tally>,
+    rows: Rows<Counts>,
     requests: u64,
     as_first_chosen: u64,
     estimates: u64,
@@ -72,7 +73,6 @@ pub(super) struct Tallies {
     diverged: bool,
     changes: Vec<Change>,
     changes_left_out: u64,
-    classes_left_out: u64,
     not_decided: u64,
     thresholds: Vec<ThresholdChange>,
 }
@@ -80,8 +80,6 @@ pub(super) struct Tallies {
 /// The maximum number of threshold changes that are listed. One threshold can appear several times, because nodes may
 /// have recorded different values for it.
 const MAX_THRESHOLDS: usize = 256;
-/// The maximum number of rows by class and chooser.
-const MAX_CLASS_ROWS: usize = 16_384;
 
 impl Tallies {
     /// Creates empty tallies. `recorded` says that the requests come from the journal, not from an imported trace. In
@@ -109,42 +107,40 @@ impl Tallies {
             return;
         }
         let decided = &closed.decided;
-        let seam = chosen_path(&decided.seam);
         let recorded = closed.recorded.first().map(|record| chosen_path(record));
+        let replayed = chosen_path(&decided.seam);
+        let seam = first_choice(closed);
         self.requests += 1;
         self.as_first_chosen += u64::from(recorded.as_ref() == Some(&seam));
         self.estimates += u64::from(self.diverged);
-        if let Some(changed) = &decided.changed
-            && changed.as_deref().ok().and_then(chosen_path) != seam
-        {
-            // Keep the earliest time: an incarnation that is processed later may have run earlier.
-            self.first_change =
-                Some(self.first_change.map_or(decided.at.wall_ms, |first| first.min(decided.at.wall_ms)));
-            if self.changes.len() < MAX_CHANGES {
-                self.changes.push(change(closed, changed.as_deref(), self.diverged))
-            } else {
-                self.changes_left_out += 1
-            }
-            self.diverged = true;
+        let mut choices = Vec::from_iter(recorded.map(|path| (Chooser::Recorded, path)));
+        for (chooser, path) in &decided.choices {
+            let is_unchanged = matches!(chooser, Chooser::Seam | Chooser::Changed) && *path == replayed;
+            choices.push((*chooser, if is_unchanged { seam.clone() } else { path.clone() }));
         }
-        let choices = decided.choices.iter().map(|(chooser, path)| (*chooser, path));
-        let recorded = recorded.as_ref().map(|path| (Chooser::Recorded, path));
-        for (chooser, path) in recorded.into_iter().chain(choices) {
-            let class = (decided.seam.workload.name.clone(), chooser);
-            self.rows.entry(chooser).or_default().count(closed, path.as_ref(), *path != seam);
-            if self.classes.len() < MAX_CLASS_ROWS || self.classes.contains_key(&class) {
-                self.classes.entry(class).or_default().count(closed, path.as_ref(), *path != seam);
-            } else {
-                self.classes_left_out += 1;
+        for (chooser, path) in choices {
+            let differs = path != seam;
+            self.rows.count(&decided.seam.workload.name, chooser, |row| row.count(closed, path.as_ref(), differs));
+            if let (Chooser::Changed, true, Some(changed)) = (chooser, differs, &decided.changed) {
+                self.list_change(change(closed, seam.clone(), changed.as_deref(), self.diverged));
             }
         }
     }
 
+    fn list_change(&mut self, change: Change) {
+        // Keep the earliest time: an incarnation that is processed later may have run earlier.
+        self.first_change = Some(self.first_change.map_or(change.at, |first| first.min(change.at)));
+        if self.changes.len() < MAX_CHANGES {
+            self.changes.push(change);
+        } else {
+            self.changes_left_out += 1;
+        }
+        self.diverged = true;
+    }
+
     pub(super) fn report(self, not_tried: u64, imported: Option<Imported>) -> Report {
-        let row = |((workload, chooser), tally): ((WorkloadName, Chooser), Tally)| ClassRow {
-            workload,
-            row: tally.row(chooser),
-        };
+        let Rows { of_choosers, of_classes, left_out } = self.rows;
+        let classes = of_classes.into_iter();
         Report {
             requests: self.requests,
             thresholds_changed: self.thresholds,
@@ -153,51 +149,33 @@ impl Tallies {
             as_first_chosen: self.as_first_chosen,
             estimates: self.estimates,
             first_change: self.first_change,
-            choosers: self.rows.into_iter().map(|(chooser, tally)| tally.row(chooser)).collect(),
-            classes: self.classes.into_iter().map(row).collect(),
+            choosers: of_choosers.into_iter().map(|(chooser, counts)| counts.row(chooser)).collect(),
+            classes: classes
+                .map(|((workload, chooser), counts)| ClassRow { workload, row: counts.row(chooser) })
+                .collect(),
             changes: self.changes,
             changes_left_out: self.changes_left_out,
-            classes_left_out: self.classes_left_out,
+            classes_left_out: left_out,
             not_decided: self.not_decided,
         }
     }
 }
 
 #[derive(Debug, Default)]
-struct Tally {
-    requests: u64,
-    refused: u64,
+struct Counts {
+    tally: Tally,
     differs: u64,
-    strict: u64,
-    strict_on_healthy: u64,
-    strict_on_degraded: u64,
-    tolerant: u64,
-    tolerant_on_degraded: u64,
-    tolerant_on_healthy: u64,
     observed: Histogram,
     observed_lost: u64,
     not_observed: u64,
 }
 
-impl Tally {
+impl Counts {
     fn count(&mut self, closed: &PendingRequest, chosen: Option<&PathId>, differs: bool) {
-        let workload: &Workload = &closed.decided.seam.workload;
-        let strict = workload.is_strict();
-        let tolerant = !workload.is_strict();
-        self.requests += 1;
+        let is_strict = closed.decided.seam.workload.is_strict();
         self.differs += u64::from(differs);
-        self.strict += u64::from(strict);
-        self.tolerant += u64::from(tolerant);
-        let Some(path) = chosen else {
-            self.refused += 1;
-            return;
-        };
-        let state = state_of(closed, path);
-        self.strict_on_healthy += u64::from(strict && state == Some(PathState::Healthy));
-        let healthy_or_restored = matches!(state, Some(PathState::Healthy | PathState::Restored));
-        self.strict_on_degraded += u64::from(strict && !healthy_or_restored);
-        self.tolerant_on_degraded += u64::from(tolerant && state.is_some_and(PathState::is_degraded));
-        self.tolerant_on_healthy += u64::from(tolerant && state == Some(PathState::Healthy));
+        let Some(path) = chosen else { return self.tally.count(is_strict, Place::Nowhere) };
+        self.tally.count(is_strict, state_of(closed, path).map_or(Place::NotMeasured, Place::On));
         match closed.observed(path) {
             Some(Observed::Took(latency_ms)) => self.observed.add(latency_ms),
             Some(Observed::Lost) => self.observed_lost += 1,
@@ -206,24 +184,36 @@ impl Tally {
     }
 
     fn row(&self, chooser: Chooser) -> Row {
+        let Tally { strict, tolerant } = self.tally;
         Row {
             chooser,
-            requests: self.requests,
-            refused: self.refused,
+            requests: self.tally.requests(),
+            refused: self.tally.no_path(),
             differs: self.differs,
-            strict: self.strict,
-            strict_on_healthy_pct: percent(self.strict_on_healthy, self.strict),
-            strict_on_degraded: self.strict_on_degraded,
-            tolerant: self.tolerant,
-            tolerant_on_degraded_pct: percent(self.tolerant_on_degraded, self.tolerant),
-            tolerant_on_healthy: self.tolerant_on_healthy,
+            strict: strict.total(),
+            strict_on_healthy_pct: percent(strict.never_degraded(), strict.total()),
+            strict_on_degraded: strict.degraded + strict.not_measured,
+            tolerant: tolerant.total(),
+            tolerant_on_degraded_pct: percent(tolerant.degraded, tolerant.total()),
+            tolerant_on_healthy: tolerant.never_degraded(),
             neither: 0,
             observed_p50_ms: self.observed.quantile(0.50),
             observed_p99_ms: self.observed.quantile(0.99),
             observed_lost: self.observed_lost,
             not_observed: self.not_observed,
+            tally: self.tally,
         }
     }
+}
+
+/// Seam's first choice under the recorded rules. A replay holds no leases, so it does not see the loads by which the
+/// agent ranked paths that are otherwise alike. Among such paths, the recorded choice therefore stands.
+fn first_choice(closed: &PendingRequest) -> Option<PathId> {
+    let replayed = &closed.decided.seam;
+    let chosen = replayed.candidates.iter().find(|it| it.chosen)?;
+    let recorded = closed.recorded.first().and_then(|record| chosen_path(record));
+    let mut alike = replayed.candidates.iter().filter(|it| it.admissible && it.path_state == chosen.path_state);
+    if recorded.is_some() && alike.any(|it| it.target.path == recorded) { recorded } else { chosen_path(replayed) }
 }
 
 /// A path's state under the recorded rules when the request arrived.
@@ -233,9 +223,13 @@ fn state_of(closed: &PendingRequest, path: &PathId) -> Option<PathState> {
     candidates.find(|candidate| candidate.target.path.as_ref() == Some(path)).map(|candidate| candidate.path_state)
 }
 
-fn change(closed: &PendingRequest, changed: Result<&DecisionRecord, &String>, estimate: bool) -> Change {
+fn change(
+    closed: &PendingRequest,
+    from: Option<PathId>,
+    changed: Result<&DecisionRecord, &String>,
+    estimate: bool,
+) -> Change {
     let decided = &closed.decided;
-    let from = chosen_path(&decided.seam);
     let to = changed.ok().and_then(chosen_path);
     let now = from.as_ref().and_then(|path| judged(changed.ok()?, path));
     let then = to.as_ref().and_then(|path| judged(&decided.seam, path));

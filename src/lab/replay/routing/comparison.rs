@@ -133,7 +133,7 @@ pub fn compare(logs: &RoutingLogs, settings: &ComparisonSettings) -> Comparison 
             (Some(Event::Followed(..)) | None, _) | (_, None) => {}
         }
     });
-    let (choosers, classes) = comparer.tallies.into_rows().partition(|row| row.workload.is_none());
+    let (choosers, classes) = comparer.tallies.into_rows();
     Comparison {
         choosers,
         classes,

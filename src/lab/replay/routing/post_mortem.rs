@@ -26,6 +26,10 @@ pub enum IncidentKind {
     Outage,
     /// A class missed its targets.
     Misses,
+    /// Agents found their paths to a host degraded.
+    GrayPaths,
+    /// A member had left the mesh, or was down.
+    Absence,
     /// Something else happened at one moment, such as an order or the start of a gray path.
     Event,
 }
@@ -34,11 +38,11 @@ pub enum IncidentKind {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Incident {
     pub kind: IncidentKind,
-    /// The engine or the class; empty for an event.
+    /// The engine, the host or the class; empty for an event.
     pub subject: String,
     pub from_ms: u64,
     pub to_ms: u64,
-    /// The outage had not ended when the logs did.
+    /// It had not ended when the logs did.
     pub is_ongoing: bool,
     pub text: String,
 }
@@ -149,20 +153,21 @@ impl PostMortem {
             RoutingEntry::Snapshot { .. } if !file.follows_previous => {
                 outages.end_log();
                 if file.header.segment == 0 {
-                    incidents
-                        .push(event(file.header.opened.wall_ms, format!("the gateway {} started", file.header.node)));
+                    incidents.push(Incident::event(
+                        file.header.opened.wall_ms,
+                        format!("the gateway {} started", file.header.node),
+                    ));
                 }
             }
             RoutingEntry::Snapshot { .. } | RoutingEntry::Response { .. } => {}
             RoutingEntry::Step { now, input, .. } => {
                 outages.last_ms = now.wall_ms;
                 if range.contains(&now.wall_ms) {
-                    let (first, last) = report.covered_ms.unwrap_or((now.wall_ms, now.wall_ms));
-                    report.covered_ms = Some((first.min(now.wall_ms), last.max(now.wall_ms)));
+                    report.cover((now.wall_ms, now.wall_ms));
                 }
                 outages.follow(input);
             }
-            RoutingEntry::Event { ts, text } => incidents.push(event(ts, text)),
+            RoutingEntry::Event { ts, text } => incidents.push(Incident::event(ts, text)),
             RoutingEntry::Request { record, target_share } if range.contains(&record.ts) => {
                 let class = report.classes.entry(record.workload).or_default();
                 class.requests += 1;
@@ -188,6 +193,18 @@ impl PostMortem {
         }
         incidents.retain(|it| it.from_ms <= *range.end() && it.to_ms >= *range.start());
         Self { incidents: merged(incidents), files, ..report }
+    }
+
+    /// Adds the incidents from other journals, which cover the given times.
+    pub(crate) fn add(&mut self, covered_ms: (u64, u64), mut incidents: Vec<Incident>) {
+        self.cover(covered_ms);
+        incidents.append(&mut self.incidents);
+        self.incidents = merged(incidents);
+    }
+
+    fn cover(&mut self, (from_ms, to_ms): (u64, u64)) {
+        let (first, last) = self.covered_ms.unwrap_or((from_ms, to_ms));
+        self.covered_ms = Some((first.min(from_ms), last.max(to_ms)));
     }
 }
 
@@ -226,8 +243,10 @@ impl ClassTotal {
     }
 }
 
-fn event(ts: u64, text: String) -> Incident {
-    Incident { kind: IncidentKind::Event, subject: String::new(), from_ms: ts, to_ms: ts, is_ongoing: false, text }
+impl Incident {
+    pub(crate) fn event(ts: u64, text: String) -> Self {
+        Self { kind: IncidentKind::Event, subject: String::new(), from_ms: ts, to_ms: ts, is_ongoing: false, text }
+    }
 }
 
 /// Sorts the incidents by time, and makes one of those that several gateways have seen.
@@ -270,7 +289,7 @@ mod tests {
         outages.set_state(&engine, State::Dead);
         outages.last_ms = 20_000;
         outages.end_log();
-        let drains = [12_000, 12_300, 90_000].map(|ts| event(ts, "drain d1".to_owned()));
+        let drains = [12_000, 12_300, 90_000].map(|ts| Incident::event(ts, "drain d1".to_owned()));
         let all = merged(outages.all.into_iter().chain(drains).collect());
         let lines = Vec::from_iter(all.iter().map(|it| (it.from_ms, it.to_ms, it.is_ongoing, it.text.as_str())));
         let expected = [

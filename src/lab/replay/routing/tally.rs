@@ -1,7 +1,5 @@
 //! Counts the KV paths that each policy chose, by their state and by the request's class.
 
-use std::collections::BTreeMap;
-
 use seam_cores::policy::decide::Verdict;
 use seam_cores::policy::limits::Limits;
 use seam_router::Fleet;
@@ -9,11 +7,8 @@ use seam_types::model::{PathHealth, WorkloadName};
 use serde::Serialize;
 
 use super::playback::{RankPath, Request};
-use crate::replay::retrial::Chooser;
 use crate::replay::summary::percent;
-
-/// The maximum number of rows. Classes beyond this limit are counted only in the totals.
-const MAX_ROWS: usize = 16_384;
+use crate::replay::tally::{Chooser, Place, Rows, Tally};
 
 /// One policy's choice for one request.
 #[derive(Clone, Debug, Serialize)]
@@ -31,19 +26,6 @@ pub struct ChosenPath {
     pub verdict: Option<Verdict>,
 }
 
-/// Request counts, by the state of the chosen path.
-#[derive(Clone, Copy, Debug, Default, Serialize)]
-pub struct PathCounts {
-    /// Requests on a path that was measured and was not gray.
-    pub healthy: u64,
-    /// Requests on a gray path.
-    pub degraded: u64,
-    /// Requests on a path that had no recent transfers to measure.
-    pub not_measured: u64,
-    /// Requests that got no path.
-    pub no_path: u64,
-}
-
 /// One policy's results.
 #[derive(Clone, Debug, Serialize)]
 pub struct PathRow {
@@ -51,10 +33,9 @@ pub struct PathRow {
     pub chooser: Chooser,
     /// The class that this row covers; `None` if the row covers all classes.
     pub workload: Option<WorkloadName>,
-    /// The strict requests.
-    pub strict: PathCounts,
-    /// The tolerant requests.
-    pub tolerant: PathCounts,
+    /// The strict and the tolerant requests, by the state of their paths.
+    #[serde(flatten)]
+    pub tally: Tally,
     /// Of the strict requests on measured paths, the percentage on a healthy one.
     pub strict_on_healthy_pct: Option<f64>,
     /// Of the tolerant requests on measured paths, the percentage on a gray one.
@@ -63,15 +44,9 @@ pub struct PathRow {
     pub over_limit: u64,
 }
 
+/// Each row has its tally, and its requests that were beyond a limit of their class.
 #[derive(Default)]
-struct Tally {
-    strict: PathCounts,
-    tolerant: PathCounts,
-    over_limit: u64,
-}
-
-#[derive(Default)]
-pub(super) struct Tallies(BTreeMap<(Option<WorkloadName>, Chooser), Tally>);
+pub(super) struct Tallies(Rows<(Tally, u64)>);
 
 /// Judges a path against the limits of a class. The propagation risk score (PRS) is not checked, because it depends on
 /// the other candidates.
@@ -89,32 +64,33 @@ impl ChosenPath {
 
 impl Tallies {
     pub(super) fn count(&mut self, request: &Request, choice: &ChosenPath) {
-        for class in [None, Some(request.class.name.clone())] {
-            let key = (class, choice.chooser);
-            if self.0.len() >= MAX_ROWS && !self.0.contains_key(&key) {
-                continue;
-            }
-            let tally = self.0.entry(key).or_default();
-            let counts = if request.limits.is_strict() { &mut tally.strict } else { &mut tally.tolerant };
-            match (&choice.path, choice.health) {
-                (None, _) => counts.no_path += 1,
-                (_, None) => counts.not_measured += 1,
-                (_, Some(health)) if health.state.is_degraded() => counts.degraded += 1,
-                (_, Some(_)) => counts.healthy += 1,
-            }
-            tally.over_limit += u64::from(choice.verdict.is_some_and(|verdict| !verdict.admits()));
-        }
+        let place = match (&choice.path, choice.health) {
+            (None, _) => Place::Nowhere,
+            (_, None) => Place::NotMeasured,
+            (_, Some(health)) => Place::On(health.state),
+        };
+        self.0.count(&request.class.name, choice.chooser, |(tally, over_limit)| {
+            tally.count(request.limits.is_strict(), place);
+            *over_limit += u64::from(choice.verdict.is_some_and(|verdict| !verdict.admits()));
+        });
     }
 
-    pub(super) fn into_rows(self) -> impl Iterator<Item = PathRow> {
-        self.0.into_iter().map(|((workload, chooser), Tally { strict, tolerant, over_limit })| PathRow {
-            chooser,
-            workload,
-            strict,
-            tolerant,
-            strict_on_healthy_pct: percent(strict.healthy, strict.healthy + strict.degraded),
-            tolerant_on_degraded_pct: percent(tolerant.degraded, tolerant.healthy + tolerant.degraded),
-            over_limit,
-        })
+    /// The rows of the choosers, and those of the classes.
+    pub(super) fn into_rows(self) -> (Vec<PathRow>, Vec<PathRow>) {
+        let choosers = self.0.of_choosers.into_iter().map(|(chooser, counts)| row(chooser, None, counts));
+        let classes = self.0.of_classes.into_iter().map(|((class, chooser), counts)| row(chooser, Some(class), counts));
+        (choosers.collect(), classes.collect())
+    }
+}
+
+fn row(chooser: Chooser, workload: Option<WorkloadName>, (tally, over_limit): (Tally, u64)) -> PathRow {
+    let Tally { strict, tolerant } = tally;
+    PathRow {
+        chooser,
+        workload,
+        tally,
+        strict_on_healthy_pct: percent(strict.healthy, strict.healthy + strict.degraded),
+        tolerant_on_degraded_pct: percent(tolerant.degraded, tolerant.healthy + tolerant.degraded),
+        over_limit,
     }
 }

@@ -20,6 +20,8 @@ pub(super) fn draw(sheet: &mut Sheet, incidents: &[Incident]) {
         let summary = match incident.kind {
             IncidentKind::Outage => "engine down",
             IncidentKind::Misses => "missed targets",
+            // Paths and members have lanes of their own.
+            IncidentKind::GrayPaths | IncidentKind::Absence => continue,
             IncidentKind::Event => {
                 marks.push(Mark { at: incident.from_ms, shape: Shape::Down, label: incident.text.clone() });
                 continue;

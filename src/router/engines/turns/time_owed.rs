@@ -26,6 +26,7 @@ impl Endpoint {
             // Only a gateway that has just added to the bucket reports it. An echo would never let it drain.
             recovery_ms: if has_own_prompts { short(self.turns.recovered_at.ms_since(now)) } else { 0 },
             claimed_tokens: short(self.turns.claimed_tokens),
+            claimants: u32::from(self.turns.claimed_tokens > 0),
             most_urgent_stream,
         }
     }

@@ -253,6 +253,7 @@ impl RequestState {
         } else {
             None
         };
+        let share = share.map(|share| share / endpoint.turns.sharing_gateways());
         let least_us = self.rules.min_slice_tokens.unwrap_or(MIN_SLICE_TOKENS) * endpoint.pace.best_us;
         let usual_us = (rivals.measure_us / TURNS_PER_MEASURE).max(least_us);
         // Behind a long queue, a turn must be longer to amount to the share.
@@ -275,7 +276,10 @@ impl RequestState {
 
     /// Whether the response would make more urgent streams miss their target wherever it ran, and is not owed a place.
     fn would_slow_streams(&self, fleet: &Fleet, choice: &Choice, terms: &Terms, next: NextAttempt) -> bool {
-        let Some(pace) = self.excluded.decode.spares.filter(|_| terms.rivals.are_more_urgent) else { return false };
+        let Some(pace) = self.excluded.decode.spares else { return false };
+        if !terms.rivals.are_more_urgent {
+            return false;
+        }
         let is_strained = if choice.purpose == Purpose::Prefill {
             fleet.placer().are_decodes_strained(&self.demand, pace)
         } else {

@@ -213,7 +213,7 @@ impl RequestState {
             self.excluded.decode.is_retry,
             self.demand.route.only_tokenizes(),
         );
-        let yielding = self.turn.lane.filter(|_| !is_deferred);
+        let yielding = if is_deferred { None } else { self.turn.lane };
         let needs = (next, kind, size, fleet.storing_engine(&self.demand), failed);
         LaneId {
             urgency: Reverse(self.class.urgency),

@@ -5,11 +5,27 @@ use seam_cores::policy::limits::Limits;
 use super::*;
 
 fn effect(lab: &Lab, rules: &Rules) -> String {
-    let class = |name: &str, transfer_sla_ms| {
+    effect_with_traffic_of(&["tight", "loose"], lab, rules)
+}
+
+fn effect_with_traffic_of(in_use: &[&str], lab: &Lab, rules: &Rules) -> String {
+    let classes = [("tight", 10.0), ("tight-too", 10.0), ("loose", 60_000.0)].map(|(name, transfer_sla_ms)| {
         (name.parse().unwrap(), Limits { criticality: 0.2, transfer_sla_ms, jitter_tolerance: 1.0 })
-    };
+    });
+    let in_use = in_use.iter().map(|name| name.parse().unwrap()).collect();
     let fleet = lab.gateway.fleet();
-    fleet.effect_on_classes(&fleet.path_findings()[0], rules, &[class("tight", 10.0), class("loose", 60_000.0)])
+    fleet.effect_on_classes(&fleet.path_findings()[0], rules, &classes, &in_use)
+}
+
+#[test]
+fn a_finding_names_only_the_classes_that_have_traffic() {
+    let mut lab = Lab::warm(by_cost());
+    lab.break_pairs(">d1", SLOW_MS);
+    assert_eq!(effect_with_traffic_of(&["tight"], &lab, &by_cost()), "avoided by tight");
+    assert_eq!(
+        effect_with_traffic_of(&["loose"], &lab, &by_cost()),
+        "avoided by stricter classes; within the limits of loose"
+    );
 }
 
 #[test]

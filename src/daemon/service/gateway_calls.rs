@@ -1,0 +1,36 @@
+//! Lets an agent without a gateway answer questions about engines and checks, by asking a gateway of its mesh.
+
+use seam_types::model::Role;
+use serde_json::Value;
+
+use super::{Service, ServiceError};
+use crate::rpc::Rpc;
+use crate::rpc::client::call_one;
+use crate::rpc::gateway_call::GatewayCall;
+
+impl Service {
+    /// Serves the call here. With `may_forward`, an agent without a gateway passes it on instead. It asks the gateways
+    /// in the order of their names, so that a check and its report concern the same one.
+    pub(crate) async fn call_gateway(&self, call: GatewayCall, may_forward: bool) -> Result<Value, ServiceError> {
+        let inner = self.inner()?;
+        if may_forward && inner.engine_admin.require_gateway().is_err() {
+            let rpc = Rpc::Gateway { call: call.clone() };
+            for gateway in inner.cores.hosts(|host| host.roles.contains(&Role::Router)).into_keys() {
+                match call_one::<Result<Value, String>>(&inner.cores, &inner.node, &gateway, &rpc).await {
+                    Some(Ok(response)) => return Ok(response),
+                    Some(Err(error)) => return Err(ServiceError::Conflict(format!("{gateway}: {error}"))),
+                    None => {}
+                }
+            }
+        }
+        self.serve_gateway_call(&call)
+    }
+
+    pub(super) fn serve_gateway_call(&self, call: &GatewayCall) -> Result<Value, ServiceError> {
+        Ok(match call {
+            GatewayCall::Engines => serde_json::json!(self.engines()?),
+            GatewayCall::CheckReport(query) => serde_json::json!(self.check_report(query)?),
+            GatewayCall::OrderChecks(order) => serde_json::json!(self.order_checks(order)?),
+        })
+    }
+}
