@@ -99,6 +99,17 @@ fn states_match_the_health_core_and_lanes_are_ordered_by_first_fault() {
     assert_eq!(lanes(&svg, "member").len(), 1, "only the host that died changed its member state");
 }
 
+#[test]
+fn the_report_on_agents_names_the_gray_paths_and_the_host_that_died_once() {
+    let dir = tempfile::tempdir().unwrap();
+    write(dir.path(), &Incident::small(), &["p0", "p1"]);
+    let output = Command::new(env!("CARGO_BIN_EXE_seamctl")).arg("replay").arg(dir.path()).output().unwrap();
+    let report = text(&output.stdout);
+    assert!(report.starts_with("What happened from") && !report.contains("steps\n"), "{report}");
+    assert!(report.contains(" to d0 was gray for "), "{report}");
+    assert_eq!(report.matches(" was gone for ").count(), 1, "{report}");
+}
+
 /// The first decision of a named request from this time on.
 fn first_request(journal: &Journal, from_ms: u64) -> (u64, String) {
     let of_turn = |turn: &Turn| {

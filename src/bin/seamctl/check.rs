@@ -100,8 +100,9 @@ pub(crate) async fn settled(client: &Client, path: &str) -> Result<CheckReport, 
 
 /// Formats the active findings of wrong output, for other commands to print. The text is empty if there are no findings
 /// or no gateway.
-pub(crate) async fn evidence(client: &Client) -> String {
-    let findings = client.get::<CheckReport>(PATH).await.map(|report| report.findings).unwrap_or_default();
+pub(crate) async fn evidence(client: &Client, query: &str) -> String {
+    let findings =
+        client.get::<CheckReport>(&format!("{PATH}?{query}")).await.map(|report| report.findings).unwrap_or_default();
     findings.iter().filter(|finding| finding.ended_ms.is_none()).map(finding_text).collect()
 }
 

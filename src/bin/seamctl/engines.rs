@@ -80,13 +80,14 @@ impl Engines {
         let json = self.flags.json;
         match self.change {
             None => {
-                let path = format!("{PATH}?{}", forwarding(&client).await);
+                let forward = forwarding(&client).await;
+                let path = format!("{PATH}?{forward}");
                 if json {
                     return print_json(&client.get::<Value>(&path).await?);
                 }
                 let engines: Vec<EngineView> = client.get(&path).await?;
                 let status = client.get::<Status>("/v1/status").await.ok();
-                let evidence = crate::check::evidence(&client).await;
+                let evidence = crate::check::evidence(&client, forward).await;
                 print(&text::with_notes(&engines, &evidence, status.iter().flat_map(Status::discovery_notes)))
             }
             Some(Change::Add(add)) => {
@@ -107,7 +108,7 @@ impl Engines {
 
 /// The query with which an agent that has no gateway passes a call on to one; empty for a gateway.
 pub(crate) async fn forwarding(client: &Client) -> &'static str {
-    let is_agent = client.get::<Value>(PATH).await.is_err_and(|error| error.status() == Some(409));
+    let is_agent = client.get::<Value>(crate::check::PATH).await.is_err_and(|error| error.status() == Some(409));
     if is_agent { "forward=true" } else { "" }
 }
 

@@ -206,7 +206,8 @@ fn diagnose(node: &NodeName, link: &Link, is_local: bool) -> Option<Diagnosis> {
         .with_advice(fault.advice())
         .with_alert(alert);
     let sensor = Sensor::KvProbes { symptom: fault.to_string() };
-    Some(found.in_network(NetworkFault { site, sensor, is_lost: fault.is_severe() }))
+    let part = if is_local { link.own.name.clone() } else { String::new() };
+    Some(found.in_network(NetworkFault { site, part, sensor, is_lost: fault.is_severe() }))
 }
 
 /// Says what the probes have found.

@@ -9,17 +9,19 @@ use crate::rpc::client::call_one;
 use crate::rpc::gateway_call::GatewayCall;
 
 impl Service {
-    /// Serves the call here. With `may_forward`, an agent without a gateway passes it on instead. It asks the gateways
-    /// in the order of their names, so that a check and its report concern the same one.
+    /// Serves the call here. With `may_forward`, an agent without a gateway passes it on instead. It asks the gateway
+    /// whose name comes first, so that a check and its report concern the same one.
     pub(crate) async fn call_gateway(&self, call: GatewayCall, may_forward: bool) -> Result<Value, ServiceError> {
         let inner = self.inner()?;
         if may_forward && inner.engine_admin.require_gateway().is_err() {
             let rpc = Rpc::Gateway { call: call.clone() };
             for gateway in inner.cores.hosts(|host| host.roles.contains(&Role::Router)).into_keys() {
-                match call_one::<Result<Value, String>>(&inner.cores, &inner.node, &gateway, &rpc).await {
-                    Some(Ok(response)) => return Ok(response),
-                    Some(Err(error)) => return Err(ServiceError::Conflict(format!("{gateway}: {error}"))),
-                    None => {}
+                // A member with that role may have no gateway, and then responds with null.
+                match call_one::<Option<Result<Value, String>>>(&inner.cores, &inner.node, &gateway, &rpc).await {
+                    Some(Some(Ok(response))) => return Ok(response),
+                    Some(Some(Err(error))) => return Err(ServiceError::Conflict(format!("{gateway}: {error}"))),
+                    Some(None) => {}
+                    None => return Err(ServiceError::Conflict(format!("the gateway {gateway} does not respond"))),
                 }
             }
         }

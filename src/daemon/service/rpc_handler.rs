@@ -121,6 +121,7 @@ async fn serve(inner: Arc<ServiceInner>, rpc: &[u8], responses: mpsc::Sender<Vec
             let _ = respond(&responses, &Ack { changed }).await;
         }
         Rpc::Pairs { ranks_of } => _ = respond(&responses, &inner.own_pairs(ranks_of.as_ref())).await,
+        Rpc::Gateway { .. } if !has_gateway => _ = respond(&responses, &()).await,
         Rpc::Gateway { call } => {
             let response = service.serve_gateway_call(&call).map_err(|error| error.to_string());
             let _ = respond(&responses, &response).await;

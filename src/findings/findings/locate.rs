@@ -23,7 +23,7 @@ pub(super) fn locate(all: &mut [Diagnosis], rows: &[&[Cell]]) {
         {
             diagnosis.line = fault_line(&site, &symptom);
             diagnosis.evidence += &format!(", as seen by {}", names(senders));
-            let fault = NetworkFault { site, sensor: Sensor::KvProbes { symptom }, is_lost };
+            let fault = NetworkFault::new(site, Sensor::KvProbes { symptom }, is_lost);
             *diagnosis = std::mem::take(diagnosis).in_network(fault);
         }
     }
@@ -32,7 +32,7 @@ pub(super) fn locate(all: &mut [Diagnosis], rows: &[&[Cell]]) {
 /// For a fault that probes have found: where it lies if other senders have it too, whether it loses transfers, and who
 /// has found it. A drained host is no witness.
 fn wider_site(diagnosis: &Diagnosis) -> Option<(Site, bool, NodeName)> {
-    let NetworkFault { site, sensor: Sensor::KvProbes { .. }, is_lost } = diagnosis.network.as_ref()? else {
+    let NetworkFault { site, sensor: Sensor::KvProbes { .. }, is_lost, .. } = diagnosis.network.as_ref()? else {
         return None;
     };
     match site {

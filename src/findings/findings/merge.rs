@@ -52,8 +52,10 @@ fn explains(lead: &Diagnosis, other: &Diagnosis) -> bool {
 fn repeats(known: &Diagnosis, other: &Diagnosis) -> bool {
     match (&known.network, &other.network) {
         (Some(wide), Some(narrow)) => {
-            let is_other_engine = wide.site == narrow.site && known.parts != other.parts;
-            wide.has_same_sensor(narrow) && wide.is_lost == narrow.is_lost && !is_other_engine
+            let is_other_part = wide.site == narrow.site && wide.part != narrow.part;
+            // Each cause that probes can tell apart has its own advice.
+            let is_other_cause = known.topic == Topic::KvNetwork && known.advice != other.advice;
+            wide.has_same_sensor(narrow) && wide.is_lost == narrow.is_lost && !is_other_part && !is_other_cause
         }
         // A host's condition and a gateway say in different words that an engine is down or slow.
         _ => matches!(known.topic, Topic::Host | Topic::Speed),
@@ -71,6 +73,9 @@ impl Merged {
 
     fn into_diagnosis(self) -> Diagnosis {
         let Self { mut lead, witnesses } = self;
+        if let Some(fault) = &mut lead.network {
+            fault.is_lost |= witnesses.iter().any(Diagnosis::loses_transfers);
+        }
         let mut evidence = vec![lead.evidence];
         for Diagnosis { line, evidence: figures, .. } in witnesses {
             evidence.push(if figures.is_empty() { line } else { format!("{line}: {figures}") });

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use seam_cores::nics::Nic;
-use seam_types::diagnosis::{Diagnosis, NetworkFault, Sensor, Site, Topic};
+use seam_types::diagnosis::{Diagnosis, NetworkFault, Sensor, Site, Topic, names};
 use seam_types::model::{Action, Blame, NodeName};
 
 use super::{Findings, Level, MAX_FINDINGS, OTHERS_FOR};
@@ -31,7 +31,7 @@ impl<'a> Findings<'a> {
         let has_gateway = !self.evidence.coverage.is_empty() || self.transfer_faults().next().is_some();
         let bad =
             bad.filter(|(source, cell)| !(has_gateway && self.reading(source, cell).is_some_and(|it| it.is_reported)));
-        let bad: Vec<_> = bad.filter(|(source, cell)| !self.has_kv_network_fault(source, &cell.to)).collect();
+        let bad: Vec<_> = bad.filter(|(source, cell)| !self.has_kv_network_fault(source, cell)).collect();
         let bad = self.report_shared_fault(bad);
         let mut blamed: BTreeMap<(&NodeName, Blame), Vec<(&NodeName, &Cell)>> = BTreeMap::new();
         for &(source, cell) in &bad {
@@ -68,10 +68,13 @@ impl<'a> Findings<'a> {
     }
 
     /// Whether an agent has diagnosed a KV network fault of this pair or of one of its hosts. Such a fault already
-    /// explains the path's state.
-    fn has_kv_network_fault(&self, source: &NodeName, to: &NodeName) -> bool {
+    /// explains the path's state, unless the path is unusable and the fault only delays transfers.
+    fn has_kv_network_fault(&self, source: &NodeName, cell: &Cell) -> bool {
         let mut faults = self.evidence.diagnoses.iter().filter(|it| it.topic == Topic::KvNetwork);
-        faults.any(|fault| fault.parts.iter().all(|part| part == source || part == to))
+        faults.any(|fault| {
+            (cell.state.carries() || fault.loses_transfers())
+                && fault.parts.iter().all(|part| part == source || *part == cell.to)
+        })
     }
 
     /// Reports each faulty NIC, the slowest first. Only a NIC that may carry KV caches can explain its host's paths.
@@ -85,7 +88,7 @@ impl<'a> Findings<'a> {
                 found.drained = self.drained_among([node]);
                 if likely_cause(nics) == Some(nic) {
                     let site = Site::Host(node.clone());
-                    found = found.in_network(NetworkFault { site, sensor: Sensor::Nic, is_lost: false });
+                    found = found.in_network(NetworkFault::new(site, Sensor::Nic, false));
                 }
                 faults.push((nic.bandwidth_ratio.unwrap_or(1.0), found));
             }
@@ -98,11 +101,16 @@ impl<'a> Findings<'a> {
         self.evidence.readings.get(source)?.get(&cell.to)
     }
 
-    /// The figures of the worst of these cells.
+    /// The figures of the worst of these cells. If only some of them are unusable, those are named.
     pub(super) fn figures(&self, cells: &[(&NodeName, &Cell)]) -> String {
         let readings = cells.iter().filter_map(|(source, cell)| self.reading(source, cell));
         let worst = readings.max_by(|one, other| one.gfs.total_cmp(&other.gfs));
-        worst.map(|it| format!("{}, GFS {:.2}", it.cause, it.gfs)).unwrap_or_default()
+        let mut figures = Vec::from_iter(worst.map(|it| format!("{}, GFS {:.2}", it.cause, it.gfs)));
+        let unusable = Vec::from_iter(cells.iter().filter(|(_, cell)| !cell.state.carries()));
+        if !unusable.is_empty() && unusable.len() < cells.len() {
+            figures.push(format!("unusable: {}", names(unusable.iter().map(|(source, cell)| path_name(source, cell)))));
+        }
+        figures.join("; ")
     }
 
     /// If all of `cells` are recovering, adds a notice that `what` is recovering and returns true.
@@ -127,9 +135,8 @@ impl<'a> Findings<'a> {
         let since = since(cells.iter().filter_map(|(_, cell)| cell.since_ms).min(), self.mesh.now_ms);
         let found = Diagnosis::new(Topic::Paths, format!("{network} {symptom}{}{since}", on_rail(cells)))
             .with_evidence(self.figures(cells))
-            .with_advice("check its NIC and its link")
-            .with_alert("SeamNodeGfsHigh")
-            .in_network(fault_of_paths(site, cells));
+            .with_advice("check its NIC and its link");
+        let found = at_site(found, site, cells);
         let wants_drain = cells.iter().any(|(_, cell)| cell.only_rail.is_none());
         self.faults.push(Diagnosis { wants_drain, ..found });
     }
@@ -156,15 +163,13 @@ impl<'a> Findings<'a> {
         let site = Site::Pair { from: source.clone(), to: cell.to.clone() };
         let found = Diagnosis::new(Topic::Paths, format!("{path} is {state}{since}"))
             .with_evidence(self.figures(&[(source, cell)]))
-            .with_advice(check)
-            .with_alert(if cell.state.carries() { "SeamPathGray" } else { "SeamPathQuarantined" })
-            .in_network(fault_of_paths(site, &[(source, cell)]));
-        self.faults.push(found);
+            .with_advice(check);
+        self.faults.push(at_site(found, site, &[(source, cell)]));
     }
 
     /// The order that takes a gray path between two agents out of service, if its source has another route.
     pub(super) fn take_out(&self, diagnosis: &Diagnosis) -> Option<OrderRequest> {
-        let Some(NetworkFault { site: Site::Pair { from, to }, sensor: Sensor::Paths, is_lost: false }) =
+        let Some(NetworkFault { site: Site::Pair { from, to }, sensor: Sensor::Paths, is_lost: false, .. }) =
             &diagnosis.network
         else {
             return None;
@@ -183,8 +188,11 @@ fn path_name(source: &NodeName, cell: &Cell) -> String {
     format!("{source}>{}{rail}", cell.to)
 }
 
-pub(super) fn fault_of_paths(site: Site, cells: &[(&NodeName, &Cell)]) -> NetworkFault {
-    NetworkFault { site, sensor: Sensor::Paths, is_lost: cells.iter().all(|(_, cell)| !cell.state.carries()) }
+/// Completes the diagnosis of these cells with their site and their alert.
+pub(super) fn at_site(found: Diagnosis, site: Site, cells: &[(&NodeName, &Cell)]) -> Diagnosis {
+    let is_lost = cells.iter().all(|(_, cell)| !cell.state.carries());
+    let alert = if is_lost { "SeamPathQuarantined" } else { "SeamPathGray" };
+    found.with_alert(alert).in_network(NetworkFault::new(site, Sensor::Paths, is_lost))
 }
 
 /// The first faulty NIC that may carry KV caches.

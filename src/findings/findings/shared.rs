@@ -7,7 +7,7 @@ use seam_types::diagnosis::{Diagnosis, Site, Topic};
 use seam_types::model::NodeName;
 
 use super::Findings;
-use super::network::{fault_of_paths, likely_cause, on_rail};
+use super::network::{at_site, likely_cause, on_rail};
 use crate::Cell;
 use crate::text::since;
 
@@ -45,10 +45,8 @@ impl<'a> Findings<'a> {
             if sources.len() == 1 { format!("the NIC of {}", names(&sources)) } else { "a spine".to_owned() };
         let advice =
             format!("check what they share, such as {suspects}, a switch or other traffic; no drain would help");
-        let fault = fault_of_paths(Site::Most, &shared);
-        let alert = if fault.is_lost { "SeamPathQuarantined" } else { "SeamPathGray" };
-        let found = Diagnosis::new(Topic::Paths, line).with_evidence(evidence).with_advice(advice).with_alert(alert);
-        self.faults.push(found.in_network(fault));
+        let found = Diagnosis::new(Topic::Paths, line).with_evidence(evidence).with_advice(advice);
+        self.faults.push(at_site(found, Site::Most, &shared));
         others
     }
 

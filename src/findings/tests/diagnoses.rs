@@ -73,7 +73,7 @@ fn a_path_that_gateways_have_reported_adds_no_finding_to_theirs() {
             let readings = [(node("p0"), [(node("d1"), reading)].into())].into();
             let mut evidence = Evidence { readings, ..Evidence::default() };
             for line in ["one in five transfers stalls", "one in six transfers stalls"] {
-                let fault = NetworkFault { site: site.clone(), sensor: Sensor::Transfers, is_lost: false };
+                let fault = NetworkFault::new(site.clone(), Sensor::Transfers, false);
                 evidence.diagnoses.push(Diagnosis::new(Topic::Paths, line).in_network(fault));
             }
             let findings = fleet(gray("d1", blame), &evidence).findings;

@@ -13,12 +13,12 @@ fn pair(from: &str, to: &str) -> Site {
 fn probed(site: Site) -> Diagnosis {
     let symptom = "loses 3.0 % of its packets".to_owned();
     let found = Diagnosis::new(Topic::KvNetwork, fault_line(&site, &symptom)).with_evidence("probes");
-    found.in_network(NetworkFault { site, sensor: Sensor::KvProbes { symptom }, is_lost: false })
+    found.in_network(NetworkFault::new(site, Sensor::KvProbes { symptom }, false))
 }
 
 fn timed(site: Site, is_lost: bool) -> Diagnosis {
     let line = format!("KV transfers {site} are {}", if is_lost { "failing" } else { "slow" });
-    Diagnosis::new(Topic::Paths, line).in_network(NetworkFault { site, sensor: Sensor::Transfers, is_lost })
+    Diagnosis::new(Topic::Paths, line).in_network(NetworkFault::new(site, Sensor::Transfers, is_lost))
 }
 
 /// The findings of a mesh of three senders and two receivers, whose paths are healthy.
@@ -97,4 +97,23 @@ fn a_dead_engine_comes_before_late_transfers() {
     let evidence = Evidence { diagnoses: vec![timed(Site::To(node("d1")), false)], ..Evidence::default() };
     let found = findings(&evidence, dead);
     assert!(found.len() == 2 && found[0].starts_with("d0: engine dead"), "{found:?}");
+}
+
+#[test]
+fn another_rank_or_another_cause_at_the_same_site_is_quoted() {
+    let ranks = ["rank 3", "rank 5"].map(|part| {
+        let fault = NetworkFault::new(Site::To(node("d1")), Sensor::Transfers, false);
+        Diagnosis::new(Topic::Paths, part).in_network(NetworkFault { part: part.to_owned(), ..fault })
+    });
+    assert_eq!(findings(&Evidence { diagnoses: ranks.into(), ..Evidence::default() }, json!({})), ["rank 3 (rank 5)"]);
+    let found = merged(vec![probed(Site::From(node("p0"))), probed(pair("p0", "d1")).with_advice("check the bond")]);
+    assert!(found.len() == 1 && found[0].contains("; the KV network from p0 to d1 loses"), "{found:?}");
+}
+
+#[test]
+fn a_slow_host_names_its_unusable_paths() {
+    let mut p1 = gray("d1", "destination");
+    p1["cells"][0]["state"] = "quarantined".into();
+    let mesh = mesh([("p0", gray("d1", "destination")), ("p1", p1), ("d0", json!({})), ("d1", json!({}))]);
+    assert!(mesh.findings.len() == 1 && mesh.headline.contains("(unusable: p1>d1)"), "{:?}", mesh.findings);
 }

@@ -8,6 +8,9 @@ use seam_types::model::{NodeName, PathState};
 use super::Timeline;
 use crate::replay::routing::{Incident, IncidentKind, PostMortem};
 
+/// The agents of a mesh that is being stopped see each other leave for at most this many milliseconds.
+const STOPPING_MS: u64 = 5_000;
+
 /// A time in which some agents have seen the same trouble, in milliseconds since the Unix epoch.
 struct Period<'a> {
     from_ms: u64,
@@ -40,6 +43,7 @@ impl Timeline {
                 let changes = seen.changes.iter().map(|(at, is_here)| (*at, *is_here == Some(false)));
                 absences.extend(periods(changes, observer, self.end_of(seen.incarnation)));
             }
+            absences.retain(|it| !it.is_ongoing || it.to_ms - it.from_ms > STOPPING_MS);
             for period in joined(absences) {
                 incidents.push(period.incident(IncidentKind::Absence, name, format!("the member {name} was gone")));
             }

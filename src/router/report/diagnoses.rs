@@ -207,7 +207,7 @@ impl Fleet {
             let found = Diagnosis::new(Topic::Paths, format!("split requests {side} fail"))
                 .with_evidence("several in a row ended with an error or a timeout")
                 .with_advice("read the engines' logs, and check that the side channel or bootstrap port can be reached")
-                .in_network(NetworkFault { site, sensor: Sensor::Transfers, is_lost: true });
+                .in_network(NetworkFault { site, part: side, sensor: Sensor::Transfers, is_lost: true });
             all.push(found.blaming(parts));
         }
         all

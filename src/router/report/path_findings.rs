@@ -54,10 +54,11 @@ impl PathFinding {
     }
 
     pub fn diagnosis(&self) -> Diagnosis {
+        let fault = NetworkFault::new(self.site.clone(), Sensor::Transfers, self.is_lost);
         let found = Diagnosis::new(Topic::Paths, self.headline())
             .with_evidence(&self.evidence)
             .with_advice(&self.advice)
-            .in_network(NetworkFault { site: self.site.clone(), sensor: Sensor::Transfers, is_lost: self.is_lost })
+            .in_network(NetworkFault { part: self.scope.clone(), ..fault })
             .blaming(self.prefill.iter().chain(&self.decode));
         if self.is_harmless { Diagnosis { topic: Topic::Hint, ..found } } else { found.with_alert("SeamPathGray") }
     }

@@ -90,12 +90,18 @@ pub enum Sensor {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NetworkFault {
     pub site: Site,
+    /// The engine, rank or port at the site that has the fault, if the sensor can tell.
+    pub part: String,
     pub sensor: Sensor,
     /// Transfers hang or fail. Otherwise they are only late.
     pub is_lost: bool,
 }
 
 impl NetworkFault {
+    pub fn new(site: Site, sensor: Sensor, is_lost: bool) -> Self {
+        Self { site, part: String::new(), sensor, is_lost }
+    }
+
     /// Whether `other` is a part or an effect of this fault. Delays do not explain lost transfers, unless they come
     /// from a faulty NIC.
     pub fn explains(&self, other: &Self) -> bool {

@@ -115,7 +115,7 @@ def figures(requests: Sequence[Request]) -> dict[str, float]:
     chats = [it for it in requests if it.workload == "interactive" and it.at_s > WARM_UP_S]
     documents = [it for it in requests if it.workload == "batch" and not it.is_cut_off]
     longest = [it for it in documents if it.tokens > MAX_DOCUMENT_TOKENS / 1.5]
-    return {
+    all_figures = {
         "chats": len(chats),
         "all_missed": sum(has_missed(it) for it in requests if it.workload == "interactive"),
         "late": sum(it.first_s > TTFT_TARGET_S for it in chats),
@@ -127,3 +127,5 @@ def figures(requests: Sequence[Request]) -> dict[str, float]:
         "longest_p95_s": round(quantile((it.first_s for it in longest), 0.95), 2),
         "failed": sum(bool(it.error) for it in requests),
     }
+    # JSON has no NaN, which is the quantile of a class without requests.
+    return {name: value for name, value in all_figures.items() if not math.isnan(value)}

@@ -44,14 +44,16 @@ groups:
           summary: "{{ $labels.node }}: {{ $value | humanizePercentage }} of routing decisions{{ with $labels.workload }} for the class {{ . }}{{ end }} find no admissible decode pool"
           runbook: docs/alerts.md#seamnopool
       - alert: SeamPathGray
-        expr: seam:path_fault:max < 0.8
+        expr: >-
+          max by (cluster, namespace, source, peer, rail) (seam:path_fault:ratio{level="gray"})
+          unless on (cluster, namespace, source, peer, rail) seam:path_fault:ratio{level="quarantined"}
         for: 30s
         labels: {severity: warning}
         annotations:
-          summary: "{{ if and $labels.source $labels.peer }}the path{{ else }}the network{{ end }}{{ with $labels.source }} from {{ . }}{{ end }}{{ with $labels.peer }} to {{ . }}{{ end }}{{ with $labels.rail }} on rail {{ . }}{{ end }} is gray (severity {{ $value }})"
+          summary: "{{ if and $labels.source $labels.peer }}the path{{ else }}the network{{ end }}{{ with $labels.source }} from {{ . }}{{ end }}{{ with $labels.peer }} to {{ . }}{{ end }}{{ with $labels.rail }} on rail {{ . }}{{ end }} is gray"
           runbook: docs/alerts.md#seampathgray
       - alert: SeamPathQuarantined
-        expr: seam:path_fault:max >= 0.8
+        expr: max by (cluster, namespace, source, peer, rail) (seam:path_fault:ratio{level="quarantined"})
         for: 15s
         labels: {severity: critical}
         annotations:
@@ -65,9 +67,9 @@ groups:
           seam_node_gfs >= 0.4 unless on (cluster, namespace, node, engine) seam:drained:group,
           "host", ";", "engine", "node"), "host", "$1", "host", ";?([^;]+).*"))
           unless on (cluster, namespace, host) seam_drained
-          unless on (cluster, namespace, host) label_replace(seam:path_fault:max, "host", "$1", "source", "(.+)")
-          unless on (cluster, namespace, host) label_replace(seam:path_fault:max, "host", "$1", "peer", "(.+)")
-          unless on (cluster, namespace) seam:fabric_fault:max
+          unless on (cluster, namespace, host) label_replace(seam:path_fault:ratio, "host", "$1", "source", "(.+)")
+          unless on (cluster, namespace, host) label_replace(seam:path_fault:ratio, "host", "$1", "peer", "(.+)")
+          unless on (cluster, namespace) seam:fabric_fault:ratio
         for: 30s
         labels: {severity: warning}
         annotations:

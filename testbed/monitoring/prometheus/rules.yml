@@ -36,31 +36,36 @@ groups:
           "source", ";", "source", "node"), "source", "$1", "source", ";?([^;]+).*")
           unless on (cluster, namespace, source) label_replace(seam_drained, "source", "$1", "host", "(.+)")
           unless on (cluster, namespace, peer) label_replace(seam_drained, "peer", "$1", "host", "(.+)"))
-      # A host is at fault if most of its paths are gray, and at least two are.
-      - record: seam:receiver_fault:max
+      # 1 if a path is at least at this `level`, and otherwise 0. Each level is located by itself, so that a gray host
+      # hides no quarantined path.
+      - record: seam:path_bad:max
         expr: >-
-          max by (cluster, namespace, peer, rail) (seam:path_in_service:max)
-          and sum by (cluster, namespace, peer, rail) (seam:path_in_service:max >= bool 0.2) >= 2
-          and avg by (cluster, namespace, peer, rail) (seam:path_in_service:max >= bool 0.2) > 0.5
-      - record: seam:sender_fault:max
+          max by (cluster, namespace, source, peer, rail, level) (
+          label_replace(seam:path_in_service:max >= bool 0.2, "level", "gray", "", "")
+          or label_replace(seam:path_in_service:max >= bool 0.8, "level", "quarantined", "", ""))
+      # A host is at fault if most of its paths are bad, and at least two are.
+      - record: seam:receiver_fault:ratio
         expr: >-
-          max by (cluster, namespace, source, rail) (seam:path_in_service:max)
-          and sum by (cluster, namespace, source, rail) (seam:path_in_service:max >= bool 0.2) >= 2
-          and avg by (cluster, namespace, source, rail) (seam:path_in_service:max >= bool 0.2) > 0.5
-      - record: seam:fabric_fault:max
+          avg by (cluster, namespace, peer, rail, level) (seam:path_bad:max) > 0.5
+          and sum by (cluster, namespace, peer, rail, level) (seam:path_bad:max) >= 2
+      - record: seam:sender_fault:ratio
         expr: >-
-          max by (cluster, namespace, rail) (seam:path_in_service:max)
-          and count by (cluster, namespace, rail) (seam:receiver_fault:max) >= 2
-          and count by (cluster, namespace, rail) (seam:sender_fault:max) >= 2
+          avg by (cluster, namespace, source, rail, level) (seam:path_bad:max) > 0.5
+          and sum by (cluster, namespace, source, rail, level) (seam:path_bad:max) >= 2
+      - record: seam:fabric_fault:ratio
+        expr: >-
+          avg by (cluster, namespace, rail, level) (seam:path_bad:max) > 0.5
+          and count by (cluster, namespace, rail, level) (seam:receiver_fault:ratio) >= 2
+          and count by (cluster, namespace, rail, level) (seam:sender_fault:ratio) >= 2
       # One series for each fault: of the fabric, or else of a host, or else of a single path.
-      - record: seam:path_fault:max
+      - record: seam:path_fault:ratio
         expr: >-
-          seam:fabric_fault:max
-          or ((seam:receiver_fault:max or seam:sender_fault:max
-          or (seam:path_in_service:max >= 0.2
-          unless on (cluster, namespace, peer, rail) seam:receiver_fault:max
-          unless on (cluster, namespace, source, rail) seam:sender_fault:max))
-          unless on (cluster, namespace, rail) seam:fabric_fault:max)
+          seam:fabric_fault:ratio
+          or ((seam:receiver_fault:ratio or seam:sender_fault:ratio
+          or (seam:path_bad:max == 1
+          unless on (cluster, namespace, peer, rail, level) seam:receiver_fault:ratio
+          unless on (cluster, namespace, source, rail, level) seam:sender_fault:ratio))
+          unless on (cluster, namespace, rail, level) seam:fabric_fault:ratio)
       - record: seam:decisions:rate1m
         expr: sum by (cluster, namespace, workload, outcome) (rate(seam_decisions_total[1m]))
       # A request whose leases are all refused counts one `admitted` decision per attempt, then one

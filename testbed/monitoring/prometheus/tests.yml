@@ -188,7 +188,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, source: p0, peer: d1, rail: r0}
             exp_annotations:
-              summary: "the path from p0 to d1 on rail r0 is gray (severity 0.2)"
+              summary: "the path from p0 to d1 on rail r0 is gray"
               runbook: docs/alerts.md#seampathgray
       - {eval_time: 100s, alertname: SeamPathGray, exp_alerts: []}
       - eval_time: 100s
@@ -222,7 +222,7 @@ tests:
         alertname: SeamPathGray
         exp_alerts:
           - exp_labels: {severity: warning, source: p0, peer: d0}
-            exp_annotations: {summary: "the path from p0 to d0 is gray (severity 0.55)", runbook: docs/alerts.md#seampathgray}
+            exp_annotations: {summary: "the path from p0 to d0 is gray", runbook: docs/alerts.md#seampathgray}
 
   - name: a host's fault raises one alert, however many gateways and senders see it
     interval: 15s
@@ -247,6 +247,19 @@ tests:
           - {labels: '{alertname="SeamPathGray", peer="d1"}', value: 1}
           - {labels: '{alertname="SeamEngineDown", engine="d2"}', value: 1}
 
+  - name: a gray host hides no quarantined path
+    interval: 15s
+    input_series:
+      - {series: 'up{job="seam", node="p0"}', values: "1x4"}
+      - {series: 'seam_path_severity{node="p0", peer="d1"}', values: "1x4"}
+      - {series: 'seam_path_severity{node="p1", peer="d1"}', values: "0.2x4"}
+    promql_expr_test:
+      - expr: count by (alertname, source, peer) (ALERTS{alertstate="firing"})
+        eval_time: 1m
+        exp_samples:
+          - {labels: '{alertname="SeamPathGray", peer="d1"}', value: 1}
+          - {labels: '{alertname="SeamPathQuarantined", source="p0", peer="d1"}', value: 1}
+
   - name: a fault of a whole rail raises one alert, and hides no fault on another rail
     interval: 15s
     input_series:
@@ -268,7 +281,7 @@ tests:
         alertname: SeamPathGray
         exp_alerts:
           - exp_labels: {severity: warning, source: p0, rail: a}
-            exp_annotations: {summary: "the network from p0 on rail a is gray (severity 0.2)", runbook: docs/alerts.md#seampathgray}
+            exp_annotations: {summary: "the network from p0 on rail a is gray", runbook: docs/alerts.md#seampathgray}
 
   - name: SeamHeadroomNearlyGone uses the highest headroom that any agent reports
     interval: 5s

@@ -105,7 +105,7 @@ async fn compare(seam: &Deployment, baseline: &Deployment, seed: u64) -> Report 
     }
     // Wait for the output check, which may not have finished yet on a busy machine.
     let _ = crate::check::settled(&seam.api, crate::check::PATH).await;
-    let evidence = crate::check::evidence(&seam.api).await;
+    let evidence = crate::check::evidence(&seam.api, "").await;
     Report { seed, phases, evidence, explain: explain(seam, &killed_ids).await, endpoints: None }
 }
 

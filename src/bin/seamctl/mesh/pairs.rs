@@ -40,7 +40,7 @@ impl EnginePairs {
         self.names.get(path).cloned().unwrap_or_else(|| path.to_string())
     }
 
-    /// Two engines with agents have a path, and so do their hosts. This keeps the one that shows a fault.
+    /// Two engines with agents have a path, and so do their hosts. This keeps the one in the worse state.
     pub(crate) fn remove_twins(&self, paths: &mut Vec<PathDetail>) {
         let mut of_hosts = BTreeMap::<_, Vec<&PathDetail>>::new();
         for detail in paths.iter().filter(|it| !self.names.contains_key(&it.path)) {
@@ -49,7 +49,10 @@ impl EnginePairs {
         let mut twins = BTreeSet::new();
         for pair in self.pairs.iter().flat_map(|it| &it.pairs) {
             let Some(rails) = pair.hosts.as_ref().and_then(|hosts| of_hosts.get(hosts)) else { continue };
-            if pair.is_covered_by_agents() || rails.iter().all(|it| it.health.state.is_degraded()) {
+            let state = pair.health().map(|health| health.state);
+            if pair.is_covered_by_agents()
+                || rails.iter().any(|it| Some(it.health.state) >= state && it.health.state.is_degraded())
+            {
                 twins.insert(pair.path());
             } else if let [only] = rails[..] {
                 twins.insert(only.path.clone());

@@ -115,7 +115,11 @@ impl Tallies {
         self.estimates += u64::from(self.diverged);
         let mut choices = Vec::from_iter(recorded.map(|path| (Chooser::Recorded, path)));
         for (chooser, path) in &decided.choices {
-            let is_unchanged = matches!(chooser, Chooser::Seam | Chooser::Changed) && *path == replayed;
+            let is_unchanged = match (chooser, &decided.changed) {
+                (Chooser::Seam, _) => true,
+                (Chooser::Changed, Some(Ok(changed))) => *path == replayed && is_alike(changed, seam.as_ref()),
+                _ => false,
+            };
             choices.push((*chooser, if is_unchanged { seam.clone() } else { path.clone() }));
         }
         for (chooser, path) in choices {
@@ -210,10 +214,15 @@ impl Counts {
 /// agent ranked paths that are otherwise alike. Among such paths, the recorded choice therefore stands.
 fn first_choice(closed: &PendingRequest) -> Option<PathId> {
     let replayed = &closed.decided.seam;
-    let chosen = replayed.candidates.iter().find(|it| it.chosen)?;
     let recorded = closed.recorded.first().and_then(|record| chosen_path(record));
-    let mut alike = replayed.candidates.iter().filter(|it| it.admissible && it.path_state == chosen.path_state);
-    if recorded.is_some() && alike.any(|it| it.target.path == recorded) { recorded } else { chosen_path(replayed) }
+    if is_alike(replayed, recorded.as_ref()) { recorded } else { chosen_path(replayed) }
+}
+
+/// Whether a decision admits this path, and finds it in the same state as the path that it has chosen.
+fn is_alike(record: &DecisionRecord, path: Option<&PathId>) -> bool {
+    let Some(chosen) = record.candidates.iter().find(|it| it.chosen) else { return false };
+    let mut alike = record.candidates.iter().filter(|it| it.admissible && it.path_state == chosen.path_state);
+    path.is_some() && alike.any(|it| it.target.path.as_ref() == path)
 }
 
 /// A path's state under the recorded rules when the request arrived.

@@ -257,7 +257,7 @@ fn merged(mut incidents: Vec<Incident>) -> Vec<Incident> {
     for incident in incidents {
         match newest.get(&incident.text).and_then(|index| all.get_mut(*index)) {
             Some(known) if incident.from_ms <= known.to_ms + SAME_SIGHT_MS => {
-                if incident.kind == IncidentKind::Outage && incident.to_ms > known.to_ms {
+                if incident.kind != IncidentKind::Event && incident.to_ms > known.to_ms {
                     known.to_ms = incident.to_ms;
                     known.is_ongoing = incident.is_ongoing;
                 }
