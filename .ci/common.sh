@@ -71,7 +71,7 @@ ensure_python() {
 }
 
 has_verbs() {
-    pkg-config --exists libibverbs librdmacm 2>/dev/null && compgen -G '/usr/lib/llvm-*/lib/libclang*.so*' >/dev/null
+    pkg-config --exists libibverbs librdmacm 2>/dev/null && compgen -G '/usr/lib/llvm-*/lib/libclang.so*' >/dev/null
 }
 
 # Succeeds if the feature `verbs` can be built, after installing what it needs.

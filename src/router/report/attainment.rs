@@ -29,6 +29,9 @@ pub struct Congestion {
     /// The request's KV path was known to be gray.
     #[serde(skip_serializing_if = "Not::not")]
     pub was_path_gray: bool,
+    /// A copy has served the request, because the KV transfer of the original was overdue.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub was_transfer_overdue: bool,
 }
 
 /// Why a request has missed a target.
@@ -143,7 +146,8 @@ impl Judgement {
 
 /// Attributes each stage of the first token to a cause, and returns the cause with the most time.
 fn cause_of_late_start(request: &RequestRecord, limit_ms: f64) -> MissCause {
-    let Congestion { compute_ms, queued_for, was_decode_full, was_path_gray } = request.congestion;
+    let Congestion { compute_ms, queued_for, was_decode_full, was_path_gray, was_transfer_overdue } =
+        request.congestion;
     let stages = &request.stage_ms;
     let prompt_ms = stages.slices.unwrap_or(0.0) + stages.prefill.unwrap_or(0.0);
     let own_ms = compute_ms.unwrap_or(0.0).min(prompt_ms);
@@ -167,7 +171,7 @@ fn cause_of_late_start(request: &RequestRecord, limit_ms: f64) -> MissCause {
     let parts = [
         (MissCause::Upload, stages.receive),
         (if waited_for_decode { MissCause::DecodeWait } else { MissCause::PrefillWait }, stages.queue),
-        (MissCause::Retry, stages.retry),
+        (if was_transfer_overdue { MissCause::Path } else { MissCause::Retry }, stages.retry),
         (cause_of_prompt, Some(prompt_ms - own_ms)),
         (cause_of_transfer, stages.transfer),
         (cause_of_step, stages.first_step),
@@ -276,6 +280,7 @@ mod tests {
             (StageTimes { prefill: long, transfer: None, ..usual }, full, DecodeWait),
             (StageTimes { first_step: long, ..usual }, idle, SlowSteps),
             (StageTimes { retry: long, ..usual }, idle, Retry),
+            (StageTimes { retry: long, ..usual }, Congestion { was_transfer_overdue: true, ..idle }, Path),
             (StageTimes { receive: long, ..usual }, idle, Upload),
             (
                 StageTimes { queue: Some(150.0), prefill: Some(250.0), transfer: Some(200.0), ..usual },

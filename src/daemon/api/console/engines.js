@@ -38,13 +38,13 @@ function rankCell(rank, [className, condition], scale) {
   return make("span", { className, title, role: "img", ariaLabel: title }, load, make("b", null, String(rank.requests)));
 }
 
-/** An engine's ranks, with a note on those that have trouble. Its name is added if its host has another. */
+/** An engine's ranks, with its model and a note on those that have trouble. Its name is added if its host has another. */
 function engineCard(engine, scale) {
   const paces = engine.ranks.map((rank) => paceOf(engine, rank, scale));
   const troubles = paces.flatMap(([look, condition], at) => (look === "well" ? [] : [[engine.ranks[at].rank, condition]]));
   const isWhole = troubles.length === paces.length && troubles.every(([, condition]) => condition === troubles[0][1]);
   const note = isWhole ? troubles[0]?.[1] : troubles.map(([rank, condition]) => `rank ${rank} ${condition}`).join(", ");
-  const words = [engine.agent && engine.agent !== engine.name && engine.name, note].filter(Boolean).join(" ");
+  const words = [engine.agent && engine.agent !== engine.name && engine.name, engine.models[0], note].filter(Boolean).join(", ");
   const ranks = make("div", { className: "ranks" }, engine.ranks.map((rank, at) => rankCell(rank, paces[at], scale)));
   return { host: engine.agent ?? engine.name, isWell: !troubles.length, element: make("div", { title: engine.url }, ranks, make("small", null, words)) };
 }
@@ -58,8 +58,7 @@ function hostRow(host, nics, cards, isWatching) {
     [node, nics && nicTags(nics)],
     make("span", { className: `tag ${condition}` }, words),
     roles.join(", ").replace("prefill, decode", "both").replace("router", "gateway") + (pool ? ` (${pool})` : ""),
-    engine && [engine.state, ...engine.models.slice(0, 1)].join(", "),
-    cards?.map((card) => card.element),
+    cards?.map((card) => card.element) ?? (engine && [engine.state, ...engine.models.slice(0, 1)].join(", ")),
     sessions?.join(" of "),
     waiting?.toString(),
     kv_used == null ? null : percent(kv_used),
@@ -76,7 +75,7 @@ function showHosts({ hosts, nics: allNics = {}, is_watching }) {
     const isWell = ({ node, condition }) => condition === "ready" && !nics.get(node)?.some((nic) => nic.fault) && !cards.get(node)?.some((card) => !card.isWell);
     const rank = (host) => 2 * isWell(host) + !host.roles.includes("decode");
     const sorted = hosts.toSorted((one, other) => rank(one) - rank(other) || byName(one.node, other.node));
-    const heads = ["host", "state", "role", "engine", "requests by rank", "sessions", "waiting", "KV memory", "token time", "order"];
+    const heads = ["host", "state", "role", "engine: requests by rank", "sessions", "waiting", "KV memory", "token time", "order"];
     return table(heads, sorted.map((host) => hostRow(host, nics.get(host.node), cards.get(host.node), is_watching)));
   });
 }

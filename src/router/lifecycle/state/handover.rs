@@ -272,6 +272,7 @@ impl RequestState {
         let rules = Rules { retries: 0, wait_ms: 0, ..self.rules };
         let mut copy = Self::new(self.demand.clone(), rules, name, self.class, self.deadline);
         copy.set_limits(self.limits());
+        copy.trail.congestion.was_transfer_overdue = true;
         if let Some((Some(prefill), decode)) = self.legs() {
             copy.exclude_path(prefill, decode);
         }
