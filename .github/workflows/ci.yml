@@ -17,7 +17,7 @@ concurrency:
 
 env:
   # Pinned, because clippy's lints and the instruction counts change with the compiler.
-  RUSTUP_TOOLCHAIN: "1.95.0"
+  RUSTUP_TOOLCHAIN: "1.100.1"
   # The bindings of rdma-sys cannot be generated with libclang 16 or later.
   LIBCLANG_PATH: /usr/lib/llvm-14/lib
 
@@ -63,20 +63,9 @@ jobs:
       - if: ${{ !cancelled() && contains(fromJSON('["sglang", "emulated", "differential"]'), matrix.stage) }}
         run: SEAM_ENGINE_RELEASE=older .ci/run ${{ matrix.stage }}
 
-  oldest-rust:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 20
-    env:
-      RUSTUP_TOOLCHAIN: "1.88"
-    steps:
-      - uses: actions/checkout@v5
-      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
-      - uses: Swatinem/rust-cache@v2
-      - run: cargo check --locked
-
   release-packages:
     if: github.ref_type == 'tag' || github.event_name == 'workflow_dispatch'
-    needs: [stage, oldest-rust]
+    needs: stage
     strategy:
       fail-fast: false
       matrix:

@@ -1,13 +1,11 @@
 //! Exclusive `flock` locks that keep two agents from sharing a directory or an arena file.
 
-use std::fs::{DirBuilder, File, OpenOptions};
+use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Seek, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::{FlockOperation, flock};
-use rustix::io::Errno;
 use seam_types::model::NodeName;
 
 /// The lock file, which names the holder.
@@ -116,7 +114,7 @@ impl HeldFile {
     /// The agent that holds the file at `path`, if any.
     pub fn holder(path: &Path) -> Option<String> {
         let mut file = File::open(beside(path)).ok()?;
-        let held = flock(&file, FlockOperation::NonBlockingLockShared) == Err(Errno::WOULDBLOCK);
+        let held = matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
         held.then(|| holder(&mut file))
     }
 }
@@ -139,10 +137,10 @@ fn lock(path: &Path, node: &NodeName) -> io::Result<Result<File, String>> {
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false).mode(0o600);
     let mut lock = options.open(path)?;
-    match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
+    match lock.try_lock() {
         Ok(()) => {}
-        Err(Errno::WOULDBLOCK) => return Ok(Err(holder(&mut lock))),
-        Err(error) => return Err(error.into()),
+        Err(TryLockError::WouldBlock) => return Ok(Err(holder(&mut lock))),
+        Err(TryLockError::Error(error)) => return Err(error),
     }
     sign(&mut lock, node)?;
     Ok(Ok(lock))

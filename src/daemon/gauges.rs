@@ -36,7 +36,7 @@ pub(crate) async fn run(parts: Arc<Parts>, node: NodeName) {
     let mut refused_paths = 0;
     let mut previous = engines::Previous::default();
     let mut over_limit = BTreeSet::new();
-    for round in 0u32.. {
+    for round in 0..u32::MAX {
         interval.tick().await;
         let drained = Drained::read(cores, &parts.console.orders);
         cores.metrics.set_drained(drained.names());

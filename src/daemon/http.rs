@@ -151,7 +151,7 @@ pub(crate) fn parse_client_cert(pem: &str) -> Result<CertifiedKey, String> {
     let chain = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>().map_err(invalid)?;
     let key =
         PrivateKeyDer::pem_slice_iter(pem.as_bytes()).next().ok_or("found no unencrypted private key in PEM form")?;
-    let provider = rustls::crypto::ring::default_provider();
+    let provider = seam_io::net::crypto_provider();
     let key = provider.key_provider.load_private_key(key.map_err(invalid)?).map_err(
         |_| "found an unsupported key, allowed RSA of 2048 to 4096 bits, ECDSA with P-256 or P-384, or Ed25519",
     )?;
@@ -166,7 +166,7 @@ pub(crate) fn parse_client_cert(pem: &str) -> Result<CertifiedKey, String> {
 }
 
 fn builder() -> rustls::ConfigBuilder<ClientConfig, rustls::WantsVerifier> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(seam_io::net::crypto_provider());
     // Cannot fail: the provider supports every TLS version in this build.
     ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

@@ -24,7 +24,7 @@ pub use host_port::{http_origin, reaches};
 pub use reset::ResetSecret;
 pub use secret::Secrets;
 pub use tls::MAX_RENEWAL_INTERVAL;
-pub use tls::{NodeIdentity, TlsError};
+pub use tls::{NodeIdentity, TlsError, crypto_provider};
 
 pub(crate) use quinn::{ConnectionError, ReadError, VarInt, WriteError};
 pub use quinn::{RecvStream, SendStream};

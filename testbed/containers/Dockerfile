@@ -1,6 +1,6 @@
 # Builds Seam's image on hosts that can pull public images and have no Rust toolchain.
 # `testbed/packages/image` defines its contents, and builds the same image without a registry.
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 RUN apt-get update && apt-get install --yes --no-install-recommends \
     python3 libibverbs-dev librdmacm-dev libclang-dev pkg-config ibverbs-providers
 WORKDIR /src

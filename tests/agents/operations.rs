@@ -207,7 +207,7 @@ async fn the_api_socket_of_a_killed_agent_is_replaced_and_that_of_a_live_one_is_
 
 /// The certificate that an HTTPS server presents.
 async fn presented(agent: &Process) -> Option<Vec<u8>> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(seam_io::net::crypto_provider());
     let config = rustls::ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
         .unwrap()

@@ -71,7 +71,7 @@ fn full_record() -> DecisionRecord {
 fn assert_valid(validator: &Validator, record: &DecisionRecord) {
     let json = serde_json::to_value(record).unwrap();
     if let Err(error) = validator.validate(&json) {
-        panic!("{} at {}: {json:#}", error, error.instance_path);
+        panic!("{} at {}: {json:#}", error, error.instance_path());
     }
 }
 

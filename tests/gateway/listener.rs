@@ -50,7 +50,7 @@ async fn connect_tls_with(
 ) -> std::io::Result<TlsStream<TcpStream>> {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(ca.join(certs::CA_CERT)).unwrap()).unwrap();
-    let mut config = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    let mut config = rustls::ClientConfig::builder_with_provider(Arc::new(seam_io::net::crypto_provider()))
         .with_protocol_versions(versions)
         .unwrap()
         .with_root_certificates(roots)

@@ -28,7 +28,7 @@ fn der(path: &Path) -> Vec<u8> {
 async fn https_certificate(url: &str, ca: &Path) -> Vec<u8> {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(der(ca).into()).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(seam_io::net::crypto_provider());
     let builder = rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
     let connector =
         tokio_rustls::TlsConnector::from(Arc::new(builder.with_root_certificates(roots).with_no_client_auth()));

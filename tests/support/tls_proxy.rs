@@ -4,13 +4,13 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
-use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::{RootCertStore, ServerConfig, SupportedProtocolVersion};
 use seam_io::net::certs;
+use seam_io::net::crypto_provider;
 use seam_types::model::NodeName;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -40,7 +40,7 @@ pub(crate) async fn start_tls_proxy_with(
 pub(crate) async fn start_mutual_tls_proxy(dir: &Path, server: SocketAddr, client_ca: &Path) -> TlsProxy {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(client_ca).unwrap()).unwrap();
-    let clients = WebPkiClientVerifier::builder_with_provider(roots.into(), ring::default_provider().into());
+    let clients = WebPkiClientVerifier::builder_with_provider(roots.into(), crypto_provider().into());
     start(dir, server, rustls::DEFAULT_VERSIONS, clients.build().unwrap()).await
 }
 
@@ -52,7 +52,7 @@ async fn start(
 ) -> TlsProxy {
     certs::init_ca(dir, "servers").unwrap();
     let issued = certs::issue(dir, dir, &NodeName::new("server").unwrap(), &["127.0.0.1".to_owned()]).unwrap();
-    let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let config = ServerConfig::builder_with_provider(Arc::new(crypto_provider()))
         .with_protocol_versions(versions)
         .unwrap()
         .with_client_cert_verifier(clients)

@@ -22,7 +22,7 @@ async fn bare_connection_as(
     identity: &NodeIdentity,
     to: &Node,
 ) -> (quinn::Endpoint, quinn::Connection) {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(seam_io::net::crypto_provider());
     let cert = CertificateDer::from(identity.certificate_der().to_vec());
     let key = PrivatePkcs8KeyDer::from(identity.private_key_pkcs8().to_vec());
     let mut tls = rustls::ClientConfig::builder_with_provider(provider)

@@ -11,7 +11,7 @@ use std::hint::black_box;
 use std::time::Duration;
 use std::{io, thread};
 
-use libmimalloc_sys::{mi_collect, mi_option_set_default, mi_option_t};
+use mimalloc::sys::{mi_option_purge_delay, mi_option_set_default};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -20,33 +20,18 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const PURGE_INTERVAL: Duration = Duration::from_secs(3);
 /// How long a page must have been free before any other thread returns it.
 const FALLBACK_DELAY_MS: c_long = 60_000;
-/// The option `mi_option_purge_delay`, for which the bindings have no constant.
-const PURGE_DELAY: mi_option_t = 15;
 
 /// Starts the thread that returns free pages. Must be called while the process has one thread.
 pub(crate) fn purge_in_background() -> io::Result<()> {
     // SAFETY: mimalloc's options are not synchronised, but no other thread exists yet.
-    unsafe { mi_option_set_default(PURGE_DELAY, FALLBACK_DELAY_MS) };
+    unsafe { mi_option_set_default(mi_option_purge_delay, FALLBACK_DELAY_MS) };
     thread::Builder::new().name("seam-purge".to_owned()).spawn(|| {
-        // `mi_collect` does nothing on a thread that has never allocated.
+        // `collect` does nothing on a thread that has never allocated.
         drop(black_box(Box::new(0_u8)));
         loop {
             thread::sleep(PURGE_INTERVAL);
-            // SAFETY: any thread may call this function at any time.
-            unsafe { mi_collect(true) };
+            mimalloc::collect(true);
         }
     })?;
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_option_number_still_means_the_purge_delay() {
-        // SAFETY: no test changes an option.
-        let delay_ms = unsafe { libmimalloc_sys::mi_option_get(PURGE_DELAY) };
-        assert_eq!(delay_ms, 1_000, "mimalloc documents one second as the default");
-    }
 }

@@ -136,7 +136,7 @@ impl OrderSync {
         }
         self.applier.apply().await;
         self.is_caught_up.send_replace(true);
-        for polls in 0.. {
+        for polls in 0..usize::MAX {
             sleep(Duration::from_secs(if polls < ANTI_ENTROPY_PACE.0 { 1 } else { ANTI_ENTROPY_PACE.1 })).await;
             console.orders.fetch(node, next_peers(1)).await;
         }

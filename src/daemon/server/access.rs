@@ -54,7 +54,7 @@ fn acceptor(files: &ApiTls, keys: [&'static str; 2], protocols: &[&str]) -> Resu
     let bad_key = |detail| ApiError::File { key: key_key, path: files.key.clone(), detail };
     let chain = read_pem::<CertificateDer>(&files.cert, "certificate").map_err(bad_cert)?;
     let key = read_pem::<PrivateKeyDer>(&files.key, "unencrypted private key").map_err(bad_key)?.swap_remove(0);
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(seam_io::net::crypto_provider());
     let mut config = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))

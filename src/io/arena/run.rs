@@ -60,10 +60,8 @@ impl Run {
         let run = Self::new(extents, bytes, size)?;
         let mut sorted = extents.to_vec();
         sorted.sort_unstable();
-        for pair in sorted.windows(2) {
-            if let [a, b] = pair
-                && a.end().is_none_or(|end| end > b.offset)
-            {
+        for [a, b] in sorted.array_windows() {
+            if a.end().is_none_or(|end| end > b.offset) {
                 return Err(BadExtents::Overlap { offset: b.offset });
             }
         }

@@ -34,6 +34,13 @@ pub(crate) use verify::{OTHER_NODE, Usage, refusal_in};
 /// The bytes that precede the key in the DER encoding of an Ed25519 public key.
 const ED25519_SPKI_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
 
+/// The cryptography of all TLS connections.
+#[expect(deprecated, reason = "ring has no post-quantum key exchange, but Seam builds only one cryptography library")]
+#[must_use]
+pub fn crypto_provider() -> CryptoProvider {
+    provider::default_provider()
+}
+
 /// A failure to load or create an identity.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
@@ -267,7 +274,7 @@ impl NodeIdentity {
 
     pub(crate) fn server_config(&self, alpns: &[&[u8]]) -> Result<ServerConfig, rustls::Error> {
         let verifier = Arc::new(MemberVerifier::new(Arc::clone(&self.trust), Expected::AnyMember));
-        let mut config = ServerConfig::builder_with_provider(crypto_provider())
+        let mut config = ServerConfig::builder_with_provider(mesh_provider())
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .with_client_cert_verifier(verifier)
             .with_single_cert(self.chain.clone(), self.key())?;
@@ -280,7 +287,7 @@ impl NodeIdentity {
 
     pub(crate) fn client_config(&self, alpn: &[u8], expected: Expected) -> Result<ClientConfig, rustls::Error> {
         let verifier = Arc::new(MemberVerifier::new(Arc::clone(&self.trust), expected));
-        let mut config = ClientConfig::builder_with_provider(crypto_provider())
+        let mut config = ClientConfig::builder_with_provider(mesh_provider())
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .dangerous()
             .with_custom_certificate_verifier(verifier)
@@ -339,8 +346,8 @@ impl NodeIdentity {
 }
 
 /// The `ring` provider, preferring AES-128-GCM, which is the fastest on every host with AES instructions.
-fn crypto_provider() -> Arc<CryptoProvider> {
-    let mut chosen = provider::default_provider();
+fn mesh_provider() -> Arc<CryptoProvider> {
+    let mut chosen = crypto_provider();
     chosen.cipher_suites = vec![
         provider::cipher_suite::TLS13_AES_128_GCM_SHA256,
         provider::cipher_suite::TLS13_AES_256_GCM_SHA384,

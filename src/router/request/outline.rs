@@ -138,8 +138,8 @@ fn content(text: &[u8]) -> usize {
     let mut rest = text;
     while let Some(stretch) = rest.first_chunk::<{ STRETCH + 1 }>() {
         let odd = [odd(stretch, 0), odd(stretch, LANES), odd(stretch, 2 * LANES), odd(stretch, 3 * LANES)];
-        if (odd[0] | odd[1] | odd[2] | odd[3]).move_mask() != 0 {
-            let bits = odd.iter().rev().fold(0, |bits, odd| (bits << LANES) | odd.move_mask() as u64);
+        if (odd[0] | odd[1] | odd[2] | odd[3]).to_bitmask() != 0 {
+            let bits = odd.iter().rev().fold(0, |bits, odd| (bits << LANES) | u64::from(odd.to_bitmask()));
             last += bits.trailing_zeros() as usize;
             break;
         }
@@ -184,25 +184,25 @@ fn are_numbers(chunk: &[u8; CHUNK + 2]) -> bool {
         let is_no_number = is(two, b',') | (is(two, b'0') & is_digit(three));
         is_digit(one) | (is(one, b',') & is(is_no_number, 0))
     };
-    (valid(0) & valid(LANES)).move_mask() == 0xffff
+    (valid(0) & valid(LANES)).to_bitmask() == 0xffff
 }
 
 /// The bytes from `at` on, as a vector.
 #[inline(always)]
 fn lanes(bytes: &[u8], at: usize) -> u8x16 {
-    u8x16::new(bytes.get(at..).and_then(<[u8]>::first_chunk).copied().unwrap_or_default())
+    u8x16::from_array(bytes.get(at..).and_then(<[u8]>::first_chunk).copied().unwrap_or_default())
 }
 
 /// A mask with all bits set in the lanes that equal `byte`, and none in the others.
 #[inline(always)]
 fn is(bytes: u8x16, byte: u8) -> u8x16 {
-    bytes.cmp_eq(u8x16::splat(byte))
+    bytes.simd_eq(u8x16::splat(byte))
 }
 
 /// A mask with all bits set in the lanes that are at most `byte`, and none in the others.
 #[inline(always)]
 fn at_most(bytes: u8x16, byte: u8) -> u8x16 {
-    bytes.cmp_eq(bytes.min(u8x16::splat(byte)))
+    bytes.simd_le(u8x16::splat(byte))
 }
 
 #[cfg(test)]

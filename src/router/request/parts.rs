@@ -48,7 +48,7 @@ impl Request {
         let list = list.flatten().filter(has_prompts);
         // Engines reject a list that mixes texts and token ids. Do not divide it, because each part alone would be
         // accepted.
-        if list.iter().flat_map(|list| list.windows(2)).any(|pair| kind(pair.first()) != kind(pair.last())) {
+        if list.iter().flat_map(|list| list.array_windows()).any(|[one, next]| kind(one) != kind(next)) {
             return None;
         }
         if !(2..=MAX_PARTS).contains(&choices.saturating_mul(list.as_ref().map_or(1, Vec::len))) {
@@ -73,8 +73,8 @@ impl Request {
 }
 
 /// The first byte of a JSON value, which tells its type.
-fn kind(value: Option<&&RawValue>) -> Option<u8> {
-    value?.get().bytes().next()
+fn kind(value: &RawValue) -> Option<u8> {
+    value.get().bytes().next()
 }
 
 impl Parts {

@@ -43,7 +43,7 @@ pub(super) fn unescape(content: &str, out: &mut Vec<u8>) -> Option<()> {
 #[inline(always)]
 fn before_backslash(chunk: &[u8; CHUNK]) -> usize {
     let mask = |half: Option<&[u8; 16]>| {
-        u8x16::new(half.copied().unwrap_or_default()).cmp_eq(u8x16::splat(b'\\')).move_mask() as u32
+        u8x16::from_array(half.copied().unwrap_or_default()).simd_eq(u8x16::splat(b'\\')).to_bitmask()
     };
     (mask(chunk.first_chunk()) | mask(chunk.last_chunk()) << 16).trailing_zeros() as usize
 }

@@ -82,7 +82,7 @@ fn over(connector: impl Connect + Clone + Send + Sync + 'static) -> Sender {
 }
 
 fn tls(ca: Option<&Path>) -> Result<ClientConfig, String> {
-    let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    let builder = ClientConfig::builder_with_provider(Arc::new(seam_io::net::crypto_provider()))
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?;
     let builder = match ca {

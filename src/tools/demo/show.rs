@@ -125,7 +125,7 @@ impl Report {
         let classes: Vec<_> =
             Class::ALL.into_iter().filter_map(|class| Some((class, self.classes.get(class.as_str())?))).collect();
         let mut table = Table::new();
-        table.load_preset(presets::NOTHING);
+        table.load_style(presets::NOTHING);
         let names = classes.iter().map(|(class, _)| class.as_str().to_owned());
         table.set_header(row("", names, Some("all".to_owned())));
         let mut count = |name: &str, of: &dyn Fn(&ClassReport) -> u64, all: u64| {

@@ -105,31 +105,59 @@ fn is_name_byte(byte: u8) -> bool {
 
 name!(
     /// The name of one agent, unique in its cluster.
-    NodeName, "node name", MAX_NODE_NAME, "1 to 64 letters, digits, '-', '_' or '.'", is_name_byte
+    NodeName,
+    "node name",
+    MAX_NODE_NAME,
+    "1 to 64 letters, digits, '-', '_' or '.'",
+    is_name_byte
 );
 name!(
     /// The name of a pool of decode hosts.
-    PoolName, "pool", 64, "1 to 64 letters, digits, '-', '_' or '.'", is_name_byte
+    PoolName,
+    "pool",
+    64,
+    "1 to 64 letters, digits, '-', '_' or '.'",
+    is_name_byte
 );
 name!(
     /// The name of one network attachment of a host.
-    RailName, "rail", 32, "1 to 32 letters, digits, '-', '_' or '.'", is_name_byte
+    RailName,
+    "rail",
+    32,
+    "1 to 32 letters, digits, '-', '_' or '.'",
+    is_name_byte
 );
 name!(
     /// The name of a workload class.
-    WorkloadName, "workload", 64, "1 to 64 letters, digits, '-', '_' or '.'", is_name_byte
+    WorkloadName,
+    "workload",
+    64,
+    "1 to 64 letters, digits, '-', '_' or '.'",
+    is_name_byte
 );
 name!(
     /// The name of a group of hosts that can fail together, because they share a rack, a switch or a power feed.
-    RiskGroup, "risk_group", 64, "1 to 64 letters, digits, '-', '_' or '.'", is_name_byte
+    RiskGroup,
+    "risk_group",
+    64,
+    "1 to 64 letters, digits, '-', '_' or '.'",
+    is_name_byte
 );
 name!(
     /// The model that an engine serves, as its operator names it.
-    ModelName, "model", 128, "1 to 128 printable ASCII characters without space", |b| b.is_ascii_graphic()
+    ModelName,
+    "model",
+    128,
+    "1 to 128 printable ASCII characters without space",
+    |b| b.is_ascii_graphic()
 );
 name!(
     /// The caller's id for one request.
-    RequestId, "request_id", 256, "1 to 256 printable ASCII characters without space", |b| b.is_ascii_graphic()
+    RequestId,
+    "request_id",
+    256,
+    "1 to 256 printable ASCII characters without space",
+    |b| b.is_ascii_graphic()
 );
 plain!(PoolName, RailName, WorkloadName, RiskGroup, ModelName, RequestId);
 

@@ -199,7 +199,7 @@ pub(super) fn reject_unsupported(args: &[OsString]) -> Result<(), String> {
         Some(format!("unsupported {names}: {advice}"))
     });
     let mut problems: Vec<_> = problems.collect();
-    if args.windows(3).any(|words| matches!(words, [flag, _, next] if flag == "--api-key" && !next.starts_with('-'))) {
+    if args.array_windows().any(|[flag, _, next]| flag == "--api-key" && !next.starts_with('-')) {
         problems.push("--api-key: found several values, allowed one key".to_owned());
     }
     if problems.is_empty() { Ok(()) } else { Err(problems.join("\n")) }

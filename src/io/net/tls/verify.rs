@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{ring as provider, verify_tls13_signature};
+use rustls::crypto::verify_tls13_signature;
 use rustls::pki_types::{CertificateDer, ServerName, TrustAnchor, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, OtherError, SignatureScheme};
@@ -94,7 +94,7 @@ impl Trust {
         };
         EndEntityCert::try_from(leaf)
             .and_then(|cert| {
-                let algorithms = provider::default_provider().signature_verification_algorithms.all;
+                let algorithms = super::crypto_provider().signature_verification_algorithms.all;
                 cert.verify_for_usage(algorithms, &self.anchors, intermediates, now, usage, None, None).map(drop)
             })
             .map_err(|error| match error {
@@ -231,7 +231,7 @@ macro_rules! signatures {
             cert: &CertificateDer<'_>,
             signed: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, rustls::Error> {
-            let algorithms = provider::default_provider().signature_verification_algorithms;
+            let algorithms = super::crypto_provider().signature_verification_algorithms;
             verify_tls13_signature(message, cert, signed, &algorithms)
         }
 

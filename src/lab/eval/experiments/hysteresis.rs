@@ -61,7 +61,7 @@ impl Stability {
         let mut state_distribution = BTreeMap::new();
         states.iter().for_each(|state| *state_distribution.entry(*state).or_default() += 1);
         Self {
-            transition_count: states.windows(2).filter(|pair| pair.first() != pair.last()).count(),
+            transition_count: states.array_windows().filter(|[one, next]| one != next).count(),
             oscillation_count: oscillations(&states),
             state_distribution,
             first_24_states: states.iter().take(LISTED).copied().collect(),

@@ -48,7 +48,7 @@ impl Suspect {
     }
 
     pub(crate) fn has_several_pairs(&self) -> bool {
-        self.confirmed_paths.windows(2).any(|two| matches!(two, [one, next] if one.pair() != next.pair()))
+        self.confirmed_paths.array_windows().any(|[one, next]| one.pair() != next.pair())
     }
 
     /// Whether at least two thirds of the part's transfers were late, ignoring those after the last late one.

@@ -82,7 +82,7 @@ impl Transfers {
         let expected_tokens: u64 = group.iter().filter(|it| is_new(it.since)).map(|it| it.new_tokens).sum();
         let own_tokens = group.iter().map(|it| it.uncounted_tokens(old.read_at)).sum();
         let others = Others::of(rank, new.totals, counted);
-        let has_several_paths = group.windows(2).any(|two| matches!(two, [one, next] if one.path != next.path));
+        let has_several_paths = group.array_windows().any(|[one, next]| one.path != next.path);
         let has_company = has_several_paths || cx.has_peers() || others.exceed(own_tokens);
         let longest_limit_ms = group.iter().map(|it| it.limit.ms).max().unwrap_or(0);
         for report in group.iter_mut().map(|it| &mut it.engine_report) {
