@@ -478,6 +478,12 @@ impl Queue {
         self.lanes.contains_key(&lane)
     }
 
+    /// Whether a request waits for something other than its turn.
+    #[cfg(test)]
+    pub(crate) fn has_waiter_without_turn(&self) -> bool {
+        self.lanes.keys().any(|id| id.yielding.is_none())
+    }
+
     pub fn is_empty(&self) -> bool {
         self.lanes.is_empty()
     }

@@ -137,6 +137,10 @@ fn heat(router: Router, incident: &Incident, requests: &[Request], end: Time) ->
         Router::Seam | Router::SeamWithoutWaits => {
             if matches!(router, Router::SeamWithoutWaits) {
                 rules = Rules { new_conversation_wait_ms: 0, ..rules };
+                // Taking turns on prefill engines also holds new conversations back.
+                if incident.pools.iter().any(|pool| pool.prefills > 0) {
+                    rules.queue = seam_router::QueueMode::Engine;
+                }
             }
             let mut seam = Seam::new(&mut play.world, rules);
             play.run(&mut seam);

@@ -310,6 +310,20 @@ fn a_backlog_of_long_prompts_is_begun_two_at_a_time() {
 }
 
 #[test]
+fn a_prompt_that_has_begun_does_not_wait_behind_one_that_waits_for_it() {
+    let mut gateway = one_worker(CHAT);
+    let (first, _) = gateway.ask(BATCH, 'a', 30_000);
+    let (second, _) = gateway.ask(BATCH, 'b', 30_000);
+    gateway.sit_out(second);
+    assert!(gateway.now_at(second).starts_with("slice"));
+    // This prompt is shorter, and so it is due before both.
+    assert_eq!(gateway.ask(BATCH, 'c', 9_000).1, "wait");
+    gateway.sliced(first, 90, 30_000, Some(0));
+    gateway.sliced(second, 90, 30_000, Some(0));
+    assert!([first, second].iter().any(|request| gateway.now_at(*request).starts_with("slice")));
+}
+
+#[test]
 fn a_class_that_another_keeps_off_the_endpoints_for_long_prompts_gets_its_share() {
     let engines = [("p0", prefill()), ("p1", prefill()), ("d0", decode())].map(|(it, status)| (it, sglang(status)));
     let mut gateway = measured(engines, CHAT);

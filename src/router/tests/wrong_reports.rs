@@ -118,6 +118,18 @@ impl World {
         self.gateway.hand_off().into_iter().for_each(|request| self.perform(request));
     }
 
+    /// Wakes the requests whose turns are due.
+    fn fire_timers(&mut self) {
+        let now = self.gateway.now;
+        for request in Vec::from_iter(self.gateway.steps.keys().copied()) {
+            if matches!(self.gateway.step(request), Step::Wait(until) if *until <= now) {
+                self.gateway.next(request, StepResult::Waited);
+                self.perform(request);
+                self.hand_off();
+            }
+        }
+    }
+
     fn poll(&mut self) {
         use Reports::*;
         for at in 0..self.engines.len() {
@@ -180,6 +192,7 @@ impl World {
             assert!(tick < 4_000, "only {} requests were served", self.served);
             self.gateway.after(TICK_MS);
             self.hand_off();
+            self.fire_timers();
             self.arrive();
             self.work();
             if tick % 2 == 0 {
@@ -213,12 +226,18 @@ fn no_usable_endpoint_idles_while_a_request_waits() {
     let mut ticks_with_waiters = 0;
     for seed in 0..sweep(4, 60) {
         World::new(seed, false).run(|world| {
-            if !world.gateway.fleet().queue.is_empty() {
-                ticks_with_waiters += 1;
-                for (engine, condition) in world.engines.iter().zip(world.gateway.conditions()) {
-                    let is_usable = ["up", "slow"].contains(&condition);
-                    assert!(!is_usable || !engine.legs.is_empty(), "seed {seed}: {} is idle", engine.name);
-                }
+            let queue = &world.gateway.fleet().queue;
+            if queue.is_empty() {
+                return;
+            }
+            ticks_with_waiters += 1;
+            let engines = world.engines.iter().zip(world.gateway.conditions());
+            let usable = Vec::from_iter(engines.filter(|(_, condition)| ["up", "slow"].contains(condition)));
+            let idle = usable.iter().find(|(engine, _)| engine.legs.is_empty());
+            // A prompt takes its turn on its cheapest endpoint, where it would otherwise wait inside the engine.
+            let awaits_busy = !queue.has_waiter_without_turn() && world.engines.iter().any(|it| !it.legs.is_empty());
+            if let Some((engine, _)) = idle {
+                assert!(awaits_busy, "seed {seed}: {} is idle", engine.name);
             }
         });
     }

@@ -136,7 +136,9 @@ impl RequestState {
         let is_bound = self.slices.has_begun() || rest.awaits_other || rest.start >= WARM_TOKENS;
         let due = self.turn.lane.map_or(self.arrived.plus_ms(DUE_FACTOR * compute_us / 1_000), |lane| lane.due);
         let endpoint = if is_bound { Some(id) } else { None };
-        self.turn.lane = Some(TurnLane { kind: terms.kind, endpoint, due, tokens: rest.tokens });
+        let kind = if self.slices.has_begun() { Yielding::Started } else { terms.kind };
+        let lane = TurnLane { kind, endpoint, due, tokens: rest.tokens };
+        self.turn.lane = Some(lane);
         if !fleet.queue.is_empty() && fleet.queue.has_other_head(self.lane_of(fleet, next, false), self.place.ticket) {
             return Some(self.enqueue(fleet, next, WaitReason::Turn));
         }
@@ -151,7 +153,10 @@ impl RequestState {
             return Some(if let Step::Wait(limit) = step { Step::Wait(limit.min(until)) } else { step });
         }
         self.use_share(fleet, id, &terms, piece_us);
-        Some(self.start_slice(fleet, choice, why, slice?, next))
+        let slice = slice?;
+        // A prompt that has begun must not queue behind new ones, because they may be waiting for it to finish.
+        self.turn.lane = Some(TurnLane { kind: Yielding::Started, endpoint: Some(id), ..lane });
+        Some(self.start_slice(fleet, choice, why, slice, next))
     }
 
     /// Whether the request is of a kind that yields. One that has failed or continues a stream has waited enough.
@@ -236,7 +241,6 @@ impl RequestState {
         let expected = &fleet.queue.expected;
         let whole_us = compute_us + endpoint.pace.compute_us(0, self.slices.computed_tokens());
         let (rivals, kind) = match expected.rivals(pool, &self.class, whole_us, false) {
-            Some(rivals) if self.slices.has_begun() => (rivals, Yielding::Started),
             Some(rivals) => (rivals, Yielding::New),
             None if self.would_be_late(fleet, owed_us, compute_us) => {
                 // A target that a client has set does not show that its class is overloaded.
