@@ -13,6 +13,13 @@ pub struct Histogram {
     pub(super) count: f64,
 }
 
+/// The observations that have fallen between two bounds.
+pub(super) struct Bucket {
+    pub(super) above: f64,
+    pub(super) up_to: f64,
+    pub(super) count: f64,
+}
+
 /// Fills a bucket for a simulated engine.
 pub fn add_to_bucket(histogram: &mut Histogram, bound: f64, count: f64) {
     histogram.add(bound, count);
@@ -49,6 +56,17 @@ impl Histogram {
     pub(super) fn bound_of(&self, earlier: &Self, count: f64) -> Option<f64> {
         let buckets = self.buckets.iter().flatten().zip(earlier.buckets.iter().flatten());
         buckets.filter(|((_, now), (_, before))| now - before >= count).map(|((bound, _), _)| *bound).reduce(f64::min)
+    }
+
+    /// Divides the `total` observations since the scrape `earlier` among the buckets, lowest first.
+    pub(super) fn buckets_since(&self, earlier: &Self, total: f64) -> impl Iterator<Item = Bucket> {
+        let both = self.buckets.iter().flatten().zip(earlier.buckets.iter().flatten());
+        let cumulative = both.map(|((bound, now), (_, before))| (*bound, now - before));
+        let mut last = (0.0, 0.0);
+        cumulative.chain([(f64::INFINITY, total)]).map(move |(up_to, count)| {
+            let (above, below) = std::mem::replace(&mut last, (up_to, count));
+            Bucket { above, up_to, count: count - below }
+        })
     }
 
     /// A lower and an upper bound for all observations since `earlier`; `None` if there were none.

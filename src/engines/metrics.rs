@@ -40,6 +40,9 @@ pub struct Fetches {
     pub failed: u64,
     /// The number of fetches that the rank declined because the KV cache had expired.
     pub declined: u64,
+    /// An upper estimate of the time that the rank has spent in unusually long steps, in milliseconds. It notices no
+    /// finished read during a step.
+    pub long_step_ms: u64,
 }
 
 impl Fetches {
@@ -64,6 +67,7 @@ impl Fetches {
             tokens: operation(self.tokens, other.tokens),
             failed: operation(self.failed, other.failed),
             declined: operation(self.declined, other.declined),
+            long_step_ms: operation(self.long_step_ms, other.long_step_ms),
         }
     }
 }
@@ -129,15 +133,16 @@ impl EngineMetrics {
     }
 
     /// The rank's KV fetch totals; `None` until it has counted a fetch.
-    pub(super) fn fetches(&self) -> Option<Fetches> {
+    pub(super) fn fetches(&self, long_step_ms: u64) -> Option<Fetches> {
         let fetches = Fetches {
             reads: self.fetch_seconds.count as u64,
             slow_reads: Fetches::SLOW_MS.map(|ms| self.fetch_seconds.count_above(ms as f64 / 1e3) as u64),
             tokens: self.fetched_tokens as u64,
             failed: self.transfer_failures.map_or(0, |it| it.failed),
             declined: self.declined_fetches,
+            long_step_ms: 0,
         };
-        Some(fetches).filter(|it| *it != Fetches::default())
+        if fetches == Fetches::default() { None } else { Some(Fetches { long_step_ms, ..fetches }) }
     }
 
     /// Combines the metrics of an engine's ranks into those of the whole engine.

@@ -2,7 +2,7 @@
 //!
 //! The token time is the one figure by which gateways and agents call an engine slow, so it must not rise when the
 //! engine is merely busy. A step that also computes a chunk of a prompt takes ten times as long or more, and a
-//! preempted request waits for seconds between two tokens. This module corrects for both effects. If an engine's ranks
+//! preempted request waits for seconds between two tokens. This module corrects for both effects, and for pauses. If an engine's ranks
 //! step together, it also corrects for the prompts of the other ranks.
 
 use std::collections::VecDeque;
@@ -10,6 +10,7 @@ use std::collections::VecDeque;
 use seam_types::core::Mono;
 
 use super::EngineMetrics;
+use super::long_steps::{LongSteps, Pauses, RecentPauses};
 
 /// The number of samples kept: five seconds at the shortest poll interval.
 const MAX_SAMPLES: usize = 10;
@@ -60,6 +61,8 @@ struct Sample {
     unfinished_tokens: f64,
     /// The most prompt tokens that another rank may have computed since the previous sample.
     sibling_tokens: f64,
+    /// The estimate of the step time before this sample, in seconds; 0 if there was none.
+    known_step_s: f64,
 }
 
 /// What a rank did between its last two samples.
@@ -84,6 +87,9 @@ pub(super) struct RecentRates {
     tokens_per_step: Option<f64>,
     /// The number of consecutive polls in which this rank's steps were longer than another rank's.
     polls_behind: u32,
+    /// See [`Fetches::long_step_ms`](super::Fetches::long_step_ms).
+    pub(super) long_step_ms: u64,
+    pauses: RecentPauses,
 }
 
 /// Adds a sample to each rank of an engine, and updates `steps_together`. The flag is set if only another rank's prompt
@@ -103,6 +109,7 @@ pub(super) fn add_to_ranks<'a>(
         let sibling_tokens = if *prompt_tokens < most { most } else { second_most };
         rates.samples.front_mut().into_iter().for_each(|sample| sample.sibling_tokens = sibling_tokens);
         let Some(step_ms) = *step_ms else { continue };
+        rates.count_long_steps(now, prompt_tokens.max(sibling_tokens));
         rates.polls_behind = if step_ms / LONGER >= shortest_ms { rates.polls_behind.saturating_add(1) } else { 0 };
         is_apart |= rates.polls_behind >= POLLS_APART;
         let unexplained_ms = step_ms / (1.0 + *prompt_tokens / *steps / MIN_DOUBLING_TOKENS);
@@ -129,7 +136,9 @@ impl RecentRates {
             // The counter was reset, so the engine restarted.
             *self = Self::default();
         }
-        let mut sample = Sample { at, metrics: *metrics, steps: 0.0, unfinished_tokens: 0.0, sibling_tokens: 0.0 };
+        let known_step_s = self.step_time.map_or(0.0, |(_, ms)| ms / 1e3);
+        let mut sample =
+            Sample { at, metrics: *metrics, steps: 0.0, unfinished_tokens: 0.0, sibling_tokens: 0.0, known_step_s };
         let mut interval = Interval::default();
         if let Some(last) = self.samples.front() {
             let latencies = (metrics.latencies() - last.metrics.latencies()).max(0.0);
@@ -151,6 +160,24 @@ impl RecentRates {
         interval
     }
 
+    /// Counts the long steps between the last two samples. They are pauses unless prompts explain them, or unless
+    /// nearly all steps were long, in which case the rank has become slow.
+    fn count_long_steps(&mut self, now: Mono, prompt_tokens: f64) {
+        let Some((new, old)) = self.samples.front().zip(self.samples.get(1)) else { return };
+        let Some(clean_s) = clean_step_s(&old.metrics, &new.metrics) else { return };
+        // Use the lowest recent estimate, because the transfers in flight may have been given their time by that one.
+        let usual_s = self.samples.iter().map(|it| it.known_step_s).fold(f64::MAX, f64::min);
+        let long = LongSteps::between(&old.metrics, &new.metrics, usual_s);
+        self.long_step_ms = self.long_step_ms.saturating_add(long.total_ms);
+        if long.total_ms > 0 && prompt_tokens <= DOUBLING_TOKENS && clean_s <= LongSteps::threshold_s(usual_s) {
+            self.pauses.add(now, long);
+        }
+    }
+
+    pub(super) fn pauses(&self, now: Mono) -> Option<Pauses> {
+        self.pauses.summary(now)
+    }
+
     fn measure(&mut self, now: Mono, counts_siblings: bool) -> Option<()> {
         let end = self.samples.front()?;
         let count_since = |start: &Sample| end.metrics.latencies() - start.metrics.latencies();
@@ -169,13 +196,19 @@ impl RecentRates {
             prompt_tokens = self.samples.iter().take(length).map(|it| it.sibling_tokens).fold(prompt_tokens, f64::max);
         }
         let per_step = prompt_tokens / (end.steps - start.steps);
-        let bound = end.metrics.token_buckets.bound_of(&start.metrics.token_buckets, count_since(start) * CLEAN_SHARE);
+        let bound = clean_step_s(&start.metrics, &end.metrics);
         let ms = |seconds: f64| round(seconds.min(bound.unwrap_or(f64::MAX)) * 1e3);
         let without_prompts = |doubling: f64| ms(mean / (1.0 + per_step / doubling));
         let tokens_per_step = round((end.metrics.token_count - start.metrics.token_count) / count_since(start));
-        // How much the prompts slowed the steps is uncertain, so this window gives only a range for the step time, from
-        // `least` to the mean. Keep the last estimate as long as it lies in that range.
-        let least = without_prompts(MIN_DOUBLING_TOKENS);
+        // How much prompts or pauses slowed the steps is uncertain, so this window gives only a range for the step time,
+        // from `least` to the mean. Keep the last estimate as long as it lies in that range.
+        let mut least = without_prompts(MIN_DOUBLING_TOKENS);
+        if prompt_tokens <= DOUBLING_TOKENS
+            && let Some(clean_s) = bound
+        {
+            let paused_s = LongSteps::between(&start.metrics, &end.metrics, clean_s).token_seconds;
+            least = least.min(ms(mean - paused_s / count_since(start)));
+        }
         self.step_time = match (self.step_time, per_step <= DOUBLING_TOKENS) {
             (Some((_, last)), true) if least <= last * MAX_DRIFT => Some((now, last.max(least).min(ms(mean)))),
             (_, true) => Some((now, without_prompts(DOUBLING_TOKENS))),
@@ -215,6 +248,11 @@ impl RecentRates {
         let (min, max) = new.fetch_seconds.span_since(&old.fetch_seconds)?;
         Some((min * 1e3, max * 1e3))
     }
+}
+
+/// An upper bound on the time of an undisturbed step between two samples, in seconds.
+fn clean_step_s(old: &EngineMetrics, new: &EngineMetrics) -> Option<f64> {
+    new.token_buckets.bound_of(&old.token_buckets, (new.latencies() - old.latencies()) * CLEAN_SHARE)
 }
 
 /// Rounds to two decimals.

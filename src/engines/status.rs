@@ -308,6 +308,9 @@ pub struct RankStatus {
     /// The rank's KV fetch totals. `None` until the rank has counted a fetch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fetches: Option<Fetches>,
+    /// `None` unless the rank keeps pausing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pauses: Option<super::Pauses>,
 }
 
 /// The API key and CAs for connecting to an engine. Never logged or recorded.

@@ -197,6 +197,7 @@ impl StatusTracker {
             rank.is_generating = false;
             rank.queued = None;
             rank.fetching = None;
+            rank.pauses = None;
             clear(&mut rank.load);
         }
     }
@@ -237,7 +238,8 @@ impl StatusTracker {
                 hit_alignment: metrics.hit_alignment,
                 prefills,
                 fetching: metrics.fetching,
-                fetches: metrics.fetches(),
+                fetches: metrics.fetches(tracker.rates.long_step_ms),
+                pauses: tracker.rates.pauses(now),
                 decoded_tokens: Some(metrics.token_count as u64).filter(|tokens| *tokens > 0),
             });
             first_problem = first_problem.or(problem.map(|problem| (id, problem)));

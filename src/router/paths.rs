@@ -50,7 +50,9 @@ pub(super) use scales::HANGS_AFTER_MS;
 pub(super) use scales::{MEMORY, RECENT_MS};
 pub use transfers::Resolution;
 use transfers::Transfers;
-pub(super) use transfers::{Connection, Context, Ending, Owner, PairRecord, Reported, Transfer};
+pub(super) use transfers::{
+    Connection, Context, Ending, MIN_SLOW_TRANSFERS, Owner, PairRecord, Reported, SlowRun, Transfer,
+};
 
 /// Everything that a gateway knows about its KV paths.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

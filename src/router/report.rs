@@ -8,6 +8,7 @@ mod coverage;
 mod decision;
 mod diagnoses;
 mod explain;
+mod handicaps;
 mod known_faults;
 mod model_outages;
 mod path_choice;

@@ -13,6 +13,7 @@ from server import Json
 BASELINES = ["round-robin", "least-load"]
 TOKEN_TIME_FACTOR = 1.2
 FIRST_TOKEN_FACTOR = 1.1
+POOLED_FIRST_TOKEN_FACTOR = 1.05
 TEST_BYTES_PCT_IN_FAULT = 15
 TEST_BYTES_PCT_HEALTHY = 2
 LATE_PCT = 1
@@ -112,15 +113,22 @@ def missed(row: Row, lines: list[Json]) -> list[Goal]:
     goals = list(_robust(row))
     if fault:
         goals += [*_routing(row, lines), *_findings(row, fault)]
+    elif row.round_robin and row.least_load:
+        for key in "p50_s", "p99_s":
+            better = min(mean(row.round_robin, key), mean(row.least_load, key))
+            goals.append(Goal(f"pooled {key[:3]}", mean(row.seam, key), POOLED_FIRST_TOKEN_FACTOR * better))
     return [goal for goal in goals if goal.value > goal.limit]
 
 
 def _robust(row: Row) -> Iterator[Goal]:
     fault = row.scenario.fault
+    step_ms = 1e3 * row.scenario.step_s
+    if row.scenario.quirk and row.round_robin:
+        step_ms = max(step_ms, mean(row.round_robin, "token_ms"))
     figures = [
         ("failed", row.worst("failed"), 0),
         ("closed in flight", row.worst("closed_in_flight"), 0),
-        ("token time", row.worst("token_ms"), TOKEN_TIME_FACTOR * 1e3 * row.scenario.step_s),
+        ("token time", row.worst("token_ms"), TOKEN_TIME_FACTOR * step_ms),
         ("test bytes", row.worst("test_bytes_pct"), TEST_BYTES_PCT_IN_FAULT if fault else TEST_BYTES_PCT_HEALTHY),
     ]
     if row.scenario.ttft_target_s:

@@ -184,11 +184,13 @@ pub(crate) fn parse_loads(loads: &[u8], metrics: &str) -> Option<(RankMetrics, u
         let waiting = number(load, "/num_waiting_reqs") + number(load, "/disaggregation/prefill_inflight_queue_reqs");
         // Count the requests in the preallocation and retraction queues as waiting for capacity. Only these queues show
         // that a decode rank is full, because it reserves memory for its running requests without counting that memory
-        // as used.
+        // as used. Where the engine says so, count only the legs that are ready for memory. The others still wait for
+        // their prefill engine.
         let unadmitted = load.pointer("/disaggregation/decode_prealloc_queue_reqs").and_then(Value::as_f64);
+        let ready = load.pointer("/queues/prealloc_ready").and_then(Value::as_f64);
         let retracted = number(load, "/disaggregation/decode_retracted_queue_reqs");
         EngineMetrics {
-            queued: unadmitted.map(|count| (count + retracted) as u32),
+            queued: unadmitted.map(|count| (ready.unwrap_or(count) + retracted) as u32),
             running: number(load, "/num_running_reqs") as u32,
             waiting: waiting as u32,
             kv_tokens: capacity as u64,
@@ -281,6 +283,13 @@ mod tests {
             r#""decode_prealloc_queue_reqs": 2, "decode_retracted_queue_reqs": 1, "decode_transfer_queue_reqs": 6"#;
         assert_eq!(queued(queues), Some(3));
         assert_eq!(queued(""), None);
+    }
+
+    #[test]
+    fn a_leg_that_waits_for_its_prompt_does_not_make_a_decode_rank_full() {
+        let loads =
+            br#"{"loads": [{"disaggregation": {"decode_prealloc_queue_reqs": 5}, "queues": {"prealloc_ready": 1}}]}"#;
+        assert_eq!(parse_loads(loads, "").unwrap().0[0].1.queued, Some(1));
     }
 
     #[test]

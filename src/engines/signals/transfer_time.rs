@@ -22,8 +22,9 @@ struct MetaInfo {
     request_finished_ts: Option<f64>,
 }
 
-/// Returns the milliseconds between the end of the prompt's computation and the end of the prefill leg. The leg spends
-/// that time waiting for its last chunk of KV to be transferred. `response` is a JSON body or a whole stream.
+/// Returns the milliseconds between the end of the prompt's computation and the end of the prefill leg. That is an upper
+/// bound on the transfer of its last chunk of KV, whose end the engine notices only between batches. `response` is a
+/// JSON body or a whole stream.
 pub fn prefill_transfer_ms(response: &[u8]) -> Option<u64> {
     memmem::find(response, b"\"meta_info\"")?;
     let last_event = sse::lines(response).filter_map(sse::data).filter(|data| !sse::is_done(data)).last();

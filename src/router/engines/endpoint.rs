@@ -208,6 +208,7 @@ impl Endpoint {
             self.all_running = (is_generating && load.waiting == 0).then_some((since, now));
         }
         self.speed.tokens_per_step = rank.tokens_per_step;
+        self.speed.pauses = rank.pauses;
         self.speed.report(now, &load, self.responses, is_generating);
         self.quiet_since = (!is_generating && load.is_read).then(|| self.quiet_since.unwrap_or(now));
         // Do not reset the count of ended responses if the report is only a repeat. An agent repeats its last report as
@@ -439,6 +440,7 @@ impl Endpoint {
             young_percent: (100.0 * self.young_share().min(2.0)) as u32,
             slowdown: self.speed.slowdown(),
             slow_us: self.speed.if_slow().map_or(0, |times| cost::slow_us(times, demand.max_output_tokens)),
+            pause_us: self.speed.pause_cost_us,
             adapter_us: self.adapters.cost_us(now, demand, self.load.token_time_ms),
             leaves_session,
             slows_streams: false,

@@ -25,6 +25,8 @@ const MIN_TOKENS: u64 = 256;
 const SHORT_SAMPLES: usize = 5;
 /// Endpoints are compared only by samples of at least this many tokens, in which the fixed cost is small.
 const COMPARABLE_TOKENS: u64 = 2_048;
+/// The number of comparable samples from which an endpoint's current time is estimated.
+const CURRENT_SAMPLES: usize = 6;
 /// An endpoint counts as faster or slower than the median only if it differs by more than this factor. Smaller
 /// differences may be due to the prompts alone, because attention makes each token of a long prompt slower.
 const MIN_RATIO: f64 = 1.5;
@@ -139,8 +141,7 @@ impl Pace {
     ) {
         self.is_measured = usual_us.is_some();
         let usual = usual_us.unwrap_or(DEFAULT_US as f64);
-        let ratio = self.current_us(now).zip(current_us).map(|(own, median)| own / median);
-        let ratio = ratio.filter(|ratio| !(1.0 / MIN_RATIO..=MIN_RATIO).contains(ratio)).unwrap_or(1.0);
+        let ratio = current_us.map_or(1.0, |median_us| self.ratio_to(now, median_us));
         let best = quartile_us.unwrap_or(usual).min(usual);
         [self.own_us, self.usual_us, self.best_us] =
             [usual * ratio, usual, best * ratio].map(|us| us.round().clamp(1.0, MAX_US) as u64);
@@ -173,13 +174,50 @@ impl Pace {
         budget * DOUBLING_CONTEXT / (DOUBLING_CONTEXT + start + budget / 2)
     }
 
-    /// The median of the newest three comparable samples. A single sample is unreliable, because its prompt may have
-    /// been wrongly assumed to be cached.
+    /// The times per token of the newest comparable samples, fastest first.
+    fn current_times_us(&self, now: Mono) -> Vec<f64> {
+        let long = self.fresh(now).filter(|it| it.tokens >= COMPARABLE_TOKENS).take(CURRENT_SAMPLES);
+        let mut times = Vec::from_iter(long.map(|it| it.us(0) / it.tokens as f64));
+        times.sort_by(f64::total_cmp);
+        times
+    }
+
+    /// The second fastest of those times, because the fastest prompt may have been cached without the gateway's
+    /// knowledge.
     pub(super) fn current_us(&self, now: Mono) -> Option<f64> {
-        let long = self.fresh(now).filter(|it| it.tokens >= COMPARABLE_TOKENS);
-        let mut long = long.map(|it| it.us(self.fixed_us) / it.tokens as f64);
-        let first = long.next()?;
-        let second = long.next()?;
-        Some(long.next().unwrap_or(0.0).clamp(first.min(second), first.max(second)))
+        self.current_times_us(now).get(1).copied()
+    }
+
+    /// The endpoint's current time divided by `median_us`; 1 unless they clearly differ. A pause lengthens several
+    /// samples in a row, so a single ordinary sample shows that the endpoint is not slow.
+    fn ratio_to(&self, now: Mono, median_us: f64) -> f64 {
+        let [fastest_us, current_us, ..] = self.current_times_us(now)[..] else { return 1.0 };
+        let is_slow = fastest_us > median_us * MIN_RATIO;
+        if is_slow || current_us < median_us / MIN_RATIO { current_us / median_us } else { 1.0 }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ratio_after(samples: &[(u64, u64)]) -> f64 {
+        let mut pace = Pace::default();
+        for &(tokens, ms) in samples {
+            pace.add(Sample { at: Mono(0), tokens, ms });
+        }
+        pace.ratio_to(Mono(0), 40.0)
+    }
+
+    #[test]
+    fn a_few_paused_prompts_do_not_set_the_pace_but_a_lasting_slowdown_does() {
+        let times_ms = [100, 400, 400, 400, 400, 400, 400].map(|ms| (2_500, ms));
+        assert_eq!(ratio_after(&times_ms[..6]), 1.0);
+        assert_eq!(ratio_after(&times_ms), 4.0);
+    }
+
+    #[test]
+    fn paused_short_prompts_do_not_make_an_endpoint_look_fast() {
+        assert_eq!(ratio_after(&[(50, 300), (50, 300), (2_500, 100), (2_500, 100)]), 1.0);
     }
 }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use seam_cores::health::Thresholds;
-use seam_engines::{Load, TOKEN_TIME_HOLDS_MS};
+use seam_engines::{Load, Pauses, TOKEN_TIME_HOLDS_MS};
 use seam_types::core::Mono;
 use seam_types::model::Role;
 use serde::{Deserialize, Serialize};
@@ -23,12 +23,20 @@ const SEVERE_FACTOR: f64 = 1.5;
 /// and as a share of KV memory in use. Either one is enough.
 const DOUBLING_LOAD: (f64, f64) = (32.0, 0.33);
 
+/// A rank pays for its pauses if they cost this many times as much as the median rank's. Smaller differences are chance.
+const PAUSE_FACTOR: f64 = 2.0;
+
 /// One rank's time per token, and how it compares.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Speed {
     ms: Option<f64>,
     /// See [`RankStatus::tokens_per_step`](seam_engines::RankStatus::tokens_per_step).
     pub(crate) tokens_per_step: Option<f64>,
+    #[serde(default)]
+    pub(crate) pauses: Option<Pauses>,
+    /// The cost of its pauses, in microseconds; 0 unless it pauses far more than its peers.
+    #[serde(default)]
+    pub(crate) pause_cost_us: u64,
     measured_at: Mono,
     /// The factor by which the load at `measured_at` would slow down a healthy rank.
     strain: f64,
@@ -86,13 +94,21 @@ impl Speed {
         if self.is_slow { self.ms.map(|ms| (ms, ms / self.slowdown())) } else { None }
     }
 
-    fn tokens_per_step(&self) -> f64 {
+    /// The time that a new response is expected to wait for the rank's pauses, in microseconds.
+    fn pause_us(&self) -> u64 {
+        self.pauses.map_or(0, |it| 1_000 * u64::from(it.ms) * u64::from(it.percent) / 100)
+    }
+
+    pub(crate) fn tokens_per_step(&self) -> f64 {
         self.tokens_per_step.unwrap_or(1.0).max(1.0)
     }
 
-    /// Updates the rank's slowdown. `usual` holds the medians of the time per token, the time per step, and the strain.
-    fn compare(&mut self, usual: Option<[f64; 3]>, threshold: f64) {
-        self.slowdown = self.ms.zip(usual).map(|(ms, [usual_ms, usual_step_ms, usual_strain])| {
+    /// Updates the rank's slowdown. `usual` holds the medians of the time per token, the time per step, the strain
+    /// and the wait for pauses.
+    fn compare(&mut self, usual: Option<[f64; 4]>, threshold: f64) {
+        let usual_pause_us = usual.map_or(0.0, |[.., us]| us);
+        self.pause_cost_us = if self.pause_us() as f64 > PAUSE_FACTOR * usual_pause_us { self.pause_us() } else { 0 };
+        self.slowdown = self.ms.zip(usual).map(|(ms, [usual_ms, usual_step_ms, usual_strain, _])| {
             // Raise the expected time per token if this rank gets fewer tokens per step than usual. With speculative
             // decoding, text that is hard to predict takes more steps even on a healthy rank.
             let usual_ms = usual_ms.max(usual_step_ms / self.tokens_per_step());
@@ -111,14 +127,17 @@ pub(super) fn compare(engines: &mut Engines, thresholds: &Thresholds) {
     fn pool(engine: &Engine) -> Option<&str> {
         if engine.has_role(Role::Decode) && engine.is_up() && engine.is_watched() { engine.base_model() } else { None }
     }
-    let mut pools: BTreeMap<&str, Vec<[f64; 3]>> = BTreeMap::new();
+    let mut pools: BTreeMap<&str, Vec<[f64; 4]>> = BTreeMap::new();
     for (engine, pool) in engines.iter().filter_map(|engine| Some((engine, pool(engine)?))) {
-        let figures = |speed: &Speed| speed.ms.map(|ms| [ms, ms * speed.tokens_per_step(), speed.strain]);
+        // A median of zero would count as unknown.
+        let figures = |speed: &Speed| {
+            speed.ms.map(|ms| [ms, ms * speed.tokens_per_step(), speed.strain, speed.pause_us().max(1) as f64])
+        };
         pools.entry(pool).or_default().extend(engine.endpoints.iter().filter_map(|rank| figures(&rank.speed)));
     }
-    let medians_of = |all: Vec<[f64; 3]>| {
-        let median = |figure: fn(&[f64; 3]) -> f64| lower_median(all.iter().map(figure).collect());
-        Some([median(|it| it[0])?, median(|it| it[1])?, median(|it| it[2])?])
+    let medians_of = |all: Vec<[f64; 4]>| {
+        let median = |figure: fn(&[f64; 4]) -> f64| lower_median(all.iter().map(figure).collect());
+        Some([median(|it| it[0])?, median(|it| it[1])?, median(|it| it[2])?, median(|it| it[3])?])
     };
     let medians: BTreeMap<&str, _> = pools.into_iter().map(|(pool, all)| (pool, medians_of(all))).collect();
     let medians: Vec<_> = engines.iter().map(|engine| *medians.get(pool(engine)?)?).collect();

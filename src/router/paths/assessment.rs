@@ -95,7 +95,7 @@ impl Paths {
         };
         let mut of_sender = Penalty::default();
         let mut of_rest = Penalty {
-            token_us: self.transfers.extra_us(path.pair()),
+            token_us: self.distance_cost_us(path.pair(), needs.limits),
             fixed_us: link.map_or(0, |fault| penalty_of_link(fault, needs.limits)),
         };
         let mut of_gray_link = Penalty::default();

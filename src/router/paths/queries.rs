@@ -9,7 +9,7 @@ use seam_types::core::Mono;
 use super::Paths;
 use super::estimates::{Exposure, PathCondition, Suspect};
 use super::part::{End, Pair, Part, Path, Side};
-use super::transfers::{Owner, PairRecord, Resolution, Transfer};
+use super::transfers::{Owner, PairRecord, Resolution, SlowRun, Transfer};
 use crate::engines::{EndpointId, EngineId, Engines};
 
 /// Faults.
@@ -81,6 +81,11 @@ impl Paths {
     /// Whether the part's fault is within the limits of all classes in use.
     pub(crate) fn is_harmless(&self, part: Part, suspect: &Suspect) -> bool {
         self.remedies.is_harmless(part, suspect)
+    }
+
+    /// Whether a slow link is within the limits of all classes in use.
+    pub(crate) fn is_harmless_run(&self, run: SlowRun) -> bool {
+        self.remedies.classes.all(|limits| run.is_within(limits))
     }
 
     /// The ranks that have lately counted failures whose sender is not known.

@@ -22,6 +22,7 @@ mod polls;
 mod queues;
 mod records;
 mod send_queues;
+mod slow_links;
 mod timing;
 mod transfer;
 mod usual;
@@ -41,6 +42,7 @@ pub(super) use groups::{FailureRange, Member};
 use inquiries::Inquiries;
 pub(crate) use records::{Connection, PairRecord};
 use records::{ModelRecord, RankRecord};
+pub(crate) use slow_links::{MIN_SLOW_TRANSFERS, SlowRun};
 pub(crate) use transfer::{Ending, Owner, Reported, Transfer};
 
 /// The gateway state that this component reads.
@@ -215,6 +217,11 @@ impl Transfers {
     #[inline]
     pub(crate) fn extra_us(&self, pair: Pair) -> u64 {
         self.distant.get(&pair).copied().unwrap_or(0)
+    }
+
+    /// The distant pairs whose latest transfers were all slow on their link.
+    pub(crate) fn slow_pairs(&self) -> impl Iterator<Item = (&Pair, SlowRun)> {
+        self.distant.keys().filter_map(|pair| Some((pair, self.pairs.get(pair)?.slow_run?)))
     }
 
     /// A quick check of whether every pair of this prefill engine could be distant (clearly slower than other pairs).

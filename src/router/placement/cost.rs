@@ -100,6 +100,8 @@ pub struct Quote<'a> {
     pub slowdown: f64,
     /// See [`slow_us`]; 0 unless the endpoint counts as slow.
     pub(crate) slow_us: u64,
+    /// The expected wait for the endpoint's pauses, in microseconds.
+    pub(crate) pause_us: u64,
     /// The cost of a slot for the request's adapter, in microseconds.
     pub(crate) adapter_us: u64,
     /// The request belongs to a session on another endpoint.
@@ -149,6 +151,8 @@ pub(crate) struct Cost {
     adapter: u64,
     /// Generating the response on a slow endpoint.
     slow: u64,
+    /// Waiting for a decode endpoint that keeps pausing.
+    pauses: u64,
     /// See [`SUSPICION_US`].
     nic: u64,
     doubt: u64,
@@ -194,7 +198,8 @@ impl Quote<'_> {
             Work::Prefill => prompt(Cost { nic, path: self.path_us, ..common }),
             Work::Decode { transfer_us, takes_headroom } => {
                 let headroom = if takes_headroom { SUSPICION_US } else { 0 };
-                response(Cost { transfer: uncached_tokens * transfer_us, path: self.path_us, headroom, nic, ..common })
+                let transfer = uncached_tokens * transfer_us;
+                response(Cost { transfer, path: self.path_us, pauses: self.pause_us, headroom, nic, ..common })
             }
             Work::Aggregated | Work::Local => {
                 let stalled_us = uncached_tokens.saturating_sub(UNNOTICED_TOKENS) * self.pace_us;
@@ -240,7 +245,7 @@ impl Cost {
     /// The part of the cost that a cached prefix cannot lower: the load of other requests, and the endpoint's faults.
     #[inline]
     pub(crate) fn handicap_us(&self) -> u64 {
-        self.queue + self.backlog + self.batch + self.context + self.fault_us()
+        self.queue + self.backlog + self.batch + self.context + self.pauses + self.fault_us()
     }
 
     pub(crate) fn has_penalty(&self) -> bool {
@@ -294,6 +299,7 @@ impl fmt::Display for Cost {
             ("batch ", self.batch),
             ("context ", self.context),
             ("slow ", self.slow),
+            ("pauses ", self.pauses),
             ("session ", self.session),
             ("NIC ", self.nic),
             ("doubt ", self.doubt),
@@ -330,6 +336,7 @@ mod tests {
         backlog_us: 0,
         adapter_us: 0,
         slow_us: 0,
+        pause_us: 0,
         has_faulty_nic: false,
         suspicions: 0,
         path_us: 0,

@@ -93,7 +93,10 @@ impl<'a> Placer<'a> {
     pub(super) fn penalty_between(self, prefill: EndpointId, decode: &Engine, needs: Needs) -> Penalty {
         match self.path_between(prefill, decode) {
             Some(path) => self.paths.assess(path, needs).penalty,
-            None => Penalty { token_us: self.paths.extra_us((prefill.engine, decode.id)), fixed_us: 0 },
+            None => Penalty {
+                token_us: self.paths.distance_cost_us((prefill.engine, decode.id), needs.limits),
+                fixed_us: 0,
+            },
         }
     }
 

@@ -254,7 +254,9 @@ impl Pick<'_> {
         // A pair's penalty includes the extra time that a distant pair needs. Distance is not a fault, so the penalty
         // must exceed that time to count.
         let distance_us = match self.purpose {
-            Purpose::Decode { prefill } => paths.extra_us((prefill.engine, engine.id)).saturating_mul(tokens),
+            Purpose::Decode { prefill } => {
+                paths.distance_cost_us((prefill.engine, engine.id), needs.limits).saturating_mul(tokens)
+            }
             _ => 0,
         };
         penalty_us(engine) > penalty_us(self.engine).max(distance_us) || self.is_prefill() && has_refused_link()

@@ -61,6 +61,7 @@ impl Fleet {
         }
         let is_unexplained = |it: &Diagnosis| it.parts.iter().all(|name| !faulty.contains(name));
         let gray = Vec::from_iter(self.path_findings().iter().map(of_path).filter(is_unexplained));
+        all.extend(self.slow_links().into_iter().chain(self.pausing_engines()).filter(is_unexplained));
         all.extend(self.failing_pairs(&faulty, &gray));
         all.extend(gray);
         all.extend(self.path_notices(gateway));

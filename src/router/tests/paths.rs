@@ -8,6 +8,7 @@ mod cluster;
 mod copies;
 mod evidence;
 mod groups;
+mod handicaps;
 mod limits;
 mod permits;
 mod probes;
@@ -51,6 +52,8 @@ struct Lab {
     /// The decode engine, end time and duration of each successful fetch.
     fetched: Vec<(String, Mono, u64)>,
     failures: BTreeMap<String, u64>,
+    /// The time that each decode engine has spent in long steps, in milliseconds.
+    long_step_ms: BTreeMap<String, u64>,
     runs_tests: bool,
     /// The engine that repeats its last metrics.
     stalled: Option<&'static str>,
@@ -92,6 +95,7 @@ impl Lab {
             fetches,
             fetched,
             failures,
+            long_step_ms: BTreeMap::new(),
             runs_tests: true,
             stalled: None,
             tests,
@@ -273,7 +277,9 @@ impl Lab {
             let failed = self.failures.get(&engine).copied().unwrap_or(0);
             let reads = self.fetched.iter().filter(|(to, ..)| *to == engine).map(|(.., ms)| *ms);
             let slow_reads = Fetches::SLOW_MS.map(|bound| reads.clone().filter(|ms| *ms > bound).count() as u64);
-            let fetches = Fetches { reads: reads.count() as u64, slow_reads, failed, ..Fetches::default() };
+            let long_step_ms = self.long_step_ms.get(&engine).copied().unwrap_or(0);
+            let fetches =
+                Fetches { reads: reads.count() as u64, slow_reads, failed, long_step_ms, ..Fetches::default() };
             self.gateway.change(&engine, |status| {
                 if let Some((totals, rank)) = status.transfer_failures.as_mut().zip(status.ranks.first_mut()) {
                     totals.failed = failed;

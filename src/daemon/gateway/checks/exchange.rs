@@ -152,7 +152,10 @@ impl<'a> Exchange<'a> {
         let id = timed.id;
         let (_, started) = self.start(legs, Some(timed), Some(salt)).await?;
         let response = self.call(&legs.target).finish(started).await.map_err(failed)?;
-        if let Some(ms) = Scanner::default().read_counts(&response).queue_ms {
+        // A decode leg that is sent together with its prefill leg also waits for the prompt to be computed.
+        if !legs.target.engine.pairing.connector.is_concurrent()
+            && let Some(ms) = Scanner::default().read_counts(&response).queue_ms
+        {
             self.gateway.cores.router.step(Input::Test(id, TestEvent::Timed(ms.into())));
         }
         Ok(())

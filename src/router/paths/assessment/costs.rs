@@ -8,7 +8,7 @@ use crate::engines::{EngineId, MAX_QUEUE_US};
 use crate::paths::Paths;
 use crate::paths::estimates::links::link_admits;
 use crate::paths::estimates::{Exposure, PathCondition};
-use crate::paths::part::{End, Part, Path, Side};
+use crate::paths::part::{End, Pair, Part, Path, Side};
 use crate::paths::scales::{HANGS_AFTER_MS, LARGE_TOKENS};
 use crate::placement::SUSPICION_US;
 
@@ -55,6 +55,19 @@ pub(super) fn penalty_of_link(fault: &LinkFault, limits: Limits) -> u64 {
 }
 
 impl Paths {
+    /// The extra cost per token of a distant pair, in microseconds; 0 for any other pair.
+    #[inline]
+    pub(crate) fn distance_cost_us(&self, pair: Pair, limits: Limits) -> u64 {
+        let extra_us = self.transfers.extra_us(pair);
+        if extra_us > 0
+            && let Some(run) = self.transfers.pair(pair).and_then(|it| it.slow_run)
+            && !run.is_within(limits)
+        {
+            return (CLASS_WEIGHT * extra_us as f64) as u64;
+        }
+        extra_us
+    }
+
     pub(super) fn penalty_of(&self, exposure: Exposure<'_>, needs: Needs) -> Penalty {
         let Exposure { part, suspect, condition, weight, is_acute } = exposure;
         // A permit waives the penalty of its own part only. Any other fault on the path would spoil the trial transfer.

@@ -36,7 +36,7 @@ impl ClassesInUse {
 
     /// Whether `tolerates` is true for every class in use. Returns false if no class is in use, because the clients'
     /// needs are then unknown.
-    pub(super) fn all(&self, tolerates: impl Fn(Limits) -> bool) -> bool {
+    pub(crate) fn all(&self, tolerates: impl Fn(Limits) -> bool) -> bool {
         !self.0.is_empty() && self.0.iter().all(|(limits, _)| tolerates(*limits))
     }
 }

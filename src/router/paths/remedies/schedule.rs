@@ -18,7 +18,7 @@ use crate::paths::Paths;
 use crate::paths::estimates::{Exposure, PathCondition, RankOutlook, Suspect};
 use crate::paths::part::{End, Pair, Part, Path, Side};
 use crate::paths::scales::{HANGS_AFTER_MS, LARGE_TOKENS, MIN_SAMPLES, RECENT_MS, TEST_TOKENS};
-use crate::paths::transfers::Transfer;
+use crate::paths::transfers::{MIN_SLOW_TRANSFERS, SlowRun, Transfer};
 use crate::request::{RequestProfile, Route};
 
 /// The time from a part's last sample to its next test, while the part's state is uncertain.
@@ -379,10 +379,10 @@ impl<'a> Planner<'a> {
         paths
     }
 
-    /// Returns the tests that two kinds of pair need. The first kind is a pair without observations whose prefill
+    /// Returns the tests that three kinds of pair need. The first kind is a pair without observations whose prefill
     /// engine has had a KV cache expire, because the pair's decode engine may have been unable to fetch that cache. The
     /// second is a pair that requests avoid because of failed probes. Only a transfer can show that pair's agents that
-    /// KV traffic has moved to another port.
+    /// KV traffic has moved to another port. The third is a pair that requests avoid because its link is slow.
     fn wanted_for_pairs(&self) -> impl Iterator<Item = Wanted<'a>> {
         let Paths { transfers, estimates, remedies, .. } = self.paths;
         let is_recent = |at: Mono, ms| self.now.ms_since(at) < ms;
@@ -392,8 +392,11 @@ impl<'a> Planner<'a> {
                 && is_recent(record.used_at, 2 * RECENT_MS)
                 && remedies.tested_at.get(pair).is_none_or(|at| !is_recent(*at, 2 * RECENT_MS))
         });
-        let is_unused = move |pair: &&Pair| transfers.pair(**pair).is_some_and(|it| !is_recent(it.used_at, RECENT_MS));
-        let avoided = estimates.link_faults().keys().filter(is_unused).map(|pair| (pair, TestReason::Routine));
+        let is_unused = move |pair: &Pair, ms| transfers.pair(*pair).is_some_and(|it| !is_recent(it.used_at, ms));
+        let probed = estimates.link_faults().keys().filter(move |pair| is_unused(pair, RECENT_MS));
+        let interval_ms = |run: SlowRun| if run.count < MIN_SLOW_TRANSFERS { RECENT_MS / 10 } else { RECENT_MS / 2 };
+        let slow = transfers.slow_pairs().filter(move |(pair, run)| is_unused(pair, interval_ms(*run)));
+        let avoided = probed.chain(slow.map(|(pair, _)| pair)).map(|pair| (pair, TestReason::Routine));
         let pairs = unproven.map(|(pair, _)| (pair, TestReason::Doubt)).chain(avoided).take(MAX_TESTS);
         pairs.filter_map(|(&(from, to), reason)| {
             let path = self.engines.by_id(to)?.path_from(self.engines.by_id(from)?.end(None), None);

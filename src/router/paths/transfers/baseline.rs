@@ -95,6 +95,11 @@ impl Samples {
         usual_ms(self.0.iter().filter(|sample| sample.pair != pair), size, (OWN_SAMPLES, 4))
     }
 
+    /// The median of the other pairs' times, in milliseconds.
+    pub(super) fn peers_median_ms(&self, pair: Pair, size: Size) -> Option<u64> {
+        usual_ms(self.0.iter().filter(|sample| sample.pair != pair), size, (OWN_SAMPLES, 2))
+    }
+
     /// The median time per token of the large transfers, in microseconds.
     pub(super) fn token_us(&self) -> Option<u64> {
         let large = self.0.iter().filter(|sample| sample.size.tokens >= LARGE_TOKENS);

@@ -3,6 +3,7 @@
 
 use seam_types::core::Mono;
 
+use super::baseline::WORK_FACTOR;
 use super::inquiries::Question;
 use super::observe::{Reading, handshake_ms, observe};
 use super::transfer::{Ending, EngineReport, Owner, Reported, Signal, Transfer, TransferState};
@@ -128,6 +129,7 @@ impl Transfers {
                 if was_briefly_late
                     && estimates.condition(transfer.path) != PathCondition::Gray
                     && transfer.engine_report.counted.failed == 0
+                    && transfer.long_steps_ms() == 0
                 {
                     self.add_to_baselines(cx, transfer, transfer.elapsed_ms(cx.now));
                 }
@@ -154,6 +156,8 @@ impl Transfers {
 
     pub(super) fn report_late(&mut self, transfer: &mut Transfer, mut late: Late) {
         late.is_confirmed &= !self.is_starved() || late.is_lost();
+        // The polls show a step only after it has ended, so more long steps may have followed those that are known.
+        late.is_confirmed &= transfer.long_steps_ms().saturating_mul(WORK_FACTOR) < late.took.as_millis() as u64;
         self.check_for_blocker(transfer.since.plus(late.took), transfer);
         let outcome = match transfer.late() {
             None => Outcome::Late(late),

@@ -44,7 +44,9 @@ impl Transfers {
         // Trust the rank's count of fetching requests only if it covers all late transfers. An engine that has stalled
         // repeats its last metrics, which lack the transfers that have begun since.
         let late = transfers.iter().filter(|it| it.late().is_some() && polled_at >= it.due()).count();
-        let are_all_fetching = fetching as usize >= late.max(1);
+        // A rank that is inside a long step notices no KV cache, and says nothing about the path.
+        let is_inside_step = rank.load.running > 0 && rank.quiet_since.is_some();
+        let are_all_fetching = fetching as usize >= late.max(1) && !is_inside_step;
 
         let mut arrived = Vec::new();
         for transfer in transfers.into_iter().filter(|it| it.reported != Reported::Failed) {

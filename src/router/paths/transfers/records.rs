@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::baseline::Samples;
 use super::delays::Delays;
+use super::slow_links::SlowRun;
 use crate::paths::part::Path;
 use crate::paths::scales::MEMORY;
 
@@ -44,6 +45,11 @@ pub(crate) struct PairRecord {
     pub(crate) observed_at: Option<Mono>,
     /// The start time of the most recent timely transfer.
     pub(crate) timely_at: Option<Mono>,
+    /// The start time of the most recent large transfer that was as quick as those of other pairs.
+    #[serde(default)]
+    pub(crate) quick_at: Option<Mono>,
+    #[serde(default)]
+    pub(crate) slow_run: Option<SlowRun>,
 }
 
 impl PairRecord {

@@ -119,6 +119,7 @@ impl Transfers {
             handshake: None,
             slot: None,
             paused_ms: 0,
+            engine_pause_ms: cx.engines.endpoint(decode)?.speed.pauses.map_or(0, |pauses| pauses.ms.into()),
             engine_ms: prompts_ms.saturating_add(steps_ms),
             steps_ms,
             response_ms: None,
@@ -197,10 +198,10 @@ impl Transfers {
             // Decode ranks compute so few prompts that it may have had no chance to.
             let may_share_step = engine.status.steps_together || transfer.signal != Signal::PrefillEnd;
             let is_stalled = other == id || may_share_step && engine.sibling_group.is_some() && is_sibling();
-            // On a prefill engine, a new prompt delays only the legs whose prompts have not been computed yet, because
-            // it may be batched with them.
+            // On a prefill engine, a new prompt delays the legs that would still be running on a healthy path. It is
+            // batched with them, or forms the next batch, after which the engine looks for finished transfers.
             let is_exposed = match transfer.signal {
-                Signal::PrefillEnd => transfer.elapsed_ms(now) < transfer.engine_ms,
+                Signal::PrefillEnd => transfer.elapsed_ms(now) < transfer.expected_ms(),
                 Signal::FirstToken | Signal::Polls | Signal::EngineTimes => now < transfer.due(),
             };
             if is_stalled && is_exposed {
@@ -226,5 +227,5 @@ fn decode_work_ms(engines: &Engines, decode: EndpointId) -> Option<u64> {
 /// The time of two decode steps, in milliseconds. A rank notices the KV cache in one step, and generates the first
 /// token in the next.
 fn steps_ms(rank: &Endpoint) -> u64 {
-    u64::from((2.0 * rank.load.token_time_ms.unwrap_or(0.0)) as u32)
+    u64::from((2.0 * rank.load.token_time_ms.unwrap_or(0.0) * rank.speed.tokens_per_step()) as u32)
 }

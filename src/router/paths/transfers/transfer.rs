@@ -159,6 +159,10 @@ pub(crate) struct Transfer {
     pub(super) slot: Option<QueueSlot>,
     /// How long the gateway itself was paused during the transfer, in milliseconds.
     pub(super) paused_ms: u64,
+    /// The length of the decode rank's recurring pauses, in milliseconds. The polls show a pause only afterwards, and
+    /// only if it has delayed a running response.
+    #[serde(default)]
+    pub(super) engine_pause_ms: u64,
     /// The time that the engine is expected to spend on its own steps and on other prompts, in milliseconds.
     pub(super) engine_ms: u64,
     /// The part of `engine_ms` that is spent on the steps.
@@ -225,10 +229,17 @@ impl Transfer {
         self.signal == Signal::PrefillEnd && self.is_prompt_cached
     }
 
+    /// The time that the decode rank may have spent in long steps during the transfer, in milliseconds.
+    pub(super) fn long_steps_ms(&self) -> u64 {
+        self.engine_pause_ms.max(self.engine_report.counted.long_step_ms)
+    }
+
     /// The longest delay that the engine's other work, its send queue and the gateway's pauses can explain, in milliseconds.
     pub(super) fn allowance_ms(&self) -> u64 {
         let catching_up_ms = self.paused_ms.min(HANGS_AFTER_MS);
-        let work_ms = self.prompts_ms().saturating_mul(WORK_FACTOR).saturating_add(self.steps_ms);
+        // The long steps include those that compute prompts.
+        let long_ms = self.prompts_ms().saturating_mul(WORK_FACTOR).max(self.long_steps_ms());
+        let work_ms = long_ms.saturating_add(self.steps_ms);
         let queued_ms = self.slot.map_or(0, |slot| slot.waited_ms);
         work_ms.saturating_add(queued_ms).saturating_add(self.paused_ms).saturating_add(catching_up_ms)
     }

@@ -6,6 +6,7 @@ use super::baseline::{Limit, OWN_SAMPLES, Samples, Size, UsualSample};
 use super::delays::{Delay, Delays, Margin, Resolution};
 use super::observe::handshake_ms;
 use super::records::PairRecord;
+use super::slow_links::SLOW_FACTOR;
 use super::transfer::{Ending, Reported, Transfer};
 use super::{Context, Transfers};
 use crate::engines::{EngineId, Engines};
@@ -112,17 +113,21 @@ impl Transfers {
         let sample = UsualSample { pair, size: transfer.moved(), ms: ms.saturating_sub(engine_ms).max(ms / 2) };
         record.samples.add(sample, OWN_SAMPLES);
         self.models.entry(transfer.path.model).or_default().samples.add(sample, 3 * OWN_SAMPLES);
-        if sample.size.tokens >= LARGE_TOKENS
-            && let (Some(own_ms), Some(peers_ms)) = self.usual_times(transfer.path, sample.size)
-        {
-            // A pair is distant only if it takes at least twice as long as its peers. A smaller difference is noise,
-            // and penalising it would keep a healthy pair idle.
-            let extra_ms = if own_ms / 2 >= peers_ms { own_ms - peers_ms } else { 0 };
-            match (extra_ms.saturating_mul(1_000) / sample.size.tokens).min(MAX_TOKEN_US) {
-                0 => self.distant.remove(&pair),
-                extra_us => self.distant.insert(pair, extra_us),
-            };
+        if sample.size.tokens < LARGE_TOKENS {
+            return;
         }
+        let (own_ms, Some(peers_ms)) = self.usual_times(transfer.path, sample.size) else { return };
+        self.update_slow_run(transfer, sample, peers_ms);
+        // A pair is distant only if it takes at least twice as long as its peers. A smaller difference is noise, and
+        // penalising it would keep a healthy pair idle.
+        let mut extra_ms = own_ms.filter(|ms| ms / SLOW_FACTOR >= peers_ms).map_or(0, |ms| ms - peers_ms);
+        if let Some(run) = self.pairs.get(&pair).and_then(|it| it.slow_run).filter(|run| run.count > 1) {
+            extra_ms = extra_ms.max(run.delay_ms());
+        }
+        match (extra_ms.saturating_mul(1_000) / sample.size.tokens).min(MAX_TOKEN_US) {
+            0 => self.distant.remove(&pair),
+            extra_us => self.distant.insert(pair, extra_us),
+        };
     }
 
     /// Prepares the pair's record for an observation from another gateway. Returns false if there is no space for the

@@ -130,6 +130,7 @@ fn a_pair_that_is_slow_from_the_start_is_judged_against_its_peers_and_against_co
 fn a_farther_pair_costs_more() {
     let mut lab = Lab::new(Gateway::direct(five_engines()).with_rules(by_cost()));
     lab.set(">d0", 250);
+    lab.runs_tests = false;
     lab.warm_up();
     (0..3).for_each(|_| ["p0", "p1"].into_iter().for_each(|prefill| lab.transfer_over((prefill, "d0"))));
     assert!((0..8).all(|_| !lab.serve(Class::FIRST).contains("d0")));

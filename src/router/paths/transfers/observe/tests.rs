@@ -43,6 +43,7 @@ fn transfer(signal: Signal, ending: Ending, took_ms: u64) -> Transfer {
         handshake: None,
         slot: None,
         paused_ms: 0,
+        engine_pause_ms: 0,
         engine_ms: 0,
         response_ms: None,
     }

@@ -1,0 +1,71 @@
+//! Finds the pairs whose transfers are never late by their own past, because their link has always been slow.
+//!
+//! A higher cost needs only two medians (`usual.rs`). Naming a link needs more: a run of slow transfers, which neither
+//! the engine's steps nor a burst of traffic can explain.
+
+use seam_cores::policy::limits::Limits;
+use seam_types::core::Mono;
+use serde::{Deserialize, Serialize};
+
+use super::Transfers;
+use super::baseline::UsualSample;
+use super::transfer::Transfer;
+
+/// A transfer is slow if it takes this many times as long as those of other pairs.
+pub(super) const SLOW_FACTOR: u64 = 2;
+/// This many slow transfers without a quick one are no coincidence.
+pub(crate) const MIN_SLOW_TRANSFERS: u32 = 6;
+/// A transfer ends a run if it takes less than this many times as long as the quick ones of other pairs.
+const QUICK_FACTOR: f64 = 1.5;
+
+/// The slow transfers that a pair has had since its last quick one.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct SlowRun {
+    pub(crate) count: u32,
+    pub(crate) since: Mono,
+    /// The start of the last transfer, which the remaining fields describe.
+    pub(crate) last_at: Mono,
+    pub(crate) tokens: u64,
+    pub(crate) own_ms: u64,
+    pub(crate) peers_ms: u64,
+}
+
+impl SlowRun {
+    pub(super) fn delay_ms(&self) -> u64 {
+        self.own_ms.saturating_sub(self.peers_ms)
+    }
+
+    pub(crate) fn is_within(&self, limits: Limits) -> bool {
+        self.delay_ms() as f64 <= limits.transfer_sla_ms
+    }
+}
+
+impl Transfers {
+    /// Extends or ends the run of a large transfer's pair. `quick_ms` is the lower quartile of the other pairs' times.
+    pub(super) fn update_slow_run(&mut self, transfer: &Transfer, sample: UsualSample, quick_ms: u64) {
+        let Some(record) = self.pairs.get_mut(&sample.pair) else { return };
+        let Some((least_read_ms, most_read_ms)) = transfer.engine_report.read_ms else { return };
+        // An idle engine begins and ends a read without waiting for its steps, so subtracting them hides a slow link.
+        let own_ms = sample.ms.max(least_read_ms);
+        if (own_ms as f64) < QUICK_FACTOR * quick_ms as f64 {
+            record.slow_run = None;
+            record.quick_at = Some(transfer.since);
+            return;
+        }
+        let model = self.models.get(&transfer.path.model);
+        let Some(peers_ms) = model.and_then(|it| it.samples.peers_median_ms(sample.pair, sample.size)) else { return };
+        let delay_ms = own_ms.saturating_sub(peers_ms);
+        let engine_ms = transfer.steps_ms.saturating_add(transfer.long_steps_ms());
+        if own_ms / SLOW_FACTOR >= peers_ms && delay_ms > engine_ms && most_read_ms >= delay_ms {
+            let (count, since) = record.slow_run.map_or((0, transfer.since), |run| (run.count, run.since));
+            record.slow_run = Some(SlowRun {
+                count: count.saturating_add(1),
+                since,
+                last_at: transfer.since,
+                tokens: sample.size.tokens,
+                own_ms,
+                peers_ms,
+            });
+        }
+    }
+}

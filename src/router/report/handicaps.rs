@@ -1,0 +1,120 @@
+//! Names what routing avoids although no transfer is late: links that have always been slow, and engines that pause.
+
+use std::collections::BTreeMap;
+
+use seam_types::core::Mono;
+use seam_types::diagnosis::{Diagnosis, NetworkFault, Sensor, Site, Topic};
+use seam_types::model::Role;
+
+use crate::engines::{Engine, EngineId};
+use crate::fleet::Fleet;
+use crate::paths::{MEMORY, MIN_SLOW_TRANSFERS, Pair, PairRecord, PathCondition, SlowRun};
+
+/// The slow transfers of a link must span this many milliseconds, so that no single burst explains them.
+const MIN_SLOW_MS: u64 = 5_000;
+/// An engine is named if its pauses last this many milliseconds, and take this share of the time.
+const MIN_PAUSE_MS: u32 = 100;
+const MIN_PAUSED_PERCENT: u8 = 5;
+
+/// The sender and the receiver that some pairs have in common.
+type Ends = (Option<EngineId>, Option<EngineId>);
+
+/// The latest transfers of the pairs that share an end.
+#[derive(Default)]
+struct Tally {
+    runs: Vec<SlowRun>,
+    /// The start of the latest quick transfer.
+    quick_at: Option<Mono>,
+}
+
+impl Tally {
+    fn add(&mut self, now: Mono, record: &PairRecord) {
+        match record.slow_run {
+            Some(run) if now.since(run.last_at) < MEMORY => self.runs.push(run),
+            Some(_) => {}
+            None => self.quick_at = self.quick_at.max(record.quick_at),
+        }
+    }
+
+    /// The latest run, if all the pairs are slow beyond doubt.
+    fn verdict(&self) -> Option<SlowRun> {
+        let runs = || self.runs.iter().filter(|run| Some(run.last_at) > self.quick_at);
+        let last = *runs().max_by_key(|run| run.last_at)?;
+        let since = runs().map(|run| run.since).min()?;
+        let count = runs().fold(0_u32, |count, run| count.saturating_add(run.count));
+        let is_certain = count >= MIN_SLOW_TRANSFERS && last.last_at.ms_since(since) >= MIN_SLOW_MS;
+        if is_certain && self.quick_at < Some(since) { Some(SlowRun { count, ..last }) } else { None }
+    }
+}
+
+impl Fleet {
+    /// The slow links that break the limits of a class in use. A link is attributed to an engine if several of the
+    /// engine's pairs are slow, and none is quick.
+    pub(super) fn slow_links(&self) -> Vec<Diagnosis> {
+        if self.paths.pairs().all(|(_, record)| record.slow_run.is_none()) {
+            return Vec::new();
+        }
+        let mut tallies = BTreeMap::<Ends, Tally>::new();
+        for (&(from, to), record) in self.paths.pairs().filter(|(pair, _)| self.is_clear_pair(**pair)) {
+            for ends in [(Some(from), None), (None, Some(to)), (Some(from), Some(to))] {
+                tallies.entry(ends).or_default().add(self.now, record);
+            }
+        }
+        let is_slow_engine = |ends| tallies.get(&ends).is_some_and(|it| it.runs.len() > 1 && it.verdict().is_some());
+        let mut all = Vec::new();
+        for (&ends, tally) in &tallies {
+            let is_named = match ends {
+                (from @ Some(_), to @ Some(_)) => !is_slow_engine((from, None)) && !is_slow_engine((None, to)),
+                _ => tally.runs.len() > 1,
+            };
+            if is_named && let Some(run) = tally.verdict().filter(|run| !self.paths.is_harmless_run(*run)) {
+                all.extend(self.slow_link(ends, run));
+            }
+        }
+        all
+    }
+
+    /// Whether both engines are up, and no other finding covers their path.
+    fn is_clear_pair(&self, (from, to): Pair) -> bool {
+        let Some((from, to)) = self.engines.by_id(from).zip(self.engines.by_id(to)) else { return false };
+        from.is_up() && to.is_up() && self.paths.condition(to.path_from(from.end(None), None)) != PathCondition::Gray
+    }
+
+    fn slow_link(&self, (from, to): Ends, run: SlowRun) -> Option<Diagnosis> {
+        let [from, to] = [from, to].map(|id| self.engines.by_id(id?));
+        let site = Site::between(from.map(Engine::host_name), to.map(Engine::host_name))?;
+        let words = [("from", from), ("to", to)].map(|(word, engine)| Some(format!("{word} {}", engine?.contact.name)));
+        let scope = Vec::from_iter(words.into_iter().flatten()).join(" ");
+        let SlowRun { count, tokens, own_ms, peers_ms, .. } = run;
+        let found = Diagnosis::new(Topic::Hint, format!("KV transfers {scope} are slow"))
+            .with_evidence(format!(
+                "{count} were slow, and none quick: {tokens} tokens took {own_ms} ms, against {peers_ms} ms on other pairs"
+            ))
+            .with_advice("unless the hosts are farther apart than others, check the rate of their NICs and PCIe slots")
+            .in_network(NetworkFault { part: scope, ..NetworkFault::new(site, Sensor::Transfers, false) });
+        Some(found.blaming(from.into_iter().chain(to).map(|engine| &engine.contact.name)))
+    }
+
+    /// The decode engines that keep pausing. On an aggregated engine, pauses cannot be told from prompts.
+    pub(super) fn pausing_engines(&self) -> Vec<Diagnosis> {
+        let mut all = Vec::new();
+        for engine in self.engines.iter().filter(|it| it.is_up() && it.has_role(Role::Decode)) {
+            let worst = engine.endpoints.iter().filter_map(|rank| rank.speed.pauses).max_by_key(|it| it.percent);
+            if !engine.status.aggregated_only
+                && let Some(pauses) = worst.filter(|it| it.ms >= MIN_PAUSE_MS && it.percent >= MIN_PAUSED_PERCENT)
+            {
+                let name = &engine.contact.name;
+                let found = Diagnosis::new(Topic::Hint, format!("{name} keeps pausing"))
+                    .with_evidence(format!(
+                        "steps of up to {} ms, which compute no prompt, take up to {} % of its time",
+                        pauses.ms, pauses.percent
+                    ))
+                    .with_advice(
+                        "look for garbage collections, compilations or adapter loads, and check its CPU limit",
+                    );
+                all.push(found.blaming([name]));
+            }
+        }
+        all
+    }
+}
