@@ -219,9 +219,12 @@ impl Transfers {
         self.distant.get(&pair).copied().unwrap_or(0)
     }
 
-    /// The distant pairs whose latest transfers were all slow on their link.
+    /// The distant pairs that have had several slow transfers, and no quick one since.
     pub(crate) fn slow_pairs(&self) -> impl Iterator<Item = (&Pair, SlowRun)> {
-        self.distant.keys().filter_map(|pair| Some((pair, self.pairs.get(pair)?.slow_run?)))
+        self.distant
+            .keys()
+            .filter_map(|pair| Some((pair, self.pairs.get(pair)?.slow_run?)))
+            .filter(|(_, run)| run.count > 1)
     }
 
     /// A quick check of whether every pair of this prefill engine could be distant (clearly slower than other pairs).

@@ -47,6 +47,8 @@ impl Transfers {
         // A rank that is inside a long step notices no KV cache, and says nothing about the path.
         let is_inside_step = rank.load.running > 0 && rank.quiet_since.is_some();
         let are_all_fetching = fetching as usize >= late.max(1) && !is_inside_step;
+        let late_ones = transfers.iter().filter(|it| it.late().is_some()).map(|it| (it.since, it.path));
+        let oldest_late = late_ones.min_by_key(|(since, _)| *since);
 
         let mut arrived = Vec::new();
         for transfer in transfers.into_iter().filter(|it| it.reported != Reported::Failed) {
@@ -69,7 +71,9 @@ impl Transfers {
             let is_hidden = estimates.has_other_losing_path_to(transfer.path) && !estimates.is_losing(transfer.path);
             let is_fetching = may_be_fetching && (transfer.is_test() || !is_hidden);
             if is_overdue && is_fetching {
-                let late = transfer.late_at(cx.now, true);
+                // A transfer that lingers on another path delays this one, or is mistaken for it.
+                let is_behind_other = oldest_late.is_some_and(|(_, path)| path != transfer.path);
+                let late = transfer.late_at(cx.now, transfer.is_test() || !is_behind_other);
                 self.report_late(transfer, late);
             }
             if is_fetching && (is_overdue || transfer.handshake.is_some()) && self.counts_reads(id) {
