@@ -31,7 +31,7 @@ pub struct Pauses {
 /// The long steps between two samples. Each is assumed to be as long as its histogram bucket allows.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct LongSteps {
-    longest_ms: u64,
+    pub(super) longest_ms: u64,
     pub(super) total_ms: u64,
     /// The sum of their inter-token latencies, over all requests.
     pub(super) token_seconds: f64,
@@ -50,7 +50,7 @@ impl LongSteps {
             }
             let seconds = bucket.up_to.min(all_seconds / bucket.count);
             let steps = (bucket.count / batch).round().max(1.0);
-            found.longest_ms = (seconds * 1e3) as u64;
+            found.longest_ms = ((seconds * 1e3) as u64).min(WINDOW_MS);
             found.total_ms = found.total_ms.saturating_add((steps * seconds * 1e3) as u64);
             found.token_seconds += bucket.count * seconds;
         }
@@ -78,7 +78,7 @@ impl RecentPauses {
         let mut longest_ms = Vec::new();
         let mut total_ms = 0_u64;
         for (_, pauses) in self.0.iter().filter(|(at, _)| now.ms_since(*at) < WINDOW_MS) {
-            longest_ms.push(pauses.longest_ms.min(WINDOW_MS));
+            longest_ms.push(pauses.longest_ms);
             total_ms = total_ms.saturating_add(pauses.total_ms);
         }
         longest_ms.sort_unstable();
@@ -159,6 +159,14 @@ mod tests {
             rank.poll(0.012, &[0.15]);
         }
         assert_eq!((rank.rates.long_step_ms, rank.pauses()), (600, None));
+    }
+
+    #[test]
+    fn a_burst_between_two_polls_does_not_multiply_a_step() {
+        let mut rank = Rank::warm();
+        rank.step(0.15, 20 * BATCH);
+        rank.poll(0.012, &[]);
+        assert!((500..=700).contains(&rank.rates.long_step_ms));
     }
 
     #[test]

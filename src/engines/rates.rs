@@ -167,7 +167,9 @@ impl RecentRates {
         let Some(clean_s) = clean_step_s(&old.metrics, &new.metrics) else { return };
         // Use the lowest recent estimate, because the transfers in flight may have been given their time by that one.
         let usual_s = self.samples.iter().map(|it| it.known_step_s).fold(f64::MAX, f64::min);
-        let long = LongSteps::between(&old.metrics, &new.metrics, usual_s);
+        let mut long = LongSteps::between(&old.metrics, &new.metrics, usual_s);
+        // The batch may have been larger between the polls than at either, so that one step looks like many.
+        long.total_ms = long.total_ms.min(now.ms_since(old.at) + long.longest_ms);
         self.long_step_ms = self.long_step_ms.saturating_add(long.total_ms);
         if long.total_ms > 0 && prompt_tokens <= DOUBLING_TOKENS && clean_s <= LongSteps::threshold_s(usual_s) {
             self.pauses.add(now, long);

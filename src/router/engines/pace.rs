@@ -191,9 +191,11 @@ impl Pace {
     /// The endpoint's current time divided by `median_us`; 1 unless they clearly differ. A pause lengthens several
     /// samples in a row, so a single ordinary sample shows that the endpoint is not slow.
     fn ratio_to(&self, now: Mono, median_us: f64) -> f64 {
-        let [fastest_us, current_us, ..] = self.current_times_us(now)[..] else { return 1.0 };
+        let times = self.current_times_us(now);
+        let [fastest_us, current_us, ..] = times[..] else { return 1.0 };
         let is_slow = fastest_us > median_us * MIN_RATIO;
-        if is_slow || current_us < median_us / MIN_RATIO { current_us / median_us } else { 1.0 }
+        let is_fast = times.get(times.len() / 2).is_some_and(|us| *us < median_us / MIN_RATIO);
+        if is_slow || is_fast { current_us / median_us } else { 1.0 }
     }
 }
 
@@ -214,6 +216,11 @@ mod tests {
         let times_ms = [100, 400, 400, 400, 400, 400, 400].map(|ms| (2_500, ms));
         assert_eq!(ratio_after(&times_ms[..6]), 1.0);
         assert_eq!(ratio_after(&times_ms), 4.0);
+    }
+
+    #[test]
+    fn two_unexpected_cache_hits_do_not_make_an_endpoint_look_fast() {
+        assert_eq!(ratio_after(&[100, 100, 5, 5, 100, 100].map(|ms| (2_500, ms))), 1.0);
     }
 
     #[test]

@@ -400,7 +400,8 @@ impl<'a> Planner<'a> {
         let pairs = unproven.map(|(pair, _)| (pair, TestReason::Doubt)).chain(avoided).take(MAX_TESTS);
         pairs.filter_map(|(&(from, to), reason)| {
             let path = self.engines.by_id(to)?.path_from(self.engines.by_id(from)?.end(None), None);
-            Some(Wanted { aim: Aim::Path(path), model: path.model, tokens: TEST_TOKENS.0, reason })
+            let tokens = transfers.pair((from, to))?.slow_run.map_or(TEST_TOKENS.0, |run| run.test_tokens());
+            Some(Wanted { aim: Aim::Path(path), model: path.model, tokens, reason })
         })
     }
 

@@ -155,9 +155,9 @@ impl Transfers {
     }
 
     pub(super) fn report_late(&mut self, transfer: &mut Transfer, mut late: Late) {
-        late.is_confirmed &= !self.is_starved() || late.is_lost();
         // The polls show a step only after it has ended, so more long steps may have followed those that are known.
-        late.is_confirmed &= transfer.long_steps_ms().saturating_mul(WORK_FACTOR) < late.took.as_millis() as u64;
+        let may_be_steps = WORK_FACTOR * transfer.long_steps_ms() >= late.took.as_millis() as u64;
+        late.is_confirmed &= late.is_lost() || !self.is_starved() && !may_be_steps;
         self.check_for_blocker(transfer.since.plus(late.took), transfer);
         let outcome = match transfer.late() {
             None => Outcome::Late(late),

@@ -85,8 +85,11 @@ impl Transfers {
         let has_several_paths = group.array_windows().any(|[one, next]| one.path != next.path);
         let has_company = has_several_paths || cx.has_peers() || others.exceed(own_tokens);
         let longest_limit_ms = group.iter().map(|it| it.limit.ms).max().unwrap_or(0);
-        for report in group.iter_mut().map(|it| &mut it.engine_report) {
+        for transfer in &mut group {
+            let report = &mut transfer.engine_report;
             report.counted = report.counted.plus(counted);
+            // A step cannot have delayed a transfer for longer than that has lasted.
+            report.counted.long_step_ms = report.counted.long_step_ms.min(cx.now.ms_since(transfer.since));
             report.expected_tokens = report.expected_tokens.saturating_add(expected_tokens);
             report.longest_limit_ms = report.longest_limit_ms.max(longest_limit_ms);
             report.has_company |= has_company;
@@ -269,7 +272,11 @@ impl Meter {
             Some(Self { totals: rank.fetches, read_at, counts_reads: !connector.is_concurrent() })
         } else if rank.fetches.tokens > 0 {
             Some(Self {
-                totals: Fetches { tokens: rank.fetches.tokens, ..Fetches::default() },
+                totals: Fetches {
+                    tokens: rank.fetches.tokens,
+                    long_step_ms: rank.fetches.long_step_ms,
+                    ..Fetches::default()
+                },
                 read_at,
                 counts_reads: false,
             })

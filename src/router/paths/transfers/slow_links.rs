@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::Transfers;
 use super::baseline::UsualSample;
 use super::transfer::Transfer;
+use crate::paths::scales::{RECENT_MS, TEST_TOKENS};
 
 /// A transfer is slow if it takes this many times as long as those of other pairs.
 pub(super) const SLOW_FACTOR: u64 = 2;
@@ -23,15 +24,25 @@ const QUICK_FACTOR: f64 = 1.5;
 pub(crate) struct SlowRun {
     pub(crate) count: u32,
     pub(crate) since: Mono,
-    /// The start of the last transfer, which the remaining fields describe.
     pub(crate) last_at: Mono,
+    /// The size of the largest transfer, which the remaining fields describe.
     pub(crate) tokens: u64,
     pub(crate) own_ms: u64,
     pub(crate) peers_ms: u64,
 }
 
 impl SlowRun {
-    pub(super) fn delay_ms(&self) -> u64 {
+    /// The size of a test that can show whether the link is still slow.
+    pub(crate) fn test_tokens(&self) -> u64 {
+        self.tokens.clamp(TEST_TOKENS.0, TEST_TOKENS.1)
+    }
+
+    /// The delay per token, in microseconds.
+    pub(super) fn token_delay_us(&self) -> u64 {
+        self.delay_ms().saturating_mul(1_000) / self.tokens
+    }
+
+    fn delay_ms(&self) -> u64 {
         self.own_ms.saturating_sub(self.peers_ms)
     }
 
@@ -44,6 +55,11 @@ impl Transfers {
     /// Extends or ends the run of a large transfer's pair. `quick_ms` is the lower quartile of the other pairs' times.
     pub(super) fn update_slow_run(&mut self, transfer: &Transfer, sample: UsualSample, quick_ms: u64) {
         let Some(record) = self.pairs.get_mut(&sample.pair) else { return };
+        // Transfers that are neither slow nor quick end a run only with time.
+        record.slow_run.take_if(|run| transfer.since.ms_since(run.last_at) >= 2 * RECENT_MS);
+        if record.slow_run.is_some_and(|run| sample.size.tokens < run.test_tokens() / 2) {
+            return;
+        }
         let Some((least_read_ms, most_read_ms)) = transfer.engine_report.read_ms else { return };
         // An idle engine begins and ends a read without waiting for its steps, so subtracting them hides a slow link.
         let own_ms = sample.ms.max(least_read_ms);
@@ -57,15 +73,12 @@ impl Transfers {
         let delay_ms = own_ms.saturating_sub(peers_ms);
         let engine_ms = transfer.steps_ms.saturating_add(transfer.long_steps_ms());
         if own_ms / SLOW_FACTOR >= peers_ms && delay_ms > engine_ms && most_read_ms >= delay_ms {
-            let (count, since) = record.slow_run.map_or((0, transfer.since), |run| (run.count, run.since));
-            record.slow_run = Some(SlowRun {
-                count: count.saturating_add(1),
-                since,
-                last_at: transfer.since,
-                tokens: sample.size.tokens,
-                own_ms,
-                peers_ms,
-            });
+            let tokens = sample.size.tokens;
+            let new = SlowRun { count: 0, since: transfer.since, last_at: transfer.since, tokens, own_ms, peers_ms };
+            let old = record.slow_run.unwrap_or(new);
+            let largest = if tokens >= old.tokens { new } else { old };
+            let count = old.count.saturating_add(1);
+            record.slow_run = Some(SlowRun { count, since: old.since, last_at: transfer.since, ..largest });
         }
     }
 }

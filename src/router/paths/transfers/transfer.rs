@@ -229,9 +229,10 @@ impl Transfer {
         self.signal == Signal::PrefillEnd && self.is_prompt_cached
     }
 
-    /// The time that the decode rank may have spent in long steps during the transfer, in milliseconds.
+    /// The time that the decode rank may have spent in long steps during the transfer, in milliseconds. It is
+    /// capped, so that a transfer that hangs is found on a busy rank too.
     pub(super) fn long_steps_ms(&self) -> u64 {
-        self.engine_pause_ms.max(self.engine_report.counted.long_step_ms)
+        self.engine_pause_ms.max(self.engine_report.counted.long_step_ms).min(HANGS_AFTER_MS)
     }
 
     /// The longest delay that the engine's other work, its send queue and the gateway's pauses can explain, in milliseconds.

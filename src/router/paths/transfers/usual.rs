@@ -120,11 +120,12 @@ impl Transfers {
         self.update_slow_run(transfer, sample, peers_ms);
         // A pair is distant only if it takes at least twice as long as its peers. A smaller difference is noise, and
         // penalising it would keep a healthy pair idle.
-        let mut extra_ms = own_ms.filter(|ms| ms / SLOW_FACTOR >= peers_ms).map_or(0, |ms| ms - peers_ms);
+        let extra_ms = own_ms.filter(|ms| ms / SLOW_FACTOR >= peers_ms).map_or(0, |ms| ms - peers_ms);
+        let mut extra_us = extra_ms.saturating_mul(1_000) / sample.size.tokens;
         if let Some(run) = self.pairs.get(&pair).and_then(|it| it.slow_run).filter(|run| run.count > 1) {
-            extra_ms = extra_ms.max(run.delay_ms());
+            extra_us = extra_us.max(run.token_delay_us());
         }
-        match (extra_ms.saturating_mul(1_000) / sample.size.tokens).min(MAX_TOKEN_US) {
+        match extra_us.min(MAX_TOKEN_US) {
             0 => self.distant.remove(&pair),
             extra_us => self.distant.insert(pair, extra_us),
         };

@@ -60,6 +60,19 @@ fn a_stall_that_is_longer_than_the_pauses_is_still_found() {
 }
 
 #[test]
+fn a_transfer_that_hangs_is_found_on_a_rank_whose_steps_are_all_long() {
+    let mut lab = Lab::warm(by_cost());
+    lab.set(">d0", HANGS);
+    let request = lab.begin_over(("p0", "d0"), BATCH, true);
+    for _ in 0..30 {
+        *lab.long_step_ms.entry("d0".to_owned()).or_default() += 60_000;
+        lab.run(500);
+    }
+    let transfer = lab.gateway.fleet().paths.transfer_of(request).unwrap();
+    assert!(transfer.hangs(lab.gateway.now) && transfer.late().unwrap().is_confirmed);
+}
+
+#[test]
 fn a_handover_may_take_two_steps_of_an_engine_that_speculates() {
     let mut lab = Lab::warm(by_cost());
     lab.gateway.change("d0", |status| {
