@@ -195,7 +195,7 @@ impl<R: Read> Unpacker<R> {
             io::ErrorKind::FileTooLarge => Damage::TooLarge { at: self.begin },
             _ => self.malformed(error.to_string()),
         })?;
-        if self.left == 0 && !self.stream.fill_buf().is_ok_and(<[u8]>::is_empty) {
+        if self.left == 0 && !self.is_pack_used_up() {
             return Err(self.malformed("data after the last entry".to_owned()));
         }
         Ok(self.entry.split_at_checked(head))
@@ -210,6 +210,13 @@ impl<R: Read> Unpacker<R> {
         }
         self.left -= 1;
         Ok(Some(if first { self.frames.at() - self.begin } else { 0 }))
+    }
+
+    fn is_pack_used_up(&mut self) -> bool {
+        let pack = self.stream.get_ref();
+        // The LZ4 stream has no end mark, so a decoder with nothing left in its buffer finds the end unexpected.
+        pack.read == pack.bytes.len()
+            && self.stream.fill_buf().is_err_and(|error| error.kind() == io::ErrorKind::UnexpectedEof)
     }
 
     /// Begins the next pack; false at the end of the file.
