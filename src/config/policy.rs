@@ -189,8 +189,9 @@ impl WorkloadConfig {
     #[must_use]
     pub fn workload(&self) -> Workload {
         let builtin = self.builtin();
-        let jitter_tolerance = match self.jitter_limit() {
-            Some(Span(limit)) => Limits::tolerance_for(limit.as_secs_f64() * 1e3),
+        let jitter_limit_ms = self.jitter_limit().map(|Span(limit)| limit.as_secs_f64() * 1e3);
+        let jitter_tolerance = match jitter_limit_ms {
+            Some(limit_ms) => Limits::tolerance_for(limit_ms),
             None => self.jitter_tolerance.or(builtin.as_ref().map(|it| it.jitter_tolerance)).unwrap_or(1.0),
         };
         Workload {
@@ -198,6 +199,7 @@ impl WorkloadConfig {
             criticality: self.criticality.or(builtin.map(|it| it.criticality)).unwrap_or(STRICT_FROM),
             latency_sla_ms: self.latency_sla().as_secs_f64() * 1000.0,
             jitter_tolerance,
+            jitter_limit_ms,
             sync_frequency: 0.0,
             checkpoint_size_mb: 0.0,
             is_release_path: self.is_release_path,

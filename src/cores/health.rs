@@ -9,6 +9,7 @@
 //! between them.
 
 mod core;
+mod handovers;
 mod history;
 pub mod live;
 mod messages;

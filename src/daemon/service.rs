@@ -30,7 +30,7 @@ use seam_config::Config;
 use seam_cores::ledger;
 use seam_cores::policy::forecast::Forecast;
 use seam_cores::policy::record::DecisionRecord;
-use seam_cores::policy::{self, Costs, RouteProblem};
+use seam_cores::policy::{self, RouteProblem};
 use seam_io::transport::mock::Faults;
 use seam_types::api::{Done, RouteRequest};
 use seam_types::codec::normalize_integers;
@@ -122,7 +122,7 @@ impl Service {
             return self.forward_decision(request, traceparent).await;
         }
         inner.check_sends_kv(&request)?;
-        self.decide_here(request, traceparent, false, Costs::default(), None).await
+        self.decide_here(request, traceparent, false, None).await
     }
 
     /// Decides among this host's own paths. With `in_any_case`, the least bad path is used when none is admissible,
@@ -132,7 +132,6 @@ impl Service {
         mut request: RouteRequest,
         traceparent: Option<Arc<str>>,
         in_any_case: bool,
-        costs: Costs,
         forecast: Option<Arc<Forecast>>,
     ) -> Result<Arc<DecisionRecord>, ServiceError> {
         let inner = self.inner()?;
@@ -147,9 +146,9 @@ impl Service {
         request.exclude.extend(inner.parts.wrong_output.hosts());
         let make_input = move |key| {
             if in_any_case {
-                policy::Input::Serve { key, request_id, request, traceparent, costs, forecast }
+                policy::Input::Serve { key, request_id, request, traceparent, forecast }
             } else {
-                policy::Input::Route { key, request_id, request, traceparent, costs, forecast }
+                policy::Input::Route { key, request_id, request, traceparent, forecast }
             }
         };
         let policy = inner.cores.policy.get().ok_or(ServiceError::ShuttingDown)?;

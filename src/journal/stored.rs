@@ -7,10 +7,10 @@ use std::io::Write;
 use std::sync::Arc;
 
 use seam_cores::host::Heard;
-use seam_cores::policy::Costs;
 use seam_cores::policy::forecast::Forecast;
 use seam_types::codec::{self, Blob, CodecError};
 use seam_types::core::Now;
+use seam_types::model::NodeName;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -41,7 +41,7 @@ pub(super) enum Stored<'a> {
         digest: u64,
         /// This field and the next are only read; see [`older::costs`].
         #[serde(default, skip_serializing)]
-        costs: Costs,
+        costs: Vec<(NodeName, u32)>,
         #[serde(default, skip_serializing)]
         forecast: Option<Arc<Forecast>>,
     },
@@ -187,7 +187,7 @@ pub(super) fn append(entry: &Entry, pieces: &mut Vec<u8>, bytes: &mut Vec<u8>) -
                 input,
                 said: pieces.collect(),
                 digest: *digest,
-                costs: Costs::default(),
+                costs: Vec::new(),
                 forecast: None,
             }
         }

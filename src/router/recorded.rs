@@ -1,9 +1,10 @@
-//! Judges KV paths by the transfers that another router has recorded, using the same estimates and wording as a
-//! gateway.
+//! Judges KV paths by the transfers that another router has recorded, using the same baseline, estimates and wording
+//! as a gateway.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use seam_cores::lateness::{Baseline, Lateness, Limit, Size, Timed};
 use seam_types::core::Mono;
 use seam_types::diagnosis::Diagnosis;
 use seam_types::model::{NodeName, PathState};
@@ -32,25 +33,43 @@ pub struct Route {
     pub to: Rank,
 }
 
-/// What a transfer has shown about its path. Times are in milliseconds.
+/// A recorded transfer. Times are in milliseconds.
 #[derive(Clone, Copy, Debug)]
-pub enum Measured {
-    Timely {
-        tokens: u64,
-    },
-    Slow {
-        tokens: u64,
-        took_ms: f64,
-        usual_ms: f64,
-        limit_ms: f64,
-        has_peers: bool,
-    },
+pub struct Recorded {
+    pub route: Route,
+    pub began_ms: f64,
+    pub size: Size,
+    /// The tokens that were not cached.
+    pub new_tokens: u64,
+    /// The time until the first token or, if the transfer `is_lost`, until the request's end.
+    pub took_ms: f64,
     /// The request has ended without a token.
-    Lost {
-        tokens: u64,
-        took_ms: f64,
-        limit_ms: f64,
-    },
+    pub is_lost: bool,
+    /// The time of two steps of the decode worker.
+    pub steps_ms: f64,
+    /// The longest that the request may have waited for a slot on the decode worker; `None` if it may never have had
+    /// one.
+    pub waited_ms: Option<f64>,
+}
+
+impl Recorded {
+    fn timed(&self) -> Timed<u32> {
+        let Self { route, size, new_tokens, .. } = *self;
+        let ends = [route.from, route.to].map(|end| (end.worker, end.rank));
+        Timed { ends, size, new_tokens, took_ms: self.took_ms.round() as u64, steps_ms: self.steps_ms.round() as u64 }
+    }
+}
+
+/// What a recorded transfer has shown.
+#[derive(Clone, Copy, Debug)]
+pub struct Judgement {
+    pub lateness: Lateness,
+    /// It was late, but may have waited for a slot, so it says nothing about its path.
+    pub is_excused: bool,
+    /// The usual time of such a transfer with the worker's steps, in milliseconds, if it is known.
+    pub usual_ms: Option<f64>,
+    /// The paths have been judged again.
+    pub has_news: bool,
 }
 
 /// A gray part of the paths.
@@ -78,6 +97,8 @@ struct Worker {
 pub struct RecordedPaths {
     paths: Paths,
     workers: Vec<Worker>,
+    /// The baseline of each model.
+    baselines: BTreeMap<u32, Baseline<u32>>,
     transfers: u64,
     now: Mono,
     /// A token bucket that limits how often paths are judged. Judging costs one unit for each late transfer that is
@@ -89,7 +110,15 @@ pub struct RecordedPaths {
 
 impl Default for RecordedPaths {
     fn default() -> Self {
-        Self { paths: Paths::default(), workers: Vec::new(), transfers: 0, now: Mono(0), credit: MAX_CREDIT, cost: 0 }
+        Self {
+            paths: Paths::default(),
+            workers: Vec::new(),
+            baselines: BTreeMap::new(),
+            transfers: 0,
+            now: Mono(0),
+            credit: MAX_CREDIT,
+            cost: 0,
+        }
     }
 }
 
@@ -115,15 +144,46 @@ impl RecordedPaths {
         self.name_of(self.end(rank)).unwrap_or_default()
     }
 
-    /// Records a transfer. Transfers must be passed in order of start time. Returns whether the paths have been judged
-    /// again.
-    pub fn observe(&mut self, route: Route, began_ms: f64, measured: Measured) -> bool {
-        let began = Mono(0).plus(duration(began_ms));
+    /// The usual time of a transfer without the worker's steps, in milliseconds; 0 if it is not known.
+    pub fn usual_ms(&self, transfer: &Recorded) -> f64 {
+        self.limit(transfer).usual_ms as f64
+    }
+
+    fn limit(&self, transfer: &Recorded) -> Limit {
+        self.baselines
+            .get(&transfer.route.model)
+            .map_or_else(Limit::unknown, |it| it.limit(&transfer.timed(), transfer.size))
+    }
+
+    /// Judges a transfer, and adds what it shows to the estimates. Transfers must be passed in order of start time.
+    pub fn add(&mut self, transfer: &Recorded) -> Judgement {
+        let began = Mono(0).plus(duration(transfer.began_ms));
+        let (lateness, limit) = if transfer.is_lost {
+            (Lateness::Late, self.limit(transfer))
+        } else {
+            let is_gray = self.state(transfer.route).is_degraded();
+            self.baselines.entry(transfer.route.model).or_default().judge(began, &transfer.timed(), is_gray)
+        };
+        let outcome = match lateness {
+            Lateness::Timely => Some(Outcome::Timely { tokens: transfer.new_tokens }),
+            Lateness::Unclear => None,
+            Lateness::Late => transfer.late(limit).map(Outcome::Late),
+        };
+        Judgement {
+            lateness,
+            is_excused: lateness == Lateness::Late && outcome.is_none(),
+            usual_ms: (limit.reference != Reference::None).then_some(limit.usual_ms as f64 + transfer.steps_ms),
+            has_news: outcome.is_some_and(|outcome| self.observe(transfer.route, began, outcome)),
+        }
+    }
+
+    /// Returns whether the paths have been judged again.
+    fn observe(&mut self, route: Route, began: Mono, outcome: Outcome) -> bool {
         self.now = self.now.max(began);
         self.transfers += 1;
         let transfer = TransferId { gateway: 0, number: self.transfers };
         let path = self.path(route);
-        self.paths.add_recorded(Observation { transfer, path, began, outcome: measured.outcome() });
+        self.paths.add_recorded(Observation { transfer, path, began, outcome });
         self.credit = (self.credit + 1).min(MAX_CREDIT);
         if self.credit < self.cost || !self.paths.needs_judging(self.now) {
             return false;
@@ -172,35 +232,33 @@ impl RecordedPaths {
     }
 }
 
-impl Measured {
-    fn outcome(self) -> Outcome {
-        let late = |symptom, tokens, [took, usual, limit]: [f64; 3], reference| {
-            let took = duration(took);
-            let usual = duration(usual);
-            let limit = duration(limit);
-            Outcome::Late(Late {
-                symptom,
-                tokens,
-                took,
-                limit,
-                ranked_limit: None,
-                usual,
-                reference,
-                is_confirmed: true,
-            })
+impl Recorded {
+    /// Describes a transfer that was lost or exceeded `limit`. Returns `None` if its wait for a slot can explain that.
+    fn late(&self, limit: Limit) -> Option<Late> {
+        let [usual_ms, ranked_ms, widest_ms] =
+            [limit.usual_ms, limit.ms, limit.widest_ms].map(|ms| ms as f64 + self.steps_ms);
+        let fetched_ms = self.took_ms - self.waited_ms?;
+        let late = Late {
+            symptom: Symptom::Slow,
+            tokens: self.size.tokens,
+            took: duration(self.took_ms),
+            limit: duration(widest_ms),
+            ranked_limit: Some(duration(ranked_ms)),
+            usual: duration(usual_ms),
+            reference: limit.reference,
+            is_confirmed: true,
         };
-        match self {
-            Self::Timely { tokens } => Outcome::Timely { tokens },
-            Self::Slow { tokens, took_ms, usual_ms, limit_ms, has_peers } => {
-                let reference = if has_peers { Reference::Peers } else { Reference::Past };
-                late(Symptom::Slow, tokens, [took_ms, usual_ms, limit_ms], reference)
-            }
-            Self::Lost { tokens, took_ms, limit_ms } => {
-                let has_hung = took_ms >= limit_ms + HANGS_AFTER_MS as f64;
-                let symptom = if has_hung { Symptom::Hanging } else { Symptom::Failed };
-                late(symptom, tokens, [took_ms.max(1.0), 0.0, limit_ms], Reference::None)
-            }
+        if !self.is_lost {
+            return (fetched_ms > ranked_ms).then_some(late);
         }
+        let symptom = if fetched_ms >= widest_ms + HANGS_AFTER_MS as f64 { Symptom::Hanging } else { Symptom::Failed };
+        Some(Late {
+            symptom,
+            took: duration(fetched_ms.max(1.0)),
+            usual: Duration::ZERO,
+            reference: Reference::None,
+            ..late
+        })
     }
 }
 

@@ -131,17 +131,8 @@ fn routed() -> Taken<Policy> {
     }
     let request = serde_json::from_str(r#"{"workload": "interactive", "kv_bytes": 1048576}"#).unwrap();
     let request_id = "p0.1796000000000.1".parse().unwrap();
-    let taken = Taken::new(
-        policy,
-        policy::Input::Route {
-            key: 1,
-            request_id,
-            request,
-            traceparent: None,
-            costs: Default::default(),
-            forecast: None,
-        },
-    );
+    let taken =
+        Taken::new(policy, policy::Input::Route { key: 1, request_id, request, traceparent: None, forecast: None });
     assert!(matches!(taken.outputs[..], [policy::Output::Ask { .. }]), "{:?}", taken.outputs);
     taken
 }

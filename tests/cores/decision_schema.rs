@@ -104,7 +104,9 @@ fn a_path_between_engines_names_their_connector() {
     ]}"#;
     let mut record = decide_line(line, Profile::Reference, 1).unwrap();
     record.transfer_sla_ms = Some(3_000.0);
+    std::sync::Arc::make_mut(&mut record.workload).jitter_limit_ms = Some(50.0);
     record.candidates[0].gateway_cost_ms = Some(80);
+    record.candidates[0].agent_cost_ms = Some(2_000);
     for (connector, name, backend) in
         [(Connector::Nixl, "nixl", json!("nixl")), (Connector::Mooncake, "mooncake", Value::Null)]
     {

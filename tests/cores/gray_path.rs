@@ -169,7 +169,6 @@ impl Bench {
             request_id: "r".parse().unwrap(),
             request,
             traceparent: None,
-            costs: Default::default(),
             forecast: None,
         };
         let mut out = Vec::new();

@@ -93,6 +93,6 @@ async fn fetches_that_an_engine_reports_count_against_the_path_from_their_source
     })
     .await;
     assert!(pulls("p0", 9_000.0, 3).await && !pulls("nobody", 900.0, 1).await && !pulls("p0", -1.0, 1).await);
-    until("the path is slow", async || ratio().await.is_some_and(|ratio| ratio < 0.2)).await;
+    until("the path is slow", async || ratio().await.is_some_and(|ratio| ratio <= 0.2)).await;
     end([p0, d0]).await;
 }

@@ -10,6 +10,7 @@ use seam_types::core::{Core, Mono, Now};
 use seam_types::model::{BackendKind, PathHealth, PathId, PathSpec, RailName};
 use serde::{Deserialize, Serialize};
 
+use super::handovers::Handovers;
 use super::live::{Proven, Reference};
 use super::stall::Stall;
 use super::{
@@ -34,6 +35,7 @@ pub struct HealthCore {
     stall: Stall,
     /// The due time of each path's canary.
     canaries: BTreeSet<(Mono, PathId)>,
+    handovers: Handovers,
 }
 
 #[derive(Clone, Debug)]
@@ -57,6 +59,9 @@ pub struct Snapshot {
     pub rails: Vec<(RailName, BackendKind, Proven)>,
     /// The state of this host's stall detector.
     pub stall: Stall,
+    /// The baselines of the handovers between engines.
+    #[serde(default)]
+    pub handovers: Handovers,
 }
 
 /// One path of a [`Snapshot`].
@@ -222,20 +227,23 @@ impl HealthCore {
     }
 
     fn on_handover(&mut self, now: Mono, path: PathId, handover: &Handover, out: &mut Vec<Output>) {
-        let reference = Reference::for_handover(now, handover, &self.with_peers(&path, SampleKind::Reported));
         let track = match self.paths.get_mut(&path) {
             None => Err(Discard::UnknownPath),
             Some(_) if !handover.is_valid() => Err(Discard::Invalid),
-            Some(tracked) => Ok(&mut tracked.track),
+            Some(tracked) => Ok((&mut tracked.track, tracked.bandwidth_gbps)),
         };
-        let track = match track {
+        let (track, gbps) = match track {
             Ok(track) => track,
             Err(reason) => return out.push(Output::Discarded { path, reason }),
         };
-        // The gateway timed the handover, so it counts even if this host is stalling.
+        // The engine timed the handover, so it counts even if this host is stalling.
         let Some(track) = track.as_mesh_mut() else { return };
         let from = track.state();
-        let Some(health) = track.hand_over(&self.settings.thresholds, now, handover, reference) else { return };
+        let thresholds = &self.settings.thresholds;
+        let Some(speed) = self.handovers.speed(thresholds, now, (&path, gbps), handover, from.is_degraded()) else {
+            return;
+        };
+        let health = track.hand_over(thresholds, now, speed);
         if health.state != from {
             out.push(Output::Transition { path: path.clone(), from, to: health.state });
         }
@@ -296,6 +304,7 @@ impl Core for HealthCore {
             paths: self.paths.iter().map(path).collect(),
             rails: self.rails.iter().map(|((rail, backend), proven)| (rail.clone(), *backend, *proven)).collect(),
             stall: self.stall.clone(),
+            handovers: self.handovers.clone(),
         }
     }
 
@@ -314,6 +323,7 @@ impl Core for HealthCore {
             paths,
             rails: snapshot.rails.into_iter().map(|(rail, backend, proven)| ((rail, backend), proven)).collect(),
             stall: snapshot.stall,
+            handovers: snapshot.handovers,
         }
     }
 }

@@ -19,7 +19,6 @@ mod bandwidth;
 mod baseline;
 mod delays;
 mod flaps;
-mod handovers;
 mod latency;
 mod moved;
 mod noise;
@@ -40,7 +39,7 @@ use serde::{Deserialize, Serialize};
 use super::score::gfs;
 use super::validation::ValidSample;
 use super::window::Point;
-use super::{Discard, Handover, Sample, SampleKind, SampleOutcome, Settings, Thresholds, gfs_of_state};
+use super::{Discard, Sample, SampleKind, SampleOutcome, Settings, Thresholds, gfs_of_state};
 
 pub use bandwidth::BandwidthTrack;
 pub(crate) use bandwidth::{BULK_FRESH_MS, LONG_WIRE_MS, MIN_BULK_WIRE_MS, PROOF_SAMPLES, bandwidth_state};
@@ -72,8 +71,6 @@ pub struct MeshTrack {
     /// network than probes do.
     #[serde(default)]
     handovers: BandwidthTrack,
-    #[serde(default, rename = "usual")]
-    usual_handovers: Baseline,
     #[serde(default)]
     silence: silence::Silence,
     #[serde(default)]
@@ -219,19 +216,11 @@ impl MeshTrack {
         result
     }
 
-    /// Adds a handover between engines. Returns the resulting health, or `None` if it is inconclusive.
-    pub(super) fn hand_over(
-        &mut self,
-        thresholds: &Thresholds,
-        now: Mono,
-        handover: &Handover,
-        reference: Reference,
-    ) -> Option<PathHealth> {
-        let baseline = if self.state().is_degraded() { None } else { Some(&mut self.usual_handovers) };
-        let speed = handovers::relative_speed(thresholds, now, handover, reference.expected, baseline)?;
+    /// Adds the speed of a handover between engines, and returns the resulting health.
+    pub(super) fn hand_over(&mut self, thresholds: &Thresholds, now: Mono, speed: f64) -> PathHealth {
         self.handovers.add(now, speed);
         self.handovers.settle(thresholds, now);
-        Some(self.health(thresholds))
+        self.health(thresholds)
     }
 
     /// The health after the last sample; [`PathHealth::UNKNOWN`] before the first.

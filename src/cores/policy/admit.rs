@@ -61,7 +61,6 @@ pub(super) fn verdict_on(
     if let Some(barred) = candidate.barred {
         return barred;
     }
-    let health = &candidate.health;
     if load.hard_saturated && !is_full_report_stale(candidate, demand.full_for_ms) {
         let active = f64::from(load.active_sessions);
         let max = f64::from(load.max_capacity);
@@ -73,6 +72,20 @@ pub(super) fn verdict_on(
     {
         return unknown;
     }
+    verdict_on_path(rules, demand, candidate, prs, unknown)
+}
+
+/// Returns the verdict on the candidate's path, whatever its host's state. `unknown` is set if the path has too few
+/// fresh samples.
+#[inline]
+pub(super) fn verdict_on_path(
+    rules: &Rules<'_>,
+    demand: &Demand,
+    candidate: &Candidate,
+    prs: f64,
+    unknown: Option<Verdict>,
+) -> Verdict {
+    let health = &candidate.health;
     if !health.state.carries() {
         return refused_state(rules, candidate);
     }

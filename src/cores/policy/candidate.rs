@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use seam_types::model::{Blame, Capacity, Evidence, NodeName, PathHealth, PathId, PoolName, Reason, RiskGroup};
+use seam_types::model::{
+    Blame, Capacity, DEFAULT_RAIL, Evidence, NodeName, PathHealth, PathId, PoolName, Reason, RiskGroup,
+};
 use serde::{Deserialize, Serialize};
 
 /// The destination of a candidate.
@@ -14,6 +16,13 @@ pub struct Target {
     pub node: Option<NodeName>,
     /// The path; absent in a what-if query that names only pools.
     pub path: Option<PathId>,
+}
+
+impl Target {
+    /// Whether the path is on a rail that an operator has configured, and not on the management network.
+    pub(super) fn is_on_kv_rail(&self) -> bool {
+        self.path.as_ref().is_some_and(|path| path.rail.as_str() != DEFAULT_RAIL)
+    }
 }
 
 /// A pool, a path to it and the telemetry that one decision reads.

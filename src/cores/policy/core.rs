@@ -98,21 +98,21 @@ impl Core for Policy {
             Input::Paths { observer, record } => self.view.observed(&observer, &record),
             Input::Faults { fault, paths } => self.view.set_faults(fault, paths),
             Input::Report(report) => self.view.report(now, &report),
-            Input::Route { key, request_id, request, traceparent, costs, forecast } => {
+            Input::Route { key, request_id, request, traceparent, forecast } => {
                 self.route(
                     now,
                     key,
                     request_id,
-                    RouteCall { request, traceparent, costs, forecast, force_least_bad: false },
+                    RouteCall { request, traceparent, forecast, force_least_bad: false },
                     out,
                 );
             }
-            Input::Serve { key, request_id, request, traceparent, costs, forecast } => {
+            Input::Serve { key, request_id, request, traceparent, forecast } => {
                 self.route(
                     now,
                     key,
                     request_id,
-                    RouteCall { request, traceparent, costs, forecast, force_least_bad: true },
+                    RouteCall { request, traceparent, forecast, force_least_bad: true },
                     out,
                 );
             }

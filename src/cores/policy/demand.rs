@@ -8,7 +8,7 @@ use crate::health::Thresholds;
 pub const JITTER_SCALE_MS: f64 = 5.0;
 /// Jitter is limited only for classes whose tolerance is below this.
 pub const JITTER_JUDGED_BELOW: f64 = 0.4;
-/// The jitter limit in the mesh profile, in milliseconds. Every class that limits jitter gets this value, which is the
+/// The jitter limit in the mesh profile of a class that states a low tolerance and no limit, in milliseconds. It is the
 /// limit of the class `interactive`. The mesh profile does not use the reference profile's formula, because that
 /// formula gives a more tolerant class a lower limit.
 const MESH_JITTER_LIMIT_MS: f64 = 3.5;
@@ -59,14 +59,15 @@ impl Demand {
     pub(super) fn of(terms: &Terms<'_>) -> Self {
         let workload = terms.workload;
         let tolerance = workload.jitter_tolerance;
-        let limit_ms = match terms.profile {
-            Profile::Reference => JITTER_SCALE_MS * (1.0 - tolerance),
-            Profile::Mesh => MESH_JITTER_LIMIT_MS,
+        let is_judged = tolerance < JITTER_JUDGED_BELOW;
+        let jitter_limit_ms = match terms.profile {
+            Profile::Reference => is_judged.then_some(JITTER_SCALE_MS * (1.0 - tolerance)),
+            Profile::Mesh => workload.jitter_limit_ms.or(is_judged.then_some(MESH_JITTER_LIMIT_MS)),
         };
         Self {
             effective_criticality: workload.effective_criticality(),
             latency_sla_ms: workload.latency_sla_ms,
-            jitter_limit_ms: if tolerance < JITTER_JUDGED_BELOW { Some(limit_ms) } else { None },
+            jitter_limit_ms,
             is_release_path: workload.is_release_path,
             transfer_budget_ms: terms.transfer_budget_ms,
             takes_least_bad: takes_least_bad(workload),
@@ -85,6 +86,17 @@ mod tests {
     use seam_types::model::builtin_workloads;
 
     use super::*;
+    use crate::policy::limits::Limits;
+
+    #[test]
+    fn a_stated_jitter_limit_is_the_same_for_probes_and_for_transfers() {
+        for limit_ms in [2.0, 50.0, 340.0] {
+            let jitter_tolerance = Limits::tolerance_for(limit_ms);
+            let class = Workload { jitter_tolerance, jitter_limit_ms: Some(limit_ms), ..builtin_workloads().remove(0) };
+            let of_probes = Demand::of(&Terms::new(Profile::Mesh, &Thresholds::default(), &class)).jitter_limit_ms;
+            assert_eq!([of_probes, Limits::of(&class, 100.0).jitter_ms()], [Some(limit_ms); 2]);
+        }
+    }
 
     #[test]
     fn the_limit_on_jitter_never_falls_with_the_tolerance_except_as_published() {

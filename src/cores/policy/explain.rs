@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use seam_types::model::{Blame, ENGINE_RAIL, Mode, Mover, Outcome, PathId, PathState, Profile, Reason};
 use seam_types::page::Page;
 
-use super::record::{CandidateRecord, DecisionRecord, describe_higher_cost};
+use super::record::{CandidateRecord, DecisionRecord};
 use super::round::round4;
 use super::select::{SelectionPolicy, Skipped};
 
@@ -21,15 +21,12 @@ pub fn explain(record: &DecisionRecord) -> String {
     page.line(2, &demand(record));
     let has_costs = record.candidates.iter().any(|candidate| candidate.gateway_cost_ms.is_some());
     let policy = record.candidates.iter().find_map(|candidate| candidate.selection_policy);
-    if !record.id.is_of_gateway()
+    if has_costs {
+        page.line(2, "ranked by cost, in which a path beyond the class's limits counts a multiple of its delay");
+    } else if !record.id.is_of_gateway()
         && let Some(policy) = policy
     {
         page.line(2, ranking(record.profile, policy));
-        if has_costs {
-            page.line(2, "among equally healthy candidates, the gateway's cost decides instead of load and tie-break");
-        }
-    } else if has_costs {
-        page.line(2, "ranked by cost, in which a path beyond the class's limits counts a multiple of its delay");
     }
     if let Some(lease) = &record.lease {
         page.line(2, &format!("lease {} for {} bytes, {} ms to deliver", lease.id, lease.kv_bytes, lease.ttl_ms));
@@ -81,7 +78,7 @@ pub fn conclusion(record: &DecisionRecord) -> String {
             0 => "nothing was chosen: there were no candidates".to_owned(),
             _ if record.id.is_of_gateway() => "the request was served unsplit, and avoided these gray paths".to_owned(),
             _ if record.candidates.iter().any(|it| it.admissible) && record.mover == Some(Mover::Engine) => {
-                "nothing was chosen: the cheapest hosts gave no lease, so the gateway chooses".to_owned()
+                "nothing was chosen: the agent has no path to the cheapest host, so the gateway chooses".to_owned()
             }
             many => format!("nothing was chosen: none of {many} is admissible for class {}", record.workload.name),
         };
@@ -131,7 +128,7 @@ fn spared(record: &DecisionRecord) -> Option<String> {
 }
 
 fn has_lost_on_cost(candidate: &CandidateRecord, chosen: &CandidateRecord) -> bool {
-    let costs = candidate.gateway_cost_ms.zip(chosen.gateway_cost_ms);
+    let costs = candidate.cost_ms().zip(chosen.cost_ms());
     candidate.path_state == chosen.path_state
         && candidate.skipped_reason == Some(Skipped::SlowerQuote)
         && costs.is_some_and(|(own, best)| own > best)
@@ -215,7 +212,12 @@ fn ranking(profile: Profile, policy: SelectionPolicy) -> &'static str {
 fn verdict(record: &DecisionRecord, candidate: &CandidateRecord) -> String {
     let name = name(record, candidate);
     if candidate.chosen {
-        format!("{name}: chosen, {}{}", candidate.code, tolerated_limit(record, candidate))
+        let mut text = format!("{name}: chosen, {}{}", candidate.code, tolerated_limit(record, candidate));
+        if let (Some(detail), Some(_), None) = (&candidate.detail, candidate.gateway_cost_ms, &record.lease) {
+            // Writing to a string cannot fail.
+            let _ = write!(text, ", without a lease: {detail}");
+        }
+        text
     } else if candidate.admissible {
         let behind = candidate.skipped_reason.map_or_else(String::new, |skipped| {
             let best = record.candidates.iter().find(|candidate| candidate.chosen);
@@ -264,22 +266,15 @@ fn tolerated_limit(record: &DecisionRecord, candidate: &CandidateRecord) -> Stri
 /// Describes why the candidate ranks behind `best`, with the numbers compared.
 fn why_behind(skipped: Skipped, candidate: &CandidateRecord, best: Option<&CandidateRecord>) -> String {
     let Some(best) = best else { return skipped.to_string() };
-    let cost_ms = candidate.gateway_cost_ms;
-    let best_ms = best.gateway_cost_ms;
+    let cost_ms = candidate.cost_ms();
+    let best_ms = best.cost_ms();
     if let (Skipped::SlowerQuote, Some(cost_ms), Some(best_ms)) = (skipped, cost_ms, best_ms)
         && cost_ms > best_ms
     {
-        return describe_higher_cost(cost_ms, best_ms);
+        let is_gateways = candidate.agent_cost_ms.or(best.agent_cost_ms).is_none();
+        return format!("{} cost {cost_ms} ms > {best_ms} ms", if is_gateways { "gateway" } else { "total" });
     }
     match skipped {
-        // The candidate lost because of its load, yet `best` is at least as loaded. This happens if the candidate lost
-        // to a third host, and `best` then replaced that host because of a lower gateway cost. The text therefore does
-        // not compare the candidate with `best`.
-        Skipped::HigherUtilization
-            if best_ms.is_some() && candidate.capacity.utilization <= best.capacity.utilization =>
-        {
-            format!("utilization {:.4} > that of an equally healthy host", candidate.capacity.utilization)
-        }
         Skipped::HealthySpared => {
             format!(
                 "this class tolerates a {} path, so healthy paths are kept for classes that need them",
@@ -369,7 +364,7 @@ pub fn refusal(record: &DecisionRecord, candidate: &CandidateRecord) -> String {
     }
 }
 
-fn describe_reason(code: Reason) -> &'static str {
+pub(super) fn describe_reason(code: Reason) -> &'static str {
     match code {
         Reason::Admitted => "admitted",
         Reason::AdmittedDespiteDegradation => "admitted despite degradation",
@@ -427,6 +422,9 @@ fn evidence(candidate: &CandidateRecord) -> String {
     }
     if let Some(cost_ms) = candidate.gateway_cost_ms {
         let _ = write!(text, "; gateway cost {cost_ms} ms");
+    }
+    if let Some(cost_ms) = candidate.agent_cost_ms {
+        let _ = write!(text, "; the agent adds {cost_ms} ms for its probes and the host's sessions");
     }
     if let Some(ratio) = candidate.health.bandwidth_ratio {
         let _ = write!(text, "; bandwidth {:.0} %", ratio * 100.0);

@@ -6,7 +6,6 @@ use seam_types::model::{NodeName, PathHealth, Reason, Workload};
 use serde::{Deserialize, Serialize};
 
 use super::candidate::Verdict;
-use super::costs::Costs;
 use super::limits::Limits;
 
 /// Why a gateway cannot use a decode engine, whatever its path's health.
@@ -112,6 +111,9 @@ pub struct Forecast {
     pub transfer_sla_ms: f64,
     /// The estimate for each decode host, sorted by host.
     pub hosts: Vec<(NodeName, PathEstimate)>,
+    /// The host that the gateway would choose among those that cost the same number of milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub preferred: Option<NodeName>,
 }
 
 impl Forecast {
@@ -124,13 +126,13 @@ impl Forecast {
         self.hosts.get(at).map(|(_, estimate)| estimate)
     }
 
-    /// Returns the cost of each available host. The costs ignore the limit on the propagation risk score (PRS), because
-    /// the agent applies its own.
+    /// Returns the cost of each available host, sorted by host. The costs ignore the limit on the propagation risk
+    /// score (PRS), because the agent applies its own.
     #[must_use]
-    pub fn costs(&self) -> Costs {
+    pub fn costs(&self) -> Vec<(NodeName, u32)> {
         let limits = self.limits();
         let costs = self.hosts.iter().filter_map(|(host, it)| Some((host.clone(), it.cost_for(&limits, 1.0)?)));
-        Vec::from_iter(costs).into()
+        costs.collect()
     }
 
     pub fn is_valid(&self) -> bool {

@@ -14,37 +14,22 @@ use super::demand::takes_least_bad;
 /// of lease requests to a full host.
 pub const FULL_FOR_MS: u64 = 20;
 
-/// A round of lease requests.
-#[derive(Clone, Copy)]
-pub(super) struct Round {
-    pub(super) is_first: bool,
-    pub(super) is_from_gateway: bool,
-}
-
 /// Makes the decision for a request that will then ask for a lease. In the first round of lease requests, a host that
 /// reported being full may be chosen if that report is stale. Later rounds are kept for hosts that report free
 /// capacity.
-///
-/// A gateway's request is never refused just because hosts were reported as full; those hosts are asked for a lease
-/// anyway. The reason is that a gateway sends a new request as soon as an earlier one has ended, before gossip can
-/// report the freed session.
-pub(super) fn decide(terms: &Terms<'_>, round: Round, candidates: &mut [Candidate]) -> Decision {
-    let Round { is_first, is_from_gateway } = round;
+pub(super) fn decide(terms: &Terms<'_>, is_first: bool, candidates: &mut [Candidate]) -> Decision {
     let mut decide_trusting = |ms: Option<u64>| {
         let ms = if terms.profile == Profile::Mesh { ms } else { None };
         // Skip paths with a failed transfer: there, `RejectedCapacity` means that a trial transfer is in flight.
         for candidate in
             candidates.iter_mut().filter(|one| is_full_report_stale(one, ms) && one.health.failed_bytes == 0)
         {
-            // Lift a capacity refusal only if it came from the host's own report, in which case `observed` is set. A
-            // refusal without `observed` came from the gateway, and stays in place.
-            candidate.barred.take_if(|barred| barred.code == Reason::RejectedCapacity && barred.observed.is_some());
+            candidate.barred.take_if(|barred| barred.code == Reason::RejectedCapacity);
         }
         decide_for_lease(terms, ms, candidates)
     };
     let decision = decide_trusting(is_first.then_some(terms.thresholds.stale_after_ms as u64));
     match decision.choice.chosen {
-        None if is_from_gateway => decide_trusting(Some(0)),
         None if takes_least_bad(terms.workload) => decide_trusting(Some(FULL_FOR_MS)),
         _ => decision,
     }

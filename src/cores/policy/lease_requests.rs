@@ -1,6 +1,6 @@
 //! Requests leases from decode hosts after a decision. The mesh profile asks two hosts at once if they rank equally,
 //! keeps the lease whose quote predicts the earlier completion, and releases the other. The reference profile asks one
-//! host at a time. The gateway's costs, if present, take precedence over the quotes.
+//! host at a time. So does a gateway's request, whose host is chosen by cost.
 //!
 //! ```text
 //! decide ──▶ ask 1 or 2 hosts ──granted──▶ offer ──all answered, or waited──▶ lease
@@ -203,17 +203,9 @@ impl Policy {
                     let extra_ms = if asking.draft.is_fuller(&offer.path) { FULLER_BY_MS } else { 0.0 };
                     (offer.cost_ms(other) + extra_ms, offer.place)
                 };
-                let by_gateway = entry.costs.unequal(&new.path.destination, &old.path.destination);
-                let is_better = match by_gateway {
-                    Some((new_ms, old_ms)) => new_ms < old_ms,
-                    None => cost(&new, &old) < cost(&old, &new),
-                };
+                let is_better = cost(&new, &old) < cost(&old, &new);
                 let (kept, released) = if is_better { (new, old) } else { (old, new) };
-                if let Some((one_ms, other_ms)) = by_gateway {
-                    asking.draft.outbid_on_cost(&released.path, one_ms.max(other_ms), one_ms.min(other_ms));
-                } else if kept.token_time_ms.or(released.token_time_ms).is_some()
-                    && !asking.draft.is_fuller(&released.path)
-                {
+                if kept.token_time_ms.or(released.token_time_ms).is_some() && !asking.draft.is_fuller(&released.path) {
                     let sessions = released.sessions;
                     let its_ms = released.cost_ms(&kept);
                     let kept_ms = kept.cost_ms(&released);

@@ -57,7 +57,7 @@ impl Limits {
         self.criticality >= STRICT_FROM
     }
 
-    fn jitter_ms(&self) -> Option<f64> {
+    pub(super) fn jitter_ms(&self) -> Option<f64> {
         let tolerance = self.jitter_tolerance;
         if tolerance < 1.0 { Some((HALF_SCALE_MS * tolerance / (1.0 - tolerance)).round()) } else { None }
     }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::forecast::Forecast;
 use super::overrides::{Override, OverrideTarget};
 use super::record::DecisionRecord;
-use super::{Costs, PathFault, Settings};
+use super::{PathFault, Settings};
 use crate::health::PathReport;
 
 /// An input from the core's caller (the I/O shell). `key` correlates a call with the output that answers it.
@@ -60,10 +60,7 @@ pub enum Input {
         request: RouteRequest,
         /// The caller's W3C trace context, carried into the record.
         traceparent: Option<Arc<str>>,
-        /// The gateway's cost of the request on each decode host; empty if the caller is not a gateway.
-        #[serde(default, skip_serializing_if = "Costs::is_empty")]
-        costs: Costs,
-        /// The gateway's class and estimates, from which `costs` were derived.
+        /// The gateway's class and its offer of decode hosts; absent if the caller is not a gateway.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         forecast: Option<Arc<Forecast>>,
     },
@@ -157,10 +154,7 @@ pub enum Input {
         request: RouteRequest,
         /// The caller's W3C trace context, carried into the record.
         traceparent: Option<Arc<str>>,
-        /// The gateway's cost of the request on each decode host; empty if the caller is not a gateway.
-        #[serde(default, skip_serializing_if = "Costs::is_empty")]
-        costs: Costs,
-        /// The gateway's class and estimates, from which `costs` were derived.
+        /// The gateway's class and its offer of decode hosts; absent if the caller is not a gateway.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         forecast: Option<Arc<Forecast>>,
     },

@@ -1,8 +1,7 @@
 //! Why a decision passed over the decode hosts that a gateway prefers.
 //!
-//! The policy chooses only a host that has granted a lease, but an agent can fail to get a lease even though the host's
-//! engine is healthy. The gateway is therefore told which reasons are binding (orders and limits), and which are only
-//! estimates or missing information.
+//! The gateway chooses for itself if the agent chose no host, or if the chosen one has since shown a fault. It is told
+//! which reasons are binding (orders and limits), and which are only estimates or missing information.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,26 +29,25 @@ pub enum Objection {
     Forbidden,
 }
 
-/// Whether a decision chose no host at all, or chose a host that is not the cheapest for the gateway.
+/// Whether a decision has no lease, or chose a host that is not the cheapest for the gateway.
 pub fn has_objections(record: &DecisionRecord, costs: &[(NodeName, u32)]) -> bool {
-    record.chosen.is_none() || costs.iter().any(|(_, ms)| is_passed_over(record, costs, *ms))
+    record.lease.is_none() || costs.iter().any(|(_, ms)| is_passed_over(record, costs, *ms))
 }
 
 /// Returns an objection for each host that cannot take the request, and for each host that is cheaper than the chosen
 /// one.
 pub fn objections(policy: &Policy, record: &DecisionRecord, costs: &[(NodeName, u32)]) -> Vec<(NodeName, Objection)> {
     let entry = record.request_id.as_ref().and_then(|id| policy.routes.requests.get(id));
-    let refusal_of = |host: &NodeName| entry?.refusals.0.iter().find(|(other, _)| other == host).map(|(_, it)| *it);
     // Take each host's objection from its best path. Paths on the default rail count only if the host has no path on a
     // KV rail.
-    let on_kv_rails = record.candidates.iter().filter(|candidate| is_on_kv_rail(candidate));
+    let on_kv_rails = record.candidates.iter().filter(|candidate| candidate.target.is_on_kv_rail());
     let with_kv_rails = BTreeSet::from_iter(on_kv_rails.filter_map(|candidate| candidate.target.node.as_ref()));
     let mut of_paths = BTreeMap::<&NodeName, Objection>::new();
     for candidate in &record.candidates {
         if let Some(host) = &candidate.target.node
-            && (is_on_kv_rail(candidate) || !with_kv_rails.contains(host))
+            && (candidate.target.is_on_kv_rail() || !with_kv_rails.contains(host))
         {
-            let objection = objection_to(candidate, refusal_of(host));
+            let objection = objection_to(candidate, entry.and_then(|entry| entry.refusals.of(host)));
             of_paths.entry(host).and_modify(|least| *least = objection.min(*least)).or_insert(objection);
         }
     }
@@ -93,13 +91,9 @@ fn is_passed_over(record: &DecisionRecord, costs: &[(NodeName, u32)], cost_ms: u
     record.profile == Profile::Mesh && chosen_ms.is_some_and(|(_, chosen_ms)| cost_ms < *chosen_ms)
 }
 
-fn is_on_kv_rail(candidate: &CandidateRecord) -> bool {
-    candidate.target.path.as_ref().is_some_and(|path| path.rail.as_str() != DEFAULT_RAIL)
-}
-
 fn objection_to(candidate: &CandidateRecord, refusal: Option<LeaseRefusal>) -> Objection {
     let has_refused = |kind| refusal == Some(kind);
-    let is_on_kv_rail = is_on_kv_rail(candidate);
+    let is_on_kv_rail = candidate.target.is_on_kv_rail();
     match candidate.code {
         Reason::RejectedLeaseRefused if has_refused(LeaseRefusal::Model) => Objection::Forbidden,
         Reason::RejectedLeaseRefused if has_refused(LeaseRefusal::Draining) => Objection::Draining,
@@ -110,13 +104,14 @@ fn objection_to(candidate: &CandidateRecord, refusal: Option<LeaseRefusal>) -> O
         Reason::RejectedCapacity if candidate.capacity.remaining == 0 && candidate.observed.is_some() => {
             Objection::Full
         }
+        _ if candidate.capacity.remaining == 0 && candidate.agent_cost_ms.is_some() => Objection::Full,
         _ if is_on_kv_rail && candidate.path_state != PathState::Healthy => Objection::Gray,
         Reason::RejectedLeaseRefused
         | Reason::RejectedCapacity
         | Reason::RejectedRecovering
         | Reason::RejectedUnproven
         | Reason::RejectedStale => Objection::Unconfirmed,
-        _ if is_on_kv_rail => Objection::Gray,
+        _ if is_on_kv_rail && !candidate.admissible => Objection::Gray,
         _ => Objection::Unconfirmed,
     }
 }

@@ -142,6 +142,8 @@ pub struct CandidateRecord {
     pub chosen: bool,
     /// The gateway's cost of the request on this candidate, in milliseconds.
     pub gateway_cost_ms: Option<u32>,
+    /// The cost that the agent added for its probes and for the host's ledger, in milliseconds.
+    pub agent_cost_ms: Option<u32>,
     /// Free text on this candidate, such as a refused lease, a failed attempt or a silent engine.
     pub detail: Option<Arc<str>>,
     /// The reason that an admissible candidate ranked behind the chosen one.
@@ -149,6 +151,11 @@ pub struct CandidateRecord {
 }
 
 impl CandidateRecord {
+    /// The cost by which the candidate was ranked, in milliseconds.
+    pub(super) fn cost_ms(&self) -> Option<u32> {
+        Some(self.gateway_cost_ms?.saturating_add(self.agent_cost_ms.unwrap_or(0)))
+    }
+
     /// Whether the candidate was refused because its path is on trial and already has a request, and not because its
     /// host is full.
     pub fn is_on_trial(&self) -> bool {
@@ -300,14 +307,6 @@ impl DecisionRecord {
         }
     }
 
-    /// Records that the offer for `path` was released because it costs the gateway more than the one that was kept.
-    pub(super) fn outbid_on_cost(&mut self, path: &PathId, cost_ms: u32, kept_ms: u32) {
-        self.outbid(path, describe_higher_cost(cost_ms, kept_ms));
-        if let Some(candidate) = self.on(path) {
-            candidate.gateway_cost_ms = Some(cost_ms);
-        }
-    }
-
     /// Whether a path ranks behind the chosen one because of its host's load.
     pub(super) fn is_fuller(&self, path: &PathId) -> bool {
         let its = self.candidates.iter().find(|candidate| candidate.target.path.as_ref() == Some(path));
@@ -331,11 +330,6 @@ impl DecisionRecord {
             }
         }
     }
-}
-
-/// Describes why a host lost to a cheaper one.
-pub(super) fn describe_higher_cost(cost_ms: u32, best_ms: u32) -> String {
-    format!("gateway cost {cost_ms} ms > {best_ms} ms")
 }
 
 /// The outcome as a reason code.
@@ -398,6 +392,7 @@ impl CandidateRecord {
             selection_vector: SelectionVector::EMPTY,
             chosen: false,
             gateway_cost_ms: None,
+            agent_cost_ms: None,
             detail: None,
             skipped_reason: None,
         }

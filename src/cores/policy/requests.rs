@@ -9,7 +9,6 @@ use seam_types::core::Mono;
 use seam_types::model::{DecisionId, Lease, LeaseId, LeaseRefusal, NodeName, PathId, PathSpec, RequestId, Workload};
 use serde::{Deserialize, Serialize};
 
-use super::costs::Costs;
 use super::decide::Verdict;
 use super::forecast::Forecast;
 use super::record::DecisionRecord;
@@ -24,12 +23,10 @@ pub(super) struct Entry {
     pub(super) request: RouteRequest,
     pub(super) workload: Arc<Workload>,
     pub(super) traceparent: Option<Arc<str>>,
-    /// The gateway's costs, kept for deciding again until the request is closed. Empty in the reference profile.
-    #[serde(default, skip_serializing_if = "Costs::is_empty")]
-    pub(super) costs: Costs,
+    /// The gateway's offer, kept for deciding again until the request is closed. `None` in the reference profile.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) forecast: Option<Arc<Forecast>>,
-    #[serde(skip)]
+    #[serde(default)]
     pub(super) refusals: Refusals,
     /// The decision that was returned to the caller. If the request is repeated, the same decision is returned again.
     pub(super) answer: Option<Arc<DecisionRecord>>,
@@ -53,14 +50,13 @@ pub(super) struct Entry {
     pub(super) stage: Stage,
 }
 
-/// The hosts that have refused a lease for this request, with at most one entry per lease request. The refusals are
-/// only reported to the gateway and affect no decision, so a replay ignores them when it compares states.
-#[derive(Clone, Debug, Default)]
+/// The hosts that have refused a lease for this request, with at most one entry per lease request.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Refusals(pub(super) Vec<(NodeName, LeaseRefusal)>);
 
-impl PartialEq for Refusals {
-    fn eq(&self, _: &Self) -> bool {
-        true
+impl Refusals {
+    pub(super) fn of(&self, host: &NodeName) -> Option<LeaseRefusal> {
+        self.0.iter().find(|(other, _)| other == host).map(|(_, refusal)| *refusal)
     }
 }
 

@@ -16,15 +16,12 @@ use seam_types::model::{
     Reason, RequestId, Workload, builtin_workloads,
 };
 
-use super::costs::{self, Costs};
 use super::decide::{Candidate, Terms, Verdict, decide};
-use super::engine_transfer::EngineTransfer;
 use super::forecast::Forecast;
 use super::record::DecisionRecord;
 use super::requests::{Asking, Ended, Entry, Refusals, Requests, Stage, Waiter};
-use super::rules::Rules;
 use super::view::Demand;
-use super::{Output, Policy, RouteProblem, TransferProblem, full, lease_requests, tie};
+use super::{Output, Policy, RouteProblem, TransferProblem, full, lease_requests, offers, tie};
 
 /// The longest transfer budget that a request may ask for, in milliseconds.
 const MAX_BUDGET_MS: u64 = 3_600_000;
@@ -56,7 +53,6 @@ impl Routes {
 pub(super) struct RouteCall {
     pub(super) request: RouteRequest,
     pub(super) traceparent: Option<Arc<str>>,
-    pub(super) costs: Costs,
     pub(super) forecast: Option<Arc<Forecast>>,
     /// Use the least bad candidate if none is admissible, whatever the class specifies.
     pub(super) force_least_bad: bool,
@@ -118,7 +114,7 @@ impl Policy {
         call: RouteCall,
         out: &mut Vec<Output>,
     ) -> Result<(), RouteProblem> {
-        let RouteCall { request, traceparent, costs, forecast, force_least_bad } = call;
+        let RouteCall { request, traceparent, forecast, force_least_bad } = call;
         let Some(mut workload) = self.class_of(&request, forecast.as_deref()) else {
             let known: Vec<&str> = self.settings.workloads.iter().map(|workload| workload.name.as_str()).collect();
             return Err(RouteProblem::UnknownWorkload {
@@ -147,7 +143,6 @@ impl Policy {
         let entry = Entry {
             workload,
             traceparent,
-            costs: if self.settings.profile == Profile::Mesh { costs } else { Costs::default() },
             forecast: if self.settings.profile == Profile::Mesh { forecast } else { None },
             refusals: Refusals::default(),
             answer: None,
@@ -194,9 +189,6 @@ impl Policy {
         // further decision takes the next free number.
         self.decided = self.turn.max(self.decided + 1);
         for candidate in &mut candidates {
-            // Ignore the token time if the gateway sent costs. They already reflect each engine's speed, and only the
-            // gateway knows whether a slow engine is still better than queueing at the other engines.
-            candidate.token_time_ratio.take_if(|_| !entry.costs.is_empty());
             if let Some(forced_state) = candidate.target.path.as_ref().and_then(|path| self.overrides.of(path)) {
                 candidate.health.state = forced_state;
                 candidate.overridden = true;
@@ -221,15 +213,6 @@ impl Policy {
             max_excluded_fraction: self.settings.max_excluded_fraction,
             tie: tie::of_request(self.generation, &self.own.node, id),
         };
-        let transfer = entry.forecast.as_ref().map(|it| EngineTransfer::prepare(it, &terms, &mut candidates));
-        let round = full::Round { is_first: entry.rounds == 0, is_from_gateway: !entry.costs.is_empty() };
-        let decision = if entry.request.dry_run || entry.workload.mode == Mode::Observe {
-            decide(&terms, &candidates)
-        } else {
-            full::decide(&terms, round, &mut candidates)
-        };
-        let mut asked =
-            lease_requests::paths_to_request(self.settings.profile, self.settings.mover, &candidates, &decision);
         let decision_id = DecisionId { node: self.own.node.clone(), generation: self.generation, input: self.decided };
         let undecided = DecisionRecord {
             ts: Some(now.wall_ms),
@@ -242,18 +225,18 @@ impl Policy {
             mover: Some(self.settings.mover),
             ..DecisionRecord::undecided(decision_id, entry.workload.clone(), self.settings.profile)
         };
-        let mut record = undecided.with_decision(&candidates, &decision);
-        if !entry.costs.is_empty()
-            && let Some(live) = Rules::of(self.settings.profile, &self.settings.thresholds).live
-        {
-            let judged = transfer.as_ref().map(EngineTransfer::costs);
-            let costs = judged.as_ref().unwrap_or(&entry.costs);
-            let by_cost = costs::choose(costs, &live, self.settings.mover, (&candidates, &decision), &mut record);
-            asked = by_cost.unwrap_or(asked);
-        }
-        if let Some(transfer) = transfer {
-            transfer.complete(&mut record, &asked);
-        }
+        let (mut record, asked) = if let Some(forecast) = &entry.forecast {
+            let (record, path) = offers::choose(forecast, &terms, &entry.refusals, &candidates, undecided);
+            (record, Vec::from_iter(path))
+        } else {
+            let decision = if entry.request.dry_run || entry.workload.mode == Mode::Observe {
+                decide(&terms, &candidates)
+            } else {
+                full::decide(&terms, entry.rounds == 0, &mut candidates)
+            };
+            let asked = lease_requests::paths_to_request(terms.profile, self.settings.mover, &candidates, &decision);
+            (undecided.with_decision(&candidates, &decision), asked)
+        };
         for bar in &entry.bars {
             for (candidate, candidate_record) in candidates.iter().zip(&mut record.candidates) {
                 if bar.matches(candidate) {
@@ -443,7 +426,6 @@ impl Policy {
     pub(super) fn close(&mut self, now: Now, id: &RequestId, mut entry: Entry, how: Ended) {
         entry.stage = Stage::Closed(how);
         entry.bars = Vec::new();
-        entry.costs = Costs::default();
         entry.forecast = None;
         if how != Ended::Delivered {
             // Drop the record, because it is never returned again and accounts for most of an entry's memory.

@@ -1,13 +1,13 @@
 //! The policy core as a whole: requests, leases and transfers over a view of two decode hosts.
 
 mod cancellation;
-mod costs;
 mod forecasts;
 mod late;
 mod lease_requests;
 mod names;
 mod nic_faults;
 mod objections;
+mod offers;
 mod serve;
 mod transfers;
 
@@ -135,7 +135,6 @@ impl Harness {
             request_id: RequestId::new(id).unwrap(),
             request,
             traceparent: None,
-            costs: Default::default(),
             forecast: None,
         })
     }
@@ -465,7 +464,6 @@ fn the_same_inputs_give_the_same_decisions_from_any_snapshot() {
         request_id: RequestId::new(id).unwrap(),
         request: request(class),
         traceparent: Some("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01".into()),
-        costs: Default::default(),
         forecast: None,
     };
     let inputs = [

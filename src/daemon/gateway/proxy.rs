@@ -345,7 +345,12 @@ impl Proxy {
             traceparent: self.caller.traceparent(),
             in_any_case: true,
             with_record: false,
-            forecast: Some(Forecast { workload, transfer_sla_ms: limits.transfer_sla_ms, hosts: query.estimates }),
+            forecast: Some(Forecast {
+                workload,
+                transfer_sla_ms: limits.transfer_sla_ms,
+                hosts: query.estimates,
+                preferred: query.cheapest,
+            }),
         };
         Some(self.gateway.leases.place(host, rpc))
     }

@@ -4,7 +4,6 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
-use seam_cores::policy::Costs;
 use seam_cores::policy::record::DecisionRecord;
 use seam_types::api::RouteRequest;
 use seam_types::model::{LeaseId, NodeName, RequestId, Role};
@@ -153,7 +152,7 @@ impl Service {
             }
             None => {
                 let request = RouteRequest { request_id: Some(request_id), ..request };
-                self.decide_here(request, traceparent, false, Costs::default(), None).await
+                self.decide_here(request, traceparent, false, None).await
             }
         }
     }

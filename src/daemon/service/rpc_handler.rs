@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use seam_cores::ledger;
-use seam_cores::policy::Costs;
 use seam_cores::policy::forecast::Forecast;
 use seam_cores::policy::objections::{Objection, has_objections, objections};
 use seam_cores::policy::record::DecisionRecord;
@@ -186,7 +185,7 @@ fn with_forecast(inner: &ServiceInner, mut rpc: RouteRpc) -> RouteRpc {
 async fn route(service: &Service, cores: &Cores, rpc: RouteRpc) -> RouteResponse {
     let with_record = rpc.with_record;
     let costs = rpc.forecast.as_ref().map(Forecast::costs).unwrap_or_default();
-    match decide(service, rpc, costs.clone()).await {
+    match decide(service, rpc).await {
         Ok(record) => RouteResponse {
             decision: Some(record.id.clone()),
             outcome: Some(record.outcome),
@@ -214,16 +213,16 @@ async fn route(service: &Service, cores: &Cores, rpc: RouteRpc) -> RouteResponse
 async fn explain_choice(
     cores: &Cores,
     record: &Arc<DecisionRecord>,
-    costs: Costs,
+    costs: Vec<(NodeName, u32)>,
 ) -> Option<Vec<(NodeName, Objection)>> {
-    if !has_objections(record, costs.as_slice()) {
+    if !has_objections(record, &costs) {
         return None;
     }
     let record = record.clone();
-    cores.policy.get()?.read(move |policy, _| objections(policy, &record, costs.as_slice())).await.ok()?
+    cores.policy.get()?.read(move |policy, _| objections(policy, &record, &costs)).await.ok()?
 }
 
-async fn decide(service: &Service, rpc: RouteRpc, costs: Costs) -> Result<Arc<DecisionRecord>, ServiceError> {
+async fn decide(service: &Service, rpc: RouteRpc) -> Result<Arc<DecisionRecord>, ServiceError> {
     let RouteRpc { traceparent, in_any_case, forecast, .. } = rpc;
     let request = RouteRequest {
         workload: rpc.workload,
@@ -235,5 +234,5 @@ async fn decide(service: &Service, rpc: RouteRpc, costs: Costs) -> Result<Arc<De
         transfer_budget_ms: rpc.transfer_budget_ms,
         dry_run: rpc.dry_run,
     };
-    service.decide_here(request, traceparent, in_any_case, costs, forecast.map(Arc::new)).await
+    service.decide_here(request, traceparent, in_any_case, forecast.map(Arc::new)).await
 }

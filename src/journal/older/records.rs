@@ -68,8 +68,8 @@ mod tests {
         let mut costs_in_records = 0;
         for entry in Reader::open(JOURNAL).unwrap() {
             let Entry::Turn(turn) = entry.unwrap() else { continue };
-            if let Input::Policy(policy::Input::Serve { costs, forecast, .. }) = &turn.input {
-                assert_eq!(*costs, forecast.as_ref().unwrap().costs());
+            if let Input::Policy(policy::Input::Serve { forecast, .. }) = &turn.input {
+                assert!(!forecast.as_ref().unwrap().costs().is_empty());
                 requests += 1;
             }
             for output in &turn.said {

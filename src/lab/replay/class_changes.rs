@@ -23,6 +23,8 @@ pub(super) struct ClassChange {
     definition: Option<(Workload, Limits)>,
     transfer_sla_ms: Option<f64>,
     jitter_tolerance: Option<f64>,
+    /// The limit from which `jitter_tolerance` was derived, if it was.
+    jitter_limit_ms: Option<f64>,
 }
 
 impl ClassChange {
@@ -41,7 +43,10 @@ impl ClassChange {
 
     pub(super) fn class(&self, recorded: &Workload) -> Workload {
         let class = self.definition().unwrap_or(recorded).clone();
-        Workload { jitter_tolerance: self.jitter_tolerance.unwrap_or(class.jitter_tolerance), ..class }
+        match self.jitter_tolerance {
+            Some(jitter_tolerance) => Workload { jitter_tolerance, jitter_limit_ms: self.jitter_limit_ms, ..class },
+            None => class,
+        }
     }
 }
 
@@ -87,9 +92,14 @@ impl ClassChanges {
         let change = self.0.entry(class.parse().map_err(|error| format!("{key}: {error}"))?).or_default();
         match limit {
             "transfer_sla" => change.transfer_sla_ms = Some(duration_ms()?),
-            "jitter_limit" => change.jitter_tolerance = Some(Limits::tolerance_for(duration_ms()?)),
+            "jitter_limit" => {
+                change.jitter_limit_ms = Some(duration_ms()?);
+                change.jitter_tolerance = change.jitter_limit_ms.map(Limits::tolerance_for);
+            }
             "jitter_tolerance" => match value.parse() {
-                Ok(tolerance @ 0.0..=1.0) => change.jitter_tolerance = Some(tolerance),
+                Ok(tolerance @ 0.0..=1.0) => {
+                    (change.jitter_tolerance, change.jitter_limit_ms) = (Some(tolerance), None)
+                }
                 Ok(_) | Err(_) => return Err(format!("{key}: found {value:?}, allowed a number from 0 to 1")),
             },
             _ => return Err(malformed()),
@@ -119,14 +129,13 @@ impl ClassChanges {
 
     /// Rewrites a gateway's request to what the gateway would have sent if it had been configured with these classes.
     pub(super) fn apply(&self, mut input: Input) -> Input {
-        if let Input::Route { costs, forecast: Some(forecast), .. }
-        | Input::Serve { costs, forecast: Some(forecast), .. } = &mut input
+        if let Input::Route { forecast: Some(forecast), .. } | Input::Serve { forecast: Some(forecast), .. } =
+            &mut input
             && let Some(change) = self.get(&forecast.workload.name)
         {
             let forecast = Arc::make_mut(forecast);
             forecast.transfer_sla_ms = change.limits(forecast.limits()).transfer_sla_ms;
             forecast.workload = Arc::new(change.class(&forecast.workload));
-            *costs = forecast.costs();
         }
         input
     }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! records ─▶ requests.rs ─▶ sorted by the start ─▶ slots.rs: did it wait for a slot? ─▶ verdict.rs ─▶ RecordedPaths
-//!                           of the handover        usual.rs: what do others take?           │             │
+//!                           of the handover                                                 │             │
 //!                                                                                      figures.rs     faults.rs
 //! ```
 //!
@@ -16,10 +16,9 @@ mod notes;
 mod report;
 mod requests;
 mod slots;
-mod usual;
 mod verdict;
 
-use std::collections::BTreeMap;
+use std::ops::Range;
 
 use seam_io::trace::TraceError;
 use seam_io::trace::dynamo::{DynamoTrace, Record, WorkerNames};
@@ -32,13 +31,11 @@ pub use report::{Counts, Finding, PairFigures, Report, RequestFigures, StageFigu
 use requests::Workers;
 pub(crate) use requests::{Handover, Request};
 use slots::Slots;
-use usual::Usual;
 
 /// The number of requests that are buffered for sorting. A trace lists requests in the order in which they ended, but
 /// the replay needs them in the order in which their handovers began.
 const SORTED_REQUESTS: usize = 128 * 1024;
-/// The maximum number of requests that are judged as one batch. Each handover is compared with the others in its batch
-/// and with earlier handovers.
+/// The number of requests whose slots are found together.
 const BATCH: usize = 1_024;
 /// The maximum number of requests that are reported for one id. A client may have used the same id many times.
 const MAX_EXPLAINED: usize = 20;
@@ -92,7 +89,6 @@ struct Replay {
     unjudged: Vec<Request>,
     judged_until_ms: f64,
     slots: Slots,
-    usual: Usual,
     paths: RecordedPaths,
     faults: Faults,
     figures: Figures,
@@ -122,24 +118,18 @@ impl Replay {
     fn judge_earliest(&mut self, count: usize, sink: &mut dyn FnMut(Judged<'_>)) {
         let mut requests = std::mem::take(&mut self.unjudged);
         requests.sort_by(|a, b| a.began_ms.total_cmp(&b.began_ms));
-        // Split the requests into batches of equal size, because a short last batch would have too few handovers to
-        // compare.
-        let size = count.div_ceil(count.div_ceil(BATCH).max(1)).max(1);
-        for first in (0..count).step_by(size) {
-            let end = count.min(first + size);
-            let batch = requests.get(first..end).unwrap_or_default();
-            let following = requests.get(end..requests.len().min(end + BATCH)).unwrap_or_default();
-            self.judge_batch(batch, following, sink);
+        for first in (0..count).step_by(BATCH) {
+            self.judge_batch(&requests, first..count.min(first + BATCH), sink);
         }
         requests.drain(..count);
         self.unjudged = requests;
     }
 
-    fn judge_batch(&mut self, batch: &[Request], following: &[Request], sink: &mut dyn FnMut(Judged<'_>)) {
+    fn judge_batch(&mut self, requests: &[Request], range: Range<usize>, sink: &mut dyn FnMut(Judged<'_>)) {
+        let batch = requests.get(range.clone()).unwrap_or_default();
+        let following = requests.get(range.end..requests.len().min(range.end + BATCH)).unwrap_or_default();
         let slots = self.slots.find(batch, following);
-        let mut comparison = self.usual.compare_with(batch, &self.workers);
-        let mut has_peers = BTreeMap::new();
-        for (request, slot) in batch.iter().zip(slots) {
+        for ((index, request), slot) in range.zip(batch).zip(slots) {
             self.judged_until_ms = request.began_ms;
             let Some(from) = request.from else {
                 self.report.counts.not_split += 1;
@@ -147,16 +137,14 @@ impl Replay {
                 continue;
             };
             let route = Route { model: self.workers.model_of(from.worker), from, to: request.to };
-            let usual_ms = comparison.usual_ms(route.model, request.tokens);
-            let has_peers = *has_peers.entry(route.model).or_insert_with(|| self.workers.count_of(route.model) > 2);
-            let (verdict, measured) = verdict::judge(request, slot, usual_ms, has_peers);
-            if verdict == Verdict::Timely {
-                self.usual.remember(request);
-            }
-            if let Some(measured) = measured
-                && self.paths.observe(route, request.began_ms, measured)
-            {
-                self.faults.update(&self.paths, request.began_ms);
+            let around = (requests.get(..index).unwrap_or_default(), requests.get(index + 1..).unwrap_or_default());
+            let (mut verdict, mut usual_ms) = (Verdict::NotTimed, None);
+            if let Some(transfer) = verdict::transfer_of(request, route, slot, around, &self.paths) {
+                let judgement = self.paths.add(&transfer);
+                (verdict, usual_ms) = (verdict::verdict_of(&transfer, judgement), judgement.usual_ms);
+                if judgement.has_news {
+                    self.faults.update(&self.paths, request.began_ms);
+                }
             }
             self.report.counts.add(verdict);
             self.report.counts.pairs_left_out += u64::from(!self.figures.add(route, request, verdict));

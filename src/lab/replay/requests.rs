@@ -82,6 +82,7 @@ impl Request {
             criticality: 0.0,
             latency_sla_ms: 1.0,
             jitter_tolerance: 0.0,
+            jitter_limit_ms: None,
             sync_frequency: 0.0,
             checkpoint_size_mb: 0.0,
             is_release_path: false,

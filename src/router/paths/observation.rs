@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+pub(crate) use seam_cores::lateness::Reference;
 use seam_types::core::Mono;
 use serde::{Deserialize, Serialize};
 
@@ -37,19 +38,6 @@ pub(crate) enum Outcome {
     Prolonged(Late),
     /// An earlier late observation is retracted, because the path did not cause the delay.
     Withdrawn,
-}
-
-/// The baseline with which a transfer's time is compared: the pair's own past, other pairs, or the time to compute the
-/// prompt.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Reference {
-    Past,
-    Peers,
-    Compute,
-    /// Nothing is known yet, so only a transfer that hangs is late.
-    #[serde(other)]
-    None,
 }
 
 /// How a transfer was late.

@@ -10,8 +10,6 @@
 //! A transfer's time limit is its usual time (`baseline.rs`) plus a margin for the delays that healthy transfers also
 //! have (`delays.rs`). `send_queues.rs` keeps slow transfers from holding up the others of their sender.
 
-mod baseline;
-mod delays;
 mod endings;
 mod groups;
 mod handshakes;
@@ -29,6 +27,7 @@ mod usual;
 
 use std::collections::BTreeMap;
 
+pub use seam_cores::lateness::Resolution;
 use seam_types::core::Mono;
 use serde::{Deserialize, Serialize};
 
@@ -36,7 +35,6 @@ use super::observation::Observation;
 use super::part::{Pair, Path, pairs_from};
 use super::scales::{MAX_BESIDE, MEMORY, RECENT_MS};
 use crate::engines::{EndpointId, EngineId, Engines};
-pub use delays::Resolution;
 use groups::Groups;
 pub(super) use groups::{FailureRange, Member};
 use inquiries::Inquiries;

@@ -118,13 +118,10 @@ impl Engines {
         }
     }
 
-    /// Leaves as candidates only the engines that an agent has rejected without firm evidence, and excludes all others.
-    /// A rejection for being full is not firm, because the agent relies on gossip, which is older than the router's own
-    /// count.
-    pub(crate) fn exclude_all_but_passed_over(&self, objections: &[(NodeName, Objection)], from: &mut Exclusions) {
-        let others = self
-            .iter()
-            .filter(|it| !matches!(it.objection(objections), Some(Objection::Unconfirmed | Objection::Full)));
-        others.for_each(|engine| from.add_engine(engine.id));
+    /// Excludes the engines that an agent has passed over because of its probes.
+    pub(crate) fn exclude_gray(&self, objections: &[(NodeName, Objection)], from: &mut Exclusions) {
+        for engine in self.iter().filter(|it| it.objection(objections) == Some(Objection::Gray)) {
+            from.add_engine(engine.id);
+        }
     }
 }

@@ -40,7 +40,8 @@ impl Placer<'_> {
         hosts.sort_unstable_by_key(|&(host, cost_ms, _)| (host, cost_ms.is_none(), cost_ms));
         hosts.dedup_by_key(|(host, ..)| *host);
         let exclude = hosts.iter().filter(|(_, cost_ms, _)| cost_ms.is_none()).map(|&(host, ..)| host.clone());
-        let cheapest = hosts.iter().filter_map(|&(host, cost_ms, _)| Some((cost_ms?, host))).min();
+        let own = best.and_then(|pick| pick.engine.agent.as_ref()).map(|agent| &agent.host);
+        let cheapest = hosts.iter().filter_map(|&(host, cost_ms, _)| Some((cost_ms?, Some(host) != own, host))).min();
         // If there are too many hosts for one query, leave out the unavailable ones. That changes nothing, because an
         // agent never chooses a host for which it has no estimate.
         let listed =
@@ -49,7 +50,7 @@ impl Placer<'_> {
             kv_bytes: self.engines.kv_bytes(search.demand),
             estimates: listed.take(MAX_QUERY_HOSTS).map(|&(host, _, estimate)| (host.clone(), estimate)).collect(),
             exclude: exclude.take(MAX_QUERY_HOSTS).collect(),
-            cheapest: cheapest.map(|(_, host)| host.clone()),
+            cheapest: cheapest.map(|(.., host)| host.clone()),
         }
     }
 

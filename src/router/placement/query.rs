@@ -12,6 +12,6 @@ pub struct PlacementQuery {
     pub estimates: Vec<(NodeName, PathEstimate)>,
     /// The hosts that have no suitable endpoint, for agents whose profile ignores `estimates`. Sorted.
     pub exclude: Vec<NodeName>,
-    /// The available host with the lowest cost, which a replay chooses in the agent's place.
+    /// The available host with the lowest cost. Among equal costs, it is the router's own choice.
     pub cheapest: Option<NodeName>,
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use seam_cores::health::Thresholds;
 use seam_cores::policy::alternates::Alternates;
 use seam_cores::policy::decide::{Candidate, Target, Terms};
-use seam_cores::policy::engine_transfer::{Judged, record_of_gateway};
+use seam_cores::policy::engine_transfer::{Judged, record_of};
 use seam_cores::policy::forecast::PathEstimate;
 use seam_cores::policy::limits::Limits;
 use seam_cores::policy::record::DecisionRecord;
@@ -84,7 +84,7 @@ impl PathChoice {
             ..DecisionRecord::undecided(id, Arc::new(workload.clone()), Profile::Mesh)
         };
         let all = Vec::from_iter(self.options.iter().map(judge));
-        let mut record = record_of_gateway(undecided, self.limits, &all, self.has_chosen);
+        let mut record = record_of(undecided, self.limits, &all, self.has_chosen.then_some(0));
         for (candidate, option) in record.candidates.iter_mut().zip(&self.options) {
             candidate.connector = Some(option.connector);
         }

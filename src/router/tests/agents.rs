@@ -96,12 +96,12 @@ fn a_session_of_any_gateway_is_free_as_soon_as_it_has_ended() {
 }
 
 #[test]
-fn a_cheaper_host_is_taken_unless_the_agent_has_evidence_against_it() {
-    for (objection, host) in [(Unconfirmed, "d0"), (Gray, "d1"), (Full, "d1"), (Draining, "d1"), (Forbidden, "d1")] {
+fn the_agents_choice_stands_although_another_host_is_cheaper() {
+    for objection in [Unconfirmed, Gray, Full, Draining, Forbidden] {
         let mut gateway = one_prefill(decode());
         gateway.change("d1", |status| status.load.running = 2);
         let step = gateway.after_objections(&[objection], prefilled_for("d1"));
-        assert_eq!(step, format!("decode {host} from p0"), "{objection:?}");
+        assert_eq!(step, "decode d1 from p0", "{objection:?}");
     }
 }
 

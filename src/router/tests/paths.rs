@@ -10,6 +10,7 @@ mod evidence;
 mod groups;
 mod handicaps;
 mod limits;
+mod one_judge;
 mod permits;
 mod probes;
 mod ranks;

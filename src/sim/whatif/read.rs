@@ -88,6 +88,7 @@ fn workload(value: &Value) -> Result<Workload, WhatIfError> {
         criticality: needed("criticality", SHARE)?,
         latency_sla_ms: needed("latency_sla_ms", Range { zero: false, high: f64::MAX })?,
         jitter_tolerance: needed("jitter_tolerance", SHARE)?,
+        jitter_limit_ms: None,
         sync_frequency: fields.number("sync_frequency", SHARE)?.unwrap_or(0.0),
         checkpoint_size_mb: fields.number("checkpoint_size_mb", Range { zero: true, high: f64::MAX })?.unwrap_or(0.0),
         is_release_path: fields.flag("is_release_path")?,

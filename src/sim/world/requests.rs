@@ -69,14 +69,7 @@ impl World {
         };
         let cores = self.cores_mut(node)?;
         cores.pending_policy.insert(key, PolicyRequest::Route(request_id.clone()));
-        let route = Input::Route {
-            key,
-            request_id: request_id.clone(),
-            request,
-            traceparent: None,
-            costs: Default::default(),
-            forecast: None,
-        };
+        let route = Input::Route { key, request_id: request_id.clone(), request, traceparent: None, forecast: None };
         self.post(node, Told::Policy(route));
         Some(request_id)
     }

@@ -39,6 +39,9 @@ pub struct Workload {
     pub latency_sla_ms: f64,
     /// The class's tolerance of jitter, in [0, 1].
     pub jitter_tolerance: f64,
+    /// The largest acceptable jitter in milliseconds, if the class states one. Its tolerance is then derived from it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub jitter_limit_ms: Option<f64>,
     /// How often the class synchronises, in [0, 1]. Recorded, but not scored.
     #[serde(default)]
     pub sync_frequency: f64,
@@ -94,6 +97,9 @@ impl Workload {
         if !(self.latency_sla_ms.is_finite() && self.latency_sla_ms > 0.0) {
             return Err(format!("latency_sla_ms: found {}, allowed a finite number above 0", self.latency_sla_ms));
         }
+        if let Some(found) = self.jitter_limit_ms.filter(|ms| !(ms.is_finite() && *ms >= 0.0)) {
+            return Err(format!("jitter_limit_ms: found {found}, allowed a finite number of at least 0"));
+        }
         if !(self.checkpoint_size_mb.is_finite() && self.checkpoint_size_mb >= 0.0) {
             return Err(format!(
                 "checkpoint_size_mb: found {}, allowed a finite number of at least 0",
@@ -127,6 +133,7 @@ pub fn builtin_workloads() -> Vec<Workload> {
                 criticality,
                 latency_sla_ms: sla,
                 jitter_tolerance: tolerance,
+                jitter_limit_ms: None,
                 sync_frequency: sync,
                 checkpoint_size_mb: 0.0,
                 is_release_path: release,

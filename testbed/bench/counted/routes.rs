@@ -98,7 +98,6 @@ impl Hosts {
             request_id: name.parse().unwrap(),
             request,
             traceparent: None,
-            costs: Default::default(),
             forecast: None,
         })
         .unwrap()

@@ -162,11 +162,11 @@ impl Agent {
         };
         let request_id = RequestId::new(&format!("r{key}")).unwrap();
         let (mut outputs, mut steps) = (Vec::new(), Vec::new());
-        let forecast = Forecast { workload: class.into(), transfer_sla_ms, hosts: query.estimates };
-        let costs = forecast.costs();
-        self.costs.insert(key, costs.as_slice().to_vec());
+        let forecast =
+            Forecast { workload: class.into(), transfer_sla_ms, hosts: query.estimates, preferred: query.cheapest };
+        self.costs.insert(key, forecast.costs());
         let forecast = Some(forecast.into());
-        let input = policy::Input::Serve { key, request_id, request, traceparent: None, costs, forecast };
+        let input = policy::Input::Serve { key, request_id, request, traceparent: None, forecast };
         self.policy.step(now, input, &mut outputs);
         self.on_policy_outputs(outputs, &mut steps);
         self.perform(now, steps);

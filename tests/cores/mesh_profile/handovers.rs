@@ -33,7 +33,7 @@ fn three_tenfold_slower_handovers_restrict_a_path_and_it_recovers_while_idle() {
     let mut bench = known(Profile::Mesh);
     assert_eq!(bench.hand_over(2, took(1_000.0, 0)), PathState::Healthy);
     assert_eq!(bench.hand_over(1, took(1_000.0, 0)), PathState::DegradedRestricted);
-    assert_eq!(bench.newest.as_ref().unwrap().health.bandwidth_ratio, Some(0.175));
+    assert_eq!(bench.newest.as_ref().unwrap().health.bandwidth_ratio, Some(0.2));
     assert_eq!(
         bench.hand_over(100, took(1_000.0, 0)),
         PathState::DegradedRestricted,

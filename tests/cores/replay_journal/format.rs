@@ -104,7 +104,6 @@ fn second() -> Vec<Entry> {
             request_id: "r1".parse().unwrap(),
             request: RouteRequest::new("batch".parse().unwrap(), 9),
             traceparent: None,
-            costs: Default::default(),
             forecast: None,
         }),
         Input::Policy(policy::Input::Host { node: "d0".parse().unwrap(), generation: 7, record: host.clone() }),
@@ -281,7 +280,10 @@ fn the_journals_of_0_8_open_whole_and_replay() {
     let entries = stdout_of(dir, &["journal", "cat", "--snapshots", "."]);
     assert_eq!(entries.lines().count(), 6382);
     assert!(!entries.contains(r#""kind":"unknown""#));
-    assert!(!stdout_of(dir, &["replay", "--verify", "."]).contains("this build decided"));
+    // The only other rule is the choice among decode hosts that cost a gateway the same.
+    let replay = stdout_of(dir, &["replay", "--verify", "."]);
+    assert!(replay.contains("6084 steps as recorded, 1 step where the current rules give other outputs"), "{replay}");
+    assert!(replay.contains("decided d0, this build decided d1 (policy core"), "{replay}");
 }
 
 /// Runs `seamctl`, which must succeed.

@@ -112,7 +112,6 @@ fn policy_input() -> impl Strategy<Value = policy::Input> {
             request_id: RequestId::new(&format!("r{id}")).unwrap(),
             request,
             traceparent: None,
-            costs: Default::default(),
             forecast: None,
         }
     });

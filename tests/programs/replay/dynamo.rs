@@ -132,6 +132,21 @@ fn slow_sender() -> Fleet {
 }
 
 #[test]
+fn a_stall_of_a_few_steps_is_found_in_a_quiet_fleet() {
+    let mut events = HEALTHY.events();
+    for event in &mut events[300..] {
+        let request = &mut event["event"]["request"];
+        if request["worker"]["decode_worker_id"] == DECODE_ID + 2 {
+            for field in ["kv_transfer_estimated_latency_ms", "total_time_ms"] {
+                request[field] = json!(request[field].as_f64().unwrap() + 90.0);
+            }
+        }
+    }
+    let findings = Recording::of(&events).findings();
+    assert!(matches!(&findings[..], [only] if only.starts_with("KV transfers to d2")), "{findings:?}");
+}
+
+#[test]
 fn a_fault_is_one_finding_that_names_its_sender_its_receiver_or_its_pair() {
     let cases = [
         (HEALTHY, None),

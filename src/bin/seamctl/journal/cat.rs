@@ -152,11 +152,11 @@ impl Cat {
     fn line(&self, incarnation: &Life, item: &Item, entry: &Entry) -> Result<Value, Error> {
         let mut json = self.entry(entry)?;
         if let Entry::Turn(Turn { input: Input::Policy(input), .. }) = entry
-            && let policy::Input::Route { costs, .. } | policy::Input::Serve { costs, .. } = input
-            && !costs.is_empty()
+            && let policy::Input::Route { forecast: Some(forecast), .. }
+            | policy::Input::Serve { forecast: Some(forecast), .. } = input
             && let Some(fields) = json.as_object_mut()
         {
-            fields.insert("costs".to_owned(), json!(costs));
+            fields.insert("costs".to_owned(), json!(forecast.costs()));
         }
         Ok(json!({
             "file": item.place.path.display().to_string(),

@@ -109,7 +109,7 @@ impl MeshTrack {
         match kind {
             SampleKind::Probe => self.window.newest().is_some(),
             SampleKind::Transfer | SampleKind::Bulk => self.baseline(kind).newest_bytes().is_some(),
-            SampleKind::Reported => self.usual_reports.newest_bytes().or(self.usual_handovers.newest_bytes()).is_some(),
+            SampleKind::Reported => self.usual_reports.newest_bytes().is_some(),
         }
     }
 

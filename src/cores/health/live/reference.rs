@@ -5,8 +5,8 @@ use seam_types::core::Mono;
 use super::MeshTrack;
 use super::baseline::{Baseline, Expected, Size};
 use super::noise::Noise;
-use super::{handovers, timing};
-use crate::health::{Handover, Sample, SampleKind, Thresholds};
+use super::timing;
+use crate::health::{Sample, SampleKind, Thresholds};
 
 /// The reference by which a sample is judged.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -34,12 +34,6 @@ impl Reference {
         let baselines: Vec<&Baseline> = tracks.iter().map(|track| track.baseline(sample.kind)).collect();
         let has_transfers = tracks.iter().any(|track| track.has_measured(SampleKind::Transfer));
         Self { expected: Expected::of(&baselines, now, timing::size_of(sample)), shared_noise: None, has_transfers }
-    }
-
-    /// Builds the reference for a handover. `tracks` holds the handover's own path and that path's peers.
-    pub(in crate::health) fn for_handover(now: Mono, handover: &Handover, tracks: &[&MeshTrack]) -> Self {
-        let baselines: Vec<&Baseline> = tracks.iter().map(|track| &track.usual_handovers).collect();
-        Self { expected: Expected::of(&baselines, now, handovers::size_of(handover)), ..Self::default() }
     }
 
     /// Builds the reference for a bulk probe. `tracks` holds the probe's own path and that path's peers.

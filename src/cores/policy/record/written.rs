@@ -47,6 +47,8 @@ pub(super) struct Written<'a> {
     skipped_reason: Option<Skipped>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     gateway_cost_ms: Option<u32>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    agent_cost_ms: Option<u32>,
 }
 
 /// The fields of a [`Chosen`].
@@ -94,6 +96,7 @@ impl<'a> From<&'a CandidateRecord> for Written<'a> {
             detail: Cow::Borrowed(&record.detail),
             skipped_reason: record.skipped_reason,
             gateway_cost_ms: record.gateway_cost_ms,
+            agent_cost_ms: record.agent_cost_ms,
         }
     }
 }
@@ -124,6 +127,7 @@ impl From<Written<'_>> for CandidateRecord {
             selection_vector: written.selection_vector,
             chosen: written.chosen,
             gateway_cost_ms: written.gateway_cost_ms,
+            agent_cost_ms: written.agent_cost_ms,
             detail: written.detail.into_owned(),
             skipped_reason: written.skipped_reason,
         }

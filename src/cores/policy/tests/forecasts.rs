@@ -29,13 +29,12 @@ fn serve(harness: &mut Harness, transfer_sla_ms: f64, jitter_tolerance: f64) -> 
         Arc::new(Workload { name: "own".parse().unwrap(), jitter_tolerance, ..builtin_workloads().remove(0) });
     let hosts = vec![(name("d0"), healthy), (name("d1"), jittery), (name("d2"), full)];
     let request = RouteRequest { exclude: vec![name("d1"), name("d2")], ..request("own") };
-    let forecast = Forecast { workload, transfer_sla_ms, hosts };
+    let forecast = Forecast { workload, transfer_sla_ms, hosts, preferred: None };
     let input = Input::Serve {
         key: 1,
         request_id: "a".parse().unwrap(),
         request,
         traceparent: None,
-        costs: forecast.costs(),
         forecast: Some(forecast.into()),
     };
     let mut out = Vec::new();
@@ -48,7 +47,7 @@ fn the_limits_of_the_class_decide_and_the_record_has_the_true_reason() {
     for (sla_ms, tolerance, host, expected) in [
         (100.0, 1.0, "d0", "d1: refused, p99 1500.00 ms > 100.00 ms allowed for own"),
         (5_000.0, 0.2, "d0", "d1: refused, jitter 600.00 ms > 125.00 ms allowed for own"),
-        (5_000.0, 1.0, "d1", "d1 was chosen: rerouted to preserve headroom on d0"),
+        (5_000.0, 1.0, "d1", "d1 was chosen: d0 is the healthiest, but ranks behind it: gateway cost 800 ms > 40 ms"),
     ] {
         let mut harness = harness(&["d0", "d1", "d2"]);
         harness.load("d0", 1, 2, 6);
@@ -63,9 +62,10 @@ fn the_limits_of_the_class_decide_and_the_record_has_the_true_reason() {
 }
 
 #[test]
-fn a_refused_lease_sends_no_request_over_a_path_beyond_its_limits() {
+fn a_path_beyond_the_limits_is_the_last_resort_of_a_request_that_others_refuse() {
     let mut harness = harness(&["d0", "d1", "d2"]);
     let out = serve(&mut harness, 100.0, 1.0);
     let out = harness.refuse_ask(&asks(&out)[0].1, LeaseRefusal::Sessions);
-    assert_eq!(chosen(&answer(&out, 1).unwrap()), None);
+    let record = answer(&harness.grant(&out), 1).unwrap();
+    assert_eq!((chosen(&record), record.outcome), (Some("d1"), Outcome::AdmittedLeastBad));
 }

@@ -12,7 +12,6 @@ fn serve(harness: &mut Harness, id: &str) -> Vec<Output> {
         request_id: id.parse().unwrap(),
         request: request("interactive"),
         traceparent: None,
-        costs: Default::default(),
         forecast: None,
     })
 }

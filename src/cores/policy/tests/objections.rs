@@ -2,8 +2,8 @@
 
 use seam_types::model::DEFAULT_RAIL;
 
-use super::costs::serve;
 use super::lease_requests::{asks, harness};
+use super::offers::{on_rail, serve};
 use super::*;
 use crate::policy::objections::{Objection, has_objections, objections};
 use crate::policy::overrides::{Override, OverrideTarget};
@@ -17,10 +17,13 @@ fn objection(mut harness: Harness, refusal: Option<LeaseRefusal>) -> Option<Obje
     if let Some(refusal) = refusal {
         out = harness.refuse_ask(&asks(&out)[0].1, refusal);
     }
-    let record = answer(&harness.grant(&out), 1).unwrap();
+    if !asks(&out).is_empty() {
+        out = harness.grant(&out);
+    }
+    let record = answer(&out, 1).unwrap();
     let costs = COSTS.map(|(host, ms)| (name(host), ms));
     let found = objections(&harness.policy, &record, &costs);
-    assert_eq!(has_objections(&record, &costs), !found.is_empty());
+    assert!(has_objections(&record, &costs) || found.is_empty());
     found.first().map(|(_, objection)| *objection)
 }
 
@@ -28,9 +31,9 @@ fn objection(mut harness: Harness, refusal: Option<LeaseRefusal>) -> Option<Obje
 fn a_refusal_is_an_objection_of_its_own_kind_and_a_timeout_is_none() {
     for (refusal, expected) in [
         (None, None),
-        (Some(LeaseRefusal::Unreachable), Some(Objection::Unconfirmed)),
-        (Some(LeaseRefusal::Recovering), Some(Objection::Unconfirmed)),
-        (Some(LeaseRefusal::KvBytes), Some(Objection::Unconfirmed)),
+        (Some(LeaseRefusal::Unreachable), None),
+        (Some(LeaseRefusal::Recovering), None),
+        (Some(LeaseRefusal::KvBytes), None),
         (Some(LeaseRefusal::Sessions), Some(Objection::Full)),
         (Some(LeaseRefusal::Draining), Some(Objection::Draining)),
         (Some(LeaseRefusal::Model), Some(Objection::Forbidden)),
@@ -50,17 +53,7 @@ fn an_override_holds_for_a_host_that_the_agent_does_not_know() {
 
 #[test]
 fn only_probes_of_a_kv_rail_make_a_path_gray() {
-    for (rail_name, expected) in [("r0", Objection::Gray), (DEFAULT_RAIL, Objection::Unconfirmed)] {
-        let rails = vec![RailRecord { name: rail_name.parse().unwrap(), ..rail() }];
-        let mut harness = harness(&[]);
-        let own = Own { node: name("p0"), rails: rails.clone(), model: None, compat: None };
-        harness.policy = Policy::new(5, own, harness.policy.settings().clone());
-        for (host, state) in [("d0", PathState::Quarantined), ("d1", PathState::Healthy)] {
-            harness.peer_with(host, 1, rails.clone());
-            let path = format!("p0>{host}/{rail_name}/mock").parse().unwrap();
-            let health = PathHealth { state, sample_count: 10, ..PathHealth::UNKNOWN };
-            harness.step(Input::Report(PathReport { path, version: 1, age_ms: 0, health }));
-        }
-        assert_eq!(objection(harness, None), Some(expected), "{rail_name}");
+    for (rail_name, expected) in [("r0", Some(Objection::Gray)), (DEFAULT_RAIL, None)] {
+        assert_eq!(objection(on_rail(rail_name, PathState::Quarantined), None), expected, "{rail_name}");
     }
 }

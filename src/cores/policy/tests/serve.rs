@@ -15,7 +15,6 @@ fn serve_takes_the_least_bad_path_for_any_class() {
         request_id: RequestId::new("served").unwrap(),
         request: request("interactive"),
         traceparent: None,
-        costs: Default::default(),
         forecast: None,
     };
     let asked = harness.step(serve);

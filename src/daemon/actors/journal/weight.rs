@@ -88,11 +88,10 @@ impl Recorded for Policy {
             Input::Host { record, .. } => host_bytes(record),
             Input::Paths { record, .. } => paths_bytes(record),
             Input::Faults { paths, .. } => paths.len() * PATH_BYTES,
-            Input::Route { request, traceparent, costs, forecast, .. }
-            | Input::Serve { request, traceparent, costs, forecast, .. } => {
+            Input::Route { request, traceparent, forecast, .. }
+            | Input::Serve { request, traceparent, forecast, .. } => {
                 size_of_val(request.exclude.as_slice())
                     + traceparent.as_ref().map_or(0, |text| text.len())
-                    + size_of_val(costs.as_slice())
                     + forecast.as_ref().map_or(0, |it| size_of_val(it.hosts.as_slice()))
             }
             Input::TransferFailed { detail, .. } => detail.len(),
@@ -259,7 +258,6 @@ mod tests {
             request_id,
             request,
             traceparent: Some("x".repeat(55).into()),
-            costs: Default::default(),
             forecast: None,
         };
         assert_eq!(Policy::input_bytes(&route), names + 55);

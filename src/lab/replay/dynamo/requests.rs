@@ -40,6 +40,16 @@ impl Request {
         if let Handover::Took(ms) = self.handover { Some(ms) } else { None }
     }
 
+    /// The mean time between the request's tokens; 0 if it had fewer than two.
+    pub(super) fn step_ms(&self) -> f64 {
+        match self.first_token_ms() {
+            Some(first_ms) if self.output_tokens > 1 => {
+                (self.ended_ms - first_ms).max(0.0) / (self.output_tokens - 1) as f64
+            }
+            Some(_) | None => 0.0,
+        }
+    }
+
     pub(super) fn first_token_ms(&self) -> Option<f64> {
         Some(self.began_ms + self.handover_ms()?)
     }
@@ -148,10 +158,5 @@ impl Workers {
 
     pub(super) fn model_of(&self, worker: u32) -> u32 {
         self.models.get(worker as usize).copied().unwrap_or(worker)
-    }
-
-    /// The number of workers that serve `model`.
-    pub(super) fn count_of(&self, model: u32) -> usize {
-        self.models.iter().filter(|own| **own == model).count()
     }
 }

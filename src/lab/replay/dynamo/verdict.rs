@@ -1,43 +1,64 @@
-//! Decides what one handover says about its path.
+//! Turns a request into a recorded transfer, and the judgement of that transfer into a verdict.
 
-use seam_router::recorded::Measured;
+use seam_cores::lateness::{Lateness, Size};
+use seam_router::recorded::{Judgement, Recorded, RecordedPaths, Route};
 
 use super::report::Verdict;
 use super::requests::{Handover, Request};
 use super::slots::SlotSince;
 
-/// A handover is late if it takes longer than `LATE_FACTOR` times the usual time, plus `SLACK_MS`. The slack allows for
-/// the decode worker's steps and the frontend's own delays, which the trace does not show.
-const LATE_FACTOR: f64 = 2.0;
-const SLACK_MS: f64 = 100.0;
+/// The number of handovers before and after a request's own that are searched for concurrent ones.
+const MAX_NEIGHBOURS: usize = 512;
 
-/// Returns the verdict on a handover, and the measurement to record for its path, if there is one.
-pub(super) fn judge(
+/// Returns the request's transfer, unless it was not timed. `before` and `after` are the requests around it, in order.
+pub(super) fn transfer_of(
     request: &Request,
+    route: Route,
     slot: SlotSince,
-    usual_ms: Option<f64>,
-    has_peers: bool,
-) -> (Verdict, Option<Measured>) {
-    let tokens = request.tokens;
-    let limit_ms = LATE_FACTOR * usual_ms.unwrap_or(0.0) + SLACK_MS;
-    match (request.handover, usual_ms, slot) {
-        (Handover::NotTimed, ..) => (Verdict::NotTimed, None),
-        (Handover::Lost, _, Some(since_ms)) => {
-            (Verdict::Lost, Some(Measured::Lost { tokens, took_ms: request.ended_ms - since_ms, limit_ms }))
+    (before, after): (&[Request], &[Request]),
+    paths: &RecordedPaths,
+) -> Option<Recorded> {
+    let took_ms = match request.handover {
+        Handover::Took(ms) => ms,
+        Handover::Lost => request.ended_ms - request.began_ms,
+        Handover::NotTimed => return None,
+    };
+    let mut transfer = Recorded {
+        route,
+        began_ms: request.began_ms,
+        size: Size { tokens: request.tokens, beside_tokens: 0 },
+        new_tokens: request.new_tokens,
+        took_ms,
+        is_lost: request.handover == Handover::Lost,
+        // A worker notices the KV cache in one step, and generates the first token in the next.
+        steps_ms: 2.0 * request.step_ms(),
+        waited_ms: slot.map(|since_ms| since_ms - request.began_ms),
+    };
+    // Only handovers that would overlap on a healthy path count as concurrent. Otherwise a slow path's backlog would
+    // excuse it.
+    let window_ms = paths.usual_ms(&transfer) + transfer.steps_ms;
+    let is_near = |other: &&Request| (other.began_ms - request.began_ms).abs() <= window_ms;
+    let earlier = before.iter().rev().take(MAX_NEIGHBOURS).take_while(is_near);
+    let (mut sent, mut received) = (0, 0);
+    for other in earlier.chain(after.iter().take(MAX_NEIGHBOURS).take_while(is_near)) {
+        if other.from == Some(route.from) {
+            sent += other.new_tokens;
         }
-        (Handover::Lost, _, None) => (Verdict::LostInFullWorker, None),
-        (Handover::Took(_), None, _) => (Verdict::Unclear, None),
-        (Handover::Took(ms), ..) if ms <= limit_ms - SLACK_MS / 2.0 => {
-            (Verdict::Timely, Some(Measured::Timely { tokens: request.new_tokens }))
+        if other.from.is_some() && other.to == route.to {
+            received += other.new_tokens;
         }
-        // A handover just below the limit does not count as timely. Otherwise it could clear a gray path whose other
-        // handovers are just above the limit.
-        (Handover::Took(ms), ..) if ms <= limit_ms => (Verdict::Unclear, None),
-        (Handover::Took(took_ms), Some(usual_ms), Some(since_ms))
-            if request.began_ms + took_ms - since_ms > limit_ms =>
-        {
-            (Verdict::Late, Some(Measured::Slow { tokens, took_ms, usual_ms, limit_ms, has_peers }))
-        }
-        (Handover::Took(_), ..) => (Verdict::FullWorker, None),
+    }
+    transfer.size.beside_tokens = u64::max(sent, received);
+    Some(transfer)
+}
+
+pub(super) fn verdict_of(transfer: &Recorded, judgement: Judgement) -> Verdict {
+    match (judgement.lateness, transfer.is_lost, judgement.is_excused) {
+        (Lateness::Timely, ..) => Verdict::Timely,
+        (Lateness::Unclear, ..) => Verdict::Unclear,
+        (Lateness::Late, true, true) => Verdict::LostInFullWorker,
+        (Lateness::Late, true, false) => Verdict::Lost,
+        (Lateness::Late, false, true) => Verdict::FullWorker,
+        (Lateness::Late, false, false) => Verdict::Late,
     }
 }

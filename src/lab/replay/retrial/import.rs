@@ -91,5 +91,5 @@ fn nanos(arrival: &Arrival) -> u64 {
 
 fn route_input(arrival: Arrival, key: u64, request_id: RequestId) -> policy::Input {
     let request = RouteRequest::new(arrival.workload, arrival.kv_bytes);
-    policy::Input::Route { key, request_id, request, traceparent: None, costs: Default::default(), forecast: None }
+    policy::Input::Route { key, request_id, request, traceparent: None, forecast: None }
 }

@@ -199,6 +199,7 @@ fn class_with(name: WorkloadName, limits: Limits) -> Workload {
         // `transfer_sla` defaults to `latency_sla`, so it is the best guess.
         latency_sla_ms: limits.transfer_sla_ms,
         jitter_tolerance: limits.jitter_tolerance,
+        jitter_limit_ms: None,
         sync_frequency: 0.0,
         checkpoint_size_mb: 0.0,
         is_release_path: false,

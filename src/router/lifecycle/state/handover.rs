@@ -167,21 +167,9 @@ impl RequestState {
     }
 
     /// Sends the decode leg, unless its path turned bad while the prompt was being computed and a better route exists.
-    pub(super) fn hand_over(&mut self, fleet: &mut Dispatcher<'_>, prefill: Target, mut choice: DecodeChoice) -> Step {
-        let Some(trouble) = fleet.troubled_path(prefill.endpoint, choice.choice.target.endpoint) else {
+    pub(super) fn hand_over(&mut self, fleet: &mut Dispatcher<'_>, prefill: Target, choice: DecodeChoice) -> Step {
+        if fleet.troubled_path(prefill.endpoint, choice.choice.target.endpoint).is_none() {
             return self.decode(fleet, prefill, choice);
-        };
-        // While requests queue for an operator's session limit, a mere suspicion is no reason to give up the lease. If
-        // a request runs without a lease, its host's agent sees it end only at the next poll. Until then, the agent
-        // refuses to lease the freed session to a queued request.
-        let is_only_suspect = !trouble.is_late() && !trouble.is_failing();
-        let keeps_lease = is_only_suspect && !fleet.queue.is_empty() && fleet.may_meet_session_limit(&self.demand);
-        if let Some(host) = choice.placement.as_ref().map(|placement| &placement.node)
-            && !keeps_lease
-            && let Ok(own) = self.choose_decode(fleet, &prefill, (Scope::Any, &format!("the agent chose {host}")))
-            && own.choice.target.endpoint.engine != choice.choice.target.endpoint.engine
-        {
-            choice = own;
         }
         let ends = (prefill.endpoint, choice.choice.target.endpoint);
         let Some(path) = fleet.engines.path(ends.0, ends.1) else { return self.decode(fleet, prefill, choice) };

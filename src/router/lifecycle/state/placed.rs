@@ -1,7 +1,7 @@
 //! Handles an agent's response to a placement query.
 //!
-//! The router uses the host that the agent chose, unless the agent rejected a better host without firm evidence. If the
-//! agent found no host, the router chooses among the hosts that are not ruled out by an operator's order or limit.
+//! The router uses the host that the agent chose, unless that host has since shown a fault or filled up. If the agent
+//! found no host, the router chooses among the hosts that are not ruled out by an operator's order or limit.
 
 use seam_cores::policy::objections::Objection;
 use seam_types::model::NodeName;
@@ -10,7 +10,6 @@ use super::RequestState;
 use super::split::DecodeChoice;
 use crate::engines::{EndpointId, EngineId, Target};
 use crate::fleet::Fleet;
-use crate::health::EndpointHealth;
 use crate::lifecycle::dispatcher::Dispatcher;
 use crate::lifecycle::step::{NoPlacement, Placement};
 use crate::placement::{DecodeSearch, Exclusions, Explanation, Pick, Scope};
@@ -106,8 +105,7 @@ impl RequestState {
         Ok(DecodeChoice { choice: pick.choice(&self.demand), why, placement: Some(placement) })
     }
 
-    /// Looks for an endpoint that is so much better than `placed` that the lease should be given up. Returns it with
-    /// the reason.
+    /// Looks for a better endpoint if `placed` has got worse since it was offered. Returns it with the reason.
     fn better_decode<'a>(
         &self,
         fleet: &'a Fleet,
@@ -115,30 +113,42 @@ impl RequestState {
         placed: &Pick<'_>,
     ) -> Option<(Pick<'a>, &'static str)> {
         let has_failed = placed.verdict.fault().is_some();
-        if !has_failed && !placed.is_held && self.objections().is_empty() {
+        let has_bad_path = self.may_leave_path(fleet, prefill, placed.id);
+        if !has_failed && !has_bad_path && !placed.is_held {
             return None;
         }
         let mut excluded = self.forbidden_decodes(fleet, prefill.engine);
-        let reason = if has_failed {
-            "which has since shown a fault"
-        } else if placed.is_held {
-            "which has no capacity"
-        } else {
-            fleet.engines.exclude_all_but_passed_over(self.objections(), &mut excluded);
-            "but had no evidence against a cheaper host"
-        };
-        let other = fleet.placer().choose_decode(self.decode_search(prefill, &excluded, Scope::Any))?;
-        if placed.is_held && !has_failed {
-            // The leased host is full, but its lease guarantees the request a session. Give that lease up only for an
-            // endpoint that has a free session now and is no less healthy.
-            let is_better = !placed.is_only_out_of_leases(excluded.admission)
-                && other.has_slot(excluded.admission)
-                && other.verdict <= placed.verdict
-                && other.cost.fault_us() <= placed.cost.fault_us();
-            return if is_better && other.id != placed.id { Some((other, reason)) } else { None };
+        if !has_failed && !placed.is_held {
+            // The agent has weighed these hosts against the faults that were known then.
+            fleet.engines.exclude_gray(self.objections(), &mut excluded);
         }
-        let rank =
-            |pick: &Pick<'_>| -> (EndpointHealth, bool, u64) { (pick.verdict, pick.is_held, pick.cost.total_us()) };
-        if rank(&other) < rank(placed) { Some((other, reason)) } else { None }
+        let other = fleet.placer().choose_decode(self.decode_search(prefill, &excluded, Scope::Any))?;
+        if has_failed {
+            let is_better = (other.verdict, other.is_held, other.cost.total_us())
+                < (placed.verdict, placed.is_held, placed.cost.total_us());
+            return is_better.then_some((other, "which has since shown a fault"));
+        }
+        if has_bad_path {
+            return (other.id.engine != placed.id.engine).then_some((other, "whose KV path has got worse"));
+        }
+        // The leased host is full, but its lease guarantees the request a session. Give that lease up only for an
+        // endpoint that has a free session now and is no less healthy.
+        let is_better = !placed.is_only_out_of_leases(excluded.admission)
+            && other.has_slot(excluded.admission)
+            && other.verdict <= placed.verdict
+            && other.cost.fault_us() <= placed.cost.fault_us();
+        (is_better && other.id != placed.id).then_some((other, "which has no capacity"))
+    }
+
+    /// Whether the path to the agent's choice is in enough trouble to give up the lease.
+    fn may_leave_path(&self, fleet: &Fleet, prefill: EndpointId, decode: EndpointId) -> bool {
+        let Some(trouble) = fleet.troubled_path(prefill, decode) else { return false };
+        // While requests queue for an operator's session limit, a mere suspicion is not enough. If a request runs
+        // without a lease, its host's agent sees it end only at the next poll. Until then, the agent refuses to lease
+        // the freed session to a queued request.
+        trouble.is_late()
+            || trouble.is_failing()
+            || fleet.queue.is_empty()
+            || !fleet.may_meet_session_limit(&self.demand)
     }
 }

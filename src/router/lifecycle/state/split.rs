@@ -152,6 +152,9 @@ impl RequestState {
         placed: Result<Placement, NoPlacement>,
     ) -> Step {
         match placed {
+            Ok(placement) if placement.lease.is_none() && self.has_met_session_limit(fleet, prefill.endpoint) => {
+                self.start_concurrent(fleet, prefill, Err(NO_DECODE.to_owned()))
+            }
             Ok(placement) if prefill.engine.pairing.connector.is_concurrent() => {
                 self.release_expectation(fleet);
                 let choice = self.choose_on_host(fleet, &prefill, placement);

@@ -1,9 +1,9 @@
 //! Reports the outcomes of transfers. An overdue transfer is reported while it is still in flight, and the report is
 //! revised when it ends.
 
+use seam_cores::lateness::WORK_FACTOR;
 use seam_types::core::Mono;
 
-use super::baseline::WORK_FACTOR;
 use super::inquiries::Question;
 use super::observe::{Reading, handshake_ms, observe};
 use super::transfer::{Ending, EngineReport, Owner, Reported, Signal, Transfer, TransferState};

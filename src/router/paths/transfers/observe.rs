@@ -5,11 +5,10 @@
 //! can also confirm a transfer's own symptom, such as an error or a late first token. An increase is never attributed
 //! to a transfer merely because that transfer seems the most likely cause.
 
+use seam_cores::lateness::{Lateness, SERVER_NOISE_MS, WORK_FACTOR};
 use seam_engines::Fetches;
 use seam_types::core::Mono;
 
-use super::baseline::WORK_FACTOR;
-use super::delays::SERVER_NOISE_MS;
 use super::transfer::{Ending, EngineReport, Signal, Transfer, TransferState};
 use crate::paths::observation::{Late, Severity};
 
@@ -115,8 +114,8 @@ fn judge_time(transfer: &Transfer, ended_at: Mono, report: &EngineReport) -> Rea
     let Some(Bounds { least_ms, most_ms }) = bounds else { return Reading::Unknown };
     let took_ms = transfer.elapsed_ms(ended_at);
     // The engine notices the end of a transfer only in its next step, so its reported time includes some of its own
-    // work. Compare that time with `limit_ms`, which allows for such work.
-    if least_ms.min(took_ms) > transfer.limit_ms() {
+    // work. Allow for that work.
+    if least_ms.min(took_ms) > transfer.limit.ms.saturating_add(transfer.allowance_ms()) {
         confirmed(transfer, least_ms.min(took_ms))
     } else if most_ms <= transfer.own_part_ms(transfer.timely_ms) {
         Reading::Timely { ms: most_ms.min(took_ms) }
@@ -135,13 +134,13 @@ fn judge_by_clock(transfer: &Transfer, ended_at: Mono, bounds: Option<Bounds>) -
     // Allow for only part of the other prompts' expected time. They may have finished sooner, and the full allowance
     // would then hide a slow path.
     let work_ms = transfer.steps_ms.saturating_add(transfer.prompts_ms() / WORK_FACTOR);
-    // A result that is close to the limit is no evidence either way.
-    let close_ms = (transfer.limit.ms.saturating_sub(transfer.limit.usual_ms) / 4).min(SERVER_NOISE_MS / 2);
-    if took_ms <= transfer.own_part_ms(transfer.timely_ms).saturating_add(work_ms).saturating_sub(close_ms) {
-        return Reading::Timely { ms: took_ms };
-    }
-    if took_ms <= limit_ms {
-        return Reading::Excused;
+    // The time that the transfer has taken beyond `allowed_ms` is added to the baseline's limit.
+    let on_path_ms = |allowed_ms: u64| took_ms.saturating_add(transfer.limit.ms).saturating_sub(allowed_ms);
+    let timely_ms = transfer.own_part_ms(transfer.timely_ms).saturating_add(work_ms);
+    match transfer.limit.judge(on_path_ms(limit_ms), on_path_ms(timely_ms)) {
+        Lateness::Timely => return Reading::Timely { ms: took_ms },
+        Lateness::Unclear => return Reading::Excused,
+        Lateness::Late => {}
     }
     let Some(Bounds { most_ms, .. }) = bounds else {
         return if ended_at <= transfer.due() {

@@ -1,11 +1,11 @@
 //! Applies each poll of a decode engine's counters to the engine's transfers, and gives a transfer its final verdict
 //! once the polls cover its whole duration.
 
+use seam_cores::lateness::Size;
 use seam_engines::Fetches;
 use seam_types::core::Mono;
 use seam_types::model::Role;
 
-use super::baseline::Size;
 use super::groups::{FailureRange, Group, Member, Others};
 use super::inquiries::Question;
 use super::records::Meter;

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use seam_cores::lateness::{Delays, Samples};
 use seam_engines::Fetches;
 use seam_types::core::Mono;
 use serde::{Deserialize, Serialize};
 
-use super::baseline::Samples;
-use super::delays::Delays;
 use super::slow_links::SlowRun;
+use crate::engines::EngineId;
 use crate::paths::part::Path;
 use crate::paths::scales::MEMORY;
 
@@ -34,7 +34,7 @@ pub(crate) struct PairRecord {
     /// The hash of the model that the samples belong to. They do not apply to another model, whose KV caches have a
     /// different size.
     pub(super) model: u64,
-    pub(super) samples: Samples,
+    pub(super) samples: Samples<EngineId>,
     /// The last time that a sample was measured with the gateway's own clock.
     pub(super) timed_at: Option<Mono>,
     /// The connections, keyed by the indices of the prefill rank and the decode rank.
@@ -61,7 +61,7 @@ impl PairRecord {
 
     /// The number of timely transfers that are kept as samples; 0 if the pair has had none recently.
     pub(crate) fn timely_samples(&self, now: Mono) -> u32 {
-        if self.timely_at.is_some_and(|at| now.since(at) < MEMORY) { self.samples.len().max(1) as u32 } else { 0 }
+        if self.timely_at.is_some_and(|at| now.since(at) < MEMORY) { self.samples.count().max(1) as u32 } else { 0 }
     }
 }
 
@@ -99,9 +99,9 @@ pub(super) struct RankRecord {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct ModelRecord {
     /// The latest timely transfers of all pairs.
-    pub(super) samples: Samples,
+    pub(super) samples: Samples<EngineId>,
     #[serde(default)]
-    pub(super) delays: Delays,
+    pub(super) delays: Delays<EngineId>,
     /// The last time that a large timely transfer confirmed the baseline, or that the baseline was reset.
     pub(super) confirmed_at: Mono,
     /// The durations of the most recent handshakes, in milliseconds.

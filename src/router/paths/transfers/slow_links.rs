@@ -3,13 +3,14 @@
 //! A higher cost needs only two medians (`usual.rs`). Naming a link needs more: a run of slow transfers, which neither
 //! the engine's steps nor a burst of traffic can explain.
 
+use seam_cores::lateness::UsualSample;
 use seam_cores::policy::limits::Limits;
 use seam_types::core::Mono;
 use serde::{Deserialize, Serialize};
 
 use super::Transfers;
-use super::baseline::UsualSample;
 use super::transfer::Transfer;
+use crate::engines::EngineId;
 use crate::paths::scales::{RECENT_MS, TEST_TOKENS};
 
 /// A transfer is slow if it takes this many times as long as those of other pairs.
@@ -53,7 +54,7 @@ impl SlowRun {
 
 impl Transfers {
     /// Extends or ends the run of a large transfer's pair. `quick_ms` is the lower quartile of the other pairs' times.
-    pub(super) fn update_slow_run(&mut self, transfer: &Transfer, sample: UsualSample, quick_ms: u64) {
+    pub(super) fn update_slow_run(&mut self, transfer: &Transfer, sample: UsualSample<EngineId>, quick_ms: u64) {
         let Some(record) = self.pairs.get_mut(&sample.pair) else { return };
         // Transfers that are neither slow nor quick end a run only with time.
         record.slow_run.take_if(|run| transfer.since.ms_since(run.last_at) >= 2 * RECENT_MS);
@@ -69,7 +70,7 @@ impl Transfers {
             return;
         }
         let model = self.models.get(&transfer.path.model);
-        let Some(peers_ms) = model.and_then(|it| it.samples.peers_median_ms(sample.pair, sample.size)) else { return };
+        let Some(peers_ms) = model.and_then(|it| it.samples.peers_median_ms(&sample.pair, sample.size)) else { return };
         let delay_ms = own_ms.saturating_sub(peers_ms);
         let engine_ms = transfer.steps_ms.saturating_add(transfer.long_steps_ms());
         if own_ms / SLOW_FACTOR >= peers_ms && delay_ms > engine_ms && most_read_ms >= delay_ms {

@@ -1,9 +1,9 @@
 //! Begins to time each KV transfer, and sets its limit.
 
+use seam_cores::lateness::{Limit, Size, WORK_FACTOR};
 use seam_engines::connector::Calls;
 use seam_types::core::Mono;
 
-use super::baseline::{Limit, Size, WORK_FACTOR};
 use super::transfer::{EngineReport, Owner, Reported, Signal, Transfer, TransferState};
 use super::{Context, Transfers};
 use crate::engines::{Endpoint, EndpointId, Engines, Target};
@@ -12,6 +12,9 @@ use crate::paths::observation::{Reference, TransferId};
 use crate::paths::part::Path;
 use crate::paths::scales::{MAX_BESIDE, RECENT_MS};
 use crate::request::RequestProfile;
+
+/// The number of transfers in flight whose limits allow for a new transfer or prompt. It bounds the work per request.
+const MAX_IN_FLIGHT: usize = MAX_BESIDE * MAX_BESIDE;
 
 impl Transfers {
     /// Begins to time the handover of a request between two legs. Returns `None` if it cannot be judged.
@@ -140,7 +143,7 @@ impl Transfers {
     /// Sets a transfer's limit and adds it to those in flight. It is assumed to share bandwidth with the transfers on
     /// either of its ranks that are still within their expected time.
     fn start(&mut self, cx: Context<'_>, estimates: &Estimates, mut new: Transfer) -> Option<&Transfer> {
-        let newest = self.in_flight.values().rev().take(MAX_BESIDE);
+        let newest = self.in_flight.values().rev().take(MAX_IN_FLIGHT);
         let mut sent = 0;
         let mut received = 0;
         let mut stretched = Vec::new();
@@ -150,9 +153,8 @@ impl Transfers {
             let size = Size { beside_tokens: other.size.beside_tokens + new.new_tokens, ..other.size };
             stretched.push((other.owner, size));
         }
-        // Recompute the limits of only the newest few, because each limit needs a search through the samples.
-        for (owner, size) in stretched.into_iter().take(MAX_BESIDE / 8) {
-            self.stretch(cx.engines, owner, size);
+        for (number, (owner, size)) in stretched.into_iter().enumerate() {
+            self.stretch(cx.engines, owner, size, number < MAX_BESIDE / 8);
         }
         new.size.beside_tokens = sent.max(received);
         new.limit = self.limit_of(cx.engines, &new, new.size);
@@ -160,7 +162,7 @@ impl Transfers {
         if new.new_tokens < new.size.tokens * 3 / 4 && new.signal != Signal::PrefillEnd {
             of_moved = self.limit_of(cx.engines, &new, new.moved());
         }
-        new.timely_ms = of_moved.ms.min(new.limit.ms);
+        new.timely_ms = new.applied_ms(of_moved).min(new.applied_ms(new.limit));
         if matches!(of_moved.reference, Reference::Past | Reference::Peers) {
             new.moved_ms = Some(of_moved.usual_ms);
         }
@@ -171,13 +173,21 @@ impl Transfers {
         self.in_flight.get(&owner)
     }
 
-    /// Extends the limit of a transfer in flight after its concurrent load has grown.
-    fn stretch(&mut self, engines: &Engines, owner: Owner, size: Size) {
-        let limit = self.in_flight.get(&owner).map(|transfer| self.limit_of(engines, transfer, size));
+    /// Extends the limit of a transfer in flight after its concurrent load has grown. A search through the samples
+    /// gives a tighter limit, but is affordable for only a few transfers.
+    fn stretch(&mut self, engines: &Engines, owner: Owner, size: Size, may_search: bool) {
+        let limit = self.in_flight.get(&owner).map(|transfer| {
+            if may_search {
+                self.limit_of(engines, transfer, size)
+            } else {
+                transfer.limit.stretched(transfer.size, size)
+            }
+        });
         let Some((transfer, limit)) = self.in_flight.get_mut(&owner).zip(limit) else { return };
         transfer.size = size;
-        if limit.ms > transfer.limit.ms {
-            transfer.timely_ms = transfer.timely_ms.saturating_add(limit.ms - transfer.limit.ms);
+        let added_ms = transfer.applied_ms(limit).saturating_sub(transfer.applied_ms(transfer.limit));
+        if added_ms > 0 {
+            transfer.timely_ms = transfer.timely_ms.saturating_add(added_ms);
             let longer_ms = limit.usual_ms.saturating_sub(transfer.limit.usual_ms);
             transfer.moved_ms = transfer.moved_ms.map(|ms| ms.saturating_add(longer_ms));
             transfer.limit = limit;
@@ -191,7 +201,7 @@ impl Transfers {
         }
         let Some((engine, rank)) = engines.by_id(id.engine).zip(engines.endpoint(id)) else { return };
         let ms = tokens.saturating_mul(rank.pace.usual_us) / 1_000;
-        for transfer in self.in_flight.values_mut().rev().take(MAX_BESIDE) {
+        for transfer in self.in_flight.values_mut().rev().take(MAX_IN_FLIGHT) {
             let other = transfer.delayed_by();
             let is_sibling = || engines.by_id(other.engine).is_some_and(|it| it.sibling_group == engine.sibling_group);
             // Assume that the ranks of one decode engine run in lockstep, even if the gateway has not detected that.

@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
+use seam_cores::lateness::{Limit, SERVER_NOISE_MS, Size, WORK_FACTOR};
 use seam_engines::Fetches;
 use seam_types::core::Mono;
 use serde::{Deserialize, Serialize};
 
-use super::baseline::{Limit, Size, WORK_FACTOR};
-use super::delays::SERVER_NOISE_MS;
 use crate::engines::EndpointId;
 use crate::paths::observation::{Late, Observation, Outcome, Symptom, TransferId};
 use crate::paths::part::Path;
@@ -247,7 +246,12 @@ impl Transfer {
 
     /// The duration after which the transfer is late, in milliseconds, without any allowance for a handshake.
     pub(super) fn limit_ms(&self) -> u64 {
-        self.own_part_ms(self.limit.ms).saturating_add(self.allowance_ms())
+        self.own_part_ms(self.applied_ms(self.limit)).saturating_add(self.allowance_ms())
+    }
+
+    /// The time that `limit` allows this transfer, in milliseconds. Polls are too coarse for the measured margin.
+    pub(super) fn applied_ms(&self, limit: Limit) -> u64 {
+        if self.is_timed() { limit.ms } else { limit.widest_ms }
     }
 
     /// The limit that the transfer would have in a fleet whose noise is not measured, in milliseconds.

@@ -1,13 +1,12 @@
 //! Maintains the samples behind the baselines, and discards those that no longer apply.
 
+use seam_cores::lateness::{Delay, Delays, Limit, Margin, OWN_SAMPLES, Resolution, Samples, Size, UsualSample};
 use seam_types::core::Mono;
 
-use super::baseline::{Limit, OWN_SAMPLES, Samples, Size, UsualSample};
-use super::delays::{Delay, Delays, Margin, Resolution};
 use super::observe::handshake_ms;
 use super::records::PairRecord;
 use super::slow_links::SLOW_FACTOR;
-use super::transfer::{Ending, Reported, Transfer};
+use super::transfer::{Ending, Reported, Signal, Transfer};
 use super::{Context, Transfers};
 use crate::engines::{EngineId, Engines};
 use crate::paths::estimates::Estimates;
@@ -39,8 +38,8 @@ impl Transfers {
         let all_tokens = size.tokens.saturating_add(size.beside_tokens);
         let mut margin = Margin { noise: None, steps_ms: transfer.steps_ms };
         // The margin is measured from whole handovers on the gateway's clock, so it applies only to transfers that are
-        // timed in the same way.
-        if transfer.is_timed() && !transfer.lacks_prefill() {
+        // timed in the same way, and to the engine's own time for an unstreamed request, which is never longer.
+        if transfer.signal != Signal::EngineTimes && !transfer.lacks_prefill() {
             margin.noise = self.models.get(&transfer.path.model).and_then(|model| model.delays.noise());
         }
         Limit::of(own_ms, peers_ms, token_us.map(|us| (us * all_tokens as f64 / 1e3) as u64), margin)
@@ -56,7 +55,7 @@ impl Transfers {
         }
         if let Some((model, usual_ms)) = self.models.get_mut(&transfer.path.model).zip(transfer.moved_ms) {
             let delay = Delay {
-                ends: [transfer.prefill, transfer.decode],
+                ends: [transfer.prefill, transfer.decode].map(|end| (end.engine, end.rank)),
                 took_ms: transfer.elapsed_ms(now).saturating_sub(transfer.paused_ms),
                 expected_ms: usual_ms.saturating_add(transfer.engine_ms),
                 steps_ms: transfer.steps_ms,
@@ -73,7 +72,7 @@ impl Transfers {
     /// The usual times for a transfer of this size on the path's own pair and on the other pairs, in milliseconds.
     fn usual_times(&self, path: Path, size: Size) -> (Option<u64>, Option<u64>) {
         let own_ms = self.pairs.get(&path.pair()).and_then(|record| record.samples.own_ms(size));
-        let peers_ms = self.models.get(&path.model).and_then(|model| model.samples.peers_ms(path.pair(), size));
+        let peers_ms = self.models.get(&path.model).and_then(|model| model.samples.peers_ms(&path.pair(), size));
         (own_ms, peers_ms)
     }
 
@@ -110,7 +109,7 @@ impl Transfers {
         } else if record.timed_at.is_some_and(|at| cx.now.ms_since(at) < RECENT_MS) {
             return;
         }
-        let sample = UsualSample { pair, size: transfer.moved(), ms: ms.saturating_sub(engine_ms).max(ms / 2) };
+        let sample = UsualSample::of(pair, transfer.moved(), ms, engine_ms);
         record.samples.add(sample, OWN_SAMPLES);
         self.models.entry(transfer.path.model).or_default().samples.add(sample, 3 * OWN_SAMPLES);
         if sample.size.tokens < LARGE_TOKENS {
@@ -134,12 +133,14 @@ impl Transfers {
     /// Prepares the pair's record for an observation from another gateway. Returns false if there is no space for the
     /// record.
     pub(crate) fn admit_shared(&mut self, now: Mono, path: Path, outcome: Outcome) -> bool {
-        let has_baseline = self.models.get(&path.model).is_some_and(|it| it.samples.len() >= MIN_SAMPLES);
+        let has_baseline = self.models.get(&path.model).is_some_and(|it| it.samples.count() >= MIN_SAMPLES);
         let Some(record) = self.pair_mut(path) else { return false };
         match outcome {
             Outcome::Timely { .. } => self.mark_connected(now, path),
             // Adopt the other gateway's baseline. Without one, this gateway would consider every test timely.
-            Outcome::Late(late) if !has_baseline && record.samples.len() == 0 && late.reference != Reference::None => {
+            Outcome::Late(late)
+                if !has_baseline && record.samples.count() == 0 && late.reference != Reference::None =>
+            {
                 let size = Size { tokens: late.tokens, beside_tokens: 0 };
                 let usual = UsualSample { pair: path.pair(), size, ms: late.usual.as_millis() as u64 };
                 (0..MIN_SAMPLES).for_each(|_| record.samples.add(usual, OWN_SAMPLES));
@@ -218,6 +219,6 @@ impl Transfers {
         self.groups.forget(id);
         self.inquiries.forget(id);
         self.models.retain(|model, _| engines.iter().any(|engine| engine.model_key() == *model));
-        self.models.values_mut().for_each(|model| model.samples.retain(|pair| !is_end_of(pair, id)));
+        self.models.values_mut().for_each(|model| model.samples.retain(|pair| !is_end_of(*pair, id)));
     }
 }

@@ -61,3 +61,30 @@ fn a_slow_host_alerts_only_once_a_class_in_use_cannot_tolerate_it() {
     lab.use_strict_class();
     assert_eq!(alerts(&lab), (true, true));
 }
+
+#[test]
+fn a_burst_that_shares_a_healthy_link_is_not_late() {
+    for count in [4, 40, 200] {
+        let mut lab = Lab::warm(Rules { local: false, ..by_cost() });
+        // The link serves all transfers at once, so each takes as long as all would in turn.
+        lab.set("p0>d0", count * USUAL_MS);
+        lab.only(("p0", "d0"), |lab| {
+            let mut requests = Vec::new();
+            for _ in 0..count {
+                let demand = lab.new_prompt();
+                requests.push(lab.gateway.begin_as(&demand, Class::FIRST, None).0);
+            }
+            while let Some(at) = requests.iter().position(|it| matches!(lab.gateway.step(*it), Step::Prefill { .. })) {
+                let request = requests.remove(at);
+                lab.gateway.next(request, prefilled());
+                lab.proceed(request);
+                for woken in lab.gateway.hand_off() {
+                    lab.gateway.next(woken, StepResult::Waited);
+                }
+            }
+        });
+        assert_eq!(lab.fetches.len() as u64, count);
+        lab.run(count * USUAL_MS - STEP_MS);
+        assert!(lab.gateway.fleet().paths.is_all_clear(), "{count}");
+    }
+}

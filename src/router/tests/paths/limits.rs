@@ -49,7 +49,7 @@ fn of_two_classes_that_differ_in_their_sla_one_leaves_and_one_stays() {
     assert!(refused.gfs > 0.4 && refused.prs > 0.0 && refused.fae > 0.0, "{refused:?}");
     assert!((700.0..1_300.0).contains(&refused.predicted_ms.unwrap()), "{refused:?}");
     assert_eq!((candidate(&loose, ">d0").chosen, loose.outcome), (true, Outcome::ReroutedToAlternate));
-    assert!(text(&loose).contains("rerouted to preserve headroom"), "{}", text(&loose));
+    assert!(text(&loose).contains("is the healthiest, but ranks behind it: gateway cost"), "{}", text(&loose));
 }
 
 #[test]

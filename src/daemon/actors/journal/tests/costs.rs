@@ -1,5 +1,7 @@
 use seam_config::Config;
 use seam_cores::health::PathReport;
+use seam_cores::policy::forecast::{Forecast, PathEstimate};
+use seam_cores::policy::limits::Limits;
 use seam_cores::policy::{self, Policy};
 use seam_journal::{Part, Said};
 use seam_lab::replay::journal::{History, Verifier, What};
@@ -61,15 +63,16 @@ fn decisions_by_the_gateways_costs_are_replayed_exactly() {
         out
     };
     ["d0", "d1"].into_iter().flat_map(decode_host).for_each(|input| drop(step(input)));
-    let costs: Vec<(NodeName, u32)> = vec![("d0".parse().unwrap(), 80), ("d1".parse().unwrap(), 50)];
+    let estimate = |cost_ms| PathEstimate { cost_ms: Some(cost_ms), ..PathEstimate::default() };
+    let hosts = vec![("d0".parse().unwrap(), estimate(80)), ("d1".parse().unwrap(), estimate(50))];
+    let (class, Limits { transfer_sla_ms, .. }) = Limits::builtin("interactive").unwrap();
     let request = serde_json::from_str(r#"{"workload": "interactive", "kv_bytes": 1}"#).unwrap();
     let input = policy::Input::Serve {
         key: 1,
         request_id: "r1".parse().unwrap(),
         request,
         traceparent: None,
-        costs: costs.into(),
-        forecast: None,
+        forecast: Some(Arc::new(Forecast { workload: class.into(), transfer_sla_ms, hosts, preferred: None })),
     };
     let out = step(input.clone());
     let [policy::Output::Ask { node: host, ask, .. }] = &out[..] else { panic!("{out:?}") };

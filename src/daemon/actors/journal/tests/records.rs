@@ -14,14 +14,7 @@ fn record(number: u64) -> Arc<DecisionRecord> {
     let mut out = Vec::new();
     policy.step(
         Now::default(),
-        policy::Input::Route {
-            key: 1,
-            request_id,
-            request,
-            traceparent: None,
-            costs: Default::default(),
-            forecast: None,
-        },
+        policy::Input::Route { key: 1, request_id, request, traceparent: None, forecast: None },
         &mut out,
     );
     let decided = |output: policy::Output| match output {

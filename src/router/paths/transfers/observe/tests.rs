@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use seam_cores::lateness::{Limit, Margin, Size};
 use seam_engines::Fetches;
 use seam_types::core::Mono;
 
@@ -9,8 +10,6 @@ use super::{Reading, observe};
 use crate::engines::EngineId;
 use crate::paths::observation::TransferId;
 use crate::paths::part::{End, Path};
-use crate::paths::transfers::baseline::{Limit, Size};
-use crate::paths::transfers::delays::Margin;
 use crate::paths::transfers::transfer::{Ending, EngineReport, Owner, Reported, Signal, Transfer, TransferState};
 
 const USUAL_MS: u64 = 100;
@@ -165,4 +164,13 @@ fn sglangs_own_time_tells_a_slow_gpu_from_a_slow_path() {
     assert!(matches!(observe(&late, &timed(None)), Reading::Late(late) if !late.is_confirmed));
     assert_eq!(observe(&late, &timed(Some(30))), Reading::Excused);
     assert!(confirmed_after(observe(&late, &timed(Some(1_300)))).is_some());
+}
+
+#[test]
+fn the_engines_own_time_for_an_unstreamed_request_gets_the_measured_margin() {
+    let limit = Limit::of(Some(USUAL_MS), None, None, Margin::measured(0.1, 0));
+    let unstreamed = Transfer { limit, ..transfer(Signal::Polls, Ending::Arrived, 3_000) };
+    let took = |own_ms| observe(&unstreamed, &EngineReport { own_ms: Some(own_ms), ..EngineReport::default() });
+    assert_eq!(took(USUAL_MS), Reading::Timely { ms: USUAL_MS });
+    assert_eq!(confirmed_after(took(2 * USUAL_MS)), Some(Duration::from_millis(2 * USUAL_MS)));
 }

@@ -13,8 +13,7 @@ use std::collections::VecDeque;
 use seam_types::core::Mono;
 use serde::{Deserialize, Serialize};
 
-use crate::engines::EndpointId;
-use crate::paths::scales::MEMORY;
+use super::MEMORY;
 
 /// The number of delays that are kept for a model. They are ranked once an eighth of this number has been collected.
 const KEPT: usize = 512;
@@ -25,20 +24,20 @@ const TAIL_FACTOR: f64 = 1.5;
 /// The smallest margin, in milliseconds. A host's scheduler can delay any process for about this long.
 const LEAST_MARGIN_MS: u64 = 20;
 /// The most noise that is attributed to an engine's HTTP server and to the network in front of it, in milliseconds.
-pub(super) const SERVER_NOISE_MS: u64 = 100;
+pub const SERVER_NOISE_MS: u64 = 100;
 
 /// The measured and the expected time of one handover.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) struct Delay {
-    /// The sending and the receiving rank.
-    pub(super) ends: [EndpointId; 2],
-    pub(super) took_ms: u64,
-    pub(super) expected_ms: u64,
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Delay<E> {
+    /// The sending and the receiving engine, each with its rank.
+    pub ends: [(E, u16); 2],
+    pub took_ms: u64,
+    pub expected_ms: u64,
     /// The part of the expected time that the decode engine's own steps take.
-    pub(super) steps_ms: u64,
+    pub steps_ms: u64,
 }
 
-impl Delay {
+impl<E> Delay<E> {
     /// The delay as a share of the widest margin. It is negative for a transfer that was faster than expected.
     fn share(&self) -> f64 {
         (self.took_ms as f64 - self.expected_ms as f64) / Margin::default().ms(self.expected_ms) as f64
@@ -46,8 +45,8 @@ impl Delay {
 }
 
 /// How much the times of a model's healthy handovers vary.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) struct Noise {
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Noise {
     /// The longest delay that is still noise, as a share of the widest margin.
     share: f64,
     /// Three in four of the ranked handovers were expected to take at most this many milliseconds.
@@ -56,22 +55,21 @@ pub(super) struct Noise {
 
 /// How much longer than usual a transfer may take before it is late.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Margin {
+pub struct Margin {
     /// `None` while the noise is not measured.
-    pub(super) noise: Option<Noise>,
+    pub noise: Option<Noise>,
     /// The time of the decode engine's own steps within the handover, in milliseconds.
-    pub(super) steps_ms: u64,
+    pub steps_ms: u64,
 }
 
 impl Margin {
     /// The margin of a fleet whose typical handovers take up to a second.
-    #[cfg(test)]
-    pub(super) fn measured(share: f64, steps_ms: u64) -> Self {
+    pub fn measured(share: f64, steps_ms: u64) -> Self {
         Self { noise: Some(Noise { share, typical_ms: 1_000 }), steps_ms }
     }
 
     /// The margin for a transfer that usually takes `usual_ms`, apart from the engine's steps.
-    pub(super) fn ms(self, usual_ms: u64) -> u64 {
+    pub fn ms(self, usual_ms: u64) -> u64 {
         let expected_ms = usual_ms.saturating_add(self.steps_ms);
         // Without an upper bound, a fault that delays many paths at once would be learned as noise.
         let widest_ms = expected_ms.saturating_add(SERVER_NOISE_MS);
@@ -85,7 +83,7 @@ impl Margin {
     }
 
     /// The margin that applies while the noise is not measured. No measured margin is wider.
-    pub(super) fn widest(self) -> Self {
+    pub fn widest(self) -> Self {
         Self { noise: None, ..self }
     }
 }
@@ -99,24 +97,30 @@ pub struct Resolution {
     pub least_stall_ms: u64,
 }
 
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 struct Ranking {
     noise: Noise,
     resolution: Resolution,
 }
 
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Delays {
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Delays<E> {
     /// The oldest delay is first.
-    recent: VecDeque<Delay>,
+    recent: VecDeque<Delay<E>>,
     added_at: Mono,
     /// The number of delays that were added since the last ranking.
     unranked: usize,
     ranking: Option<Ranking>,
 }
 
-impl Delays {
-    pub(super) fn add(&mut self, now: Mono, delay: Delay) {
+impl<E> Default for Delays<E> {
+    fn default() -> Self {
+        Self { recent: VecDeque::new(), added_at: Mono::default(), unranked: 0, ranking: None }
+    }
+}
+
+impl<E: PartialEq> Delays<E> {
+    pub fn add(&mut self, now: Mono, delay: Delay<E>) {
         if self.recent.len() >= KEPT {
             self.recent.pop_front();
         }
@@ -126,7 +130,7 @@ impl Delays {
     }
 
     /// Ranks the delays again, or forgets them if they are stale. The upkeep calls this, so no request waits for it.
-    pub(super) fn refresh(&mut self, now: Mono) {
+    pub fn refresh(&mut self, now: Mono) {
         if now.since(self.added_at) >= MEMORY {
             *self = Self::default();
         } else if self.recent.len() >= KEPT / 8 && self.unranked >= KEPT / 32 {
@@ -156,12 +160,12 @@ impl Delays {
         Some(Ranking { noise, resolution: Resolution { usual_ms: usual.took_ms, least_stall_ms } })
     }
 
-    pub(super) fn noise(&self) -> Option<Noise> {
+    pub fn noise(&self) -> Option<Noise> {
         Some(self.ranking?.noise)
     }
 
     /// Returns `None` while there are too few recent delays to rank.
-    pub(super) fn resolution(&self) -> Option<Resolution> {
+    pub fn resolution(&self) -> Option<Resolution> {
         Some(self.ranking?.resolution)
     }
 }
@@ -169,29 +173,28 @@ impl Delays {
 /// The 99th percentile of `delays`, which are sorted with the longest last. A fault must not hide behind its own
 /// stalls, so this leaves out the delays of the one rank or engine that would raise the result most. At least
 /// `least_count` delays must remain, because fewer say too little about the fleet.
-fn rare_share(delays: &[(f64, &Delay)], least_count: usize) -> Option<f64> {
-    let percentile_without = |is_left_out: &dyn Fn(&EndpointId) -> bool| {
+fn rare_share<E: PartialEq>(delays: &[(f64, &Delay<E>)], least_count: usize) -> Option<f64> {
+    let percentile_without = |is_left_out: &dyn Fn(&(E, u16)) -> bool| {
         let mut others = delays.iter().rev().filter(|(_, delay)| !delay.ends.iter().any(is_left_out));
         let count = others.clone().count();
         if count < least_count { None } else { others.nth(count / 100).map(|(share, _)| *share) }
     };
-    let ranks = delays.iter().rev().take(1 + delays.len() / 100).flat_map(|(_, delay)| delay.ends);
-    let without_one = ranks
-        .flat_map(|rank| [percentile_without(&|it| *it == rank), percentile_without(&|it| it.engine == rank.engine)]);
+    let ranks = delays.iter().rev().take(1 + delays.len() / 100).flat_map(|(_, delay)| &delay.ends);
+    let without_one =
+        ranks.flat_map(|rank| [percentile_without(&|it| it == rank), percentile_without(&|it| it.0 == rank.0)]);
     without_one.chain([percentile_without(&|_| false)]).flatten().min_by(f64::total_cmp)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::engines::EngineId;
 
     /// Ranks transfers that were expected to take 100 ms, and took these times in turn. Two decode engines take
     /// turns too, and each has three ranks.
-    fn ranked(times_ms: &[u64], count: usize) -> Delays {
+    fn ranked(times_ms: &[u64], count: usize) -> Delays<u32> {
         let mut delays = Delays::default();
         for (number, &took_ms) in (0..).zip(times_ms.iter().cycle().take(count)) {
-            let ends = [2, number % 2].map(|id| EndpointId { engine: EngineId(id), rank: number as u16 % 3 });
+            let ends = [2, number % 2].map(|id| (id, number as u16 % 3));
             delays.add(Mono(0), Delay { ends, took_ms, expected_ms: 100, steps_ms: 0 });
         }
         delays.refresh(Mono(0));
