@@ -117,7 +117,8 @@ pub(crate) trait PathNames {
         match part {
             Part::Pair(_) => {
                 let is_wider = |it: Part| it != part && suspect.paths.iter().all(|path| path.crosses(it));
-                if paths.gray_parts().any(|(it, _)| is_wider(it)) {
+                if paths.gray_parts().any(|(it, other)| is_wider(it) && other.harm.is_losing >= suspect.harm.is_losing)
+                {
                     return None;
                 }
                 let pairs = paths.gray_parts().filter(|(part, _)| matches!(part, Part::Pair(_)));
@@ -186,7 +187,7 @@ pub(crate) trait PathNames {
             "check that the engines' connector uses RDMA, and has not fallen back to TCP".clone_into(&mut advice);
         }
         let symptom = match suspect.example.symptom {
-            Symptom::Slow | Symptom::Overdue if suspect.is_steady() || part.is_fabric() => "slow",
+            Symptom::Slow | Symptom::Overdue if !suspect.is_intermittent || part.is_fabric() => "slow",
             Symptom::Slow | Symptom::Overdue => "stalling",
             Symptom::Hanging => "hanging",
             Symptom::Failed => "failing",

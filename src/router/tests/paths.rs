@@ -16,6 +16,7 @@ mod probes;
 mod ranks;
 mod reports;
 mod send_queues;
+mod steady_findings;
 mod tests_of_pairs;
 
 use seam_engines::{Fetches, TransferFailures};

@@ -21,6 +21,8 @@ pub(super) struct Candidate {
     /// The part is already gray. As hysteresis, it keeps its transfers if another part explains them only slightly
     /// better.
     pub(super) is_gray: bool,
+    /// The index of the first late transfer of a settled fault. A later run of late transfers is no new fault.
+    pub(super) settled_from: Option<usize>,
 }
 
 /// A candidate's most likely fault, and the late transfers that the fault would explain.
@@ -51,7 +53,8 @@ impl Candidate {
         events.retain(|(at, _)| owner(owners, *at).is_none_or(|(part, _)| part == self.part));
         let estimate =
             Estimate::of(self.part, self.noise, &Vec::from_iter(events.iter().map(|(_, event)| *event)), self.timely)?;
-        events.drain(..estimate.onset);
+        let settled_onset = events.partition_point(|(at, _)| self.settled_from.is_none_or(|first| *at < first));
+        events.drain(..estimate.onset.min(settled_onset));
         let surprise: f64 = events.iter().map(|(_, event)| -event.chance.ln()).sum();
         Some(Claim { estimate, events, fit: (estimate.log_odds + f64::from(self.is_gray)) / surprise })
     }

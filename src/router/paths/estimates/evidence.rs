@@ -89,6 +89,8 @@ struct Entry {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Tally {
     timely: u64,
+    /// The timely transfers on pairs without a late one, since the last time that such a pair was late.
+    timely_on_other_pairs: u64,
     /// See [`Late::revealing_tokens`].
     revealing_tokens: u64,
     last_late: Mono,
@@ -146,6 +148,7 @@ impl Evidence {
         if self.tallies.is_empty() {
             return;
         }
+        let is_other_pair = !self.tallies.contains_key(&Part::Pair(path.pair()));
         for part in path.parts() {
             let Some(tally) = self.tallies.get_mut(&part) else { continue };
             let is_large = tokens >= tally.revealing_tokens.min(TEST_TOKENS.1) * 3 / 4;
@@ -160,6 +163,7 @@ impl Evidence {
                 }
             }
             tally.timely += u64::from(counts);
+            tally.timely_on_other_pairs += u64::from(is_large && is_other_pair);
         }
     }
 
@@ -203,15 +207,20 @@ impl Evidence {
         let stall = self.entries.iter().skip_while(|it| !self.may_have_stalled(it, path, began));
         let stalled_with = stall.filter(|it| it.path.shares_nic_with(path)).count() as u32;
         let spared_by = path.parts().filter(|part| self.has_spared(*part, path)).collect();
+        let is_other_pair = !self.tallies.contains_key(&Part::Pair(path.pair()));
         let count = |part: Part| {
             let new = Tally {
                 timely: 0,
+                timely_on_other_pairs: 0,
                 revealing_tokens: late.revealing_tokens(),
                 last_late: began,
                 reach: Reach::default(),
             };
             let tally = self.tallies.entry(part).or_insert(new);
             tally.last_late = tally.last_late.max(began);
+            if is_other_pair {
+                tally.timely_on_other_pairs = 0;
+            }
             tally.timely
         };
         let timely = path.parts().map(count).collect();
@@ -283,12 +292,16 @@ impl Evidence {
     /// Judges all parts again.
     pub(super) fn update(&mut self, now: Mono) {
         self.entries.retain(|it| matches!(it.cause, Cause::Fault(_)) || now.since(it.seen_at()) < MEMORY);
-        let attributions = apportion(&self.candidates(), self.entries.len());
+        let settled = self.settled_hosts();
+        let attributions = apportion(&self.candidates(&settled), self.entries.len());
         for entry in self.entries.iter_mut().filter(|it| matches!(it.cause, Cause::Fault(_))) {
             entry.cause = Cause::Unknown;
         }
-        let judged =
-            Vec::from_iter(attributions.into_iter().map(|(part, it)| (part, self.suspect(now, part, &it), it)));
+        let judged = Vec::from_iter(
+            attributions
+                .into_iter()
+                .map(|(part, it)| (part, self.suspect(now, part, &it, settled.contains_key(&part)), it)),
+        );
         // Timely transfers on an unaffected rank make its engine's pairs look repaired. They say nothing about the
         // faulty ranks, so do not mark those ranks' late transfers as repaired.
         let of_other_ranks =
@@ -355,9 +368,32 @@ impl Evidence {
         (2.0 * rate).min(0.5)
     }
 
+    /// The gray hosts that delay transfers with several partners, and have not been shown to spare another. Each comes
+    /// with the index of its first late transfer. By chance, an intermittent fault of a host has long runs on single
+    /// pairs, so those pairs and their other ends must not compete for its transfers.
+    fn settled_hosts(&self) -> BTreeMap<Part, usize> {
+        let mut settled = BTreeMap::new();
+        for (&part, suspect) in self.suspects.iter().filter(|(_, it)| it.condition == PathCondition::Gray) {
+            let spared = self.tallies.get(&part).map_or(0, |tally| tally.timely_on_other_pairs);
+            let spares_a_partner = (1.0 - suspect.harm.late_share).powf(spared as f64) < 1.0 / FINDING_ODDS;
+            let mut lost =
+                self.entries.iter().filter(|it| it.path.crosses(part) && it.late.is_lost()).map(|it| it.path.pair());
+            let is_losing = lost.next().is_some_and(|first| lost.any(|other| other != first));
+            if part.side().is_some()
+                && suspect.has_several_pairs()
+                && !is_losing
+                && !spares_a_partner
+                && let Some(first) = self.entries.iter().position(|it| it.cause == Cause::Fault(part))
+            {
+                settled.insert(part, first);
+            }
+        }
+        settled
+    }
+
     /// Returns the parts that may explain the late transfers. Also drops the tallies that no late transfer needs any
     /// more.
-    fn candidates(&mut self) -> Vec<Candidate> {
+    fn candidates(&mut self, settled: &BTreeMap<Part, usize>) -> Vec<Candidate> {
         let main_suspect = self.main_suspect();
         let [slight, clear, extreme] =
             [Severity::Slight, Severity::Clear, Severity::Extreme].map(|it| self.noise(it, main_suspect));
@@ -371,10 +407,11 @@ impl Evidence {
                 (earlier, _) => f64::from(earlier) / f64::from(earlier + 3),
             };
             let is_repaired = matches!(entry.cause, Cause::Repaired(_));
+            let host = entry.path.parts().find(|part| settled.contains_key(part));
             for (part, &timely) in entry.path.parts().zip(&entry.timely) {
                 let (events, is_unresolved) = of_parts.entry(part).or_default();
                 let is_open = !is_repaired || entry.cause == Cause::Repaired(part);
-                if is_open && !entry.spared_by.contains(&part) {
+                if is_open && may_explain(part, entry, host, settled) && !entry.spared_by.contains(&part) {
                     events.push((at, Event { timely, chance }));
                     *is_unresolved = !is_repaired;
                 }
@@ -385,7 +422,8 @@ impl Evidence {
         let candidate = |(part, (events, _))| {
             let timely = self.tallies.get(&part)?.timely;
             let is_gray = self.condition(part) == PathCondition::Gray;
-            Some(Candidate { part, events, timely, noise: (slight + clear + extreme) / 2.0, is_gray })
+            let settled_from = settled.get(&part).copied();
+            Some(Candidate { part, events, timely, noise: (slight + clear + extreme) / 2.0, is_gray, settled_from })
         };
         open.filter_map(candidate).collect()
     }
@@ -397,7 +435,7 @@ impl Evidence {
         !harm.is_losing && matches!(part, Part::Fabric { model } if self.recomputing_models.contains(&model))
     }
 
-    fn suspect(&self, now: Mono, part: Part, attribution: &Attribution) -> Option<Suspect> {
+    fn suspect(&self, now: Mono, part: Part, attribution: &Attribution, is_settled: bool) -> Option<Suspect> {
         let Attribution { probability, ref claim, is_runner_up } = *attribution;
         let Tally { timely, reach, .. } = self.tallies.get(&part)?;
         let timely_after = |(_, event): &(usize, Event)| timely - event.timely;
@@ -420,7 +458,15 @@ impl Evidence {
             && probability > 0.5
             && is_confirmed(&entries)
             && !self.may_be_lockstep(part, harm);
-        let confirmed_paths = Vec::from_iter(entries.iter().filter(|it| it.late.is_confirmed).map(|it| it.path));
+        let mut confirmed_paths = Vec::from_iter(entries.iter().filter(|it| it.late.is_confirmed).map(|it| it.path));
+        // Remember a settled host's second partner, even if all recent traffic came from the first.
+        if is_settled
+            && let Some(first) = confirmed_paths.first().map(|it| it.pair())
+            && confirmed_paths.iter().all(|it| it.pair() == first)
+            && let Some(second) = self.suspects.get(&part)?.confirmed_paths.iter().rfind(|it| it.pair() != first)
+        {
+            confirmed_paths.insert(0, *second);
+        }
         let condition = match self.condition(part) {
             before if !is_runner_up && !confirmed_paths.is_empty() && (is_found || before == PathCondition::Gray) => {
                 PathCondition::Gray
@@ -457,7 +503,12 @@ impl Evidence {
             })?,
             revealing_tokens: *sizes.select_nth_unstable(middle).1,
             is_partial: false,
+            is_intermittent: false,
         };
+        // As hysteresis, a fault that was intermittent counts as steady only once nearly all its transfers are late.
+        let was_intermittent =
+            self.suspects.get(&part).is_some_and(|it| it.condition == PathCondition::Gray && it.is_intermittent);
+        suspect.is_intermittent = !suspect.is_steady() || was_intermittent && harm.late_share < 0.9;
         suspect.is_partial = match part {
             Part::Fabric { .. } => {
                 entries.iter().filter(|it| Some(it.began) > reach.timely_at).count() < LATE_EVERYWHERE
@@ -466,6 +517,17 @@ impl Evidence {
         };
         Some(suspect)
     }
+}
+
+/// Whether `part` competes for a late transfer. `host` is the settled host that the transfer has crossed, if any.
+fn may_explain(part: Part, entry: &Entry, host: Option<Part>, settled: &BTreeMap<Part, usize>) -> bool {
+    let Some(host) = host else { return true };
+    // A lost transfer is another symptom than the host's.
+    if entry.late.is_lost() {
+        return !settled.contains_key(&part);
+    }
+    let is_partner = part.side().is_some() && part.side() != host.side();
+    settled.contains_key(&part) || !is_partner && !matches!(part, Part::Pair(_))
 }
 
 /// Whether at least three transfers were certainly late on their paths, and no single stall explains them.

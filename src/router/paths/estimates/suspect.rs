@@ -40,6 +40,8 @@ pub(crate) struct Suspect {
     pub(crate) revealing_tokens: u64,
     /// The fault may affect only some pairs of the fabric, or only some ranks of the engine.
     pub(crate) is_partial: bool,
+    /// Its finding says that transfers stall, rather than that they are slow.
+    pub(crate) is_intermittent: bool,
 }
 
 impl Suspect {
