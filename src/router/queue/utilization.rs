@@ -184,9 +184,21 @@ impl DemandMeter {
                 _ => uses.push(ModelUse { model: model.clone(), roles: vec![role_use] }),
             }
         }
-        uses.retain(|it| it.roles.iter().any(|role| role.busy >= IDLE));
+        uses.retain(|it| it.roles.iter().any(|role| role.busy >= IDLE) && !has_lost_a_role(engines, &it.model));
         uses
     }
+}
+
+/// Whether none of the model's prefill engines is serving, or none of its decode engines. The other role then does
+/// all the work, and its figures would advise adding the wrong engines.
+fn has_lost_a_role(engines: &Engines, model: &str) -> bool {
+    [EngineRole::Prefill, EngineRole::Decode].into_iter().any(|role| {
+        let mut all = engines
+            .iter()
+            .filter(|it| it.is_listed() && it.role() == role && it.base_model() == Some(model))
+            .peekable();
+        all.peek().is_some() && !all.any(|engine| engine.is_serving())
+    })
 }
 
 #[cfg(test)]

@@ -137,6 +137,14 @@ fn a_decode_engine_that_queues_is_fully_busy_however_small_its_batch() {
 }
 
 #[test]
+fn no_capacity_is_estimated_while_a_role_has_no_serving_engine() {
+    let mut gateway = Gateway::direct([("p", prefill()), ("d", loaded(decode(), (50, 0), 0))]);
+    assert_eq!(gateway.run(SETTLED_MS).fleet().model_uses(0.01).len(), 1);
+    gateway.change("d", |status| status.draining = true);
+    assert_eq!(gateway.run(1_000).fleet().model_uses(0.01), []);
+}
+
+#[test]
 fn every_gateway_of_a_mesh_reports_the_whole_demand() {
     let mut one = with_queue(2);
     let mut other = with_queue(6);
