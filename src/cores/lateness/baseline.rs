@@ -71,6 +71,10 @@ impl<E: Ord + Clone> Baseline<E> {
     /// Judges a transfer, and returns the limit that it had. A transfer on a path that `is_gray` does not count as
     /// noise.
     pub fn judge(&mut self, now: Mono, transfer: &Timed<E>, is_gray: bool) -> (Lateness, Limit) {
+        if now.ms_since(self.refreshed_at) >= REFRESH_MS {
+            self.refreshed_at = now;
+            self.delays.refresh(now);
+        }
         let Timed { size, new_tokens, took_ms, steps_ms, .. } = *transfer;
         let limit = self.limit(transfer, size);
         let moved = Size { tokens: new_tokens, ..size };
@@ -86,10 +90,6 @@ impl<E: Ord + Clone> Baseline<E> {
         if !is_gray {
             let expected_ms = of_moved.usual_ms.saturating_add(steps_ms);
             self.delays.add(now, Delay { ends: transfer.ends.clone(), took_ms, expected_ms, steps_ms });
-        }
-        if now.ms_since(self.refreshed_at) >= REFRESH_MS {
-            self.refreshed_at = now;
-            self.delays.refresh(now);
         }
         // A transfer that beats the engine's steps only bounds its own time.
         let is_mostly_engine = steps_ms > took_ms && of_moved.usual_ms <= took_ms;

@@ -83,14 +83,16 @@ pub fn record_of(undecided: DecisionRecord, limits: Limits, all: &[Judged], chos
             candidate.admissible = true;
             candidate.code = Reason::AdmittedLeastBad;
         }
+        if candidate.admissible || it.agent_cost_ms > 0 {
+            candidate.gateway_cost_ms = it.cost_ms();
+            candidate.agent_cost_ms = (it.agent_cost_ms > 0).then_some(it.agent_cost_ms);
+        }
         if !candidate.admissible {
             candidate.detail = it.estimate.unavailable.map(|why| why.text().into());
             continue;
         }
         candidate.selection_policy = Some(it.rank.policy);
         candidate.selection_vector = it.rank.vector;
-        candidate.gateway_cost_ms = it.cost_ms();
-        candidate.agent_cost_ms = (it.agent_cost_ms > 0).then_some(it.agent_cost_ms);
         // Say why a candidate lost only if the chosen candidate has a cost. A routing policy that uses no costs does
         // not rank the candidates, so there is no reason to give.
         if !candidate.chosen && best_ms.is_some() {

@@ -104,6 +104,12 @@ fn objection_to(candidate: &CandidateRecord, refusal: Option<LeaseRefusal>) -> O
         Reason::RejectedCapacity if candidate.capacity.remaining == 0 && candidate.observed.is_some() => {
             Objection::Full
         }
+        // The request has used up its lease requests before it came to this host.
+        Reason::RejectedLeaseRefused
+            if refusal.is_none() && candidate.observed.is_some() && candidate.capacity.remaining == 0 =>
+        {
+            Objection::Full
+        }
         _ if candidate.capacity.remaining == 0 && candidate.agent_cost_ms.is_some() => Objection::Full,
         _ if is_on_kv_rail && candidate.path_state != PathState::Healthy => Objection::Gray,
         Reason::RejectedLeaseRefused

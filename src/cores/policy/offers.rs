@@ -110,7 +110,9 @@ fn judge_all(forecast: &Forecast, terms: &Terms<'_>, refusals: &Refusals, candid
             }
         }
         let refusal = host.and_then(|host| refusals.of(host));
-        let no_lease = candidate.barred.take_if(|bar| !is_binding(bar, refusal)).map(|bar| bar.code);
+        let mut no_lease = candidate.barred.take_if(|bar| !is_binding(bar, refusal)).map(|bar| bar.code);
+        // A host that lacks both KV bytes and sessions is still asked, because its limit on sessions is binding.
+        no_lease.take_if(|reason| *reason == Reason::RejectedCapacity && candidate.capacity.hard_saturated());
         candidate.barred = estimate.unavailable.map(Unavailable::verdict).or(candidate.barred);
         prepared.push(candidate);
         extras.push((estimate, no_lease));

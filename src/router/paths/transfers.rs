@@ -7,8 +7,8 @@
 //!             Observation                             groups.rs ─▶ inquiries.rs: one sender at a time
 //! ```
 //!
-//! A transfer's time limit is its usual time (`baseline.rs`) plus a margin for the delays that healthy transfers also
-//! have (`delays.rs`). `send_queues.rs` keeps slow transfers from holding up the others of their sender.
+//! A transfer's time limit is its usual time plus a margin for the delays that healthy transfers also have
+//! ([`seam_cores::lateness`]). `send_queues.rs` keeps slow transfers from holding up the others of their sender.
 
 mod endings;
 mod groups;

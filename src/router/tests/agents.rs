@@ -29,6 +29,7 @@ fn one_prefill(decode: EngineStatus) -> Gateway {
 fn only_orders_and_limits_keep_a_refused_request_from_being_split() {
     for (objections, has_default_limit, expected) in [
         ([Unconfirmed, Unconfirmed], false, "decode d0 from p0"),
+        ([Gray, Unconfirmed], false, "decode d1 from p0"),
         ([Forbidden, Gray], false, "decode d1 from p0"),
         ([Full, Full], true, "decode d0 from p0"),
         ([Full, Full], false, "decode d0 from p0"),
@@ -58,6 +59,17 @@ fn near_a_set_limit_a_request_waits_before_its_prompt_is_computed() {
     assert_eq!(gateway.after(10).hand_off(), NOBODY);
     gateway.end(running);
     assert_eq!(gateway.hand_off(), [request], "the free session is used without a backoff or a poll");
+}
+
+#[test]
+fn a_request_that_is_placed_before_its_prefill_counts_on_the_host_of_its_lease() {
+    for (leased, free) in [("d0", "d1"), ("d1", "d0")] {
+        let mut gateway = nearly_full();
+        let first = gateway.begin(&long('a'), "place p0");
+        assert_eq!(gateway.next(first, placed(leased)), "prefill p0");
+        let second = gateway.begin(&long('b'), "place p0");
+        assert_eq!(gateway.query(second).unwrap().cheapest, Some(name(free)));
+    }
 }
 
 #[test]

@@ -176,3 +176,19 @@ fn a_host_that_reports_itself_full_is_asked_after_one_that_costs_about_the_same(
         assert_eq!(chosen(&answer(&out, 1).unwrap()), None, "{workload}");
     }
 }
+
+#[test]
+fn a_full_host_that_also_lacks_kv_bytes_is_not_used_without_a_lease() {
+    let mut harness = harness(&["d0"]);
+    let record = LoadRecord { kv_bytes_free: 0, ..load_record(5, 8) };
+    harness.step(Input::Load { node: name("d0"), generation: 1, record });
+    assert_eq!(asked(&serve(&mut harness, "a", "interactive", &[("d0", 50)])), ["d0"]);
+}
+
+#[test]
+fn the_record_of_a_refused_rail_has_the_cost_that_the_agent_added() {
+    let mut harness = on_rail("r0", PathState::Quarantined);
+    let out = serve(&mut harness, "a", "interactive", &[("d0", 1), ("d1", 900)]);
+    let text = text(&answer(&harness.grant(&out), 1).unwrap());
+    assert!(text.contains("d0: refused") && text.contains("gateway cost 1 ms; the agent adds 6000 ms"), "{text}");
+}

@@ -15,7 +15,7 @@ use crate::lifecycle::step::{NoPlacement, Placement};
 use crate::placement::{DecodeSearch, Exclusions, Explanation, Pick, Scope};
 
 impl RequestState {
-    fn objections(&self) -> &[(NodeName, Objection)] {
+    pub(super) fn objections(&self) -> &[(NodeName, Objection)] {
         self.objections.as_deref().unwrap_or_default()
     }
 
@@ -113,7 +113,7 @@ impl RequestState {
         placed: &Pick<'_>,
     ) -> Option<(Pick<'a>, &'static str)> {
         let has_failed = placed.verdict.fault().is_some();
-        let has_bad_path = self.may_leave_path(fleet, prefill, placed.id);
+        let has_bad_path = !placed.is_held && self.may_leave_path(fleet, prefill, placed.id);
         if !has_failed && !has_bad_path && !placed.is_held {
             return None;
         }
@@ -129,7 +129,8 @@ impl RequestState {
             return is_better.then_some((other, "which has since shown a fault"));
         }
         if has_bad_path {
-            return (other.id.engine != placed.id.engine).then_some((other, "whose KV path has got worse"));
+            let is_better = other.id.engine != placed.id.engine && other.cost.fault_us() < placed.cost.fault_us();
+            return is_better.then_some((other, "whose KV path is now suspect or gray"));
         }
         // The leased host is full, but its lease guarantees the request a session. Give that lease up only for an
         // endpoint that has a free session now and is no less healthy.

@@ -1,5 +1,7 @@
 //! Attempts with two legs: the choice of the prefill endpoint, and then of the decode endpoint.
 
+use seam_types::model::NodeName;
+
 use super::{DecodePlan, NextAttempt, RequestState, Stage};
 use crate::engines::{EndpointId, Target};
 use crate::fleet::Fleet;
@@ -129,6 +131,15 @@ impl RequestState {
         Some(query)
     }
 
+    /// Counts the request on the host that holds its lease. Counted elsewhere, it would hide a free session there.
+    fn expect_on_host(&mut self, fleet: &mut Dispatcher<'_>, prefill: &Target, host: &NodeName) {
+        self.release_expectation(fleet);
+        let excluded = self.excluded_decodes(prefill.endpoint.engine);
+        let search = self.decode_search(prefill.endpoint, &excluded, Scope::Host(host));
+        let id = fleet.placer().best_decode(search).map(|pick| pick.id);
+        self.expected_on = id.inspect(|id| fleet.expect_decode(*id, 1));
+    }
+
     pub(super) fn release_expectation(&mut self, fleet: &mut Dispatcher<'_>) {
         self.expected_on.take().into_iter().for_each(|id| fleet.expect_decode(id, -1));
     }
@@ -160,7 +171,10 @@ impl RequestState {
                 let choice = self.choose_on_host(fleet, &prefill, placement);
                 self.start_concurrent(fleet, prefill, choice)
             }
-            Ok(placement) => self.prefill(prefill, DecodePlan::Placed(placement), None),
+            Ok(placement) => {
+                self.expect_on_host(fleet, &prefill, &placement.node);
+                self.prefill(prefill, DecodePlan::Placed(placement), None)
+            }
             Err(refusal) => {
                 let (scope, message) = self.fallback(fleet, &prefill, refusal);
                 if self.has_met_session_limit(fleet, prefill.endpoint) {
@@ -357,7 +371,14 @@ impl RequestState {
         (scope, context): (Scope<'_>, &str),
     ) -> Result<DecodeChoice, String> {
         let excluded = self.forbidden_decodes(fleet, prefill.endpoint.engine);
-        let pick = fleet.placer().choose_decode(self.decode_search(prefill.endpoint, &excluded, scope));
+        let choose = |excluded| fleet.placer().choose_decode(self.decode_search(prefill.endpoint, excluded, scope));
+        let mut pick = choose(&excluded);
+        let mut not_gray;
+        if !self.objections().is_empty() {
+            not_gray = excluded.clone();
+            fleet.engines.exclude_gray(self.objections(), &mut not_gray);
+            pick = choose(&not_gray).filter(|it| !it.verdict.is_failing() && !it.is_held).or(pick);
+        }
         let pick = pick.filter(|pick| !self.prefers_aggregated(fleet, pick.verdict, false));
         let pick = pick.ok_or_else(|| if context.is_empty() { NO_DECODE } else { context }.to_owned())?;
         let mut why = self.explain(&pick);

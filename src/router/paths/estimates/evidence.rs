@@ -282,6 +282,9 @@ impl Evidence {
 
     pub(super) fn retain_paths(&mut self, exists: impl Fn(Path) -> bool) {
         self.entries.retain(|it| exists(it.path));
+        for suspect in self.suspects.values_mut() {
+            suspect.confirmed_paths.retain(|path| exists(*path));
+        }
     }
 
     /// The late transfers that were in flight at some time after `at`.
