@@ -1,6 +1,6 @@
 //! Relays a stream that another engine can continue, and starts a move when its engine fails, turns slow or is drained.
 //!
-//! `routing/lifecycle/state/moves.rs` decides whether the stream moves, and `routing/response/resume.rs` joins the
+//! `router/lifecycle/state/moves.rs` decides whether the stream moves, and `router/response/resume.rs` joins the
 //! events from the two engines.
 
 mod continuation;

@@ -24,7 +24,7 @@ use crate::rpc::{Ack, RouteError, RouteResponse, RouteRpc, Rpc, respond};
 /// The minimum interval between engine status updates.
 const SPACING: Duration = Duration::from_millis(250);
 /// The maximum interval between engine status updates. It must be below `REPORT_VALID_MS` in
-/// `routing/engines/orphans.rs`, after which gateways check the engine themselves.
+/// `router/engines/orphans.rs`, after which gateways check the engine themselves.
 const ENGINE_HEARTBEAT: Duration = Duration::from_secs(1);
 
 impl RpcHandler for ServiceInner {
