@@ -29,6 +29,7 @@ mod entry;
 mod error;
 mod files;
 mod frame;
+mod model_lists;
 mod older;
 mod pack;
 mod read;

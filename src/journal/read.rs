@@ -5,6 +5,7 @@ use std::io::Read;
 use seam_types::codec::{Blob, CodecError};
 
 use super::frame::{FORMAT_1, Frames, read_prologue};
+use super::model_lists::ModelLists;
 use super::older::format1::{self, Format1};
 use super::pack::Unpacker;
 use super::routing::{self, StoredEntry};
@@ -18,6 +19,7 @@ pub struct Reader<R> {
     decoder: Decoder,
     /// Whether the reader has reached the end of the file or a damaged entry.
     ended: bool,
+    lists: ModelLists,
 }
 
 /// The entry reader for the segment's format.
@@ -45,7 +47,7 @@ impl<R: Read> Reader<R> {
             (Header::decode(&bytes).map_err(unreadable)?, Entries::Packed(Box::new(Unpacker::new(frames))))
         };
         let decoder = Decoder::new(!header.is_of_this_build(), header.may_know_more());
-        Ok(Self { header, entries, decoder, ended: false })
+        Ok(Self { header, entries, decoder, ended: false, lists: ModelLists::default() })
     }
 
     /// The segment's header.
@@ -99,7 +101,7 @@ impl<R: Read> Reader<R> {
             Entries::Format1(entries) => entries.next()?,
             Entries::Packed(unpacker) => unpacker.next()?.map(|(head, _)| head),
         };
-        let entry = bytes.map(|bytes| routing::decode(bytes, &self.header));
+        let entry = bytes.map(|bytes| routing::decode(bytes, &self.header, &mut self.lists));
         entry.transpose().map_err(|source| Damage::Entry { at, source })
     }
 

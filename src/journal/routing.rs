@@ -16,6 +16,7 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::model_lists::ModelLists;
 use super::{Header, Segment, files, older};
 
 /// The file extension of a routing log.
@@ -96,10 +97,6 @@ impl RoutingEntry {
         let config = Box::new((*router.rules(), router.thresholds().clone()));
         Self::Snapshot { router: Box::new(router.clone()), config, lost }
     }
-
-    pub(super) fn append_to(&self, bytes: &mut Vec<u8>) -> Result<(), CodecError> {
-        codec::append_named("routing entry", self, bytes)
-    }
 }
 
 impl Snapshot {
@@ -129,7 +126,10 @@ impl Snapshot {
 }
 
 /// Decodes an entry of the file that has this header.
-pub(super) fn decode(bytes: &[u8], header: &Header) -> Result<StoredEntry, CodecError> {
+pub(super) fn decode(bytes: &[u8], header: &Header, lists: &mut ModelLists) -> Result<StoredEntry, CodecError> {
+    if let Some(entry) = lists.restore(bytes) {
+        return Ok(StoredEntry { entry, original_input: None });
+    }
     let is_own = header.is_of_this_build();
     let entry: RoutingEntry<IgnoredAny> = match codec::decode_named("routing entry", bytes) {
         Ok(entry) => entry,
@@ -147,6 +147,7 @@ pub(super) fn decode(bytes: &[u8], header: &Header) -> Result<StoredEntry, Codec
         RoutingEntry::Request { record, target_share } => RoutingEntry::Request { record, target_share },
         RoutingEntry::Event { ts, text } => RoutingEntry::Event { ts, text },
     };
+    lists.remember(&entry);
     let original_input = if is_own { None } else { older::routing::convert_peer_update(&mut entry, bytes) };
     Ok(StoredEntry { entry, original_input })
 }

@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 
 use super::frame::{write_entry, write_prologue};
+use super::model_lists::ModelLists;
 use super::pack::Packer;
 use super::routing::RoutingEntry;
 use super::{Entry, Header, stored};
@@ -16,6 +17,7 @@ pub struct Writer<W> {
     packer: Packer,
     pieces: Vec<u8>,
     bytes: Vec<u8>,
+    lists: ModelLists,
 }
 
 /// A buffer that has grown beyond this many bytes is freed once the current entry is written.
@@ -30,7 +32,14 @@ impl<W: Write> Writer<W> {
         let mut bytes = Vec::new();
         header.append_to(&mut bytes).map_err(io::Error::other)?;
         let written = write_prologue(&mut out)? + write_entry(&mut out, &bytes)?;
-        Ok(Self { out, written: written as u64, packer: Packer::new(), pieces: Vec::new(), bytes })
+        Ok(Self {
+            out,
+            written: written as u64,
+            packer: Packer::new(),
+            pieces: Vec::new(),
+            bytes,
+            lists: ModelLists::default(),
+        })
     }
 
     /// Appends one entry, and returns its uncompressed size in bytes. An oversized entry is not written.
@@ -56,9 +65,9 @@ impl<W: Write> Writer<W> {
     }
 
     /// Like [`append`](Self::append), but for a routing log.
-    pub fn append_routing(&mut self, entry: &RoutingEntry) -> io::Result<()> {
+    pub fn append_routing(&mut self, entry: RoutingEntry) -> io::Result<()> {
         self.bytes.clear();
-        entry.append_to(&mut self.bytes).map_err(io::Error::other)?;
+        self.lists.append(entry, &mut self.bytes).map_err(io::Error::other)?;
         self.written += self.packer.append(&mut self.out, &self.bytes)? as u64;
         self.shrink_buffers();
         Ok(())

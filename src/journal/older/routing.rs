@@ -86,7 +86,12 @@ mod tests {
     fn read(stored: &Value) -> Option<StoredEntry> {
         let mut bytes = Vec::new();
         codec::append_named("entry", stored, &mut bytes).unwrap();
-        crate::routing::decode(&bytes, &Header { build: "0.3.0".to_owned(), ..crate::tests::header() }).ok()
+        crate::routing::decode(
+            &bytes,
+            &Header { build: "0.3.0".to_owned(), ..crate::tests::header() },
+            &mut Default::default(),
+        )
+        .ok()
     }
 
     fn step(input: &Value) -> Value {

@@ -57,11 +57,11 @@ impl RoutingFiles {
             self.has_asked = false;
             self.lost += *lost;
             *lost = self.lost;
-            return self.begin_file(&header(self.next), &entry);
+            return self.begin_file(&header(self.next), entry);
         }
         let Some(open) = &mut self.open else { return self.count_lost(1) };
         open.unwritten += 1;
-        match open.writer.append_routing(&entry) {
+        match open.writer.append_routing(entry) {
             Err(error) => self.fail(&error),
             Ok(()) if open.writer.get_ref().is_full() => self.write_out(),
             Ok(()) => {}
@@ -118,8 +118,10 @@ impl RoutingFiles {
         }
     }
 
-    fn begin_file(&mut self, header: &Header, snapshot: &RoutingEntry) {
+    fn begin_file(&mut self, header: &Header, snapshot: RoutingEntry) {
         let path = self.config.dir.join(routing::file_name(header));
+        // Delete old files first, because a full disk has no room for the new one until they are gone.
+        retention::trim(self.files(header), &path, self.config.retain.saturating_sub(self.config.segment_size));
         let begun = Output::create(path.clone()).and_then(|output| {
             let written = Writer::begin(output, header).and_then(|mut writer| {
                 writer.append_routing(snapshot)?;

@@ -13,8 +13,9 @@ use crate::metrics::Metrics;
 /// How long recording pauses after the queue was full, in milliseconds. The pause keeps recording from resuming too
 /// often, because each resumption takes a snapshot of the router, which delays requests.
 const PAUSE_MS: u64 = 5_000;
-/// The assumed size of an engine's status.
+/// The assumed size of an engine's status, and of each model in it.
 const STATUS_BYTES: usize = 4_096;
+const MODEL_BYTES: usize = 256;
 /// The assumed size of a request's record, and of each attempt in it.
 const ATTEMPT_BYTES: usize = 1_024;
 
@@ -78,7 +79,8 @@ fn bytes_of(entry: &RoutingEntry) -> usize {
             Input::Begin { demand, .. } | Input::Continue { demand, .. } => size_of_val(&*demand.blocks),
             Input::Peer(_, update) => update.block_count() * size_of::<u64>() + size_of_val(&*update.samples),
             Input::PeerPrefixes(.., blocks) => size_of_val(blocks.as_slice()),
-            Input::Status(_) | Input::StatusOfRemoved(..) => STATUS_BYTES,
+            Input::Status(update) => STATUS_BYTES + MODEL_BYTES * update.status.models.len(),
+            Input::StatusOfRemoved(_, status) => STATUS_BYTES + MODEL_BYTES * status.models.len(),
             _ => 0,
         }
 }

@@ -15,7 +15,7 @@
 //! core's snapshot.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
@@ -269,7 +269,8 @@ impl Segments {
         let full = written >= self.config.segment_size.max(open.snapshots.saturating_mul(2));
         if written > open.reserved {
             open.reserved = written.saturating_add(self.config.segment_size);
-            self.trim();
+            let (path, reserved) = (open.writer.get_ref().path().to_owned(), open.reserved);
+            self.trim(&path, reserved);
         }
         let Some(open) = &self.open else { return };
         if full {
@@ -299,6 +300,8 @@ impl Segments {
         if !first {
             next_epoch(&self.epoch);
         }
+        // Delete old segments first, because a full disk has no room for the new one until they are gone.
+        self.trim(&path, reserved);
         match self.create(path.clone()) {
             Ok(writer) => {
                 self.next += 1;
@@ -312,7 +315,6 @@ impl Segments {
                     snapshots: 0,
                     reserved,
                 });
-                self.trim();
             }
             Err(error) => self.outage.record_failure(&path, &error, Instant::now()),
         }
@@ -341,13 +343,13 @@ impl Segments {
         Ok(writer)
     }
 
-    /// Deletes the oldest segments of this node, so that the open one fits within the retention limit.
-    fn trim(&self) {
-        let Some(open) = &self.open else { return };
+    /// Deletes the oldest segments of this node, so that `reserved` bytes of the one at `kept` fit within the retention
+    /// limit.
+    fn trim(&self, kept: &Path, reserved: u64) {
         let Ok(segments) = list(self.folder.path()) else { return };
         let own = segments.into_iter().filter(|segment| segment.node == self.incarnation.node);
-        let limit = self.config.retain.saturating_sub(open.reserved);
-        retention::trim(own.map(|segment| segment.path), open.writer.get_ref().path(), limit);
+        let limit = self.config.retain.saturating_sub(reserved);
+        retention::trim(own.map(|segment| segment.path), kept, limit);
     }
 
     /// Closes the segment after a failed write, and counts the buffered entries as dropped.

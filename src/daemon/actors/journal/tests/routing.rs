@@ -1,7 +1,8 @@
 //! The routing log's files: rotation, retention and losses.
 
+use seam_engines::{EngineStatus, Model};
 use seam_journal::routing::RoutingEntry;
-use seam_router::Router;
+use seam_router::{Address, Router, StatusUpdate};
 
 use super::super::queue::MAX_ENTRIES;
 use super::*;
@@ -126,4 +127,48 @@ fn a_file_that_cannot_be_created_is_retried_and_a_deleted_one_replaced() {
     recording.step(1);
     recording.write(Instant::now());
     assert_eq!(recording.files(), [(0, 1)]);
+}
+
+#[test]
+fn files_beyond_the_retention_are_deleted_even_if_no_new_one_can_be_created() {
+    let mut recording = Recording::new(|journal| (journal.retain, journal.segment_size) = (1 << 20, 1 << 16));
+    let old = recording.dir.path().join(format!("p0-{}-000000.routing", GENERATION - 1));
+    std::fs::write(&old, vec![0; 2 << 20]).unwrap();
+    std::fs::create_dir(recording.dir.path().join(format!("p0-{GENERATION}-000000.routing"))).unwrap();
+    recording.step(1);
+    recording.write(Instant::now());
+    assert!(!old.exists());
+}
+
+#[test]
+fn an_unchanged_list_of_adapters_is_stored_once_and_read_each_time() {
+    let mut recording = Recording::new(|_| {});
+    recording.step(1);
+    let adapter =
+        |number: u64| Model { id: format!("{:016x}", number.wrapping_mul(0x9e37_79b9_7f4a_7c15)), ..Model::default() };
+    let lists: Vec<Vec<Model>> = (0..200).map(|poll| (poll / 100..5_000).map(adapter).collect()).collect();
+    for models in lists.clone() {
+        let update = StatusUpdate {
+            name: node(),
+            agent: None,
+            address: Address::default(),
+            status: EngineStatus { models, ..EngineStatus::default() },
+            poll_began: None,
+            age_ms: 0,
+            credentials: Default::default(),
+        };
+        let input = seam_router::Input::Status(Box::new(update));
+        recording.recorder.record(RoutingEntry::Step { now: Now::default(), input, decision: None }, recording.now);
+        recording.write(Instant::now());
+    }
+    let [path] = &recording.paths()[..] else { panic!("{:?}", recording.paths()) };
+    assert!(path.metadata().unwrap().len() < 500_000);
+    let mut reader = Reader::open(BufReader::new(File::open(path).unwrap())).unwrap();
+    let mut read = Vec::new();
+    while let Some(stored) = reader.next_routing().unwrap() {
+        if let RoutingEntry::Step { input: seam_router::Input::Status(update), .. } = stored.entry {
+            read.push(update.status.models);
+        }
+    }
+    assert!(read == lists);
 }
