@@ -57,7 +57,11 @@ const CACHE_FIELDS: [&str; 6] =
 /// Fields that a client may change when it repeats a request, and that do not change what an engine computes.
 const INCIDENTAL_FIELDS: [&str; 8] =
     [CACHE_SALT, "user", "metadata", "safety_identifier", "prompt_cache_key", "request_id", "stream", "stream_options"];
+/// The limit on the members of an object that the gateway reads: the body, or one of its `NESTED_OPTIONS`.
 const MAX_FIELDS: usize = 1_000;
+const NESTED_OPTIONS: [&str; 2] = [SAMPLING_PARAMS, "stream_options"];
+/// The gateway does not interpret a longer list, whose items would take many times the memory of their text.
+const MAX_ITEMS: usize = 65_536;
 const MAX_MODEL_BYTES: usize = 1_024;
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 /// The field that holds the options of a native route.
@@ -169,14 +173,15 @@ impl Request {
         }
         let text = std::str::from_utf8(&body).map_err(|error| BadBody::NotJson(format!("it is not UTF-8: {error}")))?;
         let outline = Outline::of(text);
-        let TopLevel(found) = outline.parse().map_err(|error| BadBody::NotJson(error.to_string()))?;
-        if found.len() > MAX_FIELDS {
-            return Err(BadBody::Many(found.len()));
+        let TopLevel(found, count) = outline.parse().map_err(|error| BadBody::NotJson(error.to_string()))?;
+        if count > MAX_FIELDS {
+            return Err(BadBody::Many(count));
         }
         let mut fields = Vec::with_capacity(found.len());
         let mut is_modified = false;
         for (name, value) in &found {
             let value = outline.original(value);
+            check_nested_options(name, value)?;
             let filtered = without_reserved_members(name, value);
             is_modified |= filtered.is_some();
             let value = filtered.map_or_else(|| body.slice_ref(value.as_bytes()), Bytes::from);
@@ -339,6 +344,27 @@ impl Request {
     }
 }
 
+fn check_nested_options(name: &str, json: &str) -> Result<(), BadBody> {
+    if json.len() > MAX_FIELDS
+        && let Some(field) = NESTED_OPTIONS.into_iter().find(|field| *field == name)
+        && let Ok(TopLevel(_, count)) = serde_json::from_str(json)
+        && count > MAX_FIELDS
+    {
+        return Err(BadBody::Field { field, found: format!("{count} members"), allowed: "at most 1000" });
+    }
+    Ok(())
+}
+
+/// The items of a JSON list; `None` for another value, or for more than `MAX_ITEMS`.
+fn list<'a, T: Deserialize<'a>>(json: &'a str) -> Option<Vec<T>> {
+    // Counting takes no memory.
+    if json.len() > MAX_ITEMS && Outline::of(json).with_all_numbers().parse::<Vec<IgnoredAny>>().ok()?.len() > MAX_ITEMS
+    {
+        return None;
+    }
+    serde_json::from_str(json).ok()
+}
+
 fn parse_model(text: &str) -> Result<Arc<str>, BadBody> {
     let model = serde_json::from_str::<Text<'_>>(text).ok().filter(|Text(model)| model.len() <= MAX_MODEL_BYTES);
     model.map(|Text(model)| model.into()).ok_or_else(|| BadBody::Field {
@@ -350,7 +376,7 @@ fn parse_model(text: &str) -> Result<Arc<str>, BadBody> {
 
 /// The first name in a field that holds either a single name or a list with one name per prompt.
 fn first_name(json: &str) -> Option<Arc<str>> {
-    let of_list = || serde_json::from_str::<Vec<Option<Text<'_>>>>(json).ok()?.into_iter().flatten().next();
+    let of_list = || list::<Option<Text<'_>>>(json)?.into_iter().flatten().next();
     let Text(name) = serde_json::from_str(json).ok().or_else(of_list)?;
     (name.len() <= MAX_MODEL_BYTES).then(|| name.into())
 }
@@ -367,7 +393,7 @@ fn member<'a>(object: &'a str, name: &str) -> Option<&'a str> {
 
 /// The members of a JSON object; none for another value.
 fn members(object: &str) -> Vec<(Cow<'_, str>, &RawValue)> {
-    serde_json::from_str(object).map_or_else(|_| Vec::new(), |TopLevel(members)| members)
+    serde_json::from_str(object).map_or_else(|_| Vec::new(), |TopLevel(members, _)| members)
 }
 
 /// Whether a field that takes text, token ids or a list of either has several prompts.
@@ -380,14 +406,14 @@ fn is_prompt_list(prompt: &str) -> bool {
 #[derive(Deserialize)]
 struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
 
-/// The fields of a JSON object, in order, with their names unescaped.
-struct TopLevel<'a>(Vec<(Cow<'a, str>, &'a RawValue)>);
+/// The first `MAX_FIELDS` fields of a JSON object, in order and with their names unescaped, and the number of all.
+struct TopLevel<'a>(Vec<(Cow<'a, str>, &'a RawValue)>, usize);
 
 impl<'de: 'a, 'a> Deserialize<'de> for TopLevel<'a> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct Fields;
         impl<'de> Visitor<'de> for Fields {
-            type Value = Vec<(Cow<'de, str>, &'de RawValue)>;
+            type Value = TopLevel<'de>;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("an object")
@@ -395,13 +421,17 @@ impl<'de: 'a, 'a> Deserialize<'de> for TopLevel<'a> {
 
             fn visit_map<M: MapAccess<'de>>(self, mut map: M) -> Result<Self::Value, M::Error> {
                 let mut fields = Vec::with_capacity(8);
+                let mut count = 0;
                 while let Some((Text(name), value)) = map.next_entry()? {
-                    fields.push((name, value));
+                    count += 1;
+                    if count <= MAX_FIELDS {
+                        fields.push((name, value));
+                    }
                 }
-                Ok(fields)
+                Ok(TopLevel(fields, count))
             }
         }
-        deserializer.deserialize_map(Fields).map(TopLevel)
+        deserializer.deserialize_map(Fields)
     }
 }
 

@@ -108,7 +108,10 @@ pub(super) async fn serve(
     Arc::make_mut(&mut choices.caller).deadline = None;
     head.headers.remove(CONTENT_LENGTH);
     let is_stream = headers::is_stream(&head.headers);
-    let mut merger = ResponseMerger::new(choices.parts.choices, is_stream);
+    let mut merger = match choices.parts.request.demand.route {
+        Route::Generate => ResponseMerger::native(is_stream),
+        _ => ResponseMerger::new(choices.parts.choices, is_stream),
+    };
     if is_stream {
         choices.accounting.first_byte(head.status);
         return Response::from_parts(head, choices.stream(merger));

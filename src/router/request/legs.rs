@@ -198,9 +198,13 @@ impl Request {
     }
 }
 
-/// The members of a JSON object, without its braces and without those that `drop` names. `None` for other values.
+/// The members of a JSON object, without its braces and without those that `drop` names. `None` for other values,
+/// and for an object with too many members.
 pub(super) fn members_without(object: &[u8], drop: impl Fn(&str) -> bool) -> Option<String> {
-    let TopLevel(fields) = serde_json::from_slice(object).ok()?;
+    let TopLevel(fields, count) = serde_json::from_slice(object).ok()?;
+    if count > fields.len() {
+        return None;
+    }
     let kept = fields.iter().filter(|(name, _)| !drop(name));
     let kept = kept.filter_map(|(name, value)| Some(format!("{}:{}", serde_json::to_string(name).ok()?, value.get())));
     Some(kept.collect::<Vec<_>>().join(","))

@@ -105,5 +105,5 @@ fn has_built_in_tools(tools: &str) -> bool {
         kind: Cow<'a, str>,
     }
     let is_built_in = |tool: &Tool<'_>| BUILT_IN_TOOLS.iter().any(|start| tool.kind.starts_with(start));
-    serde_json::from_str::<Vec<Tool<'_>>>(tools).is_ok_and(|tools| tools.iter().any(is_built_in))
+    super::list::<Tool<'_>>(tools).is_some_and(|tools| tools.iter().any(is_built_in))
 }

@@ -15,7 +15,7 @@ use twox_hash::XxHash64;
 
 use super::outline::Outline;
 use super::unescape::unescape;
-use super::{Text, member, string};
+use super::{Text, list, member, string};
 use crate::BYTES_PER_TOKEN;
 
 /// The estimate for an image, a sound or a file. Vision models use some hundreds to some thousands of tokens.
@@ -25,6 +25,8 @@ const VIDEO_TOKENS: u64 = 8 * MEDIA_TOKENS;
 const MAX_MEDIA_BYTES: usize = 1 << 20;
 /// Objects nested deeper than this keep the order of their fields, because sorting copies their text at each level.
 const MAX_SORTED_DEPTH: u8 = 4;
+/// An object with more fields keeps their order too, because sorting takes many times the memory of a short field.
+const MAX_SORTED_FIELDS: usize = 1_000;
 /// The start of a line that is left out of the prompt's text. Claude Code begins `system` with this line, which differs
 /// in each request. vLLM drops it too.
 const BILLING_HEADER: &str = "x-anthropic-billing-header";
@@ -119,9 +121,9 @@ impl Prompt {
     }
 
     fn add_media_list(&mut self, json: &str, tokens: u64) {
-        match serde_json::from_str::<Vec<&RawValue>>(json) {
-            Ok(items) => items.iter().for_each(|item| self.add_media(item.get(), tokens)),
-            Err(_) => self.add_media(json, tokens),
+        match list::<&RawValue>(json) {
+            Some(items) => items.iter().for_each(|item| self.add_media(item.get(), tokens)),
+            None => self.add_media(json, tokens),
         }
     }
 
@@ -215,11 +217,11 @@ impl Walk<'_> {
                 name if UNREAD.contains(&name) => _ = map.next_value::<IgnoredAny>()?,
                 _ => map.next_value_seed(self.nested(inner))?,
             }
-            if self.prompt.text.len() > from && depth < MAX_SORTED_DEPTH {
+            if self.prompt.text.len() > from && depth < MAX_SORTED_DEPTH && fields.len() <= MAX_SORTED_FIELDS {
                 fields.push(((name != "role", name), from - start, self.prompt.text.len() - start));
             }
         }
-        if !fields.is_sorted() {
+        if fields.len() <= MAX_SORTED_FIELDS && !fields.is_sorted() {
             fields.sort();
             let unsorted = self.prompt.text.split_off(start);
             for (_, from, to) in fields {

@@ -158,7 +158,7 @@ impl Request {
     fn stops(&self) -> Option<Vec<String>> {
         let stops = match self.text("stop") {
             None => Vec::new(),
-            Some(list) if list.starts_with('[') => serde_json::from_str(list).ok()?,
+            Some(list) if list.starts_with('[') => super::list(list)?,
             Some(one) => vec![serde_json::from_str::<String>(one).ok()?],
         };
         (stops.len() <= MAX_STOPS && stops.iter().all(|stop| stop.chars().count() <= MAX_STOP_CHARS)).then_some(stops)

@@ -293,6 +293,39 @@ fn each_choice_of_each_prompt_is_a_part_with_its_own_seed() {
 }
 
 #[test]
+fn each_prompt_of_a_native_batch_gets_its_own_options() {
+    let params = json!([{"n": 2, "top_k": 1}, {"n": 2, "top_k": 2}]);
+    let body =
+        json!({"text": ["a", "b"], "sampling_params": params, "lora_path": ["x", null], "token_ids_logprob": [5, 6]});
+    let parts = parse(Route::Generate, &body).parts().unwrap();
+    let bodies = Vec::from_iter((0..parts.count()).map(|index| body_of(&parts.part(index).unwrap(), Leg::Aggregated)));
+    let expected = [("a", 1, Some("x")), ("a", 1, Some("x")), ("b", 2, None), ("b", 2, None)].map(|(text, top_k, lora)| {
+        json!({"text": text, "sampling_params": {"top_k": top_k}, "lora_path": lora, "token_ids_logprob": [5, 6]})
+    });
+    assert_eq!(bodies, expected);
+    for body in [
+        json!({"text": ["a", "b"], "sampling_params": [{}]}),
+        json!({"text": ["a", "b"], "sampling_params": [{"n": 1}, {"n": 2}]}),
+        json!({"text": ["a", "b"], "image_data": ["x", "y"]}),
+    ] {
+        assert!(parse(Route::Generate, &body).parts().is_none(), "{body}");
+    }
+}
+
+#[test]
+fn a_message_with_very_many_fields_keeps_all_its_text() {
+    let body = format!(r#"{{"messages":[{{{}"role":"user"}}]}}"#, r#""b":"12","a":"34","#.repeat(5_000));
+    assert!(Request::parse(Route::Chat, body.into()).unwrap().demand.tokens >= 5_000);
+}
+
+#[test]
+fn options_with_too_many_members_are_refused() {
+    let body = format!(r#"{{"text":"a","sampling_params":{{{}"n":2}}}}"#, r#""b":1,"#.repeat(1_000));
+    let error = Request::parse(Route::Generate, body.into()).unwrap_err();
+    assert_eq!(error.to_string(), "sampling_params: found 1001 members, allowed at most 1000");
+}
+
+#[test]
 fn additions_replace_the_clients_priority_and_rank() {
     let request = parse(Route::Completions, &json!({"prompt": "a", "priority": -9, "routed_dp_rank": 7}));
     assert_eq!(body_of(&request, Leg::Aggregated), json!({"prompt": "a", "priority": -9}));

@@ -1,16 +1,22 @@
 //! Merges the responses to a request's [`Parts`](super::Parts) into the response that a single engine would give.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::fmt;
 
 use seam_types::sse;
-use serde_json::{Map, Value};
+use serde::de::{MapAccess, Visitor};
+use serde::{Deserialize, Deserializer};
+use serde_json::Value;
+use serde_json::value::RawValue;
 
 /// The limit on buffered bytes: whole responses, or incomplete lines of streams.
 const MAX_BUFFERED: usize = 256 << 20;
 /// The fields that all events of one response share.
 const COMMON_FIELDS: [&str; 2] = ["id", "created"];
 
-type Object = Map<String, Value>;
+/// The members of a JSON object, each as JSON text. Parsed logprobs would take twenty times the memory.
+type Object<'a> = BTreeMap<String, Cow<'a, str>>;
 
 /// An error in merging responses.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -35,20 +41,30 @@ pub struct ResponseMerger {
     /// The number of choices per prompt.
     choices: usize,
     is_stream: bool,
+    /// The parts are calls of SGLang's `/generate`. It returns a list of results, or events with an `index`.
+    is_native: bool,
     parts: BTreeMap<usize, Part>,
     buffered: usize,
     /// The values of [`COMMON_FIELDS`] in the first event.
-    common: Object,
-    /// The whole response, or a stream's last event, without choices and with the usage so far.
-    sum: Option<Object>,
+    common: BTreeMap<&'static str, String>,
+    /// The first whole response, or a stream's last event, without its choices.
+    first: Option<Object<'static>>,
+    /// The usage so far.
+    usage: Value,
 }
 
 #[derive(Debug, Default)]
 struct Part {
     unread: Vec<u8>,
     is_done: bool,
-    /// The choices of a whole response, as JSON text: parsed logprobs take twenty times the memory.
-    choices: Vec<String>,
+    /// What a whole response adds to the merged list, as JSON text.
+    items: String,
+}
+
+/// A response or an event.
+struct Response<'a> {
+    members: Object<'a>,
+    choices: Option<Vec<Object<'a>>>,
 }
 
 impl ResponseMerger {
@@ -56,6 +72,12 @@ impl ResponseMerger {
     #[must_use]
     pub fn new(choices: usize, is_stream: bool) -> Self {
         Self { choices: choices.max(1), is_stream, ..Self::default() }
+    }
+
+    /// A merger for the prompts of a batch on SGLang's `/generate`.
+    #[must_use]
+    pub fn native(is_stream: bool) -> Self {
+        Self { is_native: true, ..Self::new(1, is_stream) }
     }
 
     /// Adds bytes of the choice `index`, and returns the text that can be sent to the client at once.
@@ -84,24 +106,43 @@ impl ResponseMerger {
         if self.is_stream {
             return if part.is_done { Ok(()) } else { Err(MergeError::BrokeOff(index)) };
         }
-        let mut response = with_index(index, &std::mem::take(&mut part.unread))?;
-        if let Some(Value::Array(choices)) = response.remove("choices") {
-            part.choices = choices.iter().map(Value::to_string).collect();
+        let bytes = std::mem::take(&mut part.unread);
+        let response = Response::parse(index, &bytes)?;
+        if self.is_native {
+            write_object(&response.members, &mut part.items);
+        } else {
+            part.items.reserve(bytes.len());
+            write_items(response.choices.iter().flatten(), &mut part.items);
+            self.count(index, response.members);
         }
-        self.count(index, response);
         Ok(())
     }
 
     /// Returns the remaining text after all choices have ended: the whole response, or a stream's last events.
     #[must_use]
-    pub fn finish(self) -> String {
-        if self.is_stream {
-            return self.sum.map(sse_event).unwrap_or_default() + sse::DONE;
+    pub fn finish(mut self) -> String {
+        if let Some(first) = &mut self.first {
+            first.insert("usage".to_owned(), self.usage.to_string().into());
         }
-        let field = |(name, value): (String, Value)| format!("{}:{value},", Value::from(name));
-        let fields: String = self.sum.into_iter().flatten().map(field).collect();
-        let choices: Vec<String> = self.parts.into_values().flat_map(|part| part.choices).collect();
-        format!(r#"{{{fields}"choices":[{}]}}"#, choices.join(","))
+        if self.is_stream {
+            let last = self.first.map(|members| Response { members, choices: Some(Vec::new()) }.into_event());
+            return last.unwrap_or_default() + sse::DONE;
+        }
+        let mut text = String::with_capacity(self.buffered);
+        if !self.is_native {
+            text.push('{');
+            for (name, value) in self.first.iter().flatten() {
+                write_member(name, value, &mut text);
+                text.push(',');
+            }
+            text.push_str(r#""choices":"#);
+        }
+        text.push('[');
+        for (number, part) in self.parts.into_values().filter(|part| !part.items.is_empty()).enumerate() {
+            text.push_str(if number > 0 { "," } else { "" });
+            text.push_str(&part.items);
+        }
+        text + if self.is_native { "]" } else { "]}" }
     }
 
     fn event(&mut self, index: usize, data: &[u8]) -> Result<String, MergeError> {
@@ -109,48 +150,120 @@ impl ResponseMerger {
             self.parts.entry(index).or_default().is_done = true;
             return Ok(String::new());
         }
-        let mut event = with_index(index, data)?;
-        if event.get("error").is_some_and(|error| !error.is_null()) {
-            return Err(MergeError::Error(Value::from(event).to_string()));
+        let mut event = Response::parse(index, data)?;
+        if event.members.get("error").is_some_and(|error| error != "null") {
+            return Err(MergeError::Error(String::from_utf8_lossy(data).into_owned()));
+        }
+        if self.is_native {
+            event.members.insert("index".to_owned(), index.to_string().into());
+            return Ok(event.into_event());
         }
         for name in COMMON_FIELDS {
-            if let Some(value) = event.get_mut(name) {
-                *value = self.common.entry(name).or_insert_with(|| value.clone()).clone();
+            if let Some(value) = event.members.get_mut(name) {
+                *value = self.common.entry(name).or_insert_with(|| value.to_string()).clone().into();
             }
         }
-        let has_choices = event.get("choices").is_some_and(|choices| choices.get(0).is_some());
-        if has_choices || !event.get("usage").is_some_and(Value::is_object) {
-            return Ok(sse_event(event));
+        let has_choices = event.choices.as_ref().is_some_and(|choices| !choices.is_empty());
+        if has_choices || !event.members.get("usage").is_some_and(|usage| usage.starts_with('{')) {
+            return Ok(event.into_event());
         }
-        self.count(index, event);
+        self.count(index, event.members);
         Ok(String::new())
     }
 
     /// Adds a response's usage. A prompt counts once, however many choices it has.
-    fn count(&mut self, index: usize, mut response: Object) {
-        let mut usage = response.remove("usage").unwrap_or_default();
+    fn count(&mut self, index: usize, members: Object<'_>) {
+        let mut usage: Value =
+            members.get("usage").and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default();
         if !index.is_multiple_of(self.choices)
             && let Some(usage) = usage.as_object_mut()
         {
             usage.retain(|name, _| !name.starts_with("prompt_"));
             usage.insert("total_tokens".to_owned(), usage.get("completion_tokens").cloned().unwrap_or_default());
         }
-        add(self.sum.get_or_insert(response).entry("usage").or_insert(Value::Null), usage);
+        add(&mut self.usage, usage);
+        if self.first.is_none() {
+            self.first = Some(members.into_iter().map(|(name, json)| (name, json.into_owned().into())).collect());
+        }
     }
 }
 
-/// Parses a response or an event, and gives its choice the index that it has in the merged response.
-fn with_index(index: usize, json: &[u8]) -> Result<Object, MergeError> {
-    let mut response: Object = serde_json::from_slice(json).map_err(|_| MergeError::NotJson(index))?;
-    let choices = response.get_mut("choices").and_then(Value::as_array_mut).into_iter().flatten();
-    for choice in choices.filter_map(Value::as_object_mut) {
-        choice.insert("index".to_owned(), index.into());
+impl<'a> Response<'a> {
+    /// Parses a response or an event, and gives its choice the index that it has in the merged response.
+    fn parse(index: usize, json: &'a [u8]) -> Result<Self, MergeError> {
+        let mut parser = serde_json::Deserializer::from_slice(json);
+        let parsed = parser.deserialize_map(ResponseVisitor).and_then(|response| parser.end().map(|()| response));
+        let mut response = parsed.map_err(|_| MergeError::NotJson(index))?;
+        for choice in response.choices.iter_mut().flatten() {
+            choice.insert("index".to_owned(), index.to_string().into());
+        }
+        Ok(response)
     }
-    Ok(response)
+
+    fn into_event(mut self) -> String {
+        if let Some(choices) = &self.choices {
+            let mut list = "[".to_owned();
+            write_items(choices.iter(), &mut list);
+            self.members.insert("choices".to_owned(), (list + "]").into());
+        }
+        let mut text = "data: ".to_owned();
+        write_object(&self.members, &mut text);
+        text + "\n\n"
+    }
 }
 
-fn sse_event(event: Object) -> String {
-    format!("data: {}\n\n", Value::from(event))
+/// Reads a response in one pass, which looks into its choices but into no other value.
+struct ResponseVisitor;
+
+impl<'de> Visitor<'de> for ResponseVisitor {
+    type Value = Response<'de>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<M: MapAccess<'de>>(self, mut map: M) -> Result<Self::Value, M::Error> {
+        let mut response = Response { members: Object::new(), choices: None };
+        while let Some(name) = map.next_key::<String>()? {
+            if name == "choices" {
+                let choices: Option<Vec<Choice<'de>>> = map.next_value()?;
+                response.choices = choices.map(|all| all.into_iter().map(Choice::into_object).collect());
+            } else {
+                response.members.insert(name, map.next_value::<&RawValue>()?.get().into());
+            }
+        }
+        Ok(response)
+    }
+}
+
+#[derive(Deserialize)]
+struct Choice<'a>(#[serde(borrow)] BTreeMap<String, &'a RawValue>);
+
+impl<'a> Choice<'a> {
+    fn into_object(self) -> Object<'a> {
+        self.0.into_iter().map(|(name, value)| (name, value.get().into())).collect()
+    }
+}
+
+fn write_member(name: &str, json: &str, text: &mut String) {
+    text.extend([&Value::from(name).to_string(), ":", json]);
+}
+
+fn write_object(members: &Object<'_>, text: &mut String) {
+    text.push('{');
+    for (number, (name, json)) in members.iter().enumerate() {
+        text.push_str(if number > 0 { "," } else { "" });
+        write_member(name, json, text);
+    }
+    text.push('}');
+}
+
+/// Writes objects with commas between them.
+fn write_items<'a>(objects: impl Iterator<Item = &'a Object<'a>>, text: &mut String) {
+    for (number, members) in objects.enumerate() {
+        text.push_str(if number > 0 { "," } else { "" });
+        write_object(members, text);
+    }
 }
 
 /// Adds all counts, at any depth.
@@ -209,6 +322,19 @@ mod tests {
             assert_eq!((merger.end(0), merger.end(1), merger.buffered), (Ok(()), Ok(()), 0));
             assert_eq!(merged + &merger.finish(), expected);
         }
+    }
+
+    #[test]
+    fn a_native_batch_gives_a_list_or_events_with_an_index() {
+        let mut merger = ResponseMerger::native(false);
+        for index in [1, 0] {
+            merger.more(index, json!({"text": index}).to_string().as_bytes()).unwrap();
+            merger.end(index).unwrap();
+        }
+        assert_eq!(merger.finish(), r#"[{"text":0},{"text":1}]"#);
+        let mut merger = ResponseMerger::native(true);
+        let events = merger.more(1, b"data: {\"text\":\"a\"}\n\ndata: [DONE]\n\n").unwrap();
+        assert_eq!(events + &merger.finish(), "data: {\"index\":1,\"text\":\"a\"}\n\ndata: [DONE]\n\n");
     }
 
     #[test]

@@ -354,8 +354,7 @@ fn sglang_native() -> impl Iterator<Item = Case> {
         generate(
             "generate with prompt logprobs, two prompts",
             from(0, json!({"text": ["one ship", "two more ships"]})),
-        )
-        .sglang_deviation(CANNOT_SPLIT),
+        ),
         generate("generate with top_logprobs_num 129", from(-1, json!({"top_logprobs_num": 129})))
             .sglang_deviation(TOO_MANY_LOGPROBS),
     ];
