@@ -79,7 +79,7 @@ impl From<Failure> for CallError {
 impl CallError {
     /// The error for a request that could not be sent because of a problem in the gateway itself. It does not count
     /// against any engine.
-    fn in_gateway(route: Route, why: impl std::fmt::Display) -> Self {
+    pub(super) fn in_gateway(route: Route, why: impl std::fmt::Display) -> Self {
         let message = format!("the gateway could not send the request: {why}");
         let error = json!({"error": {"message": message, "type": "server_error", "code": 503}});
         let mut response = Box::new(error_response(route, &error));
@@ -89,8 +89,12 @@ impl CallError {
 
     /// Whether the engine has certainly not seen the request.
     pub(super) fn is_unsent(&self) -> bool {
-        self.failure.cause == Cause::Connect
-            || self.response.as_ref().is_some_and(|response| response.extensions().get::<Unsent>().is_some())
+        self.failure.cause == Cause::Connect || self.is_in_gateway()
+    }
+
+    /// Whether the gateway itself was unable to send the request.
+    pub(super) fn is_in_gateway(&self) -> bool {
+        self.response.as_ref().is_some_and(|response| response.extensions().get::<Unsent>().is_some())
     }
 }
 
@@ -268,9 +272,8 @@ impl<'a> Call<'a> {
             Ok(response) => return Ok(response),
             Err(error) => error,
         };
-        let route = self.request.demand.route;
         let cause = match (error.reach, leg) {
-            (Reach::NoResources, _) => return Err(CallError::in_gateway(route, error)),
+            (Reach::NoResources, _) => return Err(self.lack_of_resources(error)),
             (Reach::Unreached, _) => Cause::Connect,
             (Reach::Sent, _) => Cause::Disconnected,
             (Reach::Stale, Leg::Aggregated | Leg::Prefill | Leg::PrefillToCache) => {
@@ -278,7 +281,7 @@ impl<'a> Call<'a> {
                 // have crashed the engine.
                 let again = Box::pin(pool.send(self.build(leg, is_read_here, true)?, credentials)).await;
                 return again.map_err(|second| match second.reach {
-                    Reach::NoResources => CallError::in_gateway(route, second),
+                    Reach::NoResources => self.lack_of_resources(second),
                     Reach::Unreached | Reach::Stale | Reach::Sent => Cause::Disconnected.because(error.how).into(),
                 });
             }
@@ -286,6 +289,11 @@ impl<'a> Call<'a> {
             (Reach::Stale, Leg::Decode { .. } | Leg::Discard { .. } | Leg::Concurrent(_)) => Cause::StaleConnection,
         };
         Err(cause.because(error.how).into())
+    }
+
+    fn lack_of_resources(&self, error: impl std::fmt::Display) -> CallError {
+        self.gateway.handle.record_shortage();
+        CallError::in_gateway(self.request.demand.route, error)
     }
 
     fn build(

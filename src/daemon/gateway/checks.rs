@@ -19,6 +19,11 @@ use exchange::{Exchange, NoOutput, Output};
 const PLAN_INTERVAL: Duration = Duration::from_millis(250);
 /// The pause after a check has finished, before the router is asked again.
 const MIN_PAUSE: Duration = Duration::from_millis(40);
+/// The pause after the gateway has lacked the resources to send a check.
+const UNSENT_PAUSE: Duration = Duration::from_secs(1);
+/// Planning holds the router's lock, so it is followed by a pause of this many times its duration.
+const PAUSE_PER_PLANNING: u32 = 30;
+const MAX_PLANNING_PAUSE: Duration = Duration::from_secs(2);
 /// The maximum number of output characters that are kept. It is needed because an engine may ignore the token limit.
 const MAX_RECEIVED_CHARS: usize = 120;
 
@@ -39,10 +44,16 @@ pub(super) async fn run(gateway: Weak<Gateway>) {
         }
         let Some(gateway) = gateway.upgrade().filter(|gateway| !gateway.handle.is_stopping()) else { return };
         let subjects: Vec<CheckTarget> = running.values().copied().collect();
-        for check in gateway.cores.router.read(|fleet, now| fleet.checker().due_checks(now, &subjects)) {
+        let (due, planning) = gateway.cores.router.read(|fleet, now| {
+            let began = Instant::now();
+            (fleet.checker().due_checks(now, &subjects), began.elapsed())
+        });
+        for check in due {
             let subject = check.legs.ids();
             running.insert(tasks.spawn(perform(gateway.clone(), check)).id(), subject);
         }
+        drop(gateway);
+        sleep((planning * PAUSE_PER_PLANNING).saturating_sub(MIN_PAUSE).min(MAX_PLANNING_PAUSE)).await;
     }
 }
 
@@ -57,12 +68,16 @@ async fn perform(gateway: Arc<Gateway>, check: Check) {
         let check = &check;
         let prompt = &prompt;
         async move {
-            let (grade, _) = ask(gateway, check, legs.as_ref()?, prompt).await;
-            Some((legs?, grade))
+            let (grade, output) = ask(gateway, check, legs.as_ref()?, prompt).await;
+            if output == Err(NoOutput::Unsent) { None } else { Some((legs?, grade)) }
         }
     };
     let ((grade, output), control) =
         tokio::join!(ask(&gateway, &check, &check.legs, &prompt), ask_control(check.is_failure_likely));
+    if output == Err(NoOutput::Unsent) {
+        // The check has no result, and so stays due.
+        return sleep(UNSENT_PAUSE).await;
+    }
     let is_wrong = grade == Grade::Wrong;
     let control = if control.is_some() { control } else { ask_control(is_wrong).await };
     let has_broken = output == Err(NoOutput::Broken);
@@ -130,6 +145,7 @@ async fn ask(
     let grade = match &output {
         Ok((text, _)) if prompt.is_answered_by(text) => Grade::Right,
         Ok(_) => Grade::Wrong,
+        Err(NoOutput::Unsent) => return (Grade::Failed, output),
         Err(NoOutput::Late) => Grade::Timeout,
         Err(NoOutput::Rejected) => Grade::Rejected,
         Err(NoOutput::Overloaded | NoOutput::Unserved | NoOutput::Broken) => Grade::Failed,

@@ -1,12 +1,13 @@
 //! How the rest of the agent reaches its gateway.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
+use std::time::Duration;
 
 use seam_config::Config;
 use seam_router::{Phase, Router};
 use seam_types::api::Unready;
-use seam_types::diagnosis::Diagnosis;
+use seam_types::diagnosis::{Diagnosis, Topic};
 use tokio::time::Instant;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
@@ -48,6 +49,9 @@ impl ClientAccess {
     }
 }
 
+/// How long a lack of file descriptors is reported.
+const SHORTAGE_SHOWN_FOR: Duration = Duration::from_secs(60);
+
 pub struct GatewayHandle {
     access: RwLock<ClientAccess>,
     /// Cancelled when the gateway is told to stop. It still serves the requests that it has accepted.
@@ -60,6 +64,8 @@ pub struct GatewayHandle {
     pub(super) ignored_headers: IgnoredHeaders,
     /// Tracks the decode legs whose KV caches may be in flight, and the tasks that may still send such a leg.
     pub(super) kv_legs: TaskTracker,
+    /// The last time that the gateway had no file descriptor or memory for a connection to an engine.
+    short_at: Mutex<Option<Instant>>,
     /// The requests in each [`Phase`].
     phases: [AtomicUsize; Phase::ALL.len()],
 }
@@ -74,6 +80,7 @@ impl GatewayHandle {
             started: Instant::now(),
             ignored_headers: IgnoredHeaders::default(),
             kv_legs: TaskTracker::new(),
+            short_at: Mutex::default(),
             phases: Default::default(),
         }
     }
@@ -86,9 +93,21 @@ impl GatewayHandle {
         *self.access.write().unwrap_or_else(PoisonError::into_inner) = access;
     }
 
-    /// The class rules and the clients' headers that have no effect.
+    pub(super) fn record_shortage(&self) {
+        *self.short_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+    }
+
+    /// The class rules and the clients' headers that have no effect, and the gateway's own lack of resources.
     pub(crate) fn diagnoses(&self) -> Vec<Diagnosis> {
-        self.access().rule_findings.iter().cloned().chain(self.ignored_headers.diagnoses()).collect()
+        let mut all = self.access().rule_findings.clone();
+        all.extend(self.ignored_headers.diagnoses());
+        let short_at = *self.short_at.lock().unwrap_or_else(PoisonError::into_inner);
+        if short_at.is_some_and(|at| at.elapsed() < SHORTAGE_SHOWN_FOR) {
+            let found = Diagnosis::new(Topic::Agent, "the gateway has run out of file descriptors or socket memory")
+                .with_evidence("it could not connect to an engine in the last minute, which counts against no engine");
+            all.push(found.with_advice("raise its limit on open files (ulimit -n, or LimitNOFILE in systemd)"));
+        }
+        all
     }
 
     pub(super) fn protocols(self: &Arc<Self>) -> Protocols {

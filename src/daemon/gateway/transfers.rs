@@ -70,6 +70,7 @@ async fn perform(gateway: Arc<Gateway>, TransferTest { legs, model, tokens, .. }
             report_test(&gateway, TestEvent::Broken(processes));
             "failed"
         }
+        Ok(Err(NoOutput::Unsent)) => return,
         Ok(Err(_)) => "failed",
         Err(_) => "timeout",
     };

@@ -34,6 +34,8 @@ pub(in crate::gateway) enum NoOutput {
     /// The request failed, but not in a way that suggests that the engine crashed while serving it.
     Unserved,
     Broken,
+    /// The gateway lacked the resources to send it, which says nothing about the engine.
+    Unsent,
 }
 
 /// Reports a KV transfer to the router, which times it. If this guard is dropped before the KV cache has arrived, the
@@ -291,9 +293,20 @@ fn served<T>(outcome: Result<Outcome<T>, CallError>) -> Result<T, NoOutput> {
 fn failed(error: CallError) -> NoOutput {
     // 501 is how some servers say that their model generates no text.
     match error.failure.cause {
+        _ if error.is_in_gateway() => NoOutput::Unsent,
         _ if error.response.is_some_and(|response| response.status() == 501) => NoOutput::Rejected,
         Cause::Disconnected | Cause::ServerError => NoOutput::Broken,
         Cause::Overloaded => NoOutput::Overloaded,
         _ => NoOutput::Unserved,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_prompt_that_the_gateway_could_not_send_has_not_failed() {
+        assert_eq!(failed(CallError::in_gateway(Route::Chat, "too many open files")), NoOutput::Unsent);
     }
 }

@@ -49,6 +49,8 @@ const TIMEOUT_MS: u64 = 15_000;
 const MAX_EXTENSION_MS: u64 = 300_000;
 /// The limit on a gateway's checks in flight.
 const MAX_CHECKS: usize = 256;
+/// The limit on the pairs' checks that one pass adds. A start makes all pairs due, and their number is quadratic.
+const MAX_NEW_PAIR_CHECKS: usize = 16;
 
 impl Engine {
     /// The interval at which one rank can compute prompts of this kind and stay within `BUDGET_SHARE`, in milliseconds.
@@ -164,8 +166,16 @@ impl Checker<'_, &Checks> {
             let model = if is_on && engine.has_one_model() { Some(model) } else { None };
             engine.ranks_up().for_each(|rank| planner.plan_endpoint(engine, model, rank));
         }
-        for (engine, model) in engines().filter(|(engine, _)| is_on && engine.has_role(Role::Prefill)) {
-            planner.plan_pairs(engine, model);
+        let most = planner.due.len() + MAX_NEW_PAIR_CHECKS;
+        let mut prefills = Vec::from_iter(engines().filter(|(engine, _)| is_on && engine.has_role(Role::Prefill)));
+        // The engines take turns, if there are more of them than checks.
+        if prefills.len() > MAX_NEW_PAIR_CHECKS {
+            prefills.sort_by_cached_key(|(engine, _)| self.checks.latest(engine, |it| it.paired_at));
+        }
+        for (engine, model) in prefills {
+            if planner.due.len() < most {
+                planner.plan_pairs(engine, model);
+            }
         }
         // Plan cached and long prompts last, because they take longest and find the fewest faults.
         for (engine, _) in engines().filter(|(engine, _)| is_on && engine.has_one_model()) {
