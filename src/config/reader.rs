@@ -1,6 +1,8 @@
 //! Deserialises TOML and reports every problem, not only the first: an invalid entry is recorded and removed, and the
 //! rest is parsed again.
 
+use std::fs::File;
+use std::io::{self, Read as _};
 use std::ops::Range;
 use std::path::Path;
 
@@ -12,7 +14,7 @@ use super::units::duration;
 use super::{ConfigError, Problem, unknown_key};
 
 /// Maximum size of a configuration file, in bytes.
-const MAX_FILE_BYTES: u64 = 1024 * 1024;
+const MAX_FILE_BYTES: u64 = 16 << 20;
 /// Maximum problems to report.
 const MAX_PROBLEMS: usize = 32;
 
@@ -68,11 +70,13 @@ impl<'t> Document<'t> {
 pub(super) fn read_file(path: &Path) -> Result<(String, String), ConfigError> {
     let origin = path.display().to_string();
     let unreadable = |detail: String| ConfigError::single(&origin, "", detail);
-    let size = std::fs::metadata(path).map_err(|error| unreadable(format!("cannot be read: {error}")))?.len();
-    if size > MAX_FILE_BYTES {
-        return Err(unreadable(format!("found {size} bytes, allowed at most {MAX_FILE_BYTES}")));
+    // A pipe has no size, so the limit applies while reading.
+    let read =
+        File::open(path).and_then(|file| io::read_to_string(seam_io::text::decode(file).take(MAX_FILE_BYTES + 1)));
+    let text = read.map_err(|error| unreadable(format!("cannot be read: {error}")))?;
+    if text.len() as u64 > MAX_FILE_BYTES {
+        return Err(unreadable(format!("found more than {MAX_FILE_BYTES} bytes, allowed at most that many")));
     }
-    let text = seam_io::text::read_text(path).map_err(|error| unreadable(format!("cannot be read: {error}")))?;
     Ok((text, origin))
 }
 

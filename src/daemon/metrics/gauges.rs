@@ -13,8 +13,9 @@ use super::{DEFINITIONS, Kind};
 
 /// The `version` label of `seam_build_info`.
 pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
-/// Maximum number of gauge series, excluding those of paths.
-const MAX_SERIES: usize = 8192;
+/// The maximum number of series of one gauge, except those of paths. The largest is `seam_gateway_demand`, which has
+/// three for each of up to 10,000 listed models.
+const MAX_SERIES: usize = 40_000;
 
 /// The values of one path.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -38,7 +39,6 @@ struct Values {
     pairs: Vec<PairView>,
     drained: BTreeSet<NodeName>,
     others: BTreeMap<&'static str, BTreeMap<Vec<String>, f64>>,
-    series: usize,
 }
 
 impl Gauges {
@@ -100,14 +100,10 @@ impl Gauges {
             return false;
         }
         let mut values = self.values();
-        let values = &mut *values;
         let family = values.others.entry(name).or_default();
         let labels: Vec<String> = labels.iter().map(|label| (*label).to_owned()).collect();
-        if !family.contains_key(&labels) {
-            if values.series >= MAX_SERIES {
-                return false;
-            }
-            values.series += 1;
+        if family.len() >= MAX_SERIES && !family.contains_key(&labels) {
+            return false;
         }
         family.insert(labels, value);
         true
@@ -115,19 +111,14 @@ impl Gauges {
 
     /// Replaces all series of a gauge. Returns the number omitted because of the series limit.
     pub(super) fn replace(&self, name: &'static str, mut family: BTreeMap<Vec<String>, f64>) -> usize {
-        let mut values = self.values();
-        let others = values.series - values.others.get(name).map_or(0, BTreeMap::len);
-        let omitted = (others + family.len()).saturating_sub(MAX_SERIES);
+        let omitted = family.len().saturating_sub(MAX_SERIES);
         (0..omitted).for_each(|_| _ = family.pop_last());
-        values.series = others + family.len();
-        values.others.insert(name, family);
+        self.values().others.insert(name, family);
         omitted
     }
 
     pub(super) fn clear(&self, name: &'static str) {
-        let mut values = self.values();
-        let removed = values.others.remove(name).map_or(0, |family| family.len());
-        values.series -= removed;
+        self.values().others.remove(name);
     }
 
     /// Renders the gauges through a new Prometheus exporter. An exporter never drops a series, so reusing one across

@@ -159,3 +159,14 @@ fn the_series_of_removed_models_expire() {
     }
     assert!(!text.contains("model-1997") && !text.contains("seam_queue_dropped_total{"), "{text}");
 }
+
+#[test]
+fn the_most_listed_models_crowd_out_no_series() {
+    let metrics = Metrics::new("mesh", 8);
+    let roles = |model| ["prefill", "decode", "both"].map(|role| (vec![format!("m{model}"), role.to_owned()], 0.0));
+    metrics.replace("seam_gateway_demand", (0..10_000).flat_map(roles));
+    metrics.replace("seam_gateway_model_up", [(vec!["served".to_owned()], 0.0)]);
+    let text = metrics.render();
+    assert_eq!(text.matches("\nseam_gateway_demand{").count(), 30_000);
+    assert!(text.contains(r#"seam_gateway_model_up{model="served"} 0"#));
+}
