@@ -67,7 +67,7 @@ mod tests {
             source: "p0".parse().unwrap(),
             bytes: 1,
             extents: Vec::new(),
-            hash: String::new(),
+            hash: None,
         };
         let arrivals = Arrivals::default();
         (1..=3).for_each(|number| arrivals.publish(arrival(number)));

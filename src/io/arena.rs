@@ -11,10 +11,11 @@ use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-use seam_types::model::Extent;
+use seam_types::model::{Checksum, Extent};
 
 use memmap2::{MmapOptions, MmapRaw};
 pub use run::{BadExtents, Run};
+use seam_checksum::Hasher;
 use serde::{Deserialize, Serialize};
 
 /// Bytes copied at a time where a buffer is needed.
@@ -202,16 +203,16 @@ impl Arena {
     /// If the extents are not all within the arena, or hold fewer bytes.
     pub fn hash(&self, extents: &[Extent], bytes: u64) -> Result<[u8; 32], BadExtents> {
         let mut run = Run::new(extents, bytes, self.size)?;
-        let mut hasher = blake3::Hasher::new();
+        let mut hasher = Hasher::new(Checksum::Blake3);
         self.hash_run(&mut run, bytes, &mut hasher)?;
-        Ok(hasher.finalize().into())
+        Ok(hasher.finish())
     }
 
     /// Feeds the next `bytes` bytes of `run` to `hasher`, read from memory now.
-    pub(crate) fn hash_run(&self, run: &mut Run, bytes: u64, hasher: &mut blake3::Hasher) -> Result<(), OutOfArena> {
+    pub(crate) fn hash_run(&self, run: &mut Run, bytes: u64, hasher: &mut Hasher) -> Result<(), OutOfArena> {
         let mut left = bytes;
         loop {
-            // Hash whole chunks regardless of extent boundaries: BLAKE3 is fast only on many blocks at once.
+            // Hash whole chunks regardless of extent boundaries: a hash is fast only on many blocks at once.
             let chunk = self.gather(run, usize::try_from(left).map_or(CHUNK, |left| left.min(CHUNK)))?;
             if chunk.is_empty() {
                 return Ok(());

@@ -30,7 +30,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seam_cores::host::transfers::Ended;
-use seam_types::model::{Extent, LeaseId, NodeName};
+use seam_types::model::{Checksum, Extent, LeaseId, NodeName};
 
 pub use blocks::{Blocks, Feed};
 
@@ -117,6 +117,8 @@ pub struct Write {
     pub lease: LeaseId,
     /// Blocks of the local arena, checked against its size.
     pub blocks: Blocks,
+    /// The checksum to verify them with, if the peer knows it.
+    pub checksum: Checksum,
     /// The time allowed, excluding time spent waiting for the source.
     pub deadline: Duration,
 }
@@ -126,8 +128,8 @@ pub struct Write {
 pub struct Written {
     /// Bytes moved.
     pub bytes: u64,
-    /// The BLAKE3 hash of the bytes, which matched at both ends.
-    pub hash: [u8; 32],
+    /// The BLAKE3 hash of the bytes, if that was the checksum.
+    pub hash: Option<[u8; 32]>,
     /// The time from the first byte sent to the peer's confirmation, excluding idle time spent waiting for the source.
     pub elapsed: Duration,
     /// The bytes of other writes that the peer received on the same rail during this write, or 0 if the backend cannot
@@ -221,9 +223,14 @@ pub trait Landing: Send + Sync + 'static {
         bytes: u64,
     ) -> BoxFuture<'a, Result<Vec<Extent>, String>>;
 
-    /// Reports that all bytes have landed with this `hash`. An `Err` means that the lease ended meanwhile, and the
-    /// transfer must fail.
-    fn delivered<'a>(&'a self, lease: &'a LeaseId, bytes: u64, hash: [u8; 32]) -> BoxFuture<'a, Result<(), String>>;
+    /// Reports that all bytes have landed and are verified. `hash` is their BLAKE3 hash, if that was the checksum. An
+    /// `Err` means that the lease ended meanwhile, and the transfer must fail.
+    fn delivered<'a>(
+        &'a self,
+        lease: &'a LeaseId,
+        bytes: u64,
+        hash: Option<[u8; 32]>,
+    ) -> BoxFuture<'a, Result<(), String>>;
 
     /// Resolves once an open lease is voided (ended without a delivery). The backend must then stop writing into the
     /// lease and call [`quiet`](Self::quiet).

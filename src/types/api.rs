@@ -5,7 +5,9 @@ mod status;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Extent, Lease, LeaseId, ModelName, NodeName, PathId, PathState, RailName, RequestId, WorkloadName};
+use crate::model::{
+    Checksum, Extent, Lease, LeaseId, ModelName, NodeName, PathId, PathState, RailName, RequestId, WorkloadName,
+};
 
 pub use status::{EngineLine, LeaseLine, MemberLine, PathLine, Status, Unready};
 
@@ -92,6 +94,9 @@ pub struct TransferRequest {
     /// Set to send the blocks in chunks while they are still being computed. Absent for a single complete transfer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub chunk: Option<Chunk>,
+    /// The checksum that verifies the bytes. In a transfer with chunks, the first chunk decides.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checksum: Option<Checksum>,
 }
 
 /// One chunk of a transfer. Each chunk is sent immediately. The wait for the next chunk does not count as transfer
@@ -176,7 +181,7 @@ pub struct TransferReport {
     pub lease: Option<Lease>,
     /// Bytes moved.
     pub bytes: u64,
-    /// BLAKE3 of the bytes in request order, hexadecimal, as both ends computed it.
+    /// BLAKE3 of the bytes in request order, hexadecimal, as both ends computed it. Absent with another checksum.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hash: Option<String>,
     /// The time from the first attempt's start to the last one's end, including waits for chunks.
@@ -196,8 +201,9 @@ pub struct Arrival {
     pub bytes: u64,
     /// The ranges of this host's arena that hold the bytes, in order.
     pub extents: Vec<Extent>,
-    /// BLAKE3 of the bytes, hexadecimal.
-    pub hash: String,
+    /// BLAKE3 of the bytes, hexadecimal. Absent with another checksum.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hash: Option<String>,
 }
 
 /// One item of `POST /v1/samples`: an engine's measurement of a transfer that it made itself.

@@ -2,6 +2,7 @@
 //! The rules that use them are in the cores.
 
 mod capacity;
+mod checksum;
 mod ids;
 mod lease;
 mod order;
@@ -12,6 +13,7 @@ mod records;
 mod workload;
 
 pub use capacity::Capacity;
+pub use checksum::Checksum;
 pub use ids::{
     BackendKind, DecisionId, Generation, InvalidName, LeaseId, ModelName, NodeName, PathId, PoolName, RailName,
     RequestId, RiskGroup, WorkloadName,

@@ -157,8 +157,7 @@ async fn bytes_land_where_the_lease_says_and_a_lease_is_used_once_by_its_holder(
     let landed = d0.read(4 * MIB, &arrival.extents, data.len());
     let (first, second) = data.split_at(data.len() / 2);
     assert!(landed == [second, first].concat());
-    assert_eq!(report.hash.as_deref(), Some(blake3::hash(&landed).to_hex().as_str()));
-    assert_eq!(arrival.hash, report.hash.unwrap());
+    assert_eq!((report.hash, arrival.hash), (None, None));
 
     let status = |error: seam_tools::client::ClientError| (error.status(), error.to_string());
     let (code, detail) = status(p0.transfer(&lease.id, &[(0, 10)]).await.unwrap_err());

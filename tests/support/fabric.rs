@@ -38,7 +38,10 @@ pub(crate) fn first_error(report: &TransferReport) -> String {
 }
 
 pub(crate) async fn send_blocks(p0: &Process, lease: &LeaseId, blocks: Vec<Extent>) -> TransferReport {
-    p0.client.post("/v1/transfers", &TransferRequest { lease: lease.clone(), blocks, chunk: None }).await.unwrap()
+    p0.client
+        .post("/v1/transfers", &TransferRequest { lease: lease.clone(), blocks, chunk: None, checksum: None })
+        .await
+        .unwrap()
 }
 
 impl Library<'_> {
@@ -154,6 +157,8 @@ impl Library<'_> {
         // A queue pair outlives the signal until the kernel has closed the process's files, which is slow in an emulator.
         let known = failed.saturating_sub(exited).as_millis();
         println!("killed in flight: the attempt failed {known} ms later: {}", first_error(&report));
-        assert_eq!(report.hash.as_deref(), Some(blake3::hash(&pattern(self.large)).to_hex().as_str()));
+        let lease = report.lease.unwrap();
+        let hash = self.arena(&site, lease.id.node.as_str()).hash(&lease.extents, self.large).unwrap();
+        assert_eq!(hash, *blake3::hash(&pattern(self.large)).as_bytes());
     }
 }

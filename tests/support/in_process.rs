@@ -12,7 +12,7 @@ use seam_types::api::{
     Chunk, LeaseLine, MemberLine, PathLine, RouteRequest, SampleVerdict, TransferAnswer, TransferReport,
     TransferRequest,
 };
-use seam_types::model::{Extent, LeaseId, PathState};
+use seam_types::model::{Checksum, Extent, LeaseId, PathState};
 use tempfile::TempDir;
 use tokio::sync::{Mutex, MutexGuard};
 
@@ -137,10 +137,12 @@ impl Host {
 
     pub(crate) async fn transfer(&self, lease: &LeaseId, blocks: &[(u64, u64)]) -> Result<TransferReport, ClientError> {
         let blocks = blocks.iter().map(|&(offset, bytes)| Extent { offset, bytes }).collect();
-        self.client.post("/v1/transfers", &TransferRequest { lease: lease.clone(), blocks, chunk: None }).await
+        self.client
+            .post("/v1/transfers", &TransferRequest { lease: lease.clone(), blocks, chunk: None, checksum: None })
+            .await
     }
 
-    /// Sends a chunk of a transfer.
+    /// Sends a chunk of a transfer, and asks for its BLAKE3 hash.
     pub(crate) async fn chunk(
         &self,
         lease: &LeaseId,
@@ -149,7 +151,12 @@ impl Host {
     ) -> Result<TransferAnswer, ClientError> {
         let blocks = blocks.iter().map(|&(offset, bytes)| Extent { offset, bytes }).collect();
         let chunk = Some(Chunk { index, is_final });
-        self.client.post("/v1/transfers", &TransferRequest { lease: lease.clone(), blocks, chunk }).await
+        self.client
+            .post(
+                "/v1/transfers",
+                &TransferRequest { lease: lease.clone(), blocks, chunk, checksum: Some(Checksum::Blake3) },
+            )
+            .await
     }
 
     pub(crate) async fn release(&self, lease: &LeaseId) -> bool {

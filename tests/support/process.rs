@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use seam_cores::policy::record::DecisionRecord;
 use seam_tools::client::{Client, ClientError};
 use seam_types::api::{LeaseLine, MemberLine, PathLine, RouteRequest, Status, TransferReport, TransferRequest};
-use seam_types::model::{Extent, Lease, LeaseId, PathState};
+use seam_types::model::{Checksum, Extent, Lease, LeaseId, PathState};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
@@ -316,7 +316,12 @@ impl Process {
 
     pub(crate) async fn transfer(&self, lease: &LeaseId, bytes: u64) -> Result<TransferReport, ClientError> {
         let blocks = vec![Extent { offset: 0, bytes }];
-        self.client.post("/v1/transfers", &TransferRequest { lease: lease.clone(), blocks, chunk: None }).await
+        self.client
+            .post(
+                "/v1/transfers",
+                &TransferRequest { lease: lease.clone(), blocks, chunk: None, checksum: Some(Checksum::Blake3) },
+            )
+            .await
     }
 }
 

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use seam_io::transport::{PathError, Write};
+use seam_types::model::Checksum;
 
 use crate::memory::DOUBT;
 use crate::world::{AMPLE, Kind, Node, World, extent, lease, name};
@@ -17,7 +18,7 @@ async fn stuck_write(p: &Node, d: &Node, deadline: Duration) -> tokio::task::Joi
     let (backend, peer) = (p.backend.clone(), d.peer.clone());
     let writing = tokio::spawn(async move {
         let blocks = vec![extent(0, 16 * MIB)].into();
-        backend.write(&peer, Write { lease: lease(1), blocks, deadline }).await.map(drop)
+        backend.write(&peer, Write { lease: lease(1), blocks, checksum: Checksum::default(), deadline }).await.map(drop)
     });
     let sent = p.bytes(&[extent(0, 2 * MIB)]);
     d.ledger.until(&lease(1), |granted| granted.is_open).await;
@@ -133,4 +134,23 @@ async fn a_link_whose_setup_outlasts_a_probe_serves_a_later_one() {
     drop(paused);
     p.probe(&d.peer, 64).await.unwrap();
     assert_eq!(p.held.greetings.load(Ordering::Relaxed), greetings);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_flipped_bit_is_found_in_any_slice_with_either_checksum() {
+    let world = World::new(Kind::Memory);
+    let (p, d) = (world.node("p", 8 * MIB), world.node("d", 8 * MIB));
+    p.fill(1);
+    let cases = [(1, 0), (MIB, MIB - 1), (7 * MIB, 0), (7 * MIB, 2 * MIB), (7 * MIB, 7 * MIB - 1)];
+    for checksum in [Checksum::Xxh3, Checksum::Blake3] {
+        for (bytes, spoiled) in cases {
+            *p.held.spoiled.lock().unwrap() = Some(spoiled);
+            d.ledger.grant(lease(1), "p", &[extent(0, bytes)]);
+            let write = Write { lease: lease(1), blocks: vec![extent(0, bytes)].into(), checksum, deadline: AMPLE };
+            let written = p.backend.write(&d.peer, write).await;
+            assert_eq!(written, Err(PathError::Corrupt { peer: name("d") }), "{checksum:?}, {spoiled} of {bytes}");
+            let granted = d.ledger.of(&lease(1));
+            assert_eq!((granted.delivered, granted.quiet), (None, 1));
+        }
+    }
 }

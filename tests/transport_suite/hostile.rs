@@ -134,6 +134,13 @@ async fn a_write_with_a_wrong_length_or_hash_is_not_delivered() {
         let granted = d.ledger.of(&lease(1));
         assert_eq!((granted.delivered, granted.opened, granted.quiet), (None, 1, 1), "{case} ({index})");
     }
+    // The kind of the checksum is the request's variant, which follows the frame's length and the version.
+    let mut with_xxh3 = write_request(100);
+    with_xxh3[5] = 3;
+    d.ledger.grant(lease(1), "p", &[extent(10, 100)]);
+    let answer = exchange(&connection, &[&with_xxh3[..], &payload, hash.as_bytes()].concat()).await.unwrap();
+    assert!(answer.ends_with(&[1, 2]), "{answer:?}");
+    assert_eq!(d.ledger.of(&lease(1)).delivered, None);
     assert!(d.untouched_outside(&[extent(10, 100)]));
     assert_still_serves(&world, &d).await;
 }

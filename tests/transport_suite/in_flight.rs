@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use seam_io::transport::{PathError, Write};
+use seam_types::model::Checksum;
 
 use crate::world::{Node, World, extent, lease, name};
 use crate::{AMPLE, MIB};
@@ -18,7 +19,8 @@ fn begin(p: &Node, d: &Node, number: u64, deadline: Duration) -> tokio::task::Jo
     p.fill(number);
     d.ledger.grant(lease(number), "p", &[extent(0, BYTES)]);
     let (backend, peer) = (p.backend.clone(), d.peer.clone());
-    let write = Write { lease: lease(number), blocks: vec![extent(0, BYTES)].into(), deadline };
+    let write =
+        Write { lease: lease(number), blocks: vec![extent(0, BYTES)].into(), checksum: Checksum::default(), deadline };
     tokio::spawn(async move { backend.write(&peer, write).await.map(drop) })
 }
 

@@ -21,7 +21,7 @@ use std::time::Duration;
 use seam_io::arena::Arena;
 use seam_io::transport::quic::QuicRail;
 use seam_io::transport::{Backend as _, Blocks, Feed, PathError, Peer, Write, Written};
-use seam_types::model::Extent;
+use seam_types::model::{Checksum, Extent};
 
 #[cfg(any(feature = "nixl", feature = "ucx", feature = "verbs"))]
 use in_flight::{
@@ -177,9 +177,18 @@ async fn a_thousand_scattered_blocks_arrive_in_order_and_nothing_else_changes(wo
     assert!(d.bytes(&extents) == sent, "the bytes that landed differ from those sent");
     assert!(d.untouched_outside(&extents));
     assert_eq!(written.bytes, bytes);
-    assert_eq!(written.hash, *blake3::hash(&sent).as_bytes());
+    assert_eq!(written.hash, None);
     let granted = d.ledger.of(&lease(1));
-    assert_eq!((granted.delivered, granted.opened, granted.quiet), (Some((bytes, written.hash)), 1, 1));
+    assert_eq!((granted.delivered, granted.opened, granted.quiet), (Some((bytes, None)), 1, 1));
+
+    p.fill(2);
+    d.ledger.grant(lease(2), "p", &extents);
+    let write = Write { lease: lease(2), blocks: blocks.clone().into(), checksum: Checksum::Blake3, deadline: AMPLE };
+    let written = p.backend.write(&d.peer, write).await.unwrap();
+    let sent = p.bytes(&blocks);
+    assert!(d.bytes(&extents) == sent, "the bytes that landed differ from those sent");
+    assert_eq!(written.hash, Some(*blake3::hash(&sent).as_bytes()));
+    assert_eq!(d.ledger.of(&lease(2)).delivered, Some((bytes, written.hash)));
 }
 
 async fn one_byte_and_whole_pages_arrive_alike(world: World) {
@@ -323,7 +332,7 @@ async fn begun(p: &Node, d: &Node) -> (Feed, Blocks, tokio::task::JoinHandle<Res
     let first = extent(9, MIB + MIB / 2);
     let (feed, blocks) = Blocks::coming(3 * MIB, vec![first]);
     let (backend, peer) = (p.backend.clone(), d.peer.clone());
-    let write = Write { lease: lease(1), blocks: blocks.clone(), deadline: AMPLE };
+    let write = Write { lease: lease(1), blocks: blocks.clone(), checksum: Checksum::default(), deadline: AMPLE };
     let writing = tokio::spawn(async move { backend.write(&peer, write).await });
     let (there, sent) = ([extent(5, MIB), extent(2 * MIB, MIB / 2)], p.bytes(&[first]));
     while d.bytes(&there) != sent || blocks.waited().is_zero() {
@@ -348,7 +357,7 @@ async fn parts_are_streamed_and_waiting_for_the_source_is_not_counted(world: Wor
     let (waited, took) = (blocks.waited(), started.elapsed());
     let sent = p.bytes(&blocks.so_far());
     assert!(d.bytes(&[extent(5, MIB), extent(2 * MIB, 2 * MIB)]) == sent);
-    assert_eq!((written.bytes, written.hash), (3 * MIB, *blake3::hash(&sent).as_bytes()));
+    assert_eq!((written.bytes, written.hash), (3 * MIB, None));
     assert!(written.elapsed + waited <= took, "{:?} and {waited:?} of {took:?}", written.elapsed);
     let granted = d.ledger.of(&lease(1));
     assert_eq!((granted.delivered, granted.opened, granted.quiet), (Some((3 * MIB, written.hash)), 1, 1));
@@ -476,7 +485,8 @@ async fn a_peer_that_restarted_is_used_again(world: World) {
     for (number, blocks) in [(2, in_chunks(&[extent(5, 60), extent(200, 40)])), (3, Blocks::from(vec![extent(0, 100)]))]
     {
         again.ledger.grant(lease(number), "p", &[extent(0, 100)]);
-        let write = Write { lease: lease(number), blocks: blocks.clone(), deadline: AMPLE };
+        let write =
+            Write { lease: lease(number), blocks: blocks.clone(), checksum: Checksum::default(), deadline: AMPLE };
         p.backend.write(&again.peer, write).await.unwrap();
         assert!(again.bytes(&[extent(0, 100)]) == p.bytes(&blocks.so_far()), "write {number}");
     }

@@ -30,13 +30,15 @@ struct Inside {
 pub(crate) struct Held {
     limit: Arc<watch::Sender<Option<u64>>>,
     drain_ms: Arc<AtomicU64>,
+    /// The offset in the peer's arena at which the puts flip a bit.
+    pub(crate) spoiled: Arc<Mutex<Option<u64>>>,
     welcomes: Arc<tokio::sync::Mutex<()>>,
     /// The number of links that the fabric has begun to set up.
     pub(crate) greetings: Arc<AtomicU64>,
 }
 
 impl Held {
-    /// Pauses each put after `bytes`; `None` resumes them.
+    /// Pauses the puts that would write beyond the first `bytes` of the peer's arena; `None` resumes them.
     pub(crate) fn after(&self, bytes: Option<u64>) {
         let _ = self.limit.send_replace(bytes);
     }
@@ -127,20 +129,24 @@ impl Outlet {
     }
 
     async fn copy(&self, pieces: Vec<Piece>, number: Option<u64>) -> Result<(), FabricError> {
-        let mut copied = 0;
         let mut held = self.held.limit.subscribe();
         for piece in pieces {
             let mut done = 0;
             while done < piece.bytes {
-                held.wait_for(|most| most.is_none_or(|most| copied < most)).await.unwrap();
+                let at = piece.remote + done;
+                held.wait_for(|most| most.is_none_or(|most| at < most)).await.unwrap();
                 let bytes = (piece.bytes - done).min(COPIED_AT_ONCE);
                 let mut buffer = vec![0; usize::try_from(bytes).unwrap()];
                 self.arena.read_into(piece.local + done, &mut buffer).unwrap();
+                if let Some(spoiled) = *self.held.spoiled.lock().unwrap()
+                    && (at..at + bytes).contains(&spoiled)
+                {
+                    buffer[usize::try_from(spoiled - at).unwrap()] ^= 1;
+                }
                 let far = self.far()?;
-                let written = far.arena.write(piece.remote + done, &buffer);
+                let written = far.arena.write(at, &buffer);
                 written.map_err(|error| FabricError::Protection(error.to_string()))?;
                 done += bytes;
-                copied += bytes;
                 tokio::task::yield_now().await;
             }
         }

@@ -11,7 +11,7 @@ use seam_io::transport::fabric::{Fabric, FabricRail};
 use seam_io::transport::mock::{FaultSwitch, Faulty};
 use seam_io::transport::quic::QuicRail;
 use seam_io::transport::{Backend, BoxFuture, Landing, PathError, Peer, Write, Written};
-use seam_types::model::{Extent, LeaseId, NodeName};
+use seam_types::model::{Checksum, Extent, LeaseId, NodeName};
 use tempfile::TempDir;
 use tokio::sync::watch;
 
@@ -283,7 +283,9 @@ impl Node {
         lease: LeaseId,
         blocks: &[Extent],
     ) -> Result<Written, PathError> {
-        self.backend.write(peer, Write { lease, blocks: blocks.to_vec().into(), deadline }).await
+        self.backend
+            .write(peer, Write { lease, blocks: blocks.to_vec().into(), checksum: Checksum::default(), deadline })
+            .await
     }
 }
 
@@ -306,7 +308,7 @@ pub(crate) struct Granted {
     held: bool,
     void: bool,
     pub(crate) is_open: bool,
-    pub(crate) delivered: Option<(u64, [u8; 32])>,
+    pub(crate) delivered: Option<(u64, Option<[u8; 32]>)>,
     pub(crate) ended: bool,
     pub(crate) opened: u32,
     pub(crate) quiet: u32,
@@ -401,7 +403,12 @@ impl Landing for Ledger {
         })
     }
 
-    fn delivered<'a>(&'a self, lease: &'a LeaseId, bytes: u64, hash: [u8; 32]) -> BoxFuture<'a, Result<(), String>> {
+    fn delivered<'a>(
+        &'a self,
+        lease: &'a LeaseId,
+        bytes: u64,
+        hash: Option<[u8; 32]>,
+    ) -> BoxFuture<'a, Result<(), String>> {
         Box::pin(async move {
             let delivered = self.change(lease, |granted| {
                 assert!(granted.is_open);

@@ -11,8 +11,8 @@ use super::{Arrived, Held, Ledger, OpenRefusal, Output, Stage};
 pub struct Landed {
     /// The number of bytes.
     pub bytes: u64,
-    /// Their BLAKE3 hash.
-    pub hash: [u8; 32],
+    /// Their BLAKE3 hash, if that was the checksum.
+    pub hash: Option<[u8; 32]>,
 }
 
 impl Held {

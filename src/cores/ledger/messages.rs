@@ -38,8 +38,8 @@ pub enum Input {
         lease: LeaseId,
         /// The number of bytes.
         bytes: u64,
-        /// Their BLAKE3 hash.
-        hash: [u8; 32],
+        /// Their BLAKE3 hash, if that was the checksum.
+        hash: Option<[u8; 32]>,
     },
     /// The stream that wrote into a lease is closed, so no more of its writes can arrive.
     Quiet {

@@ -102,7 +102,7 @@ impl Harness {
 
     fn deliver(&mut self, lease: &Lease) -> Result<Arrived, OpenRefusal> {
         let bytes = lease.kv_bytes;
-        let out = self.step(Input::Delivered { key: 1, lease: lease.id.clone(), bytes, hash: [0; 32] });
+        let out = self.step(Input::Delivered { key: 1, lease: lease.id.clone(), bytes, hash: None });
         out.into_iter().find_map(|o| if let Output::Accepted { result, .. } = o { Some(result) } else { None }).unwrap()
     }
 

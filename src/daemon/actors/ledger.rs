@@ -37,7 +37,7 @@ pub(crate) fn arrival_of((lease, arrived, landed): (&LeaseId, Arrived, Landed)) 
         source: arrived.source,
         bytes: landed.bytes,
         extents: arrived.extents,
-        hash: blake3::Hash::from_bytes(landed.hash).to_hex().to_string(),
+        hash: landed.hash.map(|hash| blake3::Hash::from_bytes(hash).to_hex().to_string()),
     }
 }
 
@@ -122,7 +122,12 @@ impl Landing for LedgerLanding {
         })
     }
 
-    fn delivered<'a>(&'a self, lease: &'a LeaseId, bytes: u64, hash: [u8; 32]) -> BoxFuture<'a, Result<(), String>> {
+    fn delivered<'a>(
+        &'a self,
+        lease: &'a LeaseId,
+        bytes: u64,
+        hash: Option<[u8; 32]>,
+    ) -> BoxFuture<'a, Result<(), String>> {
         Box::pin(async move {
             let id = lease.clone();
             let arrived = match self.request(move |key| Input::Delivered { key, lease: id, bytes, hash }).await? {

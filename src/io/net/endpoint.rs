@@ -15,7 +15,7 @@ use std::time::Duration;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{ClientConfig, ConnectionError, EndpointConfig, ServerConfig, TransportErrorCode, VarInt};
 use rustls::pki_types::CertificateDer;
-use seam_types::model::NodeName;
+use seam_types::model::{Checksum, NodeName};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Semaphore, mpsc};
 use tokio::time::timeout;
@@ -77,6 +77,12 @@ impl Connection {
     #[must_use]
     pub fn peer_certificate(&self) -> Option<Vec<u8>> {
         certificate_of(&self.quinn).map(|cert| cert.to_vec())
+    }
+
+    /// The checksum to use on this rail connection: `wanted`, or BLAKE3 if the peer knows no other.
+    pub(crate) fn checksum(&self, wanted: Checksum) -> Checksum {
+        let is_first_version = recheck::protocol_of(&self.quinn).is_none_or(|name| name.ends_with(b"/1"));
+        if is_first_version { Checksum::Blake3 } else { wanted }
     }
 
     /// Whether the connection can still be used.
@@ -283,7 +289,7 @@ impl Endpoint {
             return Err(NetError::Unreachable { addr, detail });
         }
         let identity = &self.inner.credentials.get().identity;
-        let config = self.client_config(identity, addr, expected, self.inner.traffic.alpn())?;
+        let config = self.client_config(identity, addr, expected, &self.inner.traffic.protocols())?;
         let dial = async {
             let connecting = self.inner.quinn.connect_with(config, addr, SERVER_NAME).map_err(|error| match error {
                 quinn::ConnectError::EndpointStopping => NetError::Closed,
@@ -348,11 +354,11 @@ impl Endpoint {
         identity: &NodeIdentity,
         addr: SocketAddr,
         expected: Option<&NodeName>,
-        alpn: &[u8],
+        alpns: &[&[u8]],
     ) -> Result<ClientConfig, NetError> {
         let expected = expected.map_or(Expected::AnyMember, |node| Expected::Node(node.clone()));
         let Inner { traffic, options, .. } = &*self.inner;
-        let tls = identity.client_config(alpn, expected).map_err(|error| NetError::Tls(error.to_string()))?;
+        let tls = identity.client_config(alpns, expected).map_err(|error| NetError::Tls(error.to_string()))?;
         let crypto = QuicClientConfig::try_from(tls).map_err(|error| NetError::Tls(error.to_string()))?;
         let mut config = ClientConfig::new(Arc::new(crypto));
         config.transport_config(Arc::new(traffic.transport(addr.ip(), *options)));
@@ -361,8 +367,9 @@ impl Endpoint {
 }
 
 fn server_crypto(identity: &NodeIdentity, traffic: Traffic) -> Result<Arc<QuicServerConfig>, NetError> {
-    let tls =
-        identity.server_config(&[traffic.alpn(), recheck::ALPN]).map_err(|error| NetError::Tls(error.to_string()))?;
+    let mut alpns = traffic.protocols();
+    alpns.push(recheck::ALPN);
+    let tls = identity.server_config(&alpns).map_err(|error| NetError::Tls(error.to_string()))?;
     QuicServerConfig::try_from(tls).map(Arc::new).map_err(|error| NetError::Tls(error.to_string()))
 }
 

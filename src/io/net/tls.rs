@@ -285,14 +285,14 @@ impl NodeIdentity {
         Ok(config)
     }
 
-    pub(crate) fn client_config(&self, alpn: &[u8], expected: Expected) -> Result<ClientConfig, rustls::Error> {
+    pub(crate) fn client_config(&self, alpns: &[&[u8]], expected: Expected) -> Result<ClientConfig, rustls::Error> {
         let verifier = Arc::new(MemberVerifier::new(Arc::clone(&self.trust), expected));
         let mut config = ClientConfig::builder_with_provider(mesh_provider())
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .dangerous()
             .with_custom_certificate_verifier(verifier)
             .with_client_auth_cert(self.chain.clone(), self.key())?;
-        config.alpn_protocols = vec![alpn.to_vec()];
+        config.alpn_protocols = alpns.iter().map(|alpn| alpn.to_vec()).collect();
         config.resumption = Resumption::disabled();
         config.enable_sni = false;
         config.enable_early_data = false;

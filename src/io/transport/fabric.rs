@@ -9,7 +9,8 @@
 //! write ──────────────────── offer a write ──────────▶ the ledger opens the lease
 //!       ◀───────────── extents, and an arrival's number
 //! put ═══════════════════ the library ═══════════════▶ arena
-//!       ─────────────────── hash of what was put ────▶ has it arrived? hash what the arena holds
+//!       ──────────── after each slice: bytes put ────▶ hash what the arena holds so far
+//!       ─────────────────── hash of what was put ────▶ has it arrived? do the hashes match?
 //!       ◀─────────────────────────────────── landed
 //! ```
 //!
@@ -26,6 +27,8 @@ mod receive;
 #[cfg(any(feature = "nixl", feature = "ucx", feature = "verbs"))]
 pub(crate) mod scratch;
 mod send;
+mod target;
+mod verify;
 mod wire;
 
 use std::sync::Arc;

@@ -132,7 +132,7 @@ impl World {
         let lease = write.lease.clone();
         let bytes = write.bytes;
         let pending = LedgerRequest::Delivered { write: id };
-        self.call_ledger(node, pending, |key| ledger::Input::Delivered { key, lease, bytes, hash: [0; 32] });
+        self.call_ledger(node, pending, |key| ledger::Input::Delivered { key, lease, bytes, hash: None });
     }
 
     /// Handles the ledger's decision on a delivered write.

@@ -29,7 +29,7 @@ impl Client {
         lease: &LeaseId,
         blocks: Vec<Extent>,
     ) -> Result<TransferReport, Undelivered> {
-        let transfer = TransferRequest { lease: lease.clone(), blocks, chunk: None };
+        let transfer = TransferRequest { lease: lease.clone(), blocks, chunk: None, checksum: None };
         let (attempts, mut why) = match self.post::<TransferReport>("/v1/transfers", &transfer).await {
             Ok(report) if report.result == TransferResult::Delivered => return Ok(report),
             Ok(TransferReport { attempts, .. }) => {

@@ -87,11 +87,11 @@ impl AuditLog {
         }
     }
 
-    /// Records the `hash` of the bytes that a decode engine read from its arena for a request. Both `hash` and
-    /// `claimed`, the hash that Seam reported, must match the hash of the bytes that were written.
-    pub(crate) fn arrived(&self, index: usize, hash: Hash, claimed: &str) {
+    /// Records the `hash` of the bytes that a decode engine read from its arena for a request. It must match the
+    /// hash of the bytes that were written.
+    pub(crate) fn arrived(&self, index: usize, hash: Hash) {
         let mut entries = self.entries();
-        let same = entries.written.get(&index) == Some(&hash) && claimed == hex(&hash);
+        let same = entries.written.get(&index) == Some(&hash);
         // Bytes that arrive twice must be correct both times.
         let verified = entries.verified.entry(index).or_insert(true);
         *verified &= same;
@@ -144,11 +144,6 @@ impl AuditLog {
     }
 }
 
-/// Formats a hash in hexadecimal, as the API does.
-pub(crate) fn hex(hash: &Hash) -> String {
-    blake3::Hash::from_bytes(*hash).to_hex().to_string()
-}
-
 #[cfg(test)]
 mod tests {
     use seam_types::model::Extent;
@@ -161,18 +156,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn bytes_are_verified_only_if_both_hashes_are_what_was_written() {
+    async fn bytes_are_verified_only_if_they_are_what_was_written() {
         let audit_log = AuditLog::new(7);
         let good = [1; 32];
         let bad = [2; 32];
         for index in 0..3 {
             audit_log.wrote(index, good);
         }
-        audit_log.arrived(0, good, &hex(&good));
-        audit_log.arrived(1, bad, &hex(&bad));
-        audit_log.arrived(2, good, &hex(&bad));
-        assert_eq!([0, 1, 2, 3].map(|index| audit_log.verified(index)), [Some(true), Some(false), Some(false), None]);
-        audit_log.arrived(0, bad, &hex(&bad));
+        audit_log.arrived(0, good);
+        audit_log.arrived(1, bad);
+        assert_eq!([0, 1, 2].map(|index| audit_log.verified(index)), [Some(true), Some(false), None]);
+        audit_log.arrived(0, bad);
         assert_eq!(audit_log.verified(0), Some(false));
     }
 
@@ -207,10 +201,10 @@ mod tests {
             let audit_log = audit_log.clone();
             async move { audit_log.all_read(&[0, 1]).await }
         });
-        audit_log.arrived(0, [0; 32], "");
+        audit_log.arrived(0, [0; 32]);
         tokio::task::yield_now().await;
         assert!(!waiting.is_finished());
-        audit_log.arrived(1, [0; 32], "");
+        audit_log.arrived(1, [0; 32]);
         waiting.await.unwrap();
     }
 }

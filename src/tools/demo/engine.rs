@@ -111,7 +111,7 @@ impl Engine {
         let length = planned.session;
         self.work.spawn_blocking(move || {
             match read_back(&arena, &arrival.extents, arrival.bytes) {
-                Some(hash) => audit_log.arrived(index, hash, &arrival.hash),
+                Some(hash) => audit_log.arrived(index, hash),
                 None => audit_log.error(format!("failed to read back lease {}", arrival.lease)),
             }
             Completed::Adopted(arrival.lease, length)

@@ -11,7 +11,7 @@ use seam_io::net::{EndpointOptions, NodeIdentity};
 use seam_io::transport::fabric::{Fabric, FabricRail, Link, Piece};
 use seam_io::transport::quic::QuicRail;
 use seam_io::transport::{Backend, BoxFuture, Landing, Peer, Write};
-use seam_types::model::{Extent, LeaseId, NodeName};
+use seam_types::model::{Checksum, Extent, LeaseId, NodeName};
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
 
@@ -93,7 +93,7 @@ impl Landing for Anything {
         Box::pin(async { Ok(vec![Extent { offset: 0, bytes: self.0 }]) })
     }
 
-    fn delivered<'a>(&'a self, _: &'a LeaseId, _: u64, _: [u8; 32]) -> BoxFuture<'a, Result<(), String>> {
+    fn delivered<'a>(&'a self, _: &'a LeaseId, _: u64, _: Option<[u8; 32]>) -> BoxFuture<'a, Result<(), String>> {
         Box::pin(async { Ok(()) })
     }
 
@@ -226,12 +226,15 @@ impl Sender {
         Some(gb_per_s(bytes * at_once * each, begun.elapsed()))
     }
 
-    /// Measures a write into a lease, hashed at both ends, in GB/s.
+    /// Measures a write into a lease, from its offer to its verification, in GB/s.
     pub(crate) fn write(&self, bytes: u64) -> f64 {
         let lease = LeaseId { node: self.peer.node.clone(), generation: 1, number: 1 };
         let blocks = vec![Extent { offset: 0, bytes }].into();
-        let write = self.end.backend.write(&self.peer, Write { lease, blocks, deadline: LIMIT });
-        gb_per_s(bytes, self.end.runtime.block_on(write).unwrap().elapsed)
+        let write =
+            self.end.backend.write(&self.peer, Write { lease, blocks, checksum: Checksum::default(), deadline: LIMIT });
+        let begun = Instant::now();
+        self.end.runtime.block_on(write).unwrap();
+        gb_per_s(bytes, begun.elapsed())
     }
 
     pub(crate) fn probe_us(&self) -> f64 {

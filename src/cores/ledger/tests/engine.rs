@@ -116,7 +116,7 @@ fn delivery_is_listed_until_it_is_adopted() {
     assert!(harness.ledger.engine_tells_its_lives());
     assert_eq!(waiting(&harness), [first.id.number, later.id.number]);
     let (_, arrived, landed) = harness.ledger.landed().next().unwrap();
-    assert_eq!((arrived.source, landed), (name("p0"), Landed { bytes: 1, hash: [0; 32] }));
+    assert_eq!((arrived.source, landed), (name("p0"), Landed { bytes: 1, hash: None }));
     harness.engine(report(1, Some(&[&first]), harness.now.wall_ms));
     assert_eq!(waiting(&harness), [later.id.number]);
     harness.release(&later);

@@ -156,7 +156,7 @@ proptest! {
                     request_id: RequestId::new("r").unwrap(), kv_bytes, ttl_ms: 500, model: None,
                 }) },
                 Op::Open(_) => Input::Open { key: 2, lease, sender: name("p0"), bytes: 1 },
-                Op::Deliver(_) => Input::Delivered { key: 3, lease, bytes: 1, hash: [0; 32] },
+                Op::Deliver(_) => Input::Delivered { key: 3, lease, bytes: 1, hash: None },
                 Op::Quiet(_) => Input::Quiet { lease },
                 Op::GiveUp(_) => Input::Call { key: 5, from: name("p0"), call: LeaseCall::GiveUp(lease) },
                 Op::Renew(_) => Input::Call { key: 6, from: name("p0"), call: LeaseCall::Renew { lease, ttl_ms: 700 } },

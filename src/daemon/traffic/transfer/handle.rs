@@ -6,7 +6,7 @@ use std::time::Duration;
 use ractor::ActorRef;
 use seam_io::transport::{Blocks, Feed};
 use seam_types::api::{Chunk, TransferAnswer, TransferReport, TransferRequest};
-use seam_types::model::{Extent, Lease, LeaseId};
+use seam_types::model::{Checksum, Extent, Lease, LeaseId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use crate::errors::ServiceError;
@@ -62,7 +62,7 @@ impl Transfers {
         request: TransferRequest,
         chunk_timeout: Duration,
     ) -> Result<TransferAnswer, ServiceError> {
-        let TransferRequest { lease, blocks, chunk } = request;
+        let TransferRequest { lease, blocks, chunk, checksum } = request;
         let (sender, receiver) = oneshot::channel();
         let message = match chunk {
             Some(chunk) if chunk.index > 0 => Message::Chunk(lease, chunk, blocks, sender),
@@ -71,7 +71,8 @@ impl Transfers {
                     return Err(ServiceError::Overloaded { what: "transfers", limit: MAX_RUNNING });
                 };
                 let chunks = chunk.filter(|chunk| !chunk.is_final).map(|_| self.clone());
-                Message::Start(Job { lease, blocks, chunks, chunk_timeout, sequence: 0 }, permit, sender)
+                let checksum = checksum.unwrap_or_default();
+                Message::Start(Job { lease, blocks, checksum, chunks, chunk_timeout, sequence: 0 }, permit, sender)
             }
         };
         self.send(message);
@@ -106,6 +107,7 @@ impl Transfers {
 pub(crate) struct Job {
     pub(super) lease: LeaseId,
     pub(super) blocks: Vec<Extent>,
+    pub(super) checksum: Checksum,
     /// The actor that receives further chunks, if the transfer is chunked.
     pub(super) chunks: Option<Transfers>,
     pub(super) chunk_timeout: Duration,

@@ -9,7 +9,7 @@ use seam_cores::host::transfers::{Ended, Measured, Next, Tried};
 use seam_cores::policy::{Input, Plan, TransferProblem};
 use seam_io::transport::{Blocks, PathError, Write, ended};
 use seam_types::api::{TransferAttempt, TransferReport, TransferResult};
-use seam_types::model::LeaseId;
+use seam_types::model::{Checksum, LeaseId};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
@@ -46,7 +46,8 @@ pub(super) async fn run(
     let bytes = job.bytes();
     let mut plan = request_plan(traffic, move |key| Input::TransferStart { key, lease, bytes }).await??;
     let chunk_timeout = job.chunk_timeout;
-    let source = Source { chunk_timeout, blocks: job.blocks(&plan.lease), reported_ms: AtomicU64::new(0) };
+    let checksum = job.checksum;
+    let source = Source { checksum, chunk_timeout, blocks: job.blocks(&plan.lease), reported_ms: AtomicU64::new(0) };
     let bytes = source.blocks.bytes();
     let mut attempts = Vec::new();
     let report = |plan: &Plan, attempts: Vec<TransferAttempt>, result: TransferResult, hash: Option<[u8; 32]>| {
@@ -112,6 +113,7 @@ pub(super) async fn run(
 /// The source of a transfer's blocks.
 struct Source {
     blocks: Blocks,
+    checksum: Checksum,
     /// Timeout for each chunk.
     chunk_timeout: Duration,
     /// Milliseconds of waiting already reported to the policy.
@@ -157,7 +159,7 @@ impl Source {
     }
 }
 
-/// Runs one attempt. Returns its result, and the data's hash if it was delivered.
+/// Runs one attempt. Returns its result, and the data's BLAKE3 hash if that has verified a delivery.
 async fn attempt(
     traffic: &TrafficState,
     plan: &Plan,
@@ -187,7 +189,8 @@ async fn attempt(
         let gone = PathError::Local(format!("rail {} is gone", plan.path.id.rail));
         return (tried(Ended::Local, Duration::ZERO, gone.to_string(), 0, 0), None);
     };
-    let write = Write { lease: plan.lease.id.clone(), blocks, deadline: Duration::from_millis(plan.deadline_ms) };
+    let deadline = Duration::from_millis(plan.deadline_ms);
+    let write = Write { lease: plan.lease.id.clone(), blocks, checksum: source.checksum, deadline };
     let shared_before = rail.in_flight_bytes();
     let landed_before = rail.landed(0);
     let to = peer(&plan.path);
@@ -225,7 +228,7 @@ async fn attempt(
     let shared_there = result.as_ref().map_or(0, |written| written.shared_bytes);
     let detail = result.as_ref().err().map(ToString::to_string).unwrap_or_default();
     let tried = tried(ended(&result), elapsed, detail, shared_here, shared_there);
-    (tried, result.ok().map(|written| written.hash))
+    (tried, result.ok().and_then(|written| written.hash))
 }
 
 fn move_result(ended: Ended) -> MoveResult {

@@ -44,8 +44,12 @@ impl OpenConnections {
 }
 
 pub(super) fn is_recheck(quinn: &quinn::Connection) -> bool {
-    let data = quinn.handshake_data().and_then(|data| data.downcast::<HandshakeData>().ok());
-    data.is_some_and(|data| data.protocol.as_deref() == Some(ALPN))
+    protocol_of(quinn).as_deref() == Some(ALPN)
+}
+
+/// The protocol that the handshake has chosen.
+pub(super) fn protocol_of(quinn: &quinn::Connection) -> Option<Vec<u8>> {
+    quinn.handshake_data()?.downcast::<HandshakeData>().ok()?.protocol
 }
 
 /// Closes a new connection if its peer's secret was removed during the handshake. `before` is the identity that the
@@ -92,7 +96,7 @@ impl Endpoint {
     /// Makes a new handshake with the peer, and returns the public key of its current certificate.
     async fn current_key(&self, connection: &Connection, identity: &NodeIdentity) -> Option<Vec<u8>> {
         let addr = connection.remote();
-        let config = self.client_config(identity, addr, Some(&connection.peer), ALPN).ok()?;
+        let config = self.client_config(identity, addr, Some(&connection.peer), &[ALPN]).ok()?;
         let quinn = loop {
             match self.inner.quinn.connect_with(config.clone(), addr, SERVER_NAME).ok()?.await {
                 // Retry, because all members recheck at about the same time and can exceed a peer's limit on concurrent

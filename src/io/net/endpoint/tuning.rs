@@ -49,11 +49,21 @@ pub enum Traffic {
 }
 
 impl Traffic {
+    /// The name of the first version of the protocol.
     pub(super) fn alpn(self) -> &'static [u8] {
         match self {
             Self::Mesh => b"seam-mesh/1",
             Self::Rail => b"seam-rail/1",
             Self::Fabric => b"seam-fabric/1",
+        }
+    }
+
+    /// The protocols that this side offers, the preferred one first. Version 2 of a rail adds the checksum XXH3.
+    pub(super) fn protocols(self) -> Vec<&'static [u8]> {
+        match self {
+            Self::Mesh => vec![self.alpn()],
+            Self::Rail => vec![b"seam-rail/2", self.alpn()],
+            Self::Fabric => vec![b"seam-fabric/2", self.alpn()],
         }
     }
 

@@ -6,14 +6,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use seam_types::codec::{self, Wire};
-use seam_types::model::{LeaseId, NodeName};
+use seam_types::model::{Checksum, LeaseId, NodeName};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::rail::{MAX_PEER_SESSIONS, MAX_SESSIONS, Shared};
-use super::wire::{Done, Outcome, Reply, Request, truncate};
+use super::verify::Verifier;
+use super::wire::{Done, Outcome, Reply, Report, Request, Terms, truncate};
 use super::{Entry, MAX_GREETING, Welcome};
-use crate::arena::{Arena, OutOfArena, Run};
+use crate::arena::Run;
 use crate::net::frame::{FrameError, read_frame};
 use crate::net::{Connection, Endpoint, ReadError, RecvStream, SendStream};
 use crate::transport::stream::{CODE_CANCELLED, CODE_MALFORMED, CODE_RESPONDED, read_message, send_message};
@@ -29,11 +30,6 @@ const GRACE: Duration = Duration::from_millis(500);
 /// the sender itself waits for its transfer library to stop. The same timeout applies when the receiver waits for the
 /// library's notice that the bytes have arrived.
 const STOP_TIMEOUT: Duration = Duration::from_secs(6);
-/// The delay before hashing the arena again after a mismatch. It is far longer than a NIC's last bytes take to reach
-/// memory.
-const REHASH_DELAY: Duration = Duration::from_millis(1);
-/// Bytes hashed between yields to the runtime.
-const HASH_CHUNK_BYTES: u64 = 256 * 1024;
 
 /// One peer's session.
 pub(super) struct Session {
@@ -62,10 +58,11 @@ async fn serve_connection(connection: Connection, shared: Arc<Shared>) {
 async fn serve_stream(shared: &Shared, peer: &NodeName, mut out: SendStream, mut incoming: RecvStream) {
     match timeout(MESSAGE_TIMEOUT, read_message(peer, &mut incoming)).await {
         Ok(Ok(Request::Hello { greeting })) => session(shared, peer, greeting, &mut out, &mut incoming).await,
-        Ok(Ok(Request::Offer { session, lease, bytes, deadline_ms })) => {
-            let limit = Duration::from_millis(deadline_ms).min(MAX_DEADLINE) + GRACE;
-            let offer = Offer { shared, peer, lease, bytes, limit };
-            offer.serve(session, &mut out, &mut incoming).await;
+        Ok(Ok(Request::Offer(terms))) => {
+            Offer::new(shared, peer, terms, Checksum::Blake3).serve(&mut out, &mut incoming).await;
+        }
+        Ok(Ok(Request::OfferXxh3(terms))) => {
+            Offer::new(shared, peer, terms, Checksum::Xxh3).serve(&mut out, &mut incoming).await;
         }
         Ok(Err(error)) => {
             count(&shared.counters.malformed);
@@ -136,8 +133,10 @@ fn session_limit_error(sessions: &HashMap<u64, Arc<Session>>, peer: &NodeName) -
 struct Offer<'a> {
     shared: &'a Shared,
     peer: &'a NodeName,
+    session: u64,
     lease: LeaseId,
     bytes: u64,
+    checksum: Checksum,
     limit: Duration,
 }
 
@@ -151,11 +150,17 @@ enum Ended {
     Unknown,
 }
 
-impl Offer<'_> {
-    async fn serve(&self, session: u64, out: &mut SendStream, incoming: &mut RecvStream) {
+impl<'a> Offer<'a> {
+    fn new(shared: &'a Shared, peer: &'a NodeName, terms: Terms, checksum: Checksum) -> Self {
+        let Terms { session, lease, bytes, deadline_ms } = terms;
+        let limit = Duration::from_millis(deadline_ms).min(MAX_DEADLINE) + GRACE;
+        Self { shared, peer, session, lease, bytes, checksum, limit }
+    }
+
+    async fn serve(&self, out: &mut SendStream, incoming: &mut RecvStream) {
         let peer = self.peer;
         let counters = &self.shared.counters;
-        let session = self.shared.sessions().get(&session).filter(|session| session.peer == *peer).cloned();
+        let session = self.shared.sessions().get(&self.session).filter(|session| session.peer == *peer).cloned();
         let Some(session) = session else { return respond(peer, out, &Reply::NoSession).await };
         let extents = match self.shared.landing.open(&self.lease, peer, self.bytes).await {
             Ok(extents) => extents,
@@ -178,6 +183,7 @@ impl Offer<'_> {
                 .await;
             }
         };
+        let mut verifier = Verifier::new(&self.shared.arena, self.checksum, run);
         let received_before = counters.received_bytes.load(Ordering::Relaxed);
         let number = self.shared.number();
         let placed = timeout(
@@ -187,7 +193,7 @@ impl Offer<'_> {
         .await;
         let ended = match placed {
             Ok(Ok(())) => {
-                let mut put = std::pin::pin!(self.wait_for_put(&session, number, incoming));
+                let mut put = std::pin::pin!(self.wait_for_put(&session, number, incoming, &mut verifier));
                 tokio::select! {
                     biased;
                     () = self.shared.landing.voided(&self.lease) => {
@@ -207,7 +213,7 @@ impl Offer<'_> {
             _ => Ended::Over,
         };
         let outcome = match ended {
-            Ended::Arrived(done) => Some(self.landed(run, done, received_before).await),
+            Ended::Arrived(done) => Some(self.landed(verifier, done, received_before).await),
             Ended::Over => None,
             Ended::Unknown => {
                 count(&counters.broken);
@@ -230,9 +236,15 @@ impl Offer<'_> {
 
     /// Waits for the put to end. The wait extends past the sender's deadline, because a sender reports an abort only
     /// after its last chunk has ended.
-    async fn wait_for_put(&self, session: &Session, number: u64, incoming: &mut RecvStream) -> Ended {
+    async fn wait_for_put(
+        &self,
+        session: &Session,
+        number: u64,
+        incoming: &mut RecvStream,
+        verifier: &mut Verifier<'_>,
+    ) -> Ended {
         let put = async {
-            let done = match timeout(self.limit + STOP_TIMEOUT, read_report(incoming)).await {
+            let done = match timeout(self.limit + STOP_TIMEOUT, read_reports(incoming, self.checksum, verifier)).await {
                 Ok(Ended::Arrived(done)) => done,
                 Ok(ended) => return ended,
                 Err(_) => return Ended::Unknown,
@@ -251,15 +263,15 @@ impl Offer<'_> {
     }
 
     /// Verifies the arena's contents against the sender's hash and reports delivery to the ledger.
-    async fn landed(&self, run: Run, done: Done, received_before: u64) -> Outcome {
-        let Shared { landing, arena, counters, .. } = self.shared;
+    async fn landed(&self, verifier: Verifier<'_>, done: Done, received_before: u64) -> Outcome {
+        let Shared { landing, counters, .. } = self.shared;
         counters.received_bytes.fetch_add(self.bytes, Ordering::Relaxed);
-        match hash_matches(done.hash, [hash(arena, run.clone()), hash(arena, run)]).await {
+        match verifier.matches(done.hash).await {
             Ok(true) => {}
             Ok(false) => return Outcome::Corrupt,
             Err(error) => return Outcome::Refused(truncate(&error.to_string())),
         }
-        match landing.delivered(&self.lease, self.bytes, done.hash).await {
+        match landing.delivered(&self.lease, self.bytes, self.checksum.reported(done.hash)).await {
             Ok(()) => {
                 count(&counters.landed);
                 let received = counters.received_bytes.load(Ordering::Relaxed) - received_before;
@@ -270,44 +282,30 @@ impl Offer<'_> {
     }
 }
 
-async fn hash(arena: &Arena, mut run: Run) -> Result<[u8; 32], OutOfArena> {
-    let mut hasher = blake3::Hasher::new();
-    while run.left() > 0 {
-        let bytes = run.left().min(HASH_CHUNK_BYTES);
-        arena.hash_run(&mut run, bytes, &mut hasher)?;
-        // Hashing is CPU-bound, so let other tasks run.
-        tokio::task::yield_now().await;
-    }
-    Ok(hasher.finalize().into())
-}
-
-/// Whether the hash of the bytes in the arena matches `sent`. After a mismatch, the bytes are hashed once more, because
-/// with relaxed PCIe ordering a device's last bytes may reach memory after it has reported completion.
-async fn hash_matches<E>(
-    sent: [u8; 32],
-    [first, second]: [impl Future<Output = Result<[u8; 32], E>>; 2],
-) -> Result<bool, E> {
-    if first.await? == sent {
-        return Ok(true);
-    }
-    tokio::time::sleep(REHASH_DELAY).await;
-    Ok(second.await? == sent)
-}
-
-/// Reads the sender's report on its put.
-async fn read_report(incoming: &mut RecvStream) -> Ended {
-    let frame = match read_frame(incoming, Done::LIMIT).await {
-        Ok(frame) => frame,
-        Err(FrameError::Io(error)) => {
-            let read = error.get_ref().and_then(|inner| inner.downcast_ref::<ReadError>());
-            return match read {
-                Some(ReadError::Reset(CODE_CANCELLED)) => Ended::Over,
-                _ => Ended::Unknown,
-            };
+/// Reads the sender's reports until its put has ended, and hashes the bytes that they report.
+async fn read_reports(incoming: &mut RecvStream, checksum: Checksum, verifier: &mut Verifier<'_>) -> Ended {
+    loop {
+        let frame = match read_frame(incoming, Report::LIMIT).await {
+            Ok(frame) => frame,
+            Err(FrameError::Io(error)) => {
+                let read = error.get_ref().and_then(|inner| inner.downcast_ref::<ReadError>());
+                return match read {
+                    Some(ReadError::Reset(CODE_CANCELLED)) => Ended::Over,
+                    _ => Ended::Unknown,
+                };
+            }
+            Err(FrameError::Ended | FrameError::TooLong { .. }) => return Ended::Unknown,
+        };
+        let report = match checksum {
+            Checksum::Blake3 => codec::decode(&frame).map(Report::Done),
+            Checksum::Xxh3 => codec::decode(&frame),
+        };
+        match report {
+            Ok(Report::Done(done)) => return Ended::Arrived(done),
+            Ok(Report::Put(bytes)) if verifier.advance(bytes).await.is_ok() => {}
+            Ok(Report::Put(_)) | Err(_) => return Ended::Unknown,
         }
-        Err(FrameError::Ended | FrameError::TooLong { .. }) => return Ended::Unknown,
-    };
-    codec::decode(&frame).map_or(Ended::Unknown, Ended::Arrived)
+    }
 }
 
 /// Sends a final reply. Errors are ignored, since the peer may be gone.
@@ -319,25 +317,4 @@ async fn respond(peer: &NodeName, out: &mut SendStream, reply: &impl Wire) {
 
 fn count(counter: &AtomicU64) {
     counter.fetch_add(1, Ordering::Relaxed);
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn bytes_that_land_just_after_the_completion_are_not_corruption() {
-        let sent = Ok([1; 32]);
-        let late = Ok([2; 32]);
-        let wrong = Ok([3; 32]);
-        let cases = [
-            ([sent, wrong], Ok(true)),
-            ([late, sent], Ok(true)),
-            ([late, wrong], Ok(false)),
-            ([late, Err("gone")], Err("gone")),
-        ];
-        for (hashes, expected) in cases {
-            assert_eq!(hash_matches([1; 32], hashes.map(std::future::ready)).await, expected);
-        }
-    }
 }

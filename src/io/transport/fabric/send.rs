@@ -5,22 +5,23 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use seam_types::model::{Extent, LeaseId, NodeName};
+use seam_checksum::{Digest, Hasher};
+use seam_types::model::{Checksum, Extent, LeaseId, NodeName};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use super::rail::Shared;
-use super::wire::{Done, Outcome, Reply, Request};
-use super::{FabricError, Greeting, Link, Piece, Put};
-use crate::arena::{Arena, Run};
-use crate::net::RecvStream;
+use super::target::Target;
+use super::verify::hash;
+use super::wire::{Done, Outcome, Reply, Report, Request, Terms};
+use super::{FabricError, Greeting, Link, Put};
+use crate::arena::Run;
+use crate::net::{Connection, RecvStream};
 use crate::transport::blocks::{Deadline, Elapsed, Part, Reader};
 use crate::transport::dial::{Purpose, millis};
 use crate::transport::stream::{CODE_CANCELLED, CODE_UNFINISHED, Outgoing, gone, open, read_message, send_message};
 use crate::transport::{PathError, Peer, Write, Written, check_probe};
 
-/// Bytes hashed between yields to the runtime.
-const HASH_CHUNK_BYTES: u64 = 256 * 1024;
 const NO_GRACE: Duration = Duration::ZERO;
 /// The time that an aborted put has to drain.
 const DRAIN: Duration = Duration::from_secs(5);
@@ -77,7 +78,7 @@ pub(super) async fn probe(
 }
 
 pub(super) async fn write(shared: &Arc<Shared>, peer: &Peer, write: Write) -> Result<Written, PathError> {
-    let Write { lease, blocks, deadline } = write;
+    let Write { lease, blocks, checksum, deadline } = write;
     if blocks.bytes() == 0 {
         return Err(PathError::Local("the write is empty".to_owned()));
     }
@@ -94,6 +95,7 @@ pub(super) async fn write(shared: &Arc<Shared>, peer: &Peer, write: Write) -> Re
         peer: peer.clone(),
         bytes: blocks.bytes(),
         is_upfront: blocks.is_upfront(),
+        checksum,
         cancel: cancel.clone(),
         deadline: deadline.clone(),
     };
@@ -124,6 +126,8 @@ struct Job {
     peer: Peer,
     bytes: u64,
     is_upfront: bool,
+    /// The checksum that the caller wants.
+    checksum: Checksum,
     cancel: CancellationToken,
     deadline: Deadline,
 }
@@ -135,12 +139,13 @@ struct Offered {
     incoming: RecvStream,
     extents: Vec<Extent>,
     number: u64,
+    checksum: Checksum,
 }
 
 /// The combined result of a write's puts.
 struct Moved {
     /// The hash of the whole payload.
-    result: Result<[u8; 32], FabricError>,
+    result: Result<Digest, FabricError>,
     /// No further byte can land.
     over: bool,
 }
@@ -165,19 +170,23 @@ impl Job {
         for _ in 0..2 {
             let outbound = outbound(&self.shared, &self.peer, &self.deadline).await?;
             let session = outbound.session;
-            let lease = lease.clone();
-            let request = Request::Offer { session, lease, bytes: self.bytes, deadline_ms };
-            let offer = async |connection| {
+            let offer = async |connection: Connection| {
+                let terms = Terms { session, lease: lease.clone(), bytes: self.bytes, deadline_ms };
+                let checksum = connection.checksum(self.checksum);
+                let request = match checksum {
+                    Checksum::Blake3 => Request::Offer(terms),
+                    Checksum::Xxh3 => Request::OfferXxh3(terms),
+                };
                 let (mut out, mut incoming) = open(node, &connection).await?;
                 send_message(node, &mut out, &request).await?;
-                Ok((read_message(node, &mut incoming).await?, out, incoming))
+                Ok((read_message(node, &mut incoming).await?, out, incoming, checksum))
             };
             let run = self.shared.dialer.run(&self.peer, Purpose::Small, &self.deadline, offer);
-            let (reply, mut out, incoming) = run.await?;
+            let (reply, mut out, incoming, checksum) = run.await?;
             match reply {
                 Reply::Place { extents, number } => {
                     let extents = extents.into_iter().map(Into::into).collect();
-                    return Ok(Offered { outbound, out, incoming, extents, number });
+                    return Ok(Offered { outbound, out, incoming, extents, number, checksum });
                 }
                 Reply::NoSession => outbound.end(),
                 Reply::Refused(detail) => {
@@ -195,7 +204,7 @@ impl Job {
     /// Puts the bytes and waits for the receiver's verdict.
     async fn moved(&self, offered: Offered, first: Option<Part>, source: Reader) -> Result<Written, PathError> {
         let node = &self.peer.node;
-        let Offered { outbound, mut out, mut incoming, extents, number } = offered;
+        let Offered { outbound, mut out, mut incoming, extents, number, checksum } = offered;
         // Cannot fail: it is set once per write.
         let _ = self.link.set(Arc::clone(&outbound.link));
         let Ok(remote) = Run::new(&extents, self.bytes, u64::MAX) else {
@@ -205,7 +214,17 @@ impl Job {
         let cancel = self.cancel.child_token();
         out.code = CODE_UNFINISHED;
         let (moved, early) = {
-            let mut work = std::pin::pin!(self.put(&outbound, first, source, remote, number, &cancel));
+            let target = Target {
+                peer: node,
+                link: &*outbound.link,
+                reports: (checksum == Checksum::Xxh3).then_some(&mut out),
+                bytes: self.bytes,
+                remote,
+                number,
+                deadline: &self.deadline,
+                cancel: &cancel,
+            };
+            let mut work = std::pin::pin!(self.put(target, checksum, first, source));
             tokio::select! {
                 moved = &mut work => (moved, None),
                 // An early response is a refusal, so stop sending.
@@ -225,13 +244,16 @@ impl Job {
             (Some(early), _) => early?,
             (None, Err(error)) => return Err(path_error(node, &self.deadline, error)),
             (None, Ok(hash)) => {
-                send_message(node, &mut out, &Done { hash }).await?;
+                match checksum {
+                    Checksum::Blake3 => send_message(node, &mut out, &Done { hash }).await?,
+                    Checksum::Xxh3 => send_message(node, &mut out, &Report::Done(Done { hash })).await?,
+                }
                 out.done();
                 let outcome = read_message(node, &mut incoming).await?;
                 out.has_response = true;
                 if let Outcome::Landed { shared_bytes } = outcome {
                     let elapsed = self.deadline.spent().saturating_sub(begun);
-                    return Ok(Written { bytes: self.bytes, hash, elapsed, shared_bytes });
+                    return Ok(Written { bytes: self.bytes, hash: checksum.reported(hash), elapsed, shared_bytes });
                 }
                 outcome
             }
@@ -243,59 +265,39 @@ impl Job {
         })
     }
 
-    /// Puts each batch of blocks as the source supplies it. The last put also announces `number`, which tells the peer
-    /// that the write is complete. The source is waited for only while no put is in flight.
+    /// Puts each batch of blocks as the source supplies it. The source is waited for only while no put is in flight.
     async fn put(
         &self,
-        outbound: &Outbound,
+        mut target: Target<'_>,
+        checksum: Checksum,
         mut first: Option<Part>,
         mut source: Reader,
-        mut remote: Run,
-        number: u64,
-        cancel: &CancellationToken,
     ) -> Moved {
         let arena = &self.shared.arena;
-        let mut hasher = blake3::Hasher::new();
+        let mut hasher = Hasher::new(checksum);
         loop {
             let part = match first.take() {
                 Some(first) => Ok(first),
                 None => tokio::select! {
                     biased;
-                    () = cancel.cancelled() => Err(FabricError::Cancelled),
+                    () = target.cancel.cancelled() => Err(FabricError::Cancelled),
                     next = source.next(arena) => next.map_err(|error| FabricError::Local(error.to_string())),
                 },
             };
-            let Part { run, last } = match part {
+            let Part { mut run, last } = match part {
                 Ok(part) => part,
                 Err(error) => return Moved { result: Err(error), over: true },
             };
-            let pieces = pieces(run.clone(), &mut remote);
-            let number = last.then_some(number);
-            let put = outbound.link.put(pieces, number, self.deadline.left(), cancel);
-            let (Put { result, over }, hashed) = hashed(put, hash(arena, run, &mut hasher)).await;
-            let hashed = hashed.unwrap_or(Ok(()));
+            let put = target.put(run.clone(), last, &self.shared.sliced);
+            let (Put { result, over }, hashed) = hashed(put, hash(arena, &mut run, 0, &mut hasher)).await;
+            let hashed = hashed.unwrap_or(Ok(())).map_err(|error| FabricError::Local(error.to_string()));
             match result.and(hashed) {
-                Ok(()) if last => return Moved { result: Ok(hasher.finalize().into()), over },
+                Ok(()) if last => return Moved { result: Ok(hasher.finish()), over },
                 Ok(()) => {}
                 Err(error) => return Moved { result: Err(error), over },
             }
         }
     }
-}
-
-/// Pairs the pieces of `local` with their destinations in `remote`, which must hold at least as many bytes.
-fn pieces(mut local: Run, remote: &mut Run) -> Vec<Piece> {
-    let mut pieces = Vec::new();
-    let mut rest: Option<Extent> = None;
-    while let Some(from) = rest.take().or_else(|| local.next(u64::MAX))
-        && let Some(to) = remote.next(from.bytes)
-    {
-        pieces.push(Piece { local: from.offset, remote: to.offset, bytes: to.bytes });
-        if to.bytes < from.bytes {
-            rest = Some(Extent { offset: from.offset + to.bytes, bytes: from.bytes - to.bytes });
-        }
-    }
-    pieces
 }
 
 /// Runs a put and the hashing of its bytes concurrently. Stops hashing if the put fails.
@@ -309,16 +311,6 @@ async fn hashed<H>(put: impl Future<Output = Put>, hash: impl Future<Output = H>
         }
         hash = &mut hash => (put.await, Some(hash)),
     }
-}
-
-async fn hash(arena: &Arena, mut run: Run, hasher: &mut blake3::Hasher) -> Result<(), FabricError> {
-    while run.left() > 0 {
-        let bytes = run.left().min(HASH_CHUNK_BYTES);
-        arena.hash_run(&mut run, bytes, hasher).map_err(|error| FabricError::Local(error.to_string()))?;
-        // Hashing is CPU-bound, so let other tasks run.
-        tokio::task::yield_now().await;
-    }
-    Ok(())
 }
 
 /// Returns the cached link to a peer, or sets up a new one.

@@ -1,5 +1,6 @@
 //! The messages of a fabric rail. Each stream begins with a [`Request`].
 
+use seam_checksum::Digest;
 use seam_cores::mesh::first::Extent;
 use seam_types::codec::Wire;
 use seam_types::model::LeaseId;
@@ -18,17 +19,23 @@ pub(super) enum Request {
         /// Opaque connection data for the peer's library.
         greeting: Vec<u8>,
     },
-    /// Asks to put `bytes` bytes into `lease`, on an open session.
-    Offer {
-        /// The session's number.
-        session: u64,
-        /// The target lease.
-        lease: LeaseId,
-        /// The size of the payload.
-        bytes: u64,
-        /// How long the sender waits, in milliseconds.
-        deadline_ms: u64,
-    },
+    /// Asks to write on an open session, with BLAKE3 as the checksum. The sender reports with one [`Done`].
+    Offer(Terms),
+    /// Like `Offer`, with XXH3 as the checksum. The sender reports with [`Report`]s.
+    OfferXxh3(Terms),
+}
+
+/// The terms of an offer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Terms {
+    /// The session's number.
+    pub(super) session: u64,
+    /// The target lease.
+    pub(super) lease: LeaseId,
+    /// The size of the payload.
+    pub(super) bytes: u64,
+    /// How long the sender waits, in milliseconds.
+    pub(super) deadline_ms: u64,
 }
 
 /// The first response on a stream.
@@ -58,8 +65,16 @@ pub(super) enum Reply {
 /// whether its bytes may still land.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Done {
-    /// The BLAKE3 hash of the payload.
-    pub(super) hash: [u8; 32],
+    /// The checksum of the payload.
+    pub(super) hash: Digest,
+}
+
+/// The sender's report on a write that the receiver verifies while it lands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Report {
+    /// This many bytes from the start of the payload are in the receiver's memory.
+    Put(u64),
+    Done(Done),
 }
 
 /// The final response to an offer.
@@ -96,6 +111,11 @@ impl Wire for Done {
     const LIMIT: usize = 64;
 }
 
+impl Wire for Report {
+    const NAME: &'static str = "fabric report";
+    const LIMIT: usize = Done::LIMIT;
+}
+
 impl Wire for Outcome {
     const NAME: &'static str = "fabric outcome";
     const LIMIT: usize = 2_048;
@@ -110,7 +130,8 @@ mod tests {
 
     #[test]
     fn the_wire_encoding_is_stable() {
-        let offer = Request::Offer { session: 3, lease: "d.7.300".parse().unwrap(), bytes: 70_000, deadline_ms: 5 };
+        let terms = Terms { session: 3, lease: "d.7.300".parse().unwrap(), bytes: 70_000, deadline_ms: 5 };
+        let offer = Request::Offer(terms.clone());
         let place = Reply::Place { extents: vec![Extent { offset: 4_096, bytes: 9 }], number: 2 };
         let cases: [(Vec<u8>, &[u8]); 7] = [
             (encode(&Request::Hello { greeting: vec![9, 8] }).unwrap(), &[1, 0, 2, 9, 8]),
@@ -127,6 +148,8 @@ mod tests {
         for (found, golden) in cases {
             assert_eq!(found, golden);
         }
+        assert_eq!(encode(&Request::OfferXxh3(terms)).unwrap()[..3], [1, 2, 3]);
+        assert_eq!(encode(&Report::Put(9)).unwrap(), [1, 0, 9]);
         assert_eq!(encode(&Done { hash: [7; 32] }).unwrap(), [&[1][..], &[7; 32]].concat());
     }
 
@@ -146,7 +169,7 @@ mod tests {
             if let Ok(request) = decode::<Request>(&bytes) {
                 prop_assert_eq!(decode::<Request>(&encode(&request).unwrap()).unwrap(), request);
             }
-            let _ = (decode::<Reply>(&bytes), decode::<Done>(&bytes), decode::<Outcome>(&bytes));
+            let _ = (decode::<Reply>(&bytes), decode::<Done>(&bytes), decode::<Report>(&bytes), decode::<Outcome>(&bytes));
         }
     }
 }

@@ -26,7 +26,7 @@ impl Backend for Instantly {
     fn write<'a>(&'a self, _: &'a Peer, write: Write) -> BoxFuture<'a, Result<Written, PathError>> {
         self.writes.fetch_add(1, Ordering::Relaxed);
         Box::pin(
-            async move { Ok(Written { bytes: write.blocks.bytes(), hash: [0; 32], elapsed: INNER, shared_bytes: 0 }) },
+            async move { Ok(Written { bytes: write.blocks.bytes(), hash: None, elapsed: INNER, shared_bytes: 0 }) },
         )
     }
 
@@ -44,7 +44,12 @@ fn peer(name: &str) -> Peer {
 }
 
 fn write(bytes: u64) -> Write {
-    Write { lease: "d.1.1".parse().unwrap(), blocks: vec![Extent { offset: 0, bytes }].into(), deadline: DEADLINE }
+    Write {
+        lease: "d.1.1".parse().unwrap(),
+        blocks: vec![Extent { offset: 0, bytes }].into(),
+        checksum: seam_types::model::Checksum::Xxh3,
+        deadline: DEADLINE,
+    }
 }
 
 fn faulty(faults: Option<Faults>) -> Faulty<Instantly> {

@@ -175,7 +175,7 @@ mod tests {
         fn open<'a>(&'a self, _: &'a LeaseId, _: &'a NodeName, _: u64) -> BoxFuture<'a, Result<Vec<Extent>, String>> {
             Box::pin(std::future::pending())
         }
-        fn delivered<'a>(&'a self, _: &'a LeaseId, _: u64, _: [u8; 32]) -> BoxFuture<'a, Result<(), String>> {
+        fn delivered<'a>(&'a self, _: &'a LeaseId, _: u64, _: Option<[u8; 32]>) -> BoxFuture<'a, Result<(), String>> {
             Box::pin(std::future::pending())
         }
         fn unfinished<'a>(&'a self, _: &'a LeaseId) -> BoxFuture<'a, ()> {

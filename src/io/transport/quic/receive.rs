@@ -5,9 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use seam_checksum::{Digest, Hasher};
 use seam_cores::health::pace::SCREENING_BYTES;
 use seam_types::codec;
-use seam_types::model::{Extent, LeaseId, NodeName};
+use seam_types::model::{Checksum, Extent, LeaseId, NodeName};
 use tokio::time::timeout;
 use tokio_util::task::TaskTracker;
 
@@ -31,7 +32,7 @@ const PIECES: usize = 16;
 /// The number of bytes that are written to the arena before they are read back and hashed. It is small enough that the
 /// bytes are still in the CPU cache by then.
 const READ_BACK_BYTES: u64 = 256 * 1024;
-const HASH_BYTES: usize = 32;
+const HASH_BYTES: usize = size_of::<Digest>();
 
 /// Serves every connection of `endpoint` until the endpoint closes. No limit is needed here, because the endpoint
 /// limits both its connections and the streams on each of them.
@@ -61,7 +62,9 @@ async fn serve_stream(shared: &Shared, peer: &NodeName, mut out: SendStream, mut
         }
         Err(_) => return count(&counters.broken),
     };
-    let writing = matches!(request, Request::Write { .. } | Request::Parts { .. }).then(|| shared.writes.token());
+    let writing = (!matches!(request, Request::Probe { .. })).then(|| shared.writes.token());
+    let is_xxh3 = matches!(request, Request::WriteXxh3 { .. } | Request::PartsXxh3 { .. });
+    let checksum = if is_xxh3 { Checksum::Xxh3 } else { Checksum::Blake3 };
     let reply = match request {
         Request::Probe { payload_bytes, .. } if payload_bytes > MAX_PROBE_BYTES => {
             Some(Reply::refused(&format!("probe size: found {payload_bytes} bytes, allowed at most {MAX_PROBE_BYTES}")))
@@ -90,14 +93,14 @@ async fn serve_stream(shared: &Shared, peer: &NodeName, mut out: SendStream, mut
                 Ok(Err(())) | Err(_) => None,
             }
         }
-        Request::Write { lease, bytes, deadline_ms } => {
-            let streams = IncomingWrite { incoming: &mut incoming, parts: None };
+        Request::Write { lease, bytes, deadline_ms } | Request::WriteXxh3 { lease, bytes, deadline_ms } => {
+            let streams = IncomingWrite { incoming: &mut incoming, parts: None, checksum };
             write(shared, peer, streams, &lease, bytes, limit(deadline_ms)).await
         }
         // A streamed write takes an unknown time, so give it the longest deadline. The write is still stopped when its
         // lease expires.
-        Request::Parts { lease, bytes } => {
-            let streams = IncomingWrite { incoming: &mut incoming, parts: Some(&mut out) };
+        Request::Parts { lease, bytes } | Request::PartsXxh3 { lease, bytes } => {
+            let streams = IncomingWrite { incoming: &mut incoming, parts: Some(&mut out), checksum };
             write(shared, peer, streams, &lease, bytes, MAX_DEADLINE).await
         }
     };
@@ -135,6 +138,7 @@ async fn write(
         Err(reason) => return Some(Reply::refused(&reason)),
     };
     let received_before = counters.received_bytes.load(Ordering::Relaxed);
+    let checksum = streams.checksum;
     // Every code path from here must call `quiet`.
     let landed = tokio::select! {
         biased;
@@ -145,15 +149,17 @@ async fn write(
         landed = timeout(limit, land(shared, streams, &extents, bytes)) => landed,
     };
     let reply = match landed {
-        Ok(Ok(hashes)) if hashes.sent == hashes.found => match landing.delivered(lease, bytes, hashes.found).await {
-            Ok(()) => {
-                count(&counters.landed);
-                counters.landed_bytes.fetch_add(bytes, Ordering::Relaxed);
-                let received = counters.received_bytes.load(Ordering::Relaxed) - received_before;
-                Some(Reply::Landed { shared_bytes: received.saturating_sub(bytes) })
+        Ok(Ok(hashes)) if hashes.sent == hashes.found => {
+            match landing.delivered(lease, bytes, checksum.reported(hashes.found)).await {
+                Ok(()) => {
+                    count(&counters.landed);
+                    counters.landed_bytes.fetch_add(bytes, Ordering::Relaxed);
+                    let received = counters.received_bytes.load(Ordering::Relaxed) - received_before;
+                    Some(Reply::Landed { shared_bytes: received.saturating_sub(bytes) })
+                }
+                Err(reason) => Some(Reply::refused(&reason)),
             }
-            Err(reason) => Some(Reply::refused(&reason)),
-        },
+        }
         Ok(Ok(_)) => Some(Reply::Corrupt),
         Ok(Err(LandError::Extents(error))) => Some(Reply::refused(&format!("the lease has invalid extents: {error}"))),
         Ok(Err(LandError::Framing)) => Some(Reply::refused("the payload does not match its declared size")),
@@ -168,8 +174,8 @@ async fn write(
 }
 
 struct Hashes {
-    sent: [u8; HASH_BYTES],
-    found: [u8; HASH_BYTES],
+    sent: Digest,
+    found: Digest,
 }
 
 enum LandError {
@@ -189,6 +195,7 @@ struct IncomingWrite<'a> {
     incoming: &'a mut RecvStream,
     /// The stream on which each part is acknowledged, if the write comes in parts.
     parts: Option<&'a mut SendStream>,
+    checksum: Checksum,
 }
 
 /// Copies the payload into the arena straight from the connection's buffers, and hashes it by reading it back.
@@ -199,10 +206,10 @@ async fn land(
     bytes: u64,
 ) -> Result<Hashes, LandError> {
     let Shared { arena, counters, .. } = shared;
-    let IncomingWrite { incoming, mut parts } = streams;
+    let IncomingWrite { incoming, mut parts, checksum } = streams;
     let mut landing = Run::disjoint(extents, bytes, arena.size()).map_err(LandError::Extents)?;
     let mut read_back = landing.clone();
-    let mut hasher = blake3::Hasher::new();
+    let mut hasher = Hasher::new(checksum);
     let mut part = Part::new(parts.is_none().then_some(bytes));
     let mut trailer = Vec::with_capacity(HASH_BYTES);
     let mut pieces: [Bytes; PIECES] = std::array::from_fn(|_| Bytes::new());
@@ -237,7 +244,7 @@ async fn land(
     let unhashed = read_back.left();
     arena.hash_run(&mut read_back, unhashed, &mut hasher)?;
     let sent = trailer.try_into().map_err(|_| LandError::Framing)?;
-    Ok(Hashes { sent, found: hasher.finalize().into() })
+    Ok(Hashes { sent, found: hasher.finish() })
 }
 
 /// The parser state of one part. An unsplit write is a single part without a length header.

@@ -4,13 +4,14 @@ use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use seam_types::model::NodeName;
+use seam_checksum::{Digest, Hasher};
+use seam_types::model::{Checksum, NodeName};
 use tokio::sync::watch;
 
 use super::SMALL_PROBE_BYTES;
 use super::wire::{Reply, Request};
 use crate::arena::{Arena, Run};
-use crate::net::{RecvStream, SendStream};
+use crate::net::{Connection, RecvStream, SendStream};
 use crate::transport::blocks::{Deadline, Part, Reader};
 use crate::transport::dial::{Dialer, Purpose, millis};
 use crate::transport::stream::{gone, open, read_error, read_message, send_message, write_error};
@@ -66,7 +67,7 @@ pub(super) async fn probe(
 }
 
 pub(super) async fn write(dialer: &Dialer, arena: &Arena, peer: &Peer, write: Write) -> Result<Written, PathError> {
-    let Write { lease, blocks, deadline } = write;
+    let Write { lease, blocks, checksum, deadline } = write;
     let bytes = blocks.bytes();
     let is_upfront = blocks.is_upfront();
     if bytes == 0 {
@@ -78,18 +79,22 @@ pub(super) async fn write(dialer: &Dialer, arena: &Arena, peer: &Peer, write: Wr
     if available.is_ready() {
         available.next(arena).await?;
     }
-    let request = if is_upfront {
-        Request::Write { lease, bytes, deadline_ms: millis(deadline.limit) }
-    } else {
-        Request::Parts { lease, bytes }
-    };
-    let transfer = async |connection| {
+    let deadline_ms = millis(deadline.limit);
+    let transfer = async |connection: Connection| {
+        let checksum = connection.checksum(checksum);
+        let lease = lease.clone();
+        let request = match (checksum, is_upfront) {
+            (Checksum::Blake3, true) => Request::Write { lease, bytes, deadline_ms },
+            (Checksum::Blake3, false) => Request::Parts { lease, bytes },
+            (Checksum::Xxh3, true) => Request::WriteXxh3 { lease, bytes, deadline_ms },
+            (Checksum::Xxh3, false) => Request::PartsXxh3 { lease, bytes },
+        };
         let begun = deadline.spent();
         let (mut out, mut incoming) = open(&peer.node, &connection).await?;
         let (acked, parts) = watch::channel(0);
         let send = async {
             send_message(&peer.node, &mut out, &request).await?;
-            let stream = Stream { peer: &peer.node, arena, out: &mut out, hasher: blake3::Hasher::new(), is_upfront };
+            let stream = Stream { peer: &peer.node, arena, out: &mut out, hasher: Hasher::new(checksum), is_upfront };
             let hash = stream.send_all(blocks.read(), parts).await?;
             out.write_all(&hash).await.map_err(|error| write_error(&peer.node, error))?;
             out.done();
@@ -108,7 +113,12 @@ pub(super) async fn write(dialer: &Dialer, arena: &Arena, peer: &Peer, write: Wr
         };
         let (hash, shared_bytes) = both(send, receive).await?;
         out.has_response = true;
-        Ok(Written { bytes, hash, elapsed: deadline.spent().saturating_sub(begun), shared_bytes })
+        Ok(Written {
+            bytes,
+            hash: checksum.reported(hash),
+            elapsed: deadline.spent().saturating_sub(begun),
+            shared_bytes,
+        })
     };
     dialer.run(peer, Purpose::Bulk, &deadline, transfer).await
 }
@@ -118,13 +128,13 @@ struct Stream<'a> {
     peer: &'a NodeName,
     arena: &'a Arena,
     out: &'a mut SendStream,
-    hasher: blake3::Hasher,
+    hasher: Hasher,
     is_upfront: bool,
 }
 
 impl Stream<'_> {
     /// Sends each batch as the source supplies it, and returns the hash of the payload.
-    async fn send_all(mut self, mut source: Reader, mut acked: watch::Receiver<u64>) -> Result<[u8; 32], PathError> {
+    async fn send_all(mut self, mut source: Reader, mut acked: watch::Receiver<u64>) -> Result<Digest, PathError> {
         let mut parts = 0;
         loop {
             // Wait until all parts sent so far are acknowledged before waiting for the source. Waiting for the source
@@ -140,7 +150,7 @@ impl Stream<'_> {
                 self.part(run).await?;
             }
             if last {
-                return Ok(self.hasher.finalize().into());
+                return Ok(self.hasher.finish());
             }
         }
     }

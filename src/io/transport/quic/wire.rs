@@ -19,6 +19,10 @@ pub(super) enum Request {
     /// A write in parts, sent as the source produces them. Each part is its length (u64, little-endian) and its bytes;
     /// the hash of all the bytes follows the last part.
     Parts { lease: LeaseId, bytes: u64 },
+    /// Like `Write`, with XXH3 as the checksum.
+    WriteXxh3 { lease: LeaseId, bytes: u64, deadline_ms: u64 },
+    /// Like `Parts`, with XXH3 as the checksum.
+    PartsXxh3 { lease: LeaseId, bytes: u64 },
 }
 
 /// The size of a part's length header, in bytes.

@@ -257,7 +257,13 @@ impl<E: Engine> EventLoop<E> {
             if stall_detector.stall.is_some() {
                 return true;
             }
-            match transfer.step(engine) {
+            let mut step = transfer.step(engine);
+            // End a put as soon as possible, so that its bytes are verified while the next one is copied.
+            while matches!(step, Step::Moved) && transfer.is_all_posted() {
+                moved = true;
+                step = transfer.step(engine);
+            }
+            match step {
                 Step::Idle => true,
                 Step::Moved => {
                     moved = true;

@@ -168,6 +168,10 @@ impl<E: Engine> Transfer<E> {
         }
     }
 
+    pub(super) fn is_all_posted(&self) -> bool {
+        self.chunks.is_empty()
+    }
+
     /// Posts chunks until the window is full.
     fn post(&mut self, engine: &mut E) -> bool {
         let mut moved = false;
