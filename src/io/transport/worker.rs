@@ -15,7 +15,7 @@ use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use memmap2::MmapRaw;
 use seam_types::model::NodeName;
@@ -145,8 +145,8 @@ pub(super) trait Engine: Sized + 'static {
     }
 
     /// Sleeps until the waker is signalled, `limit` has passed, or the library has work.
-    fn sleep(&mut self, waker: BorrowedFd<'_>, limit: Option<Duration>) {
-        wait([waker], limit);
+    fn sleep(&mut self, waker: BorrowedFd<'_>, limit: Duration) {
+        wait([waker], Some(limit));
     }
 }
 
@@ -181,6 +181,7 @@ struct Registration<E: Engine> {
     peer: E::Peer,
     /// The link to the peer has failed permanently.
     over: Arc<AtomicBool>,
+    linked_at: Instant,
     sender: Arc<CommandSender<E>>,
 }
 
@@ -312,12 +313,13 @@ impl<E: Engine> Worker<E> {
         self.sender.send_command(Command::Register(info, node, reply))?;
         let peer = response.await.unwrap_or_else(|_| Err(ended::<E>()))?;
         let over = Arc::new(AtomicBool::new(false));
-        Ok(Remote(Arc::new(Registration { peer, over, sender: Arc::clone(&self.sender) })))
+        Ok(Remote(Arc::new(Registration { peer, linked_at: Instant::now(), over, sender: Arc::clone(&self.sender) })))
     }
 
     async fn put(&self, remote: &Remote<E>, job: Job, cancel: CancellationToken) -> Put {
         let (done, put) = oneshot::channel();
-        let caller = Caller { cancel, over: Arc::clone(&remote.0.over), done: Some(done) };
+        let caller =
+            Caller { cancel, over: Arc::clone(&remote.0.over), linked_at: remote.0.linked_at, done: Some(done) };
         match self.sender.send_command(Command::Put(remote.0.peer.clone(), job, caller)) {
             Ok(()) => put.await.unwrap_or_else(|_| Put { result: Err(ended::<E>()), over: false }),
             Err(error) => Put { result: Err(error), over: true },

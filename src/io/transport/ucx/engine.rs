@@ -153,16 +153,16 @@ impl Engine for UcxEngine {
         !self.closing.is_empty()
     }
 
-    fn sleep(&mut self, waker: BorrowedFd<'_>, limit: Option<Duration>) {
+    fn sleep(&mut self, waker: BorrowedFd<'_>, limit: Duration) {
         match self.ucp.descriptor().and_then(|descriptor| Ok((descriptor, self.ucp.arm()?))) {
             Ok((descriptor, true)) => {
-                wait([waker, descriptor], limit);
+                wait([waker, descriptor], Some(limit));
             }
             // Work is already pending.
             Ok((_, false)) => {}
             // Without a usable descriptor, poll.
             Err(_) => {
-                wait([waker], Some(limit.unwrap_or(Self::IDLE_SLEEP).min(Self::IDLE_SLEEP)));
+                wait([waker], Some(limit.min(Self::IDLE_SLEEP)));
             }
         }
     }

@@ -6,6 +6,7 @@ pub(super) mod tests;
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, TryRecvError};
 use std::time::{Duration, Instant};
 
@@ -14,7 +15,7 @@ use tokio::sync::oneshot;
 
 use super::put::{AbortTimeouts, Step, Transfer};
 use super::{Command, Engine, MAX_COMMANDS, Members, Memory, Progress};
-use crate::transport::fabric::{FabricError, Put};
+use crate::transport::fabric::FabricError;
 use crate::transport::waker::Waker;
 
 /// The maximum number of puts in flight; further ones are refused.
@@ -25,13 +26,15 @@ const MAX_ABANDONED: usize = 4_096;
 const BUSY_POLLS: u32 = 64;
 /// The time that the library is still polled after the last put has ended.
 const LINGER: Duration = Duration::from_millis(100);
-/// If the thread stalls for longer than this (SIGSTOP, a suspended machine), the puts in flight are failed, so that
-/// they cannot write to pages that the receiver has reused.
+/// If the thread stalls for longer than this (SIGSTOP, a suspended machine), all its links end. Neither the puts in
+/// flight nor the later puts of a write can then reach pages that the receiver has reused.
 ///
 /// A receiver declares a silent sender's connection dead after 5 s, and reuses the pages after `transfer.fence_max`,
 /// which is at least 10 s. `MAX_STALL` plus the waits in [`AbortTimeouts`] must be shorter than the time until that
 /// reuse.
 const MAX_STALL: Duration = Duration::from_secs(4);
+/// The longest sleep of an idle thread. A longer gap must be a stall.
+const MAX_SLEEP: Duration = Duration::from_millis(500);
 
 /// Logs a panic of the thread, after which every call fails.
 struct PanicLogger(&'static str);
@@ -66,8 +69,10 @@ pub(super) struct EventLoop<E: Engine> {
 /// Detects stalls of the thread.
 struct StallDetector {
     last: Instant,
-    /// The length of a stall that exceeded [`MAX_STALL`].
+    /// The length of a stall that exceeded [`MAX_STALL`], until the puts in flight have been failed.
     stall: Option<Duration>,
+    /// The end and the length of the latest such stall.
+    latest: Option<(Instant, Duration)>,
 }
 
 impl StallDetector {
@@ -76,6 +81,7 @@ impl StallDetector {
         self.last = now;
         if gap > MAX_STALL {
             self.stall = Some(gap);
+            self.latest = Some((now, gap));
         }
     }
 }
@@ -96,7 +102,7 @@ impl<E: Engine> EventLoop<E> {
         let abandoned = Vec::new();
         let known = HashMap::new();
         let timeouts = AbortTimeouts::default();
-        let stall_detector = StallDetector { last: Instant::now(), stall: None };
+        let stall_detector = StallDetector { last: Instant::now(), stall: None, latest: None };
         Self { transfers, abandoned, linger_until: None, engine, known, memory, members, timeouts, stall_detector }
     }
 
@@ -106,7 +112,7 @@ impl<E: Engine> EventLoop<E> {
         let closed = loop {
             // Clear the waker before polling, so that a signal that arrives from now on triggers another iteration.
             waker.clear();
-            self.begin_iteration(Instant::now());
+            self.stall_detector.beat(Instant::now());
             let mut moved = match self.run_commands(commands) {
                 Ok(moved) => moved,
                 Err(closed) => break closed,
@@ -122,9 +128,9 @@ impl<E: Engine> EventLoop<E> {
                 continue;
             }
             let limit = match (self.transfers.is_empty(), waits) {
-                (false, _) => Some(E::BUSY_SLEEP),
-                (true, true) => Some(E::IDLE_SLEEP),
-                (true, false) => None,
+                (false, _) => E::BUSY_SLEEP,
+                (true, true) => E::IDLE_SLEEP,
+                (true, false) => MAX_SLEEP,
             };
             self.engine.sleep(waker.as_fd(), limit);
         };
@@ -133,15 +139,6 @@ impl<E: Engine> EventLoop<E> {
             // Fails only if the caller has stopped waiting.
             let _ = done.send(());
         }
-    }
-
-    /// Records the start of an iteration for the stall detector. If nothing is in flight, the time since the last
-    /// iteration does not count as a stall, because the thread may simply have slept.
-    fn begin_iteration(&mut self, now: Instant) {
-        if self.transfers.is_empty() && self.abandoned.is_empty() {
-            self.stall_detector.last = now;
-        }
-        self.stall_detector.beat(now);
     }
 
     /// Runs queued commands. `Err` tells the thread to shut down; if the error holds a channel, the thread confirms the
@@ -167,22 +164,26 @@ impl<E: Engine> EventLoop<E> {
         match command {
             Command::Register(info, node, reply) => {
                 let known = self.register(&info, &node);
+                // Notice a slow registration now, so that it does not count against the new link.
+                self.stall_detector.beat(Instant::now());
                 // If the caller is gone, it will never release the peer, so release it here.
                 if let Err(Ok(peer)) = reply.send(known) {
                     self.forget(&peer);
                 }
             }
             Command::Forget(peer) => self.forget(&peer),
-            Command::Put(peer, job, mut caller) => {
-                if self.transfers.len() >= MAX_TRANSFERS {
-                    let error = FabricError::Local(format!("{MAX_TRANSFERS} puts are in flight, which is the limit"));
-                    if let Some(done) = caller.done.take() {
-                        // Fails only if the caller has stopped waiting.
-                        let _ = done.send(Put { result: Err(error), over: true });
-                    }
-                    return;
+            Command::Put(peer, job, caller) => {
+                if let Some((end, gap)) = self.stall_detector.latest
+                    && caller.linked_at < end
+                {
+                    caller.over.store(true, Ordering::Relaxed);
+                    caller.refuse(stalled::<E>(gap));
+                } else if self.transfers.len() >= MAX_TRANSFERS {
+                    caller
+                        .refuse(FabricError::Local(format!("{MAX_TRANSFERS} puts are in flight, which is the limit")));
+                } else {
+                    self.transfers.push(Transfer::new(peer, job, &self.memory, caller, self.timeouts.drain));
                 }
-                self.transfers.push(Transfer::new(peer, job, &self.memory, caller, self.timeouts.drain));
             }
             Command::Close(_) => {}
         }
@@ -312,22 +313,22 @@ impl<E: Engine> EventLoop<E> {
         }
     }
 
-    /// Fails every started transfer after this thread has stalled, and makes the peers of those transfers reconnect.
-    /// During the stall, receivers may have declared this host dead and reused the target pages.
+    /// Fails every transfer after this thread has stalled, and makes the peers of those transfers reconnect. During the
+    /// stall, receivers may have declared this host dead and reused the target pages.
     fn end_all(&mut self, gap: Duration) {
-        let stalled_ms = gap.as_millis();
-        let error = FabricError::Local(format!("this host stalled for {stalled_ms} ms during a {} transfer", E::NAME));
-        let abandoned = &mut self.abandoned;
+        if !self.known.is_empty() {
+            let stalled_ms = gap.as_millis();
+            tracing::warn!(library = E::NAME, stalled_ms, "links and their transfers ended because this host stalled");
+        }
+        let error = stalled::<E>(gap);
         let mut peers = HashSet::new();
-        self.transfers.retain_mut(|transfer| {
-            let Some(in_flight) = transfer.abandon(&error) else { return true };
-            abandoned.extend(in_flight.into_iter().map(|request| (transfer.peer.clone(), request)));
+        for mut transfer in self.transfers.drain(..) {
+            let in_flight = transfer.abandon(&error);
+            self.abandoned.extend(in_flight.into_iter().map(|request| (transfer.peer.clone(), request)));
             peers.insert(transfer.peer.clone());
-            false
-        });
-        peers.extend(abandoned.iter().map(|(peer, _)| peer.clone()));
+        }
+        peers.extend(self.abandoned.iter().map(|(peer, _)| peer.clone()));
         if !peers.is_empty() {
-            tracing::warn!(library = E::NAME, stalled_ms, "transfers in flight failed because this host stalled");
             self.linger_until = Some(Instant::now() + LINGER);
             self.abandon(&peers);
         }
@@ -351,6 +352,10 @@ impl<E: Engine> EventLoop<E> {
         let expects_announcements = self.members.are_awaited() || self.linger_until.is_some();
         self.engine.poll(&self.members, expects_announcements)
     }
+}
+
+fn stalled<E: Engine>(gap: Duration) -> FabricError {
+    FabricError::Local(format!("this host stalled for {} ms, which ends its {} links", gap.as_millis(), E::NAME))
 }
 
 /// Clears the stuck timer of peers that have no abandoned requests left.

@@ -57,7 +57,19 @@ pub(crate) struct Caller {
     pub(super) cancel: CancellationToken,
     /// Set, before the result is sent, if the link has become unusable.
     pub(super) over: Arc<AtomicBool>,
+    /// When the link was set up.
+    pub(super) linked_at: Instant,
     pub(super) done: Option<oneshot::Sender<Put>>,
+}
+
+impl Caller {
+    /// Ends a put that has not been started.
+    pub(super) fn refuse(self, error: FabricError) {
+        if let Some(done) = self.done {
+            // Fails only if the caller has stopped waiting.
+            let _ = done.send(Put { result: Err(error), over: true });
+        }
+    }
 }
 
 /// The stage of a put.
@@ -212,16 +224,13 @@ impl<E: Engine> Transfer<E> {
         self.aborted.is_none() && self.moved.elapsed() < self.drain
     }
 
-    /// Fails the put immediately if it has started. Returns its pending requests, to be aborted with the peer.
-    pub(super) fn abandon(&mut self, error: &FabricError) -> Option<Vec<E::Request>> {
-        if !self.posted && self.stage == Stage::Posting {
-            return None;
-        }
+    /// Fails the put immediately. Returns its pending requests, to be aborted with the peer.
+    pub(super) fn abandon(&mut self, error: &FabricError) -> Vec<E::Request> {
         self.fail(error.clone());
         self.caller.over.store(true, Ordering::Relaxed);
         match self.end() {
-            Step::Ended { abandoned, .. } => Some(abandoned),
-            Step::Moved | Step::Idle => None,
+            Step::Ended { abandoned, .. } => abandoned,
+            Step::Moved | Step::Idle => Vec::new(),
         }
     }
 

@@ -6,6 +6,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::*;
 use crate::arena::{Arena, Segment};
+use crate::transport::fabric::Put;
 use crate::transport::fabric::{Piece, scratch};
 use crate::transport::worker::put::{Caller, Job};
 use crate::transport::worker::{Announcement, Area, Ends, Span};
@@ -113,13 +114,17 @@ impl Bench {
     }
 
     fn put(&mut self, peer: u32) -> Submitted {
+        self.put_on_link(peer, Instant::now())
+    }
+
+    fn put_on_link(&mut self, peer: u32, linked_at: Instant) -> Submitted {
         let (done, put) = oneshot::channel();
         let cancel = CancellationToken::new();
         let over = Arc::default();
         let pieces = vec![Piece { local: 0, remote: 0, bytes: 64 }];
         let remote = (Segment::Dram, 0);
         let job = Job { pieces, remote, area: Area::Arena, announcement: None, deadline: AMPLE };
-        let caller = Caller { cancel: cancel.clone(), over: Arc::clone(&over), done: Some(done) };
+        let caller = Caller { cancel: cancel.clone(), over: Arc::clone(&over), linked_at, done: Some(done) };
         self.event_loop.execute(Command::Put(peer, job, caller));
         Submitted { cancel, over, put }
     }
@@ -212,7 +217,7 @@ fn an_abandoned_request_that_ends_clears_the_stuck_timer() {
 }
 
 #[test]
-fn a_stall_fails_started_puts_before_the_library_is_polled() {
+fn a_stall_fails_all_puts_before_the_library_is_polled() {
     let mut bench = Bench::new();
     let mut first = bench.put(1);
     let mut other = bench.put(2);
@@ -222,28 +227,44 @@ fn a_stall_fails_started_puts_before_the_library_is_polled() {
     // Every request would succeed if it were polled.
     bench.stall(MAX_STALL + Duration::from_secs(1));
     bench.ends.borrow_mut().extend([(1, Some(true)), (2, Some(true))]);
-    let later = bench.put(1);
+    let mut unstarted = bench.put(1);
     bench.event_loop.step();
     for put in [&mut first.put, &mut other.put, &mut hangs.put] {
         let put = put.try_recv().unwrap();
         assert!(!put.over, "{put:?}");
         assert!(matches!(&put.result, Err(FabricError::Local(detail)) if detail.contains("stalled for 5")), "{put:?}");
     }
-    assert!(first.is_over() && other.is_over() && !later.is_over());
+    let put = unstarted.put.try_recv().unwrap();
+    assert!(put.over && put.result.is_err(), "{put:?}");
+    assert!(first.is_over() && other.is_over() && unstarted.is_over());
     let mut aborted = bench.aborted.borrow().clone();
     aborted.sort_unstable();
-    assert_eq!((aborted, bench.event_loop.abandoned.len(), bench.event_loop.transfers.len()), (vec![1, 2], 0, 1));
+    assert_eq!((aborted, bench.event_loop.abandoned.len(), bench.event_loop.transfers.len()), (vec![1, 2], 0, 0));
 }
 
 #[test]
-fn an_idle_sleep_or_a_short_stall_fails_nothing() {
+fn a_stall_between_two_puts_ends_their_link_but_not_a_new_one() {
     let mut bench = Bench::new();
-    bench.stall(MAX_STALL * 10);
-    bench.event_loop.begin_iteration(Instant::now());
+    bench.ends.borrow_mut().insert(1, Some(true));
+    let linked_at = Instant::now().checked_sub(MAX_STALL * 2).unwrap();
+    let mut before = bench.put_on_link(1, linked_at);
+    assert_eq!(bench.end(&mut before.put).result, Ok(()));
+    bench.stall(MAX_STALL + Duration::from_secs(1));
+    bench.event_loop.step();
+    let mut after = bench.put_on_link(1, linked_at);
+    let put = after.put.try_recv().unwrap();
+    assert!(matches!(&put.result, Err(FabricError::Local(detail)) if detail.contains("stalled for 5")), "{put:?}");
+    assert!(put.over && after.is_over() && bench.event_loop.transfers.is_empty());
+    let mut on_new_link = bench.put(1);
+    assert_eq!(bench.end(&mut on_new_link.put).result, Ok(()));
+}
+
+#[test]
+fn a_short_stall_fails_nothing() {
+    let mut bench = Bench::new();
     let mut submitted = bench.put(1);
     bench.event_loop.step();
     bench.stall(MAX_STALL / 2);
-    bench.event_loop.begin_iteration(Instant::now());
     bench.ends.borrow_mut().insert(1, Some(true));
     assert_eq!(bench.end(&mut submitted.put).result, Ok(()));
     assert!(bench.aborted.borrow().is_empty());
