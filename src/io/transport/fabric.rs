@@ -162,6 +162,11 @@ pub trait Link: Send + Sync {
     /// Puts `payload_bytes` into the peer's probe memory and waits for completion.
     fn probe(&self, payload_bytes: u32, deadline: Duration) -> BoxFuture<'_, Result<(), FabricError>>;
 
+    /// Whether a large write may be divided into several puts that are in flight together.
+    fn takes_slices(&self) -> bool {
+        true
+    }
+
     /// A possible cause to report with a timeout, such as a version mismatch.
     fn doubt(&self) -> Option<String> {
         None

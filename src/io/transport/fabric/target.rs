@@ -8,7 +8,7 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use super::wire::Report;
-use super::{Link, Piece, Put};
+use super::{FabricError, Link, Piece, Put};
 use crate::arena::Run;
 use crate::transport::blocks::Deadline;
 use crate::transport::stream::{Outgoing, send_message};
@@ -38,8 +38,10 @@ impl Target<'_> {
     /// Puts the next batch. It goes in slices only if `sliced` has a permit for that.
     pub(super) async fn put(&mut self, mut batch: Run, is_last: bool, sliced: &Semaphore) -> Put {
         let number = is_last.then_some(self.number);
-        if self.reports.is_some()
-            && batch.left() > SLICE_BYTES
+        let is_large = batch.left() > SLICE_BYTES;
+        if is_large
+            && self.reports.is_some()
+            && self.link.takes_slices()
             && let Ok(_permit) = sliced.try_acquire()
         {
             let put = self.put_slices(batch).await;
@@ -50,7 +52,8 @@ impl Target<'_> {
         }
         let pieces = pieces(&mut batch, &mut self.remote, u64::MAX);
         let put = self.link.put(pieces, number, self.deadline.left(), self.cancel).await;
-        if put.result.is_ok() && !is_last {
+        // The checksum of a small batch is ready by now, so the peer gains nothing by hearing of the last one earlier.
+        if put.result.is_ok() && (is_large || !is_last) {
             self.report(self.bytes - self.remote.left()).await;
         }
         put
@@ -59,22 +62,29 @@ impl Target<'_> {
     /// If a slice fails, the others are cancelled, and its error is returned once all of them have ended.
     async fn put_slices(&mut self, mut batch: Run) -> Put {
         let link = self.link;
-        let cancel = self.cancel.child_token();
+        let cancel = &self.cancel.child_token();
         let mut in_flight = FuturesOrdered::new();
         let mut all = Put { result: Ok(()), over: true };
         loop {
             while all.result.is_ok() && batch.left() > 0 && in_flight.len() < WINDOW {
-                let put =
-                    link.put(pieces(&mut batch, &mut self.remote, SLICE_BYTES), None, self.deadline.left(), &cancel);
+                let pieces = pieces(&mut batch, &mut self.remote, SLICE_BYTES);
+                let put = link.put(pieces, None, self.deadline.left(), cancel);
                 let end = self.bytes - self.remote.left();
-                in_flight.push_back(async move { (put.await, end) });
+                in_flight.push_back(async move {
+                    let put = put.await;
+                    if put.result.is_err() {
+                        cancel.cancel();
+                    }
+                    (put, end)
+                });
             }
             let Some((Put { result, over }, end)) = in_flight.next().await else { return all };
-            all = Put { result: all.result.and(result), over: all.over && over };
+            all.over &= over;
+            if result.is_err() && matches!(all.result, Ok(()) | Err(FabricError::Cancelled)) {
+                all.result = result;
+            }
             if all.result.is_ok() {
                 self.report(end).await;
-            } else {
-                cancel.cancel();
             }
         }
     }

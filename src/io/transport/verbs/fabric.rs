@@ -193,6 +193,11 @@ impl VerbsLink {
 }
 
 impl Link for VerbsLink {
+    /// A queue pair's puts take turns, so slices would crowd out its probes and other writes.
+    fn takes_slices(&self) -> bool {
+        false
+    }
+
     fn put<'a>(
         &'a self,
         pieces: Vec<Piece>,
