@@ -376,8 +376,10 @@ fn parse_model(text: &str) -> Result<Arc<str>, BadBody> {
 
 /// The first name in a field that holds either a single name or a list with one name per prompt.
 fn first_name(json: &str) -> Option<Arc<str>> {
-    let of_list = || list::<Option<Text<'_>>>(json)?.into_iter().flatten().next();
-    let Text(name) = serde_json::from_str(json).ok().or_else(of_list)?;
+    let Text(name) = match serde_json::from_str(json) {
+        Ok(name) => name,
+        Err(_) => list::<Option<Text<'_>>>(json)?.into_iter().flatten().next()?,
+    };
     (name.len() <= MAX_MODEL_BYTES).then(|| name.into())
 }
 

@@ -138,7 +138,8 @@ impl Replay {
             };
             let route = Route { model: self.workers.model_of(from.worker), from, to: request.to };
             let around = (requests.get(..index).unwrap_or_default(), requests.get(index + 1..).unwrap_or_default());
-            let (mut verdict, mut usual_ms) = (Verdict::NotTimed, None);
+            let mut verdict = Verdict::NotTimed;
+            let mut usual_ms = None;
             if let Some(transfer) = verdict::transfer_of(request, route, slot, around, &self.paths) {
                 let judgement = self.paths.add(&transfer);
                 (verdict, usual_ms) = (verdict::verdict_of(&transfer, judgement), judgement.usual_ms);

@@ -269,7 +269,8 @@ impl Segments {
         let full = written >= self.config.segment_size.max(open.snapshots.saturating_mul(2));
         if written > open.reserved {
             open.reserved = written.saturating_add(self.config.segment_size);
-            let (path, reserved) = (open.writer.get_ref().path().to_owned(), open.reserved);
+            let path = open.writer.get_ref().path().to_owned();
+            let reserved = open.reserved;
             self.trim(&path, reserved);
         }
         let Some(open) = &self.open else { return };

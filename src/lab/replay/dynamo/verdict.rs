@@ -39,7 +39,8 @@ pub(super) fn transfer_of(
     let window_ms = paths.usual_ms(&transfer) + transfer.steps_ms;
     let is_near = |other: &&Request| (other.began_ms - request.began_ms).abs() <= window_ms;
     let earlier = before.iter().rev().take(MAX_NEIGHBOURS).take_while(is_near);
-    let (mut sent, mut received) = (0, 0);
+    let mut sent = 0;
+    let mut received = 0;
     for other in earlier.chain(after.iter().take(MAX_NEIGHBOURS).take_while(is_near)) {
         if other.from == Some(route.from) {
             sent += other.new_tokens;
