@@ -61,10 +61,14 @@ pub(super) async fn watch(handles: Arc<Handles>, executor: Arc<Executor>, curren
             reported.clone_from(&paths);
             executor.report_nic_paths(node.clone(), paths);
         }
-        let faults = now.into_iter().map(|nic| (vec![nic.name], u8::from(nic.fault.is_some()).into()));
-        handles.cores.metrics.replace("seam_nic_fault", faults);
+        handles.cores.metrics.replace("seam_nic_fault", now.iter().map(|nic| fault_series(nic, &now)));
         tokio::time::sleep(INTERVAL).await;
     }
+}
+
+/// The labels and the value of a NIC in `seam_nic_fault`.
+fn fault_series(nic: &Nic, all: &[Nic]) -> (Vec<String>, f64) {
+    (vec![nic.name.clone(), nic.may_carry_kv(all).to_string()], u8::from(nic.fault.is_some()).into())
 }
 
 /// Logs the faults that have begun or ended, and adds them to the console's history.

@@ -28,13 +28,13 @@ async fn a_slow_nic_is_named_by_any_member_unless_it_is_ignored() {
     }
     let nics = format!("[nics]\nsysfs = {:?}\nignore = ['mlx5_0']", sysfs.path());
     let (d0, g0) = (mesh.host_with("d0", "decode", options(), &nics).await, mesh.gateway().await);
-    d0.shows(r#"seam_nic_fault{nic="mlx5_2"} 0"#).await;
+    d0.shows(r#"seam_nic_fault{nic="mlx5_2",kv="true"} 0"#).await;
     ["mlx5_0", "mlx5_2"].into_iter().for_each(|device| set_rate(device, "100 Gb/sec (1X NDR)"));
     g0.sees("a finding names the NIC", |mesh| {
         mesh.findings.iter().any(|it| it.text.starts_with("mlx5_2 on d0 runs at 100 of 400 Gb/s since "))
     })
     .await;
-    d0.shows(r#"seam_nic_fault{nic="mlx5_2"} 1"#).await;
+    d0.shows(r#"seam_nic_fault{nic="mlx5_2",kv="true"} 1"#).await;
     let overview: Value = g0.documented("/v1/mesh", "Overview").await;
     let listed = overview["nics"]["d0"].as_array().unwrap().iter().map(|nic| (&nic["name"], nic["fault"].is_null()));
     assert!(listed.eq([(&"mlx5_1".into(), true), (&"mlx5_2".into(), false)]), "{overview}");
@@ -115,7 +115,7 @@ async fn a_slow_nic_at_either_end_limits_the_paths_over_its_rail() {
     let p0 = mesh.host_with("p0", "prefill", options(), &source).await;
     let d0 = mesh.host_with("d0", "decode", options(), &destination).await;
     for (host, sysfs, mbps, ratio) in [(&d0, &trees[1], "25000", 0.25), (&p0, &trees[0], "10000", 0.1)] {
-        host.shows(r#"seam_nic_fault{nic="lo"} 0"#).await;
+        host.shows(r#"seam_nic_fault{nic="lo",kv="true"} 0"#).await;
         write(sysfs.path(), "net/lo/speed", mbps);
         until("the path has the NIC's share of its bandwidth", async || {
             let lines: Vec<PathLine> = p0.client.get("/v1/paths").await.unwrap();

@@ -121,7 +121,7 @@ async fn a_host_is_drained_rebooted_repaired_checked_and_returned_under_load() {
     let operator = async {
         until("d1 gets requests", async || requests(&engine) > 0).await;
         nic.set_state("1: DOWN");
-        d1.shows(r#"seam_nic_fault{nic="mlx5_0"} 1"#).await;
+        d1.shows(r#"seam_nic_fault{nic="mlx5_0",kv="true"} 1"#).await;
         g1.sees("the fault alerts", |mesh| nic_finding(mesh) == Some((Level::Warning, Some("SeamNicFault")))).await;
 
         // An operator who returns the host too early is warned.
@@ -149,7 +149,7 @@ async fn a_host_is_drained_rebooted_repaired_checked_and_returned_under_load() {
         assert_no_alert([&g0, &g1, &p0], "alive").await;
 
         nic.set_state("4: ACTIVE");
-        d1.shows(r#"seam_nic_fault{nic="mlx5_0"} 0"#).await;
+        d1.shows(r#"seam_nic_fault{nic="mlx5_0",kv="true"} 0"#).await;
         g1.knows(3).await;
         assert_prints(&g1, "check d1", "1 pair passed").await;
         g1.sees("the fault is gone", |mesh| nic_finding(mesh).is_none()).await;

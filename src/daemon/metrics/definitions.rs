@@ -188,7 +188,12 @@ pub(crate) const DEFINITIONS: &[Definition] = &[
         &["rail", "counter"],
         "Errors of a rail's RDMA device and port since the agent started, by the name of the kernel counter or device event.",
     ),
-    gauge("seam_nic_fault", None, &["nic"], "1 while a NIC of this host is down, slow, flapping or lossy, else 0."),
+    gauge(
+        "seam_nic_fault",
+        None,
+        &["nic", "kv"],
+        "1 while a NIC of this host is down, slow, flapping or lossy, else 0. The label kv is true if the NIC may carry KV caches.",
+    ),
     counter("seam_samples_discarded_total", None, &["reason"], "Samples discarded, by reason."),
     gauge("seam_members", None, &["state"], "Members of the mesh by state."),
     counter("seam_gossip_bytes_total", Some(Unit::Bytes), &["direction", "kind"], "Bytes of mesh traffic."),

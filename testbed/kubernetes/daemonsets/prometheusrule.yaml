@@ -72,6 +72,9 @@ spec:
             unless on (cluster, namespace, peer, rail, level) seam:receiver_fault:ratio
             unless on (cluster, namespace, source, rail, level) seam:sender_fault:ratio))
             unless on (cluster, namespace, rail, level) seam:fabric_fault:ratio)
+        # The hosts whose faulty NIC may carry KV caches.
+        - record: seam:kv_nic_fault:group
+          expr: group by (cluster, namespace, node) (seam_nic_fault{kv="true"} > 0)
         - record: seam:decisions:rate1m
           expr: sum by (cluster, namespace, workload, outcome) (rate(seam_decisions_total[1m]))
         # A request whose leases are all refused counts one `admitted` decision per attempt, then one
@@ -225,10 +228,13 @@ spec:
           annotations:
             summary: "{{ $labels.node }}: {{ $value | humanizePercentage }} of routing decisions{{ with $labels.workload }} for the class {{ . }}{{ end }} find no admissible decode pool"
             runbook: docs/alerts.md#seamnopool
+        # A faulty NIC explains the gray paths of its host, so SeamNicFault reports them.
         - alert: SeamPathGray
           expr: >-
             max by (cluster, namespace, source, peer, rail) (seam:path_fault:ratio{level="gray"})
             unless on (cluster, namespace, source, peer, rail) seam:path_fault:ratio{level="quarantined"}
+            unless on (cluster, namespace, source) label_replace(seam:kv_nic_fault:group, "source", "$1", "node", "(.+)")
+            unless on (cluster, namespace, peer) label_replace(seam:kv_nic_fault:group, "peer", "$1", "node", "(.+)")
           for: 30s
           labels: {severity: warning}
           annotations:
@@ -251,15 +257,20 @@ spec:
             unless on (cluster, namespace, host) seam_drained
             unless on (cluster, namespace, host) label_replace(seam:path_fault:ratio, "host", "$1", "source", "(.+)")
             unless on (cluster, namespace, host) label_replace(seam:path_fault:ratio, "host", "$1", "peer", "(.+)")
+            unless on (cluster, namespace, host) label_replace(seam:kv_nic_fault:group, "host", "$1", "node", "(.+)")
             unless on (cluster, namespace) seam:fabric_fault:ratio
           for: 30s
           labels: {severity: warning}
           annotations:
             summary: "{{ $labels.host }}: {{ if eq $labels.perspective `source` }}outgoing{{ else }}incoming{{ end }} paths are degraded (gray failure score {{ $value }})"
             runbook: docs/alerts.md#seamnodegfshigh
+        # If the NIC has made paths unusable, SeamPathQuarantined reports the fault, because that alert is critical.
         - alert: SeamNicFault
           expr: >-
-            max by (cluster, namespace, node, nic) (seam_nic_fault) > 0
+            max by (cluster, namespace, node, nic) (seam_nic_fault > 0
+            unless (seam_nic_fault{kv="true"} and on (cluster, namespace, node) (
+            label_replace(seam:path_fault:ratio{level="quarantined"}, "node", "$1", "source", "(.+)")
+            or label_replace(seam:path_fault:ratio{level="quarantined"}, "node", "$1", "peer", "(.+)"))))
             unless on (cluster, namespace, node) seam:drained:group
           for: 1m
           labels: {severity: warning}

@@ -43,10 +43,13 @@ groups:
         annotations:
           summary: "{{ $labels.node }}: {{ $value | humanizePercentage }} of routing decisions{{ with $labels.workload }} for the class {{ . }}{{ end }} find no admissible decode pool"
           runbook: docs/alerts.md#seamnopool
+      # A faulty NIC explains the gray paths of its host, so SeamNicFault reports them.
       - alert: SeamPathGray
         expr: >-
           max by (cluster, namespace, source, peer, rail) (seam:path_fault:ratio{level="gray"})
           unless on (cluster, namespace, source, peer, rail) seam:path_fault:ratio{level="quarantined"}
+          unless on (cluster, namespace, source) label_replace(seam:kv_nic_fault:group, "source", "$1", "node", "(.+)")
+          unless on (cluster, namespace, peer) label_replace(seam:kv_nic_fault:group, "peer", "$1", "node", "(.+)")
         for: 30s
         labels: {severity: warning}
         annotations:
@@ -69,15 +72,20 @@ groups:
           unless on (cluster, namespace, host) seam_drained
           unless on (cluster, namespace, host) label_replace(seam:path_fault:ratio, "host", "$1", "source", "(.+)")
           unless on (cluster, namespace, host) label_replace(seam:path_fault:ratio, "host", "$1", "peer", "(.+)")
+          unless on (cluster, namespace, host) label_replace(seam:kv_nic_fault:group, "host", "$1", "node", "(.+)")
           unless on (cluster, namespace) seam:fabric_fault:ratio
         for: 30s
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.host }}: {{ if eq $labels.perspective `source` }}outgoing{{ else }}incoming{{ end }} paths are degraded (gray failure score {{ $value }})"
           runbook: docs/alerts.md#seamnodegfshigh
+      # If the NIC has made paths unusable, SeamPathQuarantined reports the fault, because that alert is critical.
       - alert: SeamNicFault
         expr: >-
-          max by (cluster, namespace, node, nic) (seam_nic_fault) > 0
+          max by (cluster, namespace, node, nic) (seam_nic_fault > 0
+          unless (seam_nic_fault{kv="true"} and on (cluster, namespace, node) (
+          label_replace(seam:path_fault:ratio{level="quarantined"}, "node", "$1", "source", "(.+)")
+          or label_replace(seam:path_fault:ratio{level="quarantined"}, "node", "$1", "peer", "(.+)"))))
           unless on (cluster, namespace, node) seam:drained:group
         for: 1m
         labels: {severity: warning}

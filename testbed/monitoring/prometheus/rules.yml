@@ -66,6 +66,9 @@ groups:
           unless on (cluster, namespace, peer, rail, level) seam:receiver_fault:ratio
           unless on (cluster, namespace, source, rail, level) seam:sender_fault:ratio))
           unless on (cluster, namespace, rail, level) seam:fabric_fault:ratio)
+      # The hosts whose faulty NIC may carry KV caches.
+      - record: seam:kv_nic_fault:group
+        expr: group by (cluster, namespace, node) (seam_nic_fault{kv="true"} > 0)
       - record: seam:decisions:rate1m
         expr: sum by (cluster, namespace, workload, outcome) (rate(seam_decisions_total[1m]))
       # A request whose leases are all refused counts one `admitted` decision per attempt, then one

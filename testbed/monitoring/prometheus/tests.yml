@@ -520,6 +520,40 @@ tests:
           - exp_labels: {severity: warning, node: d0, nic: mlx5_3}
             exp_annotations: {summary: "mlx5_3 on d0 is down, slow, flapping or lossy", runbook: docs/alerts.md#seamnicfault}
 
+  # The paths into d0 are gray from the start, and quarantined from minute 5.
+  - name: a faulty NIC and the paths that it explains raise one alert
+    interval: 1m
+    input_series:
+      - {series: 'up{job="seam", node="p0"}', values: "1x10"}
+      - {series: 'seam_nic_fault{node="d0", nic="mlx5_0", kv="true"}', values: "1x10"}
+      - {series: 'seam_node_gfs{node="d0", perspective="destination"}', values: "0.5x10"}
+      - {series: 'seam_path_severity{node="p0", peer="d0", pool="a", rail="r0"}', values: "0.55x4 1x5"}
+      - {series: 'seam_path_severity{node="p1", peer="d0", pool="a", rail="r0"}', values: "0.55x4 1x5"}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (max_over_time(ALERTS[4m]))
+        eval_time: 4m
+        exp_samples:
+          # The alert was pending, and then firing.
+          - {labels: '{alertname="SeamNicFault"}', value: 2}
+      - expr: count by (alertname, cluster) (ALERTS)
+        eval_time: 8m
+        exp_samples:
+          - {labels: '{alertname="SeamPathQuarantined"}', value: 1}
+
+  - name: a faulty NIC hides no path that it cannot explain
+    interval: 1m
+    input_series:
+      - {series: 'up{job="seam", node="p0"}', values: "1x10"}
+      - {series: 'seam_nic_fault{node="d0", nic="eth0", kv="false"}', values: "1x10"}
+      - {series: 'seam_nic_fault{node="d1", nic="mlx5_0", kv="true"}', values: "1x10"}
+      - {series: 'seam_path_severity{node="p0", peer="d0", pool="a", rail="r0"}', values: "0.55x10"}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 4m
+        exp_samples:
+          - {labels: '{alertname="SeamNicFault"}', value: 2}
+          - {labels: '{alertname="SeamPathGray"}', value: 1}
+
   - name: SeamEngineSilent
     interval: 15s
     input_series:
