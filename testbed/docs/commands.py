@@ -71,7 +71,6 @@ def readme_example(state: Path, started: list[Process], heading: str, config_nam
     """Defines a class, starts the servers of a section of the README, and sends its requests."""
     config, servers, requests, shown = (text for _, text in blocks("README.md", heading))
     (state / config_name).write_text(config)
-    _build, servers = servers.split("\n", 1)
     started.append(Process("the servers", ["bash", "-ec", f"{servers}wait"], state / "readme.log", cwd=state))
     engines = servers.count("mock-engine")
     wait_until(lambda: is_calm(engines), TIMEOUT_S, "the gateway with the README's class is ready", started)
@@ -87,10 +86,10 @@ def readme_class(state: Path, started: list[Process]) -> None:
 
 
 def first_mesh(state: Path, started: list[Process]) -> None:
-    page = [block for heading in FIRST_MESH for block in blocks("docs/first-mesh.md", heading)]
+    page = [block for heading in FIRST_MESH for block in blocks("docs/tutorial.md", heading)]
     (_, start), *_ = page
     if start not in (ROOT / "README.md").read_text():
-        raise RuntimeError("the README and docs/first-mesh.md start the mesh with different commands")
+        raise RuntimeError("the README and docs/tutorial.md start the mesh with different commands")
     run_page(page, state, started, require)
 
 
@@ -107,9 +106,9 @@ def readme(state: Path, started: list[Process], roles: tuple[str, str]) -> None:
     for host, role in zip(HOSTS, roles, strict=True):
         engine = ["seamctl", "mock-engine", "--host", host, "--port", "8000", "--role", role]
         started.append(Process(host, engine, state / "readme.log"))
-    (install, fleet), steps = (text.splitlines() for _, text in blocks("README.md", "Use your own engines"))
-    if install != "cargo install --locked --path .":
-        raise RuntimeError(f"the README installs with {install!r}")
+    ((fleet, *steps),) = (text.splitlines() for _, text in blocks("README.md", "Use your own engines"))
+    if "\ncargo install --locked --path . " not in (ROOT / "README.md").read_text():
+        raise RuntimeError("the README installs the programs with another command")
     if "both" in roles:
         fleet = fleet.replace("--prefill", "--worker-urls").replace("--decode", "")
     examine, watch, gateway = (f"{fleet}\nexec {step}" for step in steps)

@@ -1,4 +1,4 @@
-"""Runs the commands of docs/first-mesh.md in one shell, and checks that the page's story happens."""
+"""Runs the mesh of docs/tutorial.md in one shell, and checks that the page's story happens."""
 
 import re
 import subprocess
