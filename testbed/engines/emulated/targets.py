@@ -6,6 +6,7 @@ import itertools
 import json
 import os
 import random
+import shutil
 import sys
 import time
 from collections.abc import Iterator, Sequence
@@ -14,8 +15,10 @@ from pathlib import Path
 from typing import Any
 
 import cpu
+import flaky_proxy
 import fleet
 import gateway
+import prometheus
 import target_loads
 from lib import jsonl, routers
 from lib.arguments import within
@@ -70,6 +73,8 @@ def parse_arguments() -> argparse.Namespace:
     add("--endless", action="store_true", help="the documents that are left when the last chat ends are given up")
     add("--kv-tokens", type=within(40_000, 10**6), default=KV_TOKENS, help=f"of each engine (default: {KV_TOKENS})")
     add("--slow", choices=SLOWNESS, help="makes the prefill engines, the decode engines or the links slow")
+    add("--retries", action="store_true", help="a proxy in front of each prefill engine loses some requests")
+    add("--prometheus", action="store_true", help="Prometheus scrapes Seam, and the alerts that fire are recorded")
     add("--check-capacity", action="store_true", help="adds a heat on either side of the load that Seam predicts")
     add("--max-missed", type=within(0.0, 1.0), help="fail if a heat has a larger share of misses, or a failed request")
     add("--installed", type=Path, help=argparse.SUPPRESS)
@@ -80,6 +85,8 @@ def parse_arguments() -> argparse.Namespace:
     for name in target_loads.CHAT_TRACE, target_loads.DOCUMENT_TRACE:
         if not (args.traces / name).is_file():
             parser.error(f"SEAM_TRACE_DIR: found no {name} in '{args.traces}'")
+    if args.prometheus and not shutil.which("prometheus"):
+        parser.error("--prometheus: found no program prometheus on the PATH")
     return args
 
 
@@ -90,6 +97,21 @@ def start_agents(args: argparse.Namespace, workers: Sequence[routers.Worker], st
         command += [f"--set=mesh.bind={HOST}:{7981 + 10 * number}", f"--set=api.bind={routers.api_address(number)}"]
         log = args.results.with_suffix(f".host-{number}.log")
         stack.enter_context(Process(f"agent {number}", command, log, own_session=False))
+
+
+@contextmanager
+def reachable(
+    args: argparse.Namespace, engines: Sequence[fleet.Engine], roles: Sequence[str], seed: int
+) -> Iterator[list[routers.Worker]]:
+    """Yields the engines as the router is given them. A lost request is held for as long as its target allows."""
+    with ExitStack() as stack:
+        workers = []
+        for engine, role in zip(engines, roles):
+            url = engine.url
+            if args.retries and role != "decode":
+                url = stack.enter_context(flaky_proxy.serving(url, STRETCH * TTFT_TARGET_S, seed))
+            workers.append(routers.Worker(url, role))
+        yield workers
 
 
 @contextmanager
@@ -117,6 +139,11 @@ def serving(
                 wait_until(lambda: count_up() == len(workers), gateway.START_TIMEOUT_S, "all engines are up", [process])
             front.wait_until_ready(MODEL, [process])
             urls.append(front.url)
+        if args.prometheus and name in SEAM:
+            members = [(f"gateway-{number}", "gateway", routers.api_address(number)) for number in range(len(urls))]
+            for number, worker in enumerate(workers if name == "seam-agents" else [], start=FIRST_AGENT):
+                members.append((f"host-{number}", worker.role, routers.api_address(number)))
+            stack.enter_context(prometheus.scraping(members, args.results.with_suffix(".prometheus.log")))
         yield urls
         if name in SEAM:
             args.results.with_suffix(f".{name}.metrics").write_text(get(f"{gateway.API}/metrics") or "")
@@ -173,16 +200,21 @@ def run_heat(
     for workload, lengths in target_loads.read_lengths(args.traces).items():
         share = args.chat_share if workload == "interactive" else 1 - args.chat_share
         requests += target_loads.draw(dice, workload, lengths, vocabulary, args.seconds, len(computing) * load * share)
-    workers = [routers.Worker(engine.url, role) for engine, role in zip(engines, roles)]
-    with serving(args, router, workers, state) as urls, cpu.sampling() as samples:
+    with (
+        reachable(args, engines, roles, seed) as workers,
+        serving(args, router, workers, state) as urls,
+        cpu.sampling() as samples,
+    ):
         began, earlier_tokens = time.monotonic(), computed_tokens(computing)
         capacity, warnings = asyncio.run(send_and_watch(args, requests, urls))
         busy = busy_s(computed_tokens(computing) - earlier_tokens, requests) / (time.monotonic() - began)
         attainment = overview().get("attainment", [])
+        monitoring = prometheus.figures() if args.prometheus and router.split()[0] in SEAM else {}
     result: dict[str, Any] = {"load": load, "router": router, "seed": seed, "seconds": args.seconds}
     result |= {"pool": args.pool, "one_class": args.one_class, "endless": args.endless, "chat_share": args.chat_share}
     result |= {"prefills": len(computing), "tuned": args.tuned, "output_tokens": args.output_tokens}
-    result |= {"kv_tokens": args.kv_tokens, "slow_part": args.slow, "seams_warnings": warnings}
+    result |= {"kv_tokens": args.kv_tokens, "slow_part": args.slow, "retries": args.retries}
+    result |= {"seams_warnings": warnings, **monitoring}
     result |= target_loads.figures(requests)
     if attainment and attainment[0]["goal"]:
         result["seams_misses"] = attainment[0]["hour"]["misses"]
