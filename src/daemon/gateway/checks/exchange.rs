@@ -6,7 +6,7 @@ use std::sync::Arc;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, HeaderValue};
 use seam_engines::EngineKind;
-use seam_engines::connector::LegFields;
+use seam_engines::connector::{Connector, LegFields};
 use seam_engines::copy_prompt::{OUTPUT_TOKENS, REQUEST_ID_PREFIX, output_text};
 use seam_engines::signals::{PromptCounts, Scanner, prefill_transfer_ms};
 use seam_router::{Cause, CheckTarget, Class, Input, Leg, Request, Route, Target, TestEvent};
@@ -154,10 +154,7 @@ impl<'a> Exchange<'a> {
         let id = timed.id;
         let (_, started) = self.start(legs, Some(timed), Some(salt)).await?;
         let response = self.call(&legs.target).finish(started).await.map_err(failed)?;
-        // A decode leg that is sent together with its prefill leg also waits for the prompt to be computed.
-        if !legs.target.engine.pairing.connector.is_concurrent()
-            && let Some(ms) = Scanner::default().read_counts(&response).queue_ms
-        {
+        if let Some(ms) = transfer_ms(legs.target.engine.pairing.connector, &response) {
             self.gateway.cores.router.step(Input::Test(id, TestEvent::Timed(ms.into())));
         }
         Ok(())
@@ -301,9 +298,22 @@ fn failed(error: CallError) -> NoOutput {
     }
 }
 
+/// The time of a KV transfer, if the decode engine's response gives it, in milliseconds.
+fn transfer_ms(connector: Connector, response: &[u8]) -> Option<u32> {
+    // A decode leg that is sent together with its prefill leg also waits for the prompt to be computed.
+    if connector.is_concurrent() { None } else { Scanner::default().read_counts(response).queue_ms }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_queue_time_of_a_concurrent_leg_is_not_taken_for_its_transfer() {
+        let response = br#"{"usage":{"prompt_tokens":9},"metrics":{"queue_time_ms":845.25}}"#;
+        assert_eq!(transfer_ms(Connector::Nixl, response), Some(845));
+        assert_eq!(transfer_ms(Connector::Mooncake, response), None);
+    }
 
     #[test]
     fn a_prompt_that_the_gateway_could_not_send_has_not_failed() {
