@@ -29,11 +29,8 @@ struct Tally {
 
 impl Tally {
     fn add(&mut self, now: Mono, record: &PairRecord) {
-        match record.slow_run {
-            Some(run) if now.since(run.last_at) < MEMORY => self.runs.push(run),
-            Some(_) => {}
-            None => self.quick_at = self.quick_at.max(record.quick_at),
-        }
+        self.runs.extend(record.slow_run.filter(|run| now.since(run.last_at) < MEMORY));
+        self.quick_at = self.quick_at.max(record.quick_at);
     }
 
     /// The latest run, if all the pairs are slow beyond doubt.

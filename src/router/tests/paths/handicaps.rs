@@ -113,3 +113,27 @@ fn slow_handovers_with_quick_reads_name_no_link() {
     }
     assert_eq!(lab.notes(), [""; 0]);
 }
+
+#[test]
+fn a_run_of_slow_transfers_names_a_link_only_if_it_stands_out_from_the_fleets_noise() {
+    let quiet = [USUAL_MS; 5];
+    let noisy = [100, 100, 150, 100, 250];
+    for (times_ms, expected) in [(quiet, vec!["KV transfers from p0 to d0 are slow"]), (noisy, Vec::new())] {
+        let mut lab = Lab::new(Gateway::direct(five_engines()).with_rules(by_cost()));
+        lab.runs_tests = false;
+        let others = Vec::from_iter(lab.pairs().into_iter().filter(|pair| *pair != names(("p0", "d0"))));
+        for round in 0..20 {
+            for (number, (prefill, decode)) in others.iter().enumerate() {
+                lab.set(&format!("{prefill}>{decode}"), times_ms[(round + number) % times_ms.len()]);
+                lab.transfer_over((prefill, decode));
+            }
+        }
+        lab.set("p0>d0", 250);
+        for _ in 0..10 {
+            lab.transfer_over(("p0", "d0"));
+        }
+        lab.run(1_000);
+        lab.use_strict_class();
+        assert_eq!(lab.notes(), expected, "{times_ms:?}");
+    }
+}
