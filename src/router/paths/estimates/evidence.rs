@@ -300,11 +300,12 @@ impl Evidence {
         for entry in self.entries.iter_mut().filter(|it| matches!(it.cause, Cause::Fault(_))) {
             entry.cause = Cause::Unknown;
         }
-        let judged = Vec::from_iter(
+        let mut judged = Vec::from_iter(
             attributions
                 .into_iter()
                 .map(|(part, it)| (part, self.suspect(now, part, &it, settled.contains_key(&part)), it)),
         );
+        self.keep_gray_without_successor(&mut judged);
         // Timely transfers on an unaffected rank make its engine's pairs look repaired. They say nothing about the
         // faulty ranks, so do not mark those ranks' late transfers as repaired.
         let of_other_ranks =
@@ -335,6 +336,24 @@ impl Evidence {
         }
         obsolete.into_iter().rev().for_each(|at| _ = self.entries.remove(at));
         self.suspects = suspects;
+    }
+
+    /// Keeps a part gray if other parts now explain its lasting fault better, but none of them has enough evidence of
+    /// its own yet. The fault would otherwise have no finding while its blame moves.
+    fn keep_gray_without_successor(&self, judged: &mut [(Part, Option<Suspect>, Attribution)]) {
+        let mut explained = BTreeSet::new();
+        for (_, suspect, attribution) in judged.iter() {
+            if suspect.as_ref().is_some_and(|it| it.condition == PathCondition::Gray) {
+                explained.extend(attribution.claim.events.iter().map(|(at, _)| *at));
+            }
+        }
+        for (part, suspect, Attribution { claim, is_runner_up, .. }) in judged {
+            let has_successor = claim.events.iter().any(|(at, _)| explained.contains(at));
+            let is_lasting = claim.estimate.lasts > 0.5;
+            if self.condition(*part) == PathCondition::Gray && *is_runner_up && is_lasting && !has_successor {
+                *suspect = self.suspects.get(part).cloned();
+            }
+        }
     }
 
     /// The most likely suspect, provided that enough traffic bypasses it to measure the noise from that traffic alone.

@@ -192,6 +192,22 @@ impl Fleet {
 }
 
 #[test]
+fn some_part_stays_gray_while_the_blame_moves_to_smaller_parts() {
+    for seed in 0..SEEDS {
+        let faults = Vec::from_iter((5..8).map(|rank| (decode_nic(0, rank), 1.0)));
+        let mut fleet = Fleet { faults, ..Fleet::warm(seed, (1, 8, 1), 0.0) };
+        let mut was_gray = false;
+        for number in 0..150 {
+            fleet.transfer();
+            let is_gray = !fleet.gray().is_empty();
+            assert!(is_gray || !was_gray, "seed {seed}: a gap at transfer {number}");
+            was_gray = is_gray;
+        }
+        assert_eq!(fleet.gray(), Vec::from_iter((5..8).map(|rank| decode_nic(0, rank))), "seed {seed}");
+    }
+}
+
+#[test]
 fn a_late_transfer_of_a_rank_that_seemed_spared_moves_the_blame_to_the_other_engine() {
     for ((from, to), expected) in [((3, 0), SENDER), ((0, 3), RECEIVER)] {
         let mut fleet = Fleet::with_one_good_path();
