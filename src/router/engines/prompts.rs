@@ -45,6 +45,9 @@ pub struct Prompts {
     weighted_tokens: u64,
     /// The time at which the endpoint began the first prompt.
     since: Mono,
+    /// The tokens that were queued after `since`. They have missed the step that computes the first prompt.
+    #[serde(default)]
+    later_tokens: u64,
     /// Prompts up to this id are not used to measure prefill speed, because the queue was not served in order.
     last_unmeasured: u64,
 }
@@ -53,7 +56,9 @@ impl Prompts {
     /// Appends a prompt. `other_tokens` are the tokens that other gateways have queued on the endpoint.
     pub fn push(&mut self, now: Mono, prompt: Prompt, other_tokens: u64) {
         if self.queue.is_empty() {
-            self.since = now;
+            self.begin_next(now);
+        } else if now > self.since {
+            self.later_tokens += prompt.tokens;
         }
         self.tokens += prompt.tokens;
         self.weighted_tokens += weighted(prompt.start, prompt.tokens);
@@ -81,7 +86,7 @@ impl Prompts {
             self.queue.range_mut(..at).for_each(|(prompt, _)| prompt.is_observed = false);
             self.spoil_runs();
         }
-        self.since = now;
+        self.begin_next(now);
         let (_, run) = self.take(at)?;
         if id > self.last_unmeasured { Some(run) } else { None }
     }
@@ -91,9 +96,13 @@ impl Prompts {
         let at = self.position(id)?;
         self.spoil_runs();
         if at == 0 {
-            self.since = now;
+            self.begin_next(now);
         }
-        self.take(at).map(|(prompt, _)| prompt)
+        let (prompt, _) = self.take(at)?;
+        if prompt.sent_at > self.since {
+            self.later_tokens = self.later_tokens.saturating_sub(prompt.tokens);
+        }
+        Some(prompt)
     }
 
     /// Lets a prompt expire at its estimated completion time, because nobody will report when it is computed.
@@ -101,6 +110,12 @@ impl Prompts {
         if let Some((prompt, _)) = self.position(id).and_then(|at| self.queue.get_mut(at)) {
             prompt.is_observed = false;
         }
+    }
+
+    /// The endpoint begins a step, which may take all the prompts that are queued.
+    fn begin_next(&mut self, at: Mono) {
+        self.since = at;
+        self.later_tokens = 0;
     }
 
     fn position(&self, id: u64) -> Option<usize> {
@@ -127,20 +142,25 @@ impl Prompts {
             if done_at > now {
                 break;
             }
-            self.since = done_at;
+            self.begin_next(done_at);
             self.take(0);
         }
     }
 
-    /// The expected time until all prompts are computed, in microseconds. The estimate grows while they are overdue,
-    /// which reveals a slow endpoint before it has finished anything.
+    /// The expected time until all prompts are computed, in microseconds. The estimate grows while the first ones
+    /// are overdue, which reveals a slow or paused endpoint before it has finished anything. The later prompts then
+    /// still need all their time.
     #[inline]
     pub(super) fn remaining_us(&self, now: Mono, pace: &Pace) -> u64 {
         let Some((first, _)) = self.queue.front() else { return 0 };
-        let all = self.tokens.saturating_mul(pace.own_us);
-        let elapsed = now.ms_since(self.since) * 1_000;
-        let overdue = if first.is_observed { elapsed.saturating_sub(all).saturating_sub(pace.fixed_us) } else { 0 };
-        all.saturating_sub(elapsed) + overdue
+        let later_tokens = if first.is_observed { self.later_tokens } else { 0 };
+        let begun_tokens = self.tokens.saturating_sub(later_tokens);
+        let elapsed_us = now.ms_since(self.since) * 1_000;
+        let left_us = begun_tokens.saturating_mul(pace.own_us).saturating_sub(elapsed_us);
+        // The mean pace includes earlier pauses, so a pause shows sooner against the best pace.
+        let due_us = begun_tokens.saturating_mul(pace.best_us).saturating_add(pace.fixed_us);
+        let overdue_us = if first.is_observed { elapsed_us.saturating_sub(due_us) } else { 0 };
+        (left_us + overdue_us).saturating_add(later_tokens.saturating_mul(pace.own_us))
     }
 
     /// The time until all prompts should be computed, in microseconds.

@@ -23,9 +23,10 @@ pub(crate) const SPLIT_US: u64 = 20_000;
 pub enum Work {
     /// Compute the prompt.
     Prefill,
-    /// Fetch the KV cache over a path that takes `transfer_us` per token, and generate the response. `takes_headroom`
-    /// is set if the request could tolerate a gray path, but would use capacity that strict requests need.
-    Decode { transfer_us: u64, takes_headroom: bool },
+    /// Fetch the KV cache, and generate the response. A token takes `usual_us` on a usual path, and `penalty_us` more
+    /// on this one. `takes_headroom` is set if the request could tolerate a gray path, but would use capacity that
+    /// strict requests need.
+    Decode { usual_us: u64, penalty_us: u64, takes_headroom: bool },
     /// Prefill and decode, on an aggregated engine.
     Aggregated,
     /// Prefill and decode, on a decode engine. This stalls the streams that disaggregation is meant to protect.
@@ -124,7 +125,7 @@ pub(crate) struct Cost {
     queue: u64,
     /// Computing the tokens that are not cached.
     compute: u64,
-    /// See [`Weights::cache_percent`].
+    /// See [`Weights::cache_percent`]. A transfer pays its usual time again, because it delays the others on its NICs.
     cache: u64,
     /// Pushing young tokens towards eviction.
     evict: u64,
@@ -196,11 +197,15 @@ impl Quote<'_> {
         let nic = u64::from(self.has_faulty_nic) * SUSPICION_US;
         match self.work {
             Work::Prefill => prompt(Cost { nic, path: self.path_us, ..common }),
-            Work::Decode { transfer_us, takes_headroom } => {
-                let headroom = if takes_headroom { SUSPICION_US } else { 0 };
-                let transfer = uncached_tokens * transfer_us;
-                response(Cost { transfer, path: self.path_us, pauses: self.pause_us, headroom, nic, ..common })
-            }
+            Work::Decode { usual_us, penalty_us, takes_headroom } => response(Cost {
+                cache: uncached_tokens * usual_us,
+                transfer: uncached_tokens * (usual_us + penalty_us),
+                path: self.path_us,
+                pauses: self.pause_us,
+                headroom: if takes_headroom { SUSPICION_US } else { 0 },
+                nic,
+                ..common
+            }),
             Work::Aggregated | Work::Local => {
                 let stalled_us = uncached_tokens.saturating_sub(UNNOTICED_TOKENS) * self.pace_us;
                 let stall = stalled_us.saturating_mul(self.stall_percent()) / 100 + self.lockstep.queue_us;
@@ -225,8 +230,8 @@ impl Quote<'_> {
     /// The most that one cached token saves, in microseconds. At least 1.
     #[inline]
     pub(super) fn max_saving_us(&self) -> u64 {
-        if let Work::Decode { transfer_us, .. } = self.work {
-            return transfer_us.max(1);
+        if let Work::Decode { usual_us, penalty_us, .. } = self.work {
+            return (2 * usual_us + penalty_us).max(1);
         }
         let stall = (self.pace_us * self.stall_percent()).div_ceil(100);
         let share = |percent: u32| (self.usual_pace_us * u64::from(percent)).div_ceil(100);
@@ -347,7 +352,10 @@ mod tests {
     fn each_kind_of_work_has_its_own_terms() {
         let text = |work| Quote { work, ..BUSY }.cost(1_256, Hits::default()).to_string();
         assert_eq!(text(Work::Prefill), "823 ms = queue 70 + compute 251 + cache 502");
-        assert_eq!(text(Work::Decode { transfer_us: 4, takes_headroom: false }), "155 ms = transfer 5 + batch 150");
+        assert_eq!(
+            text(Work::Decode { usual_us: 4, penalty_us: 0, takes_headroom: false }),
+            "160 ms = cache 5 + transfer 5 + batch 150"
+        );
         assert_eq!(text(Work::Aggregated), "1013 ms = queue 70 + compute 251 + cache 502 + stall 40 + batch 150");
         assert_eq!(text(Work::Local), "1973 ms = queue 70 + compute 251 + cache 502 + stall 1000 + batch 150");
         assert_eq!(Quote { queue_us: 0, ..BUSY }.cost(0, Hits::default()).to_string(), "0 ms");
@@ -371,7 +379,8 @@ mod tests {
         #[test]
         fn cached_tokens_never_save_more_than_the_bound(
             work in prop::sample::select(vec![
-                Work::Prefill, Work::Decode { transfer_us: 7, takes_headroom: false }, Work::Aggregated, Work::Local,
+                Work::Prefill, Work::Decode { usual_us: 4, penalty_us: 3, takes_headroom: false }, Work::Aggregated,
+                Work::Local,
             ]),
             (pace_us, usual_pace_us, responses) in (1..5_000_u64, 1..5_000_u64, 1..600_u64),
             (uncached, cached) in (0..100_000_u64, 0..100_000_u64),

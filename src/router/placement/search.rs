@@ -364,7 +364,7 @@ impl<'a> Placer<'a> {
                 let penalty = self.penalty_between(prefill, engine, search.excluded.needs());
                 path_us = penalty.fixed_us;
                 let takes_headroom = self.takes_headroom(prefill, engine, search.excluded.limits);
-                Work::Decode { transfer_us: engine.usual_transfer_us() + penalty.token_us, takes_headroom }
+                Work::Decode { usual_us: engine.usual_transfer_us(), penalty_us: penalty.token_us, takes_headroom }
             }
             Purpose::Aggregated if engine.status.aggregated_only => Work::Aggregated,
             Purpose::Aggregated => Work::Local,

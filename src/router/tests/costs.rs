@@ -41,6 +41,17 @@ fn a_prompt_that_is_almost_computed_counts_less_than_a_shorter_one_just_begun() 
 }
 
 #[test]
+fn a_prompt_behind_an_overdue_one_still_needs_all_its_time() {
+    let mut gateway = measured_pool(100);
+    gateway.change("w1", |status| status.draining = true);
+    gateway.begin(&runs(&[('x', 1_000)]), "aggregated w0");
+    gateway.after(50).begin(&runs(&[('y', 3_000)]), "aggregated w0");
+    gateway.after(350).change("w1", |status| status.draining = false);
+    gateway.begin(&runs(&[('v', 3_000)]), "aggregated w1");
+    assert_eq!(gateway.route(&long('z')), "aggregated w1", "w0 has paused, and has not begun its second prompt");
+}
+
+#[test]
 fn an_endpoint_that_computes_slowly_gets_prompts_only_when_the_others_have_a_queue() {
     let mut gateway = measured_pool(400);
     // With two engines, the median time per token is that of the faster one.
@@ -115,7 +126,7 @@ fn a_turn_that_adds_little_to_what_a_decode_engine_has_needs_no_prefill_leg() {
     assert_eq!(trace.not_split, Some(NotSplit::Short));
     assert_eq!(
         trace.attempts[0].prefill_why,
-        "most of the prompt is cached on a decode engine: cost 184 ms there, 199 ms if split"
+        "most of the prompt is cached on a decode engine: cost 184 ms there, 200 ms if split"
     );
 }
 
@@ -154,7 +165,7 @@ fn a_cold_prompt_is_split_however_busy_the_prefill_engines_are() {
 fn a_decode_leg_goes_where_less_has_to_be_transferred() {
     let mut gateway = by_cost(two_pairs()).with_rules(Rules::default());
     first_turn(&mut gateway);
-    for (running, expected) in [(1, "decode d0 from p0"), (3, "decode d1 from p0")] {
+    for (running, expected) in [(3, "decode d0 from p0"), (5, "decode d1 from p0")] {
         let mut gateway = gateway.clone();
         gateway.change("d0", |status| status.load.running = running);
         let request = gateway.begin(&runs(&[('a', 10_100)]), "prefill p0");
@@ -166,10 +177,10 @@ fn a_decode_leg_goes_where_less_has_to_be_transferred() {
 fn a_placement_query_has_the_cost_of_each_decode_host() {
     let mut gateway = mesh();
     let first = gateway.begin(&runs(&[('a', 10_000)]), "prefill p0");
-    assert_eq!(gateway.offered_costs(first), [(name("d0"), 60), (name("d1"), 60)]);
+    assert_eq!(gateway.offered_costs(first), [(name("d0"), 100), (name("d1"), 100)]);
     gateway.next(first, prefilled_for("d1"));
     let second = gateway.begin(&runs(&[('a', 10_000)]), "prefill p0");
-    assert_eq!(gateway.offered_costs(second), [(name("d0"), 60), (name("d1"), 90)], "its context counts");
+    assert_eq!(gateway.offered_costs(second), [(name("d0"), 100), (name("d1"), 90)], "d1 pays for its context");
 }
 
 #[test]
