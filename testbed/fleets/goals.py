@@ -123,7 +123,7 @@ def missed(row: Row, lines: list[Json]) -> list[Goal]:
 def _robust(row: Row) -> Iterator[Goal]:
     fault = row.scenario.fault
     step_ms = 1e3 * row.scenario.step_s
-    if row.scenario.quirk and row.round_robin:
+    if (row.scenario.quirk or row.scenario.context_ns) and row.round_robin:
         step_ms = max(step_ms, mean(row.round_robin, "token_ms"))
     figures = [
         ("failed", row.worst("failed"), 0),

@@ -4,8 +4,9 @@ import math
 import random
 import statistics
 from collections import Counter, defaultdict, deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from functools import partial
 
 from findings import Poll
 from fleet import Fleet, Leg, Rank, blocks_of
@@ -20,6 +21,8 @@ class LeastLoad:
         self.fleet, self.dice = fleet, random.Random(seed)
         self.queued_tokens, self.responses = Counter[Rank](), Counter[Rank]()
         self.findings: list[Poll] = []
+        self.after_tick = deque[Callable[[], None]]()
+        """No router can answer an engine within the tick in which that engine has responded."""
         self.known: set[tuple[str, Rank]] | None = None
         """After a restart, the conversations that it has sent to each rank since."""
 
@@ -27,6 +30,8 @@ class LeastLoad:
         due, end = deque(requests), requests[-1].at + DRAIN_S
         while due or (self.fleet.now < end and (self.queued_tokens.total() or self.responses.total())):
             self.fleet.tick()
+            while self.after_tick:
+                self.after_tick.popleft()()
             self.review()
             if self.known is None and self.fleet.now >= (self.fleet.scenario.restart_at or math.inf):
                 self.restart()
@@ -48,6 +53,9 @@ class LeastLoad:
             return {rank: max(1, len(prompt) // LETTERS_PER_TOKEN - cached(rank)) for rank in ranks}
 
         def on_prefilled(source: Leg) -> None:
+            self.after_tick.append(partial(hand_over, source))
+
+        def hand_over(source: Leg) -> None:
             self.queued_tokens[prefill] -= to_compute[prefill]
             decode = self.choose(request, prefill, to_fetch := uncached(self.fleet.decodes))
             self.responses[decode] += 1
