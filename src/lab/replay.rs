@@ -1,18 +1,27 @@
 //! Offline replay: decides recorded requests again, with Seam's rules and with baseline policies.
 //!
+//! ```text
+//! CSV traces (this file) ──┐
+//! journals (`retrial`) ────┼─▶ Choice ─▶ Policies::play ─▶ Tallies ─▶ the rows of one table
+//! routing logs (`routing`) ┘
+//! ```
+//!
 //! [`replay`] reads a CSV request trace. Each row is one candidate, and adjacent rows with the same request id form one
 //! request. The trace is streamed one request at a time, and all other state is bounded. A candidate's state follows
-//! from its row alone ([`state_of`]), so the result depends only on the trace and the settings.
-//! `docs/reference/replay.md` describes the format and the metrics.
+//! from its row alone, so the result depends only on the trace and the settings. `docs/reference/replay.md` describes
+//! the format and the metrics.
 
-mod choices;
+mod choice;
+mod choices_csv;
 mod class_changes;
 mod columns;
 pub mod dynamo;
+pub mod files;
 pub mod journal;
 mod judge;
 mod known;
 mod outcomes;
+mod policies;
 mod request_names;
 mod requests;
 pub mod retrial;
@@ -25,20 +34,21 @@ use std::io::Read;
 
 use seam_cores::health::Thresholds;
 use seam_cores::health::score::ThresholdError;
-use seam_cores::policy::decide::{Candidate, Decision, MAX_EXCLUDED_FRACTION, Terms, decide};
+use seam_cores::policy::decide::{Load, MAX_EXCLUDED_FRACTION, Terms, decide};
 use seam_io::trace::TraceError;
-use seam_sim::baselines::{Ask, Choosable, Finished, Policy, Rival, Sight};
-use seam_types::model::{InvalidName, Outcome, Profile, WorkloadName};
+use seam_sim::baselines::{Choosable, Policy};
+use seam_types::model::{Outcome, Profile, WorkloadName};
 
-pub use choices::ChoicesCsv;
-pub use judge::state_of;
+pub use choice::Chooser;
+use choice::{Candidate, Choice};
+pub use choices_csv::ChoicesCsv;
 pub use known::{MAX_POOLS, REMEMBERED_REQUESTS};
 use known::{Pools, RequestIds};
-use outcomes::{InFlight, Losses, Ms, Outcomes};
+use policies::Policies;
 pub use requests::MAX_CANDIDATES;
 use requests::{Request, Requests};
-use summary::{Counts, Facts, Totals};
-pub use summary::{Metrics, STRICT_CLASSES, Summary, TOLERANT_CLASS, TOLERANT_UP_TO};
+use summary::Detours;
+pub use summary::{Metrics, STRICT_CLASSES, Summary, TOLERANT_CLASS};
 
 /// Settings for replaying a CSV trace.
 #[derive(Clone, Debug, PartialEq)]
@@ -109,9 +119,9 @@ pub enum ReplayError {
     /// A threshold is out of range.
     #[error("thresholds.{0}")]
     Threshold(#[from] ThresholdError),
-    /// A built-in name is invalid.
-    #[error(transparent)]
-    Name(#[from] InvalidName),
+    /// A policy cannot work on a journal.
+    #[error("policy {0} needs prefix blocks, which journals do not record")]
+    PrefixBlocks(Policy),
     /// The sink failed to write.
     #[error("{0}")]
     Sink(std::io::Error),
@@ -135,45 +145,16 @@ pub fn replay(
 /// A replay of one trace, which may be split across consecutive files.
 pub struct Replay {
     settings: Settings,
-    players: Vec<Player>,
-    /// The policy of each entry in `players`. This is filled in when the first file is read, because the default set of
-    /// policies depends on that file's columns.
-    policies: Vec<Policy>,
+    /// The policies to report. They are selected when the first file is read, because the default set depends on that
+    /// file's columns.
+    selected: Vec<Policy>,
+    policies: Policies,
     pools: Pools,
     ids: RequestIds,
-    outcomes: Outcomes,
-    chosen: u64,
-    clock: Clock,
-    totals: Totals,
-}
-
-/// One policy under comparison, with its results.
-struct Player {
-    /// The baseline policy; `None` for Seam itself.
-    baseline: Option<Box<dyn Rival + Send>>,
-    tally: Counts,
-    losses: Losses,
-}
-
-impl Player {
-    fn new(baseline: Option<Box<dyn Rival + Send>>, seed: u64) -> Self {
-        Self { baseline, tally: Counts::default(), losses: Losses::new(seed) }
-    }
-}
-
-/// The time that baselines see: milliseconds since the first request, never decreasing.
-#[derive(Default)]
-struct Clock {
-    first_ms: Option<f64>,
-    now_ms: f64,
-}
-
-impl Clock {
-    fn at(&mut self, arrival_ms: f64) -> f64 {
-        let first_ms = *self.first_ms.get_or_insert(arrival_ms);
-        self.now_ms = self.now_ms.max(arrival_ms - first_ms);
-        self.now_ms
-    }
+    requests: u64,
+    rows: u64,
+    unlisted_alternates: u64,
+    detours: Detours,
 }
 
 impl Replay {
@@ -184,15 +165,15 @@ impl Replay {
     pub fn new(settings: Settings) -> Result<Self, ReplayError> {
         settings.thresholds.validate()?;
         Ok(Self {
-            settings,
-            players: Vec::new(),
-            policies: Vec::new(),
+            selected: Vec::new(),
+            policies: Policies::new([], settings.rivals_see, settings.seed),
             pools: Pools::default(),
             ids: RequestIds::new(REMEMBERED_REQUESTS),
-            outcomes: Outcomes::default(),
-            chosen: 0,
-            clock: Clock::default(),
-            totals: Totals::default(),
+            requests: 0,
+            rows: 0,
+            unlisted_alternates: 0,
+            detours: Detours::default(),
+            settings,
         })
     }
 
@@ -208,156 +189,116 @@ impl Replay {
         sink: &mut impl Sink,
     ) -> Result<(), ReplayError> {
         let mut requests = Requests::open(name, input)?;
-        self.init_players(&requests)?;
-        let mut request = Request::empty()?;
-        let mut candidates: Vec<Candidate> = Vec::new();
-        while requests.next_request(self.totals.requests + 1, &mut request, &mut self.pools, &mut self.ids)? {
-            candidates.clear();
-            for row in &request.rows {
-                let pool = self.pools.get(row.pool);
-                candidates.extend(pool.map(|pool| judge::candidate(&self.settings.thresholds, row, pool)));
-            }
-            let terms = Terms {
-                max_excluded_fraction: MAX_EXCLUDED_FRACTION,
-                // Any 64 bits of the hash serve equally well for tie-breaks.
-                tie: request.hash as u64 ^ self.settings.seed,
-                ..Terms::new(self.settings.profile, &self.settings.thresholds, &request.workload)
-            };
-            let decision = decide(&terms, &candidates);
-            let prefix_blocks = requests.have_prefix_blocks().then_some(request.prefix_blocks.as_slice());
-            let chosen = self.play(&request, prefix_blocks, &candidates, &decision);
-            sink.placed(&Placed {
-                request_id: &request.id,
-                workload: &request.workload.name,
-                rows: request.rows.len(),
-                outcome: decision.choice.outcome,
-                policies: &self.policies,
-                chosen: &chosen,
-            })
-            .map_err(ReplayError::Sink)?;
+        self.select_policies(&requests)?;
+        while let Some(request) = requests.next_request(self.requests + 1, &mut self.pools, &mut self.ids)? {
+            self.requests += 1;
+            self.rows += request.rows.len() as u64;
+            let others = request.rows.len() - 1;
+            self.unlisted_alternates += u64::from(request.rows.iter().any(|row| row.alternates as usize != others));
+            self.play(&request, requests.have_prefix_blocks(), sink).map_err(ReplayError::Sink)?;
         }
         Ok(())
     }
 
     /// Returns the summary of all files.
     #[must_use]
-    pub fn finish(self) -> Summary {
-        let totals = self.totals;
-        let metrics = self.players.iter().map(|player| player.tally.metrics());
+    pub fn finish(mut self) -> Summary {
+        let mut metrics = |policy: Policy| Metrics::of(self.policies.tallies.totals.entry(policy.into()).or_default());
+        let own = metrics(Policy::Seam).tally;
         Summary {
             profile: self.settings.profile,
             rivals_see: self.settings.rivals_see,
             seed: self.settings.seed,
-            policy_metrics: self.policies.iter().copied().zip(metrics).collect(),
-            replay_requests: totals.requests,
-            replay_rows: totals.rows,
+            policy_metrics: self.selected.iter().map(|policy| (*policy, metrics(*policy))).collect(),
+            replay_requests: self.requests,
+            replay_rows: self.rows,
             pools: self.pools.len() as u64,
-            strict_requests: totals.strict,
-            tolerant_requests: totals.tolerant,
+            strict_requests: own.strict.total(),
+            tolerant_requests: own.tolerant.total(),
             neither_requests: 0,
-            strict_workloads_protected_by_seam: totals.protected_by_seam,
-            headroom_preserved_by_seam: totals.preserved_by_seam,
-            strict_protected_extra_ms: totals.protected_extra_ms(),
-            headroom_preserved_extra_ms: totals.preserved_extra_ms(),
-            no_pool_by_seam: totals.not_placed_by_seam,
-            unlisted_alternates: totals.unlisted_alternates,
+            strict_workloads_protected_by_seam: self.detours.protected.requests,
+            headroom_preserved_by_seam: self.detours.preserved.requests,
+            strict_protected_extra_ms: self.detours.protected.mean_ms(),
+            headroom_preserved_extra_ms: self.detours.preserved.mean_ms(),
+            no_pool_by_seam: own.no_path(),
+            unlisted_alternates: self.unlisted_alternates,
         }
     }
 
-    /// Creates one `Player` per policy when the first file is read. For every file, also checks that it has the columns
-    /// that those policies need.
-    fn init_players(&mut self, requests: &Requests) -> Result<(), ReplayError> {
-        let has_blocks = requests.have_prefix_blocks();
-        if self.players.is_empty() {
-            let named = &self.settings.policies;
-            let wanted = if named.is_empty() { Policy::ALL } else { named };
-            for &policy in wanted {
-                let left_out = named.is_empty() && policy.needs_prefix_blocks() && !has_blocks;
-                if !left_out && !self.policies.contains(&policy) {
-                    self.policies.push(policy);
-                    self.players.push(Player::new(policy.rival(self.settings.seed), self.settings.seed));
+    /// Selects the policies when the first file is read. For every file, also checks that it has the columns that
+    /// those policies need.
+    fn select_policies(&mut self, requests: &Requests) -> Result<(), TraceError> {
+        let lacks_column = |policy: &Policy| policy.needs_prefix_blocks() && !requests.have_prefix_blocks();
+        if self.selected.is_empty() {
+            for policy in &self.settings.policies {
+                if !self.selected.contains(policy) {
+                    self.selected.push(*policy);
                 }
             }
-        }
-        match self.policies.iter().find(|policy| policy.needs_prefix_blocks() && !has_blocks) {
-            None => Ok(()),
-            Some(policy) => {
-                let found = format!("no column {}", columns::PREFIX_BLOCKS);
-                let allowed = format!("only a header with that column when policy {policy} is selected");
-                Err(requests.malformed("the header", &found, &allowed).into())
+            if self.selected.is_empty() {
+                self.selected.extend(Policy::ALL.iter().filter(|policy| !lacks_column(policy)));
             }
+            self.policies = Policies::new(self.selected.clone(), self.settings.rivals_see, self.settings.seed);
         }
+        let Some(policy) = self.selected.iter().find(|policy| lacks_column(policy)) else { return Ok(()) };
+        let found = format!("no column {}", columns::PREFIX_BLOCKS);
+        let allowed = format!("only a header with that column when policy {policy} is selected");
+        Err(requests.malformed("the header", &found, &allowed))
     }
 
-    /// Runs every policy on one request, counts the choices and returns the chosen pools' names.
-    fn play<'a>(
-        &mut self,
-        request: &Request,
-        prefix_blocks: Option<&[u64]>,
-        candidates: &'a [Candidate],
-        decision: &Decision,
-    ) -> Vec<Option<&'a str>> {
-        let at_ms = self.clock.at(request.arrival_ms);
-        self.report_finished(at_ms);
-        let state = |index: usize| candidates.get(index).map(|candidate| candidate.health.state);
-        let facts = Facts::of(&request.workload, candidates, decision);
-        self.totals.rows += request.rows.len() as u64;
-        self.totals.unlisted_alternates += u64::from(!request.alternates_listed);
-        self.totals.count(&facts, decision.choice.chosen.and_then(|index| candidates.get(index)));
-
-        let (seen, sights) = self.view(candidates, decision);
-        let ask = Ask { at_ms, prefix_blocks };
-        let mut names = Vec::with_capacity(self.players.len());
-        for (number, player) in self.players.iter_mut().enumerate() {
-            let chosen = match &mut player.baseline {
-                None => decision.choice.chosen,
-                Some(_) if sights.is_empty() => None,
-                Some(baseline) => baseline.choose(&ask, &sights).and_then(|index| seen.get(index).copied()),
-            };
-            player.tally.count(&facts, chosen.and_then(state));
-            names.push(chosen.and_then(|index| candidates.get(index)).map(|one| one.target.pool.as_str()));
-            if player.baseline.is_some()
-                && let Some(row) = chosen.and_then(|index| request.rows.get(index))
-                && let Some(pool) = self.pools.get(row.pool)
-            {
-                self.chosen += 1;
-                self.outcomes.add(InFlight {
-                    ends: Ms::new(at_ms + row.latency_ms),
-                    number: self.chosen,
-                    player: number,
-                    pool: row.pool,
-                    elapsed: Ms::new(row.latency_ms),
-                    ideal: Ms::new(pool.ideal_ms),
-                    ok: !player.losses.lost(row.drop_rate),
-                });
-            }
+    /// Decides a request with Seam's rules, and hands it to the other policies.
+    fn play(&mut self, request: &Request, has_blocks: bool, sink: &mut impl Sink) -> std::io::Result<()> {
+        let Settings { profile, thresholds, seed, .. } = &self.settings;
+        let pools = Vec::from_iter(request.rows.iter().map(|row| judge::candidate(thresholds, row)));
+        let terms = Terms {
+            max_excluded_fraction: MAX_EXCLUDED_FRACTION,
+            // Any 64 bits of the hash serve equally well for tie-breaks.
+            tie: request.hash as u64 ^ seed,
+            ..Terms::new(*profile, thresholds, &request.workload)
+        };
+        let decision = decide(&terms, &pools);
+        let mut candidates = Vec::with_capacity(pools.len());
+        for (pool, assessment) in pools.iter().zip(&decision.assessments) {
+            let name = pool.target.pool.as_str();
+            candidates.push(Candidate {
+                path: name,
+                name: name.into(),
+                state: pool.health.state,
+                gfs: pool.health.gfs,
+                latency_ms: pool.health.p99_latency_ms,
+                load: Load::of(&pool.capacity),
+                is_measured: true,
+                is_admitted: assessment.verdict.admits(),
+                is_up: Choosable::UpAndNotFull.includes(pool, &assessment.verdict),
+                outcome: choice::Outcome::Simulated { drop_rate: pool.health.mean_drop_rate },
+            });
         }
-        names
-    }
-
-    /// Returns the candidates that baselines may choose from, as two parallel lists: their indexes in `candidates`, and
-    /// what a baseline is shown of each.
-    fn view<'a>(&self, candidates: &'a [Candidate], decision: &Decision) -> (Vec<usize>, Vec<Sight<'a>>) {
-        let judged = candidates.iter().zip(&decision.assessments).enumerate();
-        let view = self.settings.rivals_see;
-        let seen = judged.filter(|(_, (candidate, assessment))| view.includes(candidate, &assessment.verdict));
-        seen.map(|(index, (candidate, _))| (index, Sight::of(candidate))).unzip()
-    }
-
-    /// Reports to the baselines the results of choices that have finished by `at_ms`.
-    fn report_finished(&mut self, at_ms: f64) {
-        while let Some(ended) = self.outcomes.next_ended(at_ms) {
-            let baseline = self.players.get_mut(ended.player).and_then(|player| player.baseline.as_mut());
-            if let (Some(baseline), Some(pool)) = (baseline, self.pools.get(ended.pool)) {
-                baseline.finished(&Finished {
-                    at_ms: ended.ends.get(),
-                    name: pool.target.pool.as_str(),
-                    elapsed_ms: ended.elapsed.get(),
-                    ideal_ms: ended.ideal.get(),
-                    ok: ended.ok,
-                });
-            }
+        let own = decision.choice.chosen.and_then(|index| candidates.get(index));
+        let mut choice = Choice {
+            at_ms: request.arrival_ms,
+            class: &request.workload.name,
+            is_strict: summary::is_strict(&request.workload),
+            prefix_blocks: if has_blocks { Some(&request.prefix_blocks) } else { None },
+            candidates: &candidates,
+            paths_from: None,
+            picks: vec![(Chooser::Seam, own.cloned())],
+        };
+        self.policies.play(&mut choice);
+        if let Some(own) = own {
+            self.detours.count(&choice, own);
         }
+        let pool_of = |policy: &Policy| {
+            let (_, pick) = choice.picks.iter().find(|(chooser, _)| *chooser == Chooser::from(*policy))?;
+            Some(pick.as_ref()?.path)
+        };
+        sink.placed(&Placed {
+            request_id: &request.id,
+            workload: &request.workload.name,
+            rows: request.rows.len(),
+            outcome: decision.choice.outcome,
+            policies: &self.selected,
+            chosen: &Vec::from_iter(self.selected.iter().map(pool_of)),
+        })
     }
 }
 

@@ -1,15 +1,15 @@
 //! What-if replay of a recorded history. The recorded rules change nothing; under other rules each change is reported
 //! with the rule that caused it.
 
-use std::sync::Arc;
-
+use seam_config::PolicyConfig;
 use seam_cores::health::{HealthCore, Thresholds};
 use seam_cores::policy::Policy;
+use seam_cores::policy::limits::Limits;
 use seam_cores::policy::record::DecisionRecord;
 use seam_io::trace::Traffic;
 use seam_journal::{Entry, Gap, Part, Said, Taped, Turn};
-use seam_lab::replay::retrial::{Chooser, ClassRow, Explained, Import, Report, Retrial, RetrialError, Rules, Settings};
-use seam_lab::replay::routing::ClassChanges;
+use seam_lab::replay::retrial::{Explained, Import, Report, Retrial, Row, Rules, Settings};
+use seam_lab::replay::{Chooser, ReplayError};
 use seam_sim::baselines::{Choosable, Policy as Rival};
 use seam_sim::{Action, Arrivals, Fault, World};
 use seam_types::core::{Core, Now};
@@ -79,19 +79,30 @@ fn tried(entries: &[Entry], settings: Settings) -> (Report, Vec<Explained>) {
     retrial.finish().unwrap()
 }
 
+fn class_of(row: &Row) -> &str {
+    row.workload.as_ref().unwrap().as_str()
+}
+
+/// The rules of a whole configuration with these thresholds and classes.
+fn replaced(thresholds: Thresholds, classes: impl Iterator<Item = Workload>) -> Rules {
+    let mut file = PolicyConfig::from_toml("[policy]\nprofile = 'mesh'", "rules.toml").unwrap();
+    file.said = None;
+    file.policy.thresholds = thresholds;
+    file.classes = classes.map(|class| (class.clone(), Limits::of(&class, class.latency_sla_ms))).collect();
+    Rules::new(None, Some(file))
+}
+
 /// Rules by which latency and jitter hardly count.
 fn blind() -> Rules {
     let thresholds =
         Thresholds { latency_quarantine_ms: 4_000.0, jitter_restricted_ms: 800.0, ..Thresholds::of(Profile::Mesh) };
-    let tolerant = |class| Arc::new(Workload { jitter_tolerance: 1.0, ..class });
-    let workloads = builtin_workloads().into_iter().map(tolerant).collect();
-    Rules { thresholds: Some(thresholds), workloads: Some(workloads), ..Rules::default() }
+    replaced(thresholds, builtin_workloads().into_iter().map(|class| Workload { jitter_tolerance: 1.0, ..class }))
 }
 
 /// The p99 latency that interactive requests would have seen, in milliseconds.
 fn interactive_p99_ms(report: &Report, chooser: Chooser) -> f64 {
-    let row = |class: &&ClassRow| class.workload.as_str() == "interactive" && class.row.chooser == chooser;
-    report.classes.iter().find(row).unwrap().row.observed_p99_ms.unwrap()
+    let row = |class: &&Row| class_of(class) == "interactive" && class.chooser == chooser;
+    report.classes.iter().find(row).unwrap().observed_p99_ms.unwrap()
 }
 
 #[test]
@@ -110,7 +121,7 @@ fn under_the_recorded_rules_each_request_is_tried_once_and_nothing_changes() {
     // The recording may differ where tie-breaks and lease quotes chose between equal candidates. Health and load rank
     // before both, so most choices match.
     assert!(report.as_first_chosen * 2 > decided, "{} of {decided}", report.as_first_chosen);
-    let classes: u64 = report.classes.iter().map(|class| class.row.requests).sum();
+    let classes: u64 = report.classes.iter().map(|class| class.requests).sum();
     assert_eq!(classes, 3 * decided);
 }
 
@@ -201,14 +212,14 @@ fn a_request_is_explained_as_it_was_and_as_it_would_be() {
 fn a_request_refused_under_changed_rules_reports_the_refusal_as_its_reason() {
     let entries = journal(2);
     let classes = seam_types::model::builtin_workloads().into_iter().filter(|class| class.name.as_str() != "batch");
-    let rules = Rules { workloads: Some(classes.map(Arc::new).collect()), ..Rules::default() };
+    let rules = replaced(Thresholds::of(Profile::Mesh), classes);
     let (report, _) = tried(&entries, Settings { rules: rules.clone(), ..settings() });
     let changed = report.choosers.iter().find(|row| row.chooser == Chooser::Changed).unwrap();
     let seam = report.choosers.iter().find(|row| row.chooser == Chooser::Seam).unwrap();
     assert_eq!(changed.differs, report.changes.len() as u64);
     assert_eq!(changed.refused - seam.refused, changed.differs);
-    let row = |row: &&ClassRow| row.workload.as_str() == "batch" && row.row.chooser == Chooser::Changed;
-    let batch = &report.classes.iter().find(row).unwrap().row;
+    let row = |row: &&Row| class_of(row) == "batch" && row.chooser == Chooser::Changed;
+    let batch = report.classes.iter().find(row).unwrap();
     assert!(batch.requests > 0 && batch.refused == batch.requests);
     for change in &report.changes {
         assert_eq!((change.workload.as_str(), &change.to), ("batch", &None));
@@ -247,8 +258,8 @@ fn invalid_settings_are_rejected_with_the_cause() {
     let error = refused(Settings { policies: vec![Rival::KvLoad], ..settings() });
     assert_eq!(error.to_string(), "policy kv_load needs prefix blocks, which journals do not record");
     let thresholds = Thresholds { drop_quarantine: 2.0, ..Thresholds::of(Profile::Mesh) };
-    let error = refused(Settings { rules: Rules { thresholds: Some(thresholds), ..Rules::default() }, ..settings() });
-    assert!(matches!(&error, RetrialError::Threshold(_)), "{error}");
+    let error = refused(Settings { rules: replaced(thresholds, builtin_workloads().into_iter()), ..settings() });
+    assert!(matches!(&error, ReplayError::Threshold(_)), "{error}");
 }
 
 #[test]
@@ -340,7 +351,7 @@ fn a_long_trace_is_truncated_and_restarts_for_each_incarnation() {
     // 20 requests a second for 20 seconds, less the time until the first path is known.
     assert!((300..=401).contains(&one.requests), "{}", one.requests);
     assert_eq!(one.imported.clone().map(|imported| (imported.lives, imported.cut_short)), Some((1, 1)));
-    assert_eq!(one.classes.iter().map(|class| class.workload.as_str()).collect::<Vec<_>>(), ["batch"]);
+    assert_eq!(one.classes.iter().map(class_of).collect::<Vec<_>>(), ["batch"]);
 
     let mut retrial = Retrial::new(settings).unwrap();
     entries.iter().cloned().for_each(|entry| retrial.entry(entry));
@@ -376,7 +387,7 @@ fn invalid_requests_are_counted_and_a_broken_trace_is_an_error() {
     for broken in ["", "{\"timestamp\": 0, \"input_length\": 0, \"output_length\": 1}\n"] {
         let refused = Retrial::new(import(&dir, broken, Traffic::default())).map(|_| ()).unwrap_err();
         assert!(
-            matches!(&refused, RetrialError::Trace(error) if error.to_string().contains("trace.jsonl")),
+            matches!(&refused, ReplayError::Trace(error) if error.to_string().contains("trace.jsonl")),
             "{refused}"
         );
     }
@@ -402,15 +413,11 @@ fn is_of(entry: &Entry, part: Part) -> bool {
 fn one_changed_limit_applies_to_requests_that_no_gateway_has_sent() {
     let entries = journal(CLEAR_CASE);
     let changed_classes = |setting: &str| {
-        let mut classes = ClassChanges::default();
-        classes.set(setting).unwrap();
-        let rules = Rules { workloads: Some(Vec::new()), named: Some(Vec::new()), ..Rules::default() };
-        let mut retrial = Retrial::new(Settings { rules, ..settings() }).unwrap();
-        retrial.change_classes(classes);
-        entries.iter().cloned().for_each(|entry| retrial.entry(entry));
-        let (report, _) = retrial.finish().unwrap();
-        let changed = report.classes.iter().filter(|it| it.row.chooser == Chooser::Changed && it.row.differs > 0);
-        Vec::from_iter(changed.map(|it| it.workload.to_string()))
+        let mut rules = Rules::default();
+        rules.classes.set(setting).unwrap();
+        let (report, _) = tried(&entries, Settings { rules, ..settings() });
+        let changed = report.classes.iter().filter(|it| it.chooser == Chooser::Changed && it.differs > 0);
+        Vec::from_iter(changed.map(|it| class_of(it).to_owned()))
     };
     assert_eq!(changed_classes("policy.workloads.batch.jitter_limit=1ms"), ["batch"]);
     assert_eq!(changed_classes("policy.workloads.unused.jitter_limit=1ms"), [""; 0]);

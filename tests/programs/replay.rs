@@ -4,6 +4,7 @@
 mod command;
 mod document;
 mod dynamo;
+mod logs;
 mod output;
 mod published;
 mod reading;
@@ -74,9 +75,9 @@ fn trace(rows: &[String]) -> String {
     format!("{HEADER}\n{}\n", rows.join("\n"))
 }
 
-fn gzip(text: &str) -> Vec<u8> {
+fn gzip(bytes: &(impl AsRef<[u8]> + ?Sized)) -> Vec<u8> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
-    encoder.write_all(text.as_bytes()).unwrap();
+    encoder.write_all(bytes.as_ref()).unwrap();
     encoder.finish().unwrap()
 }
 

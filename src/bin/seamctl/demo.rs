@@ -42,7 +42,7 @@ pub(crate) struct Demo {
         value_parser = integer(DECODE)
     )]
     decode: usize,
-    /// A request trace (Mooncake, Qwen-Bailian, Azure, BurstGPT or ServeGen) [default: a built-in stream].
+    /// A request trace (Mooncake, Qwen-Bailian, Azure, BurstGPT, ServeGen or Dynamo) [default: a built-in stream].
     #[arg(long, value_name = "FILE")]
     trace: Option<PathBuf>,
     /// The model that determines the KV bytes per token.

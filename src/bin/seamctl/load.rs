@@ -26,8 +26,8 @@ pub(crate) struct Load {
     agents: Vec<String>,
     #[command(flatten)]
     access: Access,
-    /// A request trace (Mooncake, Qwen-Bailian, Azure, BurstGPT or ServeGen), played in a loop [default: a built-in
-    /// stream].
+    /// A request trace (Mooncake, Qwen-Bailian, Azure, BurstGPT, ServeGen or Dynamo), played in a loop [default: a
+    /// built-in stream].
     #[arg(long, value_name = "FILE")]
     trace: Option<PathBuf>,
     /// A constant rate in requests per second, 0.01 to 10000 [default: the trace's timing].

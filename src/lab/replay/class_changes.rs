@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seam_config::PolicyText;
+use seam_cores::policy::Input;
 use seam_cores::policy::limits::Limits;
-use seam_cores::policy::{Input, Settings};
-use seam_types::model::{Workload, WorkloadName};
+use seam_types::model::{Mode, OnNoAdmissible, Workload, WorkloadName};
 
 const KEY_PREFIX: &str = "policy.workloads.";
 const MAX_LIMIT: Duration = Duration::from_secs(24 * 3_600);
@@ -117,16 +117,6 @@ impl ClassChanges {
         self.0.get(name)
     }
 
-    /// Changes the classes in an agent's own settings. They apply to the requests that no gateway has sent.
-    pub(super) fn apply_to_agent(&self, mut settings: Settings) -> Settings {
-        for class in &mut settings.workloads {
-            if let Some(change) = self.get(&class.name) {
-                *class = Arc::new(change.class(class));
-            }
-        }
-        settings
-    }
-
     /// Rewrites a gateway's request to what the gateway would have sent if it had been configured with these classes.
     pub(super) fn apply(&self, mut input: Input) -> Input {
         if let Input::Route { forecast: Some(forecast), .. } | Input::Serve { forecast: Some(forecast), .. } =
@@ -138,6 +128,24 @@ impl ClassChanges {
             forecast.workload = Arc::new(change.class(&forecast.workload));
         }
         input
+    }
+}
+
+/// Builds a class from a recorded name and limits. The fields that are not recorded get defaults.
+pub(super) fn class_with(name: WorkloadName, limits: Limits) -> Workload {
+    Workload {
+        name,
+        criticality: limits.criticality,
+        // `transfer_sla` defaults to `latency_sla`, so it is the best guess.
+        latency_sla_ms: limits.transfer_sla_ms,
+        jitter_tolerance: limits.jitter_tolerance,
+        jitter_limit_ms: None,
+        sync_frequency: 0.0,
+        checkpoint_size_mb: 0.0,
+        is_release_path: false,
+        is_prefill_decode_strict: false,
+        mode: Mode::default(),
+        on_no_admissible: OnNoAdmissible::default(),
     }
 }
 

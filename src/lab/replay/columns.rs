@@ -5,64 +5,39 @@ use std::borrow::Cow;
 use seam_io::trace::cell::unescape;
 use seam_io::trace::fields::{Fields, is_alike};
 use seam_io::trace::{Lines, TraceError};
+use seam_types::model::coded;
+use serde::{Deserialize, Serialize};
 
 use super::timestamp::parse_ms;
 
-/// The columns that a trace must have.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Column {
-    Timestamp,
-    RequestId,
-    WorkloadType,
-    PoolId,
-    LatencyMs,
-    JitterMs,
-    DropRate,
-    Occupancy,
-    MaxCapacity,
-    SoftCapacityFraction,
-    Criticality,
-    SlaMs,
-    JitterTolerance,
-    IsReleasePath,
-    IsPrefillDecodeStrict,
-    AlternateCount,
-}
-
-/// Column names, in the order of [`Column`].
-pub(super) const NAMES: [&str; 16] = [
-    "timestamp",
-    "request_id",
-    "workload_type",
-    "pool_id",
-    "latency_ms",
-    "jitter_ms",
-    "drop_rate",
-    "occupancy",
-    "max_capacity",
-    "soft_capacity_fraction",
-    "criticality",
-    "sla_ms",
-    "jitter_tolerance",
-    "is_release_path",
-    "is_prefill_decode_strict",
-    "alternate_count",
-];
+coded!(
+    /// The columns that a trace must have.
+    Column {
+        Timestamp = "timestamp",
+        RequestId = "request_id",
+        WorkloadType = "workload_type",
+        PoolId = "pool_id",
+        LatencyMs = "latency_ms",
+        JitterMs = "jitter_ms",
+        DropRate = "drop_rate",
+        Occupancy = "occupancy",
+        MaxCapacity = "max_capacity",
+        SoftCapacityFraction = "soft_capacity_fraction",
+        Criticality = "criticality",
+        SlaMs = "sla_ms",
+        JitterTolerance = "jitter_tolerance",
+        IsReleasePath = "is_release_path",
+        IsPrefillDecodeStrict = "is_prefill_decode_strict",
+        AlternateCount = "alternate_count",
+    }
+);
 
 /// The one optional column.
 pub(super) const PREFIX_BLOCKS: &str = "prefix_blocks";
 
-impl Column {
-    /// The name in the header.
-    pub(super) fn name(self) -> &'static str {
-        // `NAMES` has an entry for every column, so the default is never used.
-        NAMES.get(self as usize).copied().unwrap_or_default()
-    }
-}
-
 /// The position of each column in a line.
 pub(super) struct Columns {
-    positions: [usize; NAMES.len()],
+    positions: Vec<usize>,
     prefix_blocks: Option<usize>,
     /// The number of fields in the header, which every line must match.
     width: usize,
@@ -71,11 +46,12 @@ pub(super) struct Columns {
 impl Columns {
     /// Reads the header, which may follow a title or comments.
     pub(super) fn read(lines: &mut Lines, fields: &mut Fields) -> Result<Self, TraceError> {
-        if !fields.read_header(lines, |line| line.missing_columns(&NAMES))? {
+        let names = Vec::from_iter(Column::ALL.iter().map(|column| column.as_str()));
+        if !fields.read_header(lines, |line| line.missing_columns(&names))? {
             return Err(lines.malformed("the file", "no line", "a header and at least one request"));
         }
         let no_trace = |lines: &Lines, found: &str| {
-            let allowed = format!("a CSV request trace, whose header has the columns {}", NAMES.join(", "));
+            let allowed = format!("a CSV request trace, whose header has the columns {}", names.join(", "));
             lines.malformed("the first line", found, &allowed)
         };
         // A line that starts like JSON may still be a valid CSV header, because an extra column can have any name. So
@@ -83,11 +59,11 @@ impl Columns {
         let json = fields.begins_json();
         fields.split(lines).map_err(|error| if json { no_trace(lines, "JSON") } else { error })?;
         let header: Vec<&str> = (0..fields.count()).map(|index| fields.get(index)).collect();
-        let mut positions = [usize::MAX; NAMES.len()];
+        let mut positions = Vec::new();
         let mut missing = Vec::new();
-        for (name, at) in NAMES.iter().zip(&mut positions) {
+        for name in &names {
             match position(lines, &header, name)? {
-                Some(position) => *at = position,
+                Some(position) => positions.push(position),
                 None => missing.push(*name),
             }
         }
@@ -96,7 +72,7 @@ impl Columns {
         }
         // If the line names at most one of the expected columns, it is not a trace's header. A single match proves
         // nothing, because other formats have a `timestamp` column too.
-        if missing.len() >= NAMES.len() - 1 {
+        if missing.len() >= names.len() - 1 {
             if is_row(&header) {
                 let allowed = "a header in each file, even if one trace is split across several";
                 return Err(lines.malformed("the first line", "a row and no header", allowed));
@@ -158,7 +134,7 @@ fn position(lines: &Lines, header: &[&str], name: &str) -> Result<Option<usize>,
 
 /// Whether a line that names no column looks like a data row.
 fn is_row(line: &[&str]) -> bool {
-    line.len() >= NAMES.len() && line.iter().any(|field| parse_ms(field).is_ok())
+    line.len() >= Column::ALL.len() && line.iter().any(|field| parse_ms(field).is_ok())
 }
 
 /// Guesses what the file is, for the error message.

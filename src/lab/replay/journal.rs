@@ -4,7 +4,6 @@
 //! ```text
 //! files, directories ─▶ History ─▶ Life, by node and generation ─▶ Items: entries, and what is missing
 //!                                                                     │
-//!                        Merged: all incarnations, by time     ◀──────┤
 //!                        Overview: counts and notes            ◀──────┤
 //!                        Verifier: every step replayed         ◀──────┘
 //! ```
@@ -12,12 +11,11 @@
 //! Memory use is bounded by one entry, plus the state of the cores, for each incarnation being read.
 
 mod axis;
+mod cores;
 mod departure;
 mod difference;
-mod follow;
 mod history;
 mod json;
-mod merge;
 mod note;
 mod outputs;
 mod reader;
@@ -26,13 +24,12 @@ mod tally;
 mod verify;
 
 pub use axis::{Axis, utc};
+pub use cores::in_step;
 pub use difference::{Difference, FieldDifference, MAX_FIELDS, Wrong};
-pub use follow::{Lost, in_step};
-pub use history::{History, HistoryError, Life, SegmentFile, Stray};
+pub use history::{History, HistoryError, Life, Stray};
 pub use json::to_json;
-pub use merge::{Merged, MergedItem};
-pub use note::{MAX_NOTES, Note, Noted, Overview, missing, not_understood};
-pub use reader::{Broken, Fault, Item, LifeReader, Place, What, segment_items};
-pub use report::{CoreReport, LifeReport, Report, StrayReport};
+pub use note::{Note, Noted, Overview, missing, not_understood};
+pub use reader::{Broken, Fault, Item, Place, SegmentFile, What, segment_items};
+pub use report::{CoreReport, LifeReport, Lost, Report, StrayReport};
 pub use tally::Tally;
 pub use verify::Verifier;

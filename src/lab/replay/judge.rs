@@ -8,7 +8,6 @@ use seam_cores::health::window::WindowStats;
 use seam_cores::policy::decide::Candidate;
 use seam_types::model::{PathHealth, PathState};
 
-use super::known::Pool;
 use super::requests::Row;
 
 /// The path state for one row's metrics.
@@ -19,8 +18,7 @@ use super::requests::Row;
 /// DEGRADED_USABLE       latency ≥ latency_degraded_ms, jitter ≥ jitter_degraded_ms, or drop rate ≥ drop_degraded
 /// HEALTHY               otherwise
 /// ```
-#[must_use]
-pub fn state_of(thresholds: &Thresholds, latency_ms: f64, jitter_ms: f64, drop_rate: f64) -> PathState {
+fn state_of(thresholds: &Thresholds, latency_ms: f64, jitter_ms: f64, drop_rate: f64) -> PathState {
     if drop_rate >= thresholds.drop_quarantine || latency_ms >= thresholds.latency_quarantine_ms {
         PathState::QuarantineCandidate
     } else if latency_ms >= thresholds.latency_restricted_ms
@@ -40,7 +38,7 @@ pub fn state_of(thresholds: &Thresholds, latency_ms: f64, jitter_ms: f64, drop_r
 
 /// Builds the candidate for a row. Its path counts as having enough recent samples, because a trace gives neither
 /// sample counts nor ages.
-pub(super) fn candidate(thresholds: &Thresholds, row: &Row, pool: &Pool) -> Candidate {
+pub(super) fn candidate(thresholds: &Thresholds, row: &Row) -> Candidate {
     let Row { latency_ms, jitter_ms, drop_rate, .. } = *row;
     let sample_count = thresholds.min_samples.max(1);
     let stats = WindowStats { p99_latency_ms: latency_ms, jitter_ms, mean_drop_rate: drop_rate, sample_count };
@@ -54,7 +52,7 @@ pub(super) fn candidate(thresholds: &Thresholds, row: &Row, pool: &Pool) -> Cand
         bandwidth_ratio: None,
         failed_bytes: 0,
     };
-    Candidate { health_age_ms: Some(0), ..Candidate::new(Arc::clone(&pool.target), health, row.capacity) }
+    Candidate { health_age_ms: Some(0), ..Candidate::new(Arc::clone(&row.target), health, row.capacity) }
 }
 
 #[cfg(test)]

@@ -12,24 +12,9 @@ pub const MAX_POOLS: usize = 65_536;
 /// A duplicate request id is always detected if it follows the original within this many requests.
 pub const REMEMBERED_REQUESTS: usize = 1_750_000;
 
-/// The floor for a pool's ideal latency, in milliseconds, because slowdown divides by it.
-const MIN_IDEAL_MS: f64 = 0.001;
-
-/// One pool.
-pub(super) struct Pool {
-    pub(super) target: Arc<Target>,
-    /// The lowest latency seen so far, in milliseconds.
-    pub(super) ideal_ms: f64,
-    /// The number of the last request that had this pool as a candidate.
-    last_request: u64,
-}
-
-/// The pools seen so far, each with a stable index.
+/// The pools seen so far, each with the number of the last request that had it as a candidate.
 #[derive(Default)]
-pub(super) struct Pools {
-    positions: HashMap<Box<str>, usize>,
-    pools: Vec<Pool>,
-}
+pub(super) struct Pools(HashMap<Box<str>, (Arc<Target>, u64)>);
 
 /// The reason why a row's pool is rejected.
 pub(super) enum Refused {
@@ -39,38 +24,22 @@ pub(super) enum Refused {
 }
 
 impl Pools {
-    /// Registers pool `name` as a candidate of request number `request`, and returns its index.
-    pub(super) fn candidate(&mut self, name: &str, request: u64, latency_ms: f64) -> Result<usize, Refused> {
-        let position = match self.positions.get(name) {
-            Some(position) => *position,
-            None => self.add(name)?,
-        };
-        let pool = self.pools.get_mut(position).ok_or(Refused::TooMany)?;
-        if pool.last_request == request {
-            return Err(Refused::Twice);
+    /// Registers pool `name` as a candidate of request number `request`.
+    pub(super) fn candidate(&mut self, name: &str, request: u64) -> Result<Arc<Target>, Refused> {
+        if let Some((target, last_request)) = self.0.get_mut(name) {
+            let is_repeated = std::mem::replace(last_request, request) == request;
+            return if is_repeated { Err(Refused::Twice) } else { Ok(Arc::clone(target)) };
         }
-        pool.last_request = request;
-        pool.ideal_ms = pool.ideal_ms.min(latency_ms).max(MIN_IDEAL_MS);
-        Ok(position)
-    }
-
-    fn add(&mut self, name: &str) -> Result<usize, Refused> {
-        let target = Target { pool: PoolName::new(name).map_err(Refused::Name)?, node: None, path: None };
-        if self.pools.len() >= MAX_POOLS {
+        let target = Arc::new(Target { pool: PoolName::new(name).map_err(Refused::Name)?, node: None, path: None });
+        if self.0.len() >= MAX_POOLS {
             return Err(Refused::TooMany);
         }
-        let position = self.pools.len();
-        self.pools.push(Pool { target: Arc::new(target), ideal_ms: f64::INFINITY, last_request: 0 });
-        self.positions.insert(name.into(), position);
-        Ok(position)
-    }
-
-    pub(super) fn get(&self, position: usize) -> Option<&Pool> {
-        self.pools.get(position)
+        self.0.insert(name.into(), (Arc::clone(&target), request));
+        Ok(target)
     }
 
     pub(super) fn len(&self) -> usize {
-        self.pools.len()
+        self.0.len()
     }
 }
 
@@ -134,25 +103,24 @@ mod tests {
     }
 
     #[test]
-    fn a_pool_keeps_its_index_and_appears_once_per_request() {
+    fn a_pool_appears_once_per_request() {
         let mut pools = Pools::default();
-        assert_eq!(pools.candidate("a", 1, 3.0).ok(), Some(0));
-        assert_eq!(pools.candidate("b", 1, 0.0).ok(), Some(1));
-        assert!(matches!(pools.candidate("a", 1, 3.0), Err(Refused::Twice)));
-        assert_eq!(pools.candidate("a", 2, 2.0).ok(), Some(0));
-        assert_eq!((pools.get(0).unwrap().ideal_ms, pools.get(1).unwrap().ideal_ms), (2.0, MIN_IDEAL_MS));
-        assert!(matches!(pools.candidate("a b", 2, 2.0), Err(Refused::Name(_))));
+        assert!(pools.candidate("a", 1).is_ok() && pools.candidate("b", 1).is_ok());
+        assert!(matches!(pools.candidate("a", 1), Err(Refused::Twice)));
+        assert!(pools.candidate("a", 2).is_ok_and(|target| target.pool.as_str() == "a"));
+        assert!(matches!(pools.candidate("a b", 2), Err(Refused::Name(_))));
+        assert_eq!(pools.len(), 2);
     }
 
     #[test]
     fn pools_are_bounded() {
         let mut pools = Pools::default();
         for pool in 0..MAX_POOLS {
-            assert_eq!(pools.candidate(&format!("p{pool}"), 1, 1.0).ok(), Some(pool));
+            assert!(pools.candidate(&format!("p{pool}"), 1).is_ok());
         }
-        assert!(matches!(pools.candidate("one-more", 1, 1.0), Err(Refused::TooMany)));
+        assert!(matches!(pools.candidate("one-more", 1), Err(Refused::TooMany)));
         // An invalid name takes precedence over the error for too many pools.
-        assert!(matches!(pools.candidate("\u{1b}[31m", 1, 1.0), Err(Refused::Name(_))));
-        assert_eq!(pools.candidate("p7", 2, 1.0).ok(), Some(7));
+        assert!(matches!(pools.candidate("\u{1b}[31m", 1), Err(Refused::Name(_))));
+        assert!(pools.candidate("p7", 2).is_ok());
     }
 }

@@ -1,8 +1,8 @@
 //! Simulates the results of the baselines' choices. Each result is reported only at the time when its request would
 //! have finished.
 
-use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -11,55 +11,42 @@ use rand_chacha::ChaCha8Rng;
 /// at once.
 const MAX_IN_FLIGHT: usize = 65_536;
 
-/// Non-negative milliseconds, stored as float bits, which sort in numeric order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Ms(u64);
-
-impl Ms {
-    pub(super) fn new(ms: f64) -> Self {
-        Self(ms.to_bits())
-    }
-
-    pub(super) fn get(self) -> f64 {
-        f64::from_bits(self.0)
-    }
-}
-
-/// A choice in flight. Ordered by finish time, then by sequence number.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// A choice in flight.
+#[derive(Clone, Debug, PartialEq)]
 pub(super) struct InFlight {
-    pub(super) ends: Ms,
-    /// The choice's sequence number.
-    pub(super) number: u64,
-    /// The index of the policy that made the choice.
-    pub(super) player: usize,
-    /// The chosen pool's index.
-    pub(super) pool: usize,
-    pub(super) elapsed: Ms,
-    pub(super) ideal: Ms,
+    pub(super) ends_ms: f64,
+    /// The index of the baseline that made the choice.
+    pub(super) baseline: usize,
+    /// The chosen candidate's name.
+    pub(super) name: Arc<str>,
+    pub(super) elapsed_ms: f64,
+    pub(super) ideal_ms: f64,
     pub(super) ok: bool,
 }
 
 /// The choices in flight.
 #[derive(Default)]
 pub(super) struct Outcomes {
-    in_flight: BinaryHeap<Reverse<InFlight>>,
+    /// Keyed by finish time and sequence number. The bits of a time sort in numeric order, because it is not negative.
+    in_flight: BTreeMap<(u64, u64), InFlight>,
+    added: u64,
 }
 
 impl Outcomes {
     pub(super) fn add(&mut self, choice: InFlight) {
-        self.in_flight.push(Reverse(choice));
+        self.added += 1;
+        self.in_flight.insert((choice.ends_ms.to_bits(), self.added), choice);
     }
 
     /// Pops the next choice that has finished by `now_ms`. If more than `MAX_IN_FLIGHT` choices are in flight, pops the
     /// next one even if it has not finished yet.
     pub(super) fn next_ended(&mut self, now_ms: f64) -> Option<InFlight> {
-        let Reverse(first) = self.in_flight.peek()?;
-        if first.ends > Ms::new(now_ms) && self.in_flight.len() <= MAX_IN_FLIGHT {
+        let (_, first) = self.in_flight.first_key_value()?;
+        if first.ends_ms > now_ms && self.in_flight.len() <= MAX_IN_FLIGHT {
             return None;
         }
-        let Reverse(first) = self.in_flight.pop()?;
-        Some(InFlight { ends: first.ends.min(Ms::new(now_ms)), ..first })
+        let (_, first) = self.in_flight.pop_first()?;
+        Some(InFlight { ends_ms: first.ends_ms.min(now_ms), ..first })
     }
 }
 
@@ -105,8 +92,7 @@ mod tests {
     }
 
     fn choice(number: u64, ends_ms: f64) -> InFlight {
-        let ms = Ms::new(1.0);
-        InFlight { ends: Ms::new(ends_ms), number, player: 0, pool: 0, elapsed: ms, ideal: ms, ok: true }
+        InFlight { ends_ms, baseline: number as usize, name: "a".into(), elapsed_ms: 1.0, ideal_ms: 1.0, ok: true }
     }
 
     #[test]
@@ -116,7 +102,7 @@ mod tests {
             outcomes.add(choice(number, ends_ms));
         }
         let mut ended =
-            |now_ms| std::iter::from_fn(|| outcomes.next_ended(now_ms)).map(|one| one.number).collect::<Vec<_>>();
+            |now_ms| std::iter::from_fn(|| outcomes.next_ended(now_ms)).map(|one| one.baseline).collect::<Vec<_>>();
         let expected = [vec![], vec![2], vec![1, 3], vec![0]];
         assert_eq!([ended(0.0), ended(4.999), ended(5.0), ended(2e9)], expected);
     }
@@ -132,10 +118,7 @@ mod tests {
         let second = MAX_IN_FLIGHT as u64;
         assert_eq!(
             ended,
-            [
-                InFlight { ends: Ms::new(7.0), ..choice(first, 0.0) },
-                InFlight { ends: Ms::new(7.0), ..choice(second, 0.0) }
-            ]
+            [InFlight { ends_ms: 7.0, ..choice(first, 0.0) }, InFlight { ends_ms: 7.0, ..choice(second, 0.0) }]
         );
     }
 }

@@ -13,6 +13,9 @@ use seam_types::model::{InvalidName, RequestId};
 use super::journal::{History, Life, What};
 use super::routing::{RoutingEntry, RoutingLogs};
 
+/// The maximum number of requests that are explained for one id, which a client may have used many times.
+const MAX_EXPLAINED: usize = 64;
+
 /// Translates the `id` by which a client knows a request to the id under which the journals recorded it.
 ///
 /// # Errors
@@ -90,6 +93,14 @@ pub fn request_time(history: &History, logs: &RoutingLogs, id: &str) -> Option<u
             _ => None,
         })
     })
+}
+
+/// Adds a request that has the wanted id. The newest are kept, because the user most likely wants to see those.
+pub(super) fn keep_newest<T>(explained: &mut Vec<T>, request: T) {
+    if explained.len() >= MAX_EXPLAINED {
+        explained.remove(0);
+    }
+    explained.push(request);
 }
 
 /// Whether `id` refers to the request that a gateway recorded as `name`, or to one of that request's attempts.

@@ -1,12 +1,16 @@
 //! Parses and validates a CSV trace's requests. Adjacent rows with the same request id are one request's candidates.
 
 use std::io::Read;
+use std::sync::Arc;
 
+use seam_cores::policy::decide::Target;
+use seam_cores::policy::limits::Limits;
 use seam_io::trace::fields::{Fields, flag, number, share, shown};
 use seam_io::trace::{Lines, TraceError, open_lines};
 use seam_types::codec::parse_integer;
-use seam_types::model::{Capacity, InvalidName, Mode, OnNoAdmissible, RequestId, Workload, WorkloadName};
+use seam_types::model::{Capacity, RequestId, Workload, WorkloadName};
 
+use super::class_changes::class_with;
 use super::columns::{Column, Columns, PREFIX_BLOCKS};
 use super::known::{MAX_POOLS, Pools, Refused, RequestIds, hash_of};
 use super::timestamp;
@@ -21,7 +25,7 @@ const SHARE: &str = "a finite number, 0 to 1";
 const FLAG: &str = "true or false";
 const SESSIONS: &str = "a whole number of sessions, 1 to 4294967295";
 
-/// One request. Its buffers are reused for the next.
+/// One request.
 #[derive(Debug)]
 pub(super) struct Request {
     pub(super) id: String,
@@ -33,20 +37,17 @@ pub(super) struct Request {
     /// The ids of its prompt's prefix blocks; empty where the trace has none.
     pub(super) prefix_blocks: Vec<u64>,
     pub(super) rows: Vec<Row>,
-    /// Whether every row's `alternate_count` equals the number of other rows.
-    pub(super) alternates_listed: bool,
 }
 
 /// One row: a candidate pool's metrics for a request.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(super) struct Row {
-    /// The pool's index in [`Pools`].
-    pub(super) pool: usize,
+    pub(super) target: Arc<Target>,
     pub(super) latency_ms: f64,
     pub(super) jitter_ms: f64,
     pub(super) drop_rate: f64,
     pub(super) capacity: Capacity,
-    alternates: u32,
+    pub(super) alternates: u32,
 }
 
 /// A streaming reader of a trace's requests.
@@ -73,34 +74,6 @@ const SHARED: [Column; 6] = [
     Column::IsReleasePath,
     Column::IsPrefillDecodeStrict,
 ];
-
-impl Request {
-    /// Creates a request with no rows.
-    pub(super) fn empty() -> Result<Self, InvalidName> {
-        let workload = Workload {
-            name: WorkloadName::new("none")?,
-            criticality: 0.0,
-            latency_sla_ms: 1.0,
-            jitter_tolerance: 0.0,
-            jitter_limit_ms: None,
-            sync_frequency: 0.0,
-            checkpoint_size_mb: 0.0,
-            is_release_path: false,
-            is_prefill_decode_strict: false,
-            mode: Mode::default(),
-            on_no_admissible: OnNoAdmissible::default(),
-        };
-        Ok(Self {
-            id: String::new(),
-            hash: 0,
-            arrival_ms: 0.0,
-            workload,
-            prefix_blocks: Vec::new(),
-            rows: Vec::new(),
-            alternates_listed: true,
-        })
-    }
-}
 
 impl Requests {
     /// Opens a trace. `name` identifies it in errors.
@@ -129,39 +102,33 @@ impl Requests {
         self.lines.malformed(field, found, allowed)
     }
 
-    /// Reads the next request into `request`, and returns whether there was one. `number` counts from 1 over the whole
-    /// replay.
+    /// Reads the next request. `number` counts from 1 over the whole replay.
     pub(super) fn next_request(
         &mut self,
         number: u64,
-        request: &mut Request,
         pools: &mut Pools,
         ids: &mut RequestIds,
-    ) -> Result<bool, TraceError> {
+    ) -> Result<Option<Request>, TraceError> {
         if !self.pending && !self.read_line()? {
             if self.any {
-                return Ok(false);
+                return Ok(None);
             }
             return Err(self.malformed("the file", "a header alone", "at least one request"));
         }
-        self.begin(request, ids)?;
+        let mut request = self.begin(ids)?;
         self.any = true;
         loop {
-            let row = self.row(number, pools)?;
-            request.rows.push(row);
+            request.rows.push(self.row(number, pools)?);
             self.pending = self.read_line()?;
             if !self.pending || self.text(Column::RequestId) != request.id {
-                break;
+                return Ok(Some(request));
             }
             if request.rows.len() >= MAX_CANDIDATES {
                 let found = format!("more than {MAX_CANDIDATES} rows of {}", request.id);
                 return Err(self.malformed("request_id", &found, &format!("at most {MAX_CANDIDATES} candidates")));
             }
-            self.agrees_with(request)?;
+            self.agrees_with(&request)?;
         }
-        let others = request.rows.len() - 1;
-        request.alternates_listed = request.rows.iter().all(|row| row.alternates as usize == others);
-        Ok(true)
     }
 
     fn read_line(&mut self) -> Result<bool, TraceError> {
@@ -176,33 +143,29 @@ impl Requests {
         self.columns.text(&self.fields, column)
     }
 
-    /// Starts `request` from its first row.
-    fn begin(&mut self, request: &mut Request, ids: &mut RequestIds) -> Result<(), TraceError> {
-        let id = self.text(Column::RequestId);
-        if let Err(error) = RequestId::new(id) {
-            return Err(self.malformed("request_id", &shown(id), error.allowed));
+    /// Starts a request from its first row.
+    fn begin(&mut self, ids: &mut RequestIds) -> Result<Request, TraceError> {
+        let id = self.text(Column::RequestId).to_owned();
+        if let Err(error) = RequestId::new(&id) {
+            return Err(self.wrong(Column::RequestId, error.allowed));
         }
-        request.rows.clear();
-        request.id.clear();
-        request.id.push_str(id);
-        request.hash = hash_of(id);
-        if !self.any && ids.last() == Some(request.hash) {
-            let found = format!("{:?} again, continued from the previous file", request.id);
+        let hash = hash_of(&id);
+        if !self.any && ids.last() == Some(hash) {
+            let found = format!("{id:?} again, continued from the previous file");
             return Err(self.malformed("request_id", &found, "all rows of a request in one file"));
         }
-        if !ids.insert(request.hash) {
-            let found = format!("{:?} again, after other requests", request.id);
+        if !ids.insert(hash) {
+            let found = format!("{id:?} again, after other requests");
             return Err(self.malformed("request_id", &found, "the rows of one request next to each other"));
         }
-        request.arrival_ms = self.read_timestamp()?;
-        SHARED.iter().try_for_each(|column| self.read_into(*column, &mut request.workload))?;
-        self.read_prefix_blocks(&mut request.prefix_blocks)?;
         for (text, column) in self.shared.iter_mut().zip(SHARED) {
-            replace(text, self.columns.text(&self.fields, column));
+            self.columns.text(&self.fields, column).clone_into(text);
         }
-        replace(&mut self.timestamp, self.columns.text(&self.fields, Column::Timestamp));
-        replace(&mut self.prefix_blocks, self.columns.prefix_blocks(&self.fields));
-        Ok(())
+        self.columns.text(&self.fields, Column::Timestamp).clone_into(&mut self.timestamp);
+        self.columns.prefix_blocks(&self.fields).clone_into(&mut self.prefix_blocks);
+        let arrival_ms = self.read_timestamp()?;
+        let workload = self.read_class()?;
+        Ok(Request { id, hash, arrival_ms, workload, prefix_blocks: self.read_prefix_blocks()?, rows: Vec::new() })
     }
 
     /// Checks that a later row of a request describes the request in the same way as the first row did.
@@ -213,12 +176,8 @@ impl Requests {
         };
         for (text, column) in self.shared.iter().zip(SHARED) {
             let found = self.text(column);
-            if found != text {
-                let mut workload = request.workload.clone();
-                self.read_into(column, &mut workload)?;
-                if workload != request.workload {
-                    return first_row(column.name(), text, found);
-                }
+            if found != text && !agree_in(column, &self.read_class()?, &request.workload) {
+                return first_row(column.as_str(), text, found);
             }
         }
         // Check that the timestamp is valid, but do not require it to equal the first row's, because later rows may
@@ -227,45 +186,27 @@ impl Requests {
             self.read_timestamp()?;
         }
         let found = self.columns.prefix_blocks(&self.fields);
-        if found != self.prefix_blocks {
-            let mut blocks = Vec::new();
-            self.read_prefix_blocks(&mut blocks)?;
-            if blocks != request.prefix_blocks {
-                return first_row(PREFIX_BLOCKS, &self.prefix_blocks, found);
-            }
+        if found != self.prefix_blocks && self.read_prefix_blocks()? != request.prefix_blocks {
+            return first_row(PREFIX_BLOCKS, &self.prefix_blocks, found);
         }
         Ok(())
     }
 
-    /// Parses one of the `SHARED` columns into `workload`.
-    fn read_into(&self, column: Column, workload: &mut Workload) -> Result<(), TraceError> {
-        match column {
-            Column::WorkloadType => {
-                let name = self.text(column);
-                if workload.name.as_str() != name {
-                    workload.name = WorkloadName::new(name).map_err(|error| self.wrong(column, error.allowed))?;
-                }
-            }
-            Column::Criticality => workload.criticality = self.read(column, share, SHARE)?,
-            Column::SlaMs => {
-                let above_zero = |text: &str| number(text).filter(|number| *number > 0.0);
-                workload.latency_sla_ms = self.read(column, above_zero, "a finite number of milliseconds above 0")?;
-            }
-            Column::JitterTolerance => workload.jitter_tolerance = self.read(column, share, SHARE)?,
-            Column::IsReleasePath => workload.is_release_path = self.read(column, flag, FLAG)?,
-            Column::IsPrefillDecodeStrict => workload.is_prefill_decode_strict = self.read(column, flag, FLAG)?,
-            Column::Timestamp
-            | Column::RequestId
-            | Column::PoolId
-            | Column::LatencyMs
-            | Column::JitterMs
-            | Column::DropRate
-            | Column::Occupancy
-            | Column::MaxCapacity
-            | Column::SoftCapacityFraction
-            | Column::AlternateCount => {}
-        }
-        Ok(())
+    /// Parses the `SHARED` columns.
+    fn read_class(&self) -> Result<Workload, TraceError> {
+        let name = WorkloadName::new(self.text(Column::WorkloadType));
+        let name = name.map_err(|error| self.wrong(Column::WorkloadType, error.allowed))?;
+        let above_zero = |text: &str| number(text).filter(|number| *number > 0.0);
+        let limits = Limits {
+            criticality: self.read(Column::Criticality, share, SHARE)?,
+            transfer_sla_ms: self.read(Column::SlaMs, above_zero, "a finite number of milliseconds above 0")?,
+            jitter_tolerance: self.read(Column::JitterTolerance, share, SHARE)?,
+        };
+        Ok(Workload {
+            is_release_path: self.read(Column::IsReleasePath, flag, FLAG)?,
+            is_prefill_decode_strict: self.read(Column::IsPrefillDecodeStrict, flag, FLAG)?,
+            ..class_with(name, limits)
+        })
     }
 
     fn read_timestamp(&self) -> Result<f64, TraceError> {
@@ -273,13 +214,13 @@ impl Requests {
             .map_err(|fault| self.wrong(Column::Timestamp, fault.allowed()))
     }
 
-    fn read_prefix_blocks(&self, blocks: &mut Vec<u64>) -> Result<(), TraceError> {
-        blocks.clear();
+    fn read_prefix_blocks(&self) -> Result<Vec<u64>, TraceError> {
+        let mut blocks = Vec::new();
         for text in self.columns.prefix_blocks(&self.fields).split_ascii_whitespace() {
             let wrong = || self.malformed(PREFIX_BLOCKS, &shown(text), "whole numbers separated by spaces");
             blocks.push(parse_integer(text).ok_or_else(wrong)?);
         }
-        Ok(())
+        Ok(blocks)
     }
 
     /// Parses the current row's pool and metrics.
@@ -299,19 +240,19 @@ impl Requests {
         let soft_fraction = self.read(Column::SoftCapacityFraction, above_zero, "a number above 0, at most 1")?;
         let alternates = self.read(Column::AlternateCount, sessions, "a whole number, 0 to 4294967295")?;
         let name = self.text(Column::PoolId);
-        let pool = pools.candidate(name, number, latency_ms).map_err(|refused| match refused {
+        let target = pools.candidate(name, number).map_err(|refused| match refused {
             Refused::Name(error) => self.wrong(Column::PoolId, error.allowed),
             Refused::TooMany => {
                 let allowed = format!("at most {MAX_POOLS} pools in all");
-                self.malformed(Column::PoolId.name(), &format!("{}, one pool too many", shown(name)), &allowed)
+                self.malformed(Column::PoolId.as_str(), &format!("{}, one pool too many", shown(name)), &allowed)
             }
             Refused::Twice => {
                 let found = format!("{name} twice in request {}", self.text(Column::RequestId));
-                self.malformed(Column::PoolId.name(), &found, "each pool once per request")
+                self.malformed(Column::PoolId.as_str(), &found, "each pool once per request")
             }
         })?;
         let capacity = Capacity { active_sessions, max_capacity, soft_fraction };
-        Ok(Row { pool, latency_ms, jitter_ms, drop_rate, capacity, alternates })
+        Ok(Row { target, latency_ms, jitter_ms, drop_rate, capacity, alternates })
     }
 
     fn read<T>(&self, column: Column, parse: impl Fn(&str) -> Option<T>, allowed: &str) -> Result<T, TraceError> {
@@ -319,11 +260,18 @@ impl Requests {
     }
 
     fn wrong(&self, column: Column, allowed: &str) -> TraceError {
-        self.malformed(column.name(), &shown(self.text(column)), allowed)
+        self.malformed(column.as_str(), &shown(self.text(column)), allowed)
     }
 }
 
-fn replace(text: &mut String, by: &str) {
-    text.clear();
-    text.push_str(by);
+/// Whether two classes have the same value in one of the `SHARED` columns.
+fn agree_in(column: Column, one: &Workload, other: &Workload) -> bool {
+    match column {
+        Column::Criticality => one.criticality == other.criticality,
+        Column::SlaMs => one.latency_sla_ms == other.latency_sla_ms,
+        Column::JitterTolerance => one.jitter_tolerance == other.jitter_tolerance,
+        Column::IsReleasePath => one.is_release_path == other.is_release_path,
+        Column::IsPrefillDecodeStrict => one.is_prefill_decode_strict == other.is_prefill_decode_strict,
+        _ => one.name == other.name,
+    }
 }

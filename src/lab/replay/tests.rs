@@ -3,6 +3,8 @@
 use std::io::Cursor;
 use std::sync::{Arc, Mutex};
 
+use seam_sim::baselines::{Ask, Finished, Rival, Sight};
+
 use super::*;
 
 /// A log of the calls that a baseline received.
@@ -27,7 +29,7 @@ impl Rival for First {
 /// Replays `rows` and returns the calls that the baseline receives. Each row holds the time in seconds, the request,
 /// the pool, the latency, the drop rate, and the number of the pool's 8 sessions that are in use.
 fn calls(rivals_see: Choosable, rows: &[(&str, &str, &str, &str, &str, &str)]) -> Vec<String> {
-    let mut trace = columns::NAMES.join(",") + "\n";
+    let mut trace = Vec::from_iter(columns::Column::ALL.iter().map(|column| column.as_str())).join(",") + "\n";
     for (seconds, request, pool, latency_ms, drop_rate, occupancy) in rows {
         trace.push_str(&format!(
             "{seconds},{request},batch,{pool},{latency_ms},0,{drop_rate},{occupancy},8,0.75,0.2,200,0.9,false,false,0\n"
@@ -35,8 +37,9 @@ fn calls(rivals_see: Choosable, rows: &[(&str, &str, &str, &str, &str, &str)]) -
     }
     let calls = CallLog::default();
     let mut replay = Replay::new(Settings { rivals_see, ..Settings::of(Profile::Reference) }).unwrap();
-    replay.policies.push(Policy::LowestLatency);
-    replay.players.push(Player::new(Some(Box::new(First(Arc::clone(&calls)))), replay.settings.seed));
+    replay.selected.push(Policy::LowestLatency);
+    replay.policies = Policies::new([Policy::LowestLatency], rivals_see, replay.settings.seed);
+    replay.policies.baselines[0].rival = Box::new(First(Arc::clone(&calls)));
     replay.feed("t", Cursor::new(trace), &mut ()).unwrap();
     let calls = calls.lock().unwrap();
     calls.clone()

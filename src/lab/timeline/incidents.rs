@@ -48,10 +48,10 @@ impl Timeline {
                 incidents.push(period.incident(IncidentKind::Absence, name, format!("the member {name} was gone")));
             }
         }
-        for ((_, target), spans) in &facts.overrides {
+        for ((observer, target), spans) in &facts.overrides {
             for span in spans {
                 let text = format!("{target} was overridden to {}: {}", span.state, span.reason);
-                incidents.push(Incident::event(span.from, text));
+                incidents.push(Incident::event(observer, span.from, text));
             }
         }
         incidents.retain(|it| it.from_ms <= facts.requested.to && it.to_ms >= facts.requested.from);
@@ -67,7 +67,8 @@ impl Timeline {
 impl Period<'_> {
     fn incident(&self, kind: IncidentKind, subject: &NodeName, text: String) -> Incident {
         let Self { from_ms, to_ms, is_ongoing, .. } = *self;
-        Incident { kind, subject: subject.to_string(), from_ms, to_ms, is_ongoing, text }
+        let observers = self.observers.iter().copied().cloned().collect();
+        Incident { kind, subject: subject.to_string(), from_ms, to_ms, is_ongoing, text, observers }
     }
 }
 

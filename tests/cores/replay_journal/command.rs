@@ -427,7 +427,7 @@ fn a_traces_requests_are_replayed_against_a_journal() {
     );
     let text = out(&run(&[]));
     assert!(text.contains("The trace's requests were sent to 1 incarnation of routing nodes."), "{text}");
-    assert!(text.contains(&format!("\n{} requests replayed.", tried["requests"])), "{text}");
+    assert!(text.contains(&format!("\n{} requests replayed: ", tried["requests"])), "{text}");
     let text = out(&run(&["--explain", "trace-2"]));
     assert!(text.starts_with("Request trace-2, ") && text.contains(" of the trace.\n"), "{text}");
 

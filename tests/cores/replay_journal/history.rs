@@ -1,4 +1,4 @@
-//! Segment discovery, and several incarnations merged on one time axis.
+//! Segment discovery, and the time axis of an incarnation.
 
 use seam_cores::health;
 use seam_journal::{Entry, Input, Turn, segment_name};
@@ -75,26 +75,14 @@ fn a_segment_of_another_format_is_reported_in_its_place() {
 }
 
 #[test]
-fn clock_jumps_do_not_reorder_merged_incarnations() {
+fn a_clock_jump_does_not_change_the_times_of_an_incarnation() {
     let dir = tempfile::tempdir().unwrap();
     const MS: u64 = 1_000_000;
-    // The clock of n0 is set back by an hour after its first step; n1 began 5 ms later on another
-    // monotonic clock.
+    // The clock is set back by an hour after the first step.
     let back = START_MS - 3_600_000;
     let first = [tick(MS, START_MS + 1), tick(8 * MS, back), tick(20 * MS, back + 12)];
     std::fs::write(dir.path().join("a"), bytes(&header("n0", 0), &first)).unwrap();
-    let mut other = header("n1", 0);
-    other.opened = Now { mono: Mono(1_000 * MS), wall_ms: START_MS + 5 };
-    let second = [tick(1_001 * MS, START_MS + 6), tick(1_010 * MS, START_MS + 15)];
-    std::fs::write(dir.path().join("b"), bytes(&other, &second)).unwrap();
-    let history = History::open(&[dir.path().join("a"), dir.path().join("b")]).unwrap();
-    let merged: Vec<(u64, String)> = history
-        .merged()
-        .filter(|item| matches!(item.item.what, What::Entry(_)))
-        .map(|item| (item.at_ns / MS - START_MS, item.life.node.to_string()))
-        .collect();
-    let expected = [(1, "n0"), (6, "n1"), (8, "n0"), (15, "n1"), (20, "n0")];
-    assert_eq!(merged, expected.map(|(at, name)| (at, name.to_owned())));
+    let history = History::open(&[dir.path().join("a")]).unwrap();
     let life = &history.overviews(|_| ())[0].tally;
     assert_eq!((life.from_ms, life.to_ms), (Some(START_MS), Some(START_MS + 20)));
 }

@@ -137,6 +137,15 @@ async fn a_gateways_incident_replays_against_the_baselines_and_other_limits() {
     let by_flags = changed_row(&serde_json::from_str(&out).expect(&error));
     assert_eq!(by_flags["chooser"], "changed");
     assert_eq!(by_flags, changed_row(&replay(journal.path(), "--json")));
+    // Only a limit that judges the gray path differently needs a second router.
+    let counts = |limit: &str| {
+        let paths = &lines(journal.path(), &format!("replay --json --set policy.workloads.loose.transfer_sla={limit}"))
+            [0]["paths"];
+        (paths["with_changed_limits"].as_u64().unwrap(), paths["routed_again"].as_u64().unwrap())
+    };
+    let (loose_requests, routed_again) = counts("59s");
+    assert!(loose_requests >= 2 && routed_again == 0, "{routed_again} of {loose_requests}");
+    assert_eq!(counts("10ms"), (loose_requests, loose_requests));
     let misspelt = journal.path().join("misspelt.toml");
     std::fs::write(&misspelt, format!("[policy]\n{}", classes("1s", "60s").replace("tight", "tihgt"))).unwrap();
     let (_, out, _) = seamctl(journal.path(), &format!("replay --config {}", misspelt.display()));

@@ -1,18 +1,17 @@
 //! `seamctl journal verify`: verifies the checksums of journals.
 
-use std::fs::File;
-use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use seam_journal::{Damage, Entry, JournalError, Reader};
+use seam_journal::{Damage, Entry, JournalError};
+use seam_lab::replay::files::reader;
 use seam_lab::replay::journal::{Broken, Fault, History, Life, SegmentFile, missing};
 use seam_lab::replay::routing::FileState;
 use seam_types::model::{Generation, NodeName};
 use serde::Serialize;
 
 use crate::exit::{Failure, print, print_json};
-use crate::replay::{find_segments, routing};
+use crate::replay::routing;
 use crate::table::{bytes, count};
 
 /// The flags of `seamctl journal verify`.
@@ -70,7 +69,8 @@ struct Missing {
 impl Verify {
     pub(crate) fn run(self) -> Result<(), Failure> {
         let logs = routing::find(&self.files)?;
-        let mut report = Report::new(&find_segments(&self.files, &logs)?);
+        let history = History::open_beside(&self.files, !logs.is_empty()).map_err(Failure::usage)?;
+        let mut report = Report::new(&history);
         report.files.extend(logs.read(|_, _| {}).into_iter().map(FileReport::from));
         if self.json {
             print_json(&report)?
@@ -215,14 +215,12 @@ fn classify(broken: &Broken, before: Option<&SegmentFile>) -> (State, String) {
 
 /// Whether the segment records a clean shutdown.
 fn is_closed(segment: &SegmentFile) -> bool {
-    let reader =
-        File::open(&segment.path).map_err(JournalError::Io).and_then(|file| Reader::open(BufReader::new(file)));
-    reader.is_ok_and(|reader| reader.map_while(Result::ok).any(|entry| matches!(entry, Entry::Closed(_))))
+    reader(&segment.path)
+        .is_ok_and(|reader| reader.map_while(Result::ok).any(|entry| matches!(entry, Entry::Closed(_))))
 }
 
 fn count_entries(path: &Path, entries: &mut u64) -> Result<(), Fault> {
-    let file = File::open(path).map_err(JournalError::Io)?;
-    let mut reader = Reader::open(BufReader::with_capacity(256 * 1024, file))?;
+    let mut reader = reader(path)?;
     while reader.pass_entry()?.is_some() {
         *entries += 1;
     }

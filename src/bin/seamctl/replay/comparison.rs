@@ -1,12 +1,17 @@
-//! The headline and the table in which every replay compares Seam with other policies.
+//! The headline, the table and the notes in which every replay compares Seam with other policies.
 
-use seam_lab::replay::tally::{Chooser, Tally};
-use seam_types::model::WorkloadName;
+use seam_lab::replay::Chooser;
+use seam_lab::replay::tally::Tally;
+use seam_sim::baselines::Choosable;
+use seam_types::model::{STRICT_FROM, WorkloadName};
 
 use crate::paint::colour;
 use crate::table::{count, numbers, or_dash, paragraph};
 
 const HEAD_LINES: usize = 2;
+/// The caveat that applies to every replay of a journal.
+pub(super) const CANNOT_KNOW: &str = "A replay cannot know how long a request would have taken on another path, or \
+     how that would have changed the load, the caches and the measurements. A fault counts only from its detection.";
 
 /// One row of the table.
 pub(super) struct Line<'a> {
@@ -46,7 +51,7 @@ pub(super) fn headline(lines: &[Line<'_>], own: Chooser) -> String {
     if lines.iter().all(|Line { tally, .. }| tally.strict.degraded + tally.tolerant.degraded == 0) {
         text += " The table shows no use of a gray path: the policies avoided it, or there was no detected fault.";
     }
-    paragraph(&text, 0)
+    paragraph(&text, 0) + "\n"
 }
 
 /// On a terminal, the header and Seam's rows are bold.
@@ -66,6 +71,27 @@ pub(super) fn table(lines: &[Line<'_>]) -> String {
         let line = number.checked_sub(HEAD_LINES).and_then(|at| lines.get(at));
         let stands_out = colour() && line.is_none_or(|line| line.chooser == Chooser::Seam);
         text += &if stands_out { format!("{bold}{row}{bold:#}\n") } else { format!("{row}\n") };
+    }
+    text + "\n"
+}
+
+/// Says which requests the table counts, and what its baselines could choose from.
+pub(super) fn notes(lines: &[Line<'_>], view: Choosable) -> String {
+    let Some(Line { tally, .. }) = lines.first() else { return String::new() };
+    let mut text = format!(
+        "{} replayed: {} strict, {} tolerant.\n\
+         Strict classes have an effective criticality of {STRICT_FROM} or more. All others are tolerant.\n",
+        count(tally.requests() as usize, "request"),
+        tally.strict.total(),
+        tally.tolerant.total()
+    );
+    if lines.iter().any(|line| matches!(line.chooser, Chooser::Rival(_))) {
+        text += match view {
+            Choosable::AdmissibleOnly => {
+                "The baselines chose from the candidates that Seam admits (--rivals-see admissible).\n"
+            }
+            Choosable::UpAndNotFull => "The baselines chose from all candidates that are up (--rivals-see up).\n",
+        };
     }
     text
 }

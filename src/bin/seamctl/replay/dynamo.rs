@@ -19,7 +19,7 @@ pub(crate) fn worker_names(file: Option<&Path>) -> Result<WorkerNames, Failure> 
 
 /// The error for using `--workers` with input that is not a Dynamo trace.
 pub(crate) fn workers_without_trace() -> Failure {
-    Failure::usage(anyhow::anyhow!("--workers applies only to Dynamo's request trace, but no file is one"))
+    super::usage("--workers applies only to Dynamo's request trace, but no file is one")
 }
 
 /// Replays the trace. Fails if it has no request with the id `wanted`.

@@ -3,10 +3,10 @@
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use seam_lab::replay::{ChoicesCsv, Placed, Sink, Summary};
+use seam_lab::replay::{ChoicesCsv, Summary};
+use serde::Serialize;
 use tempfile::NamedTempFile;
 
-use super::config::With;
 use crate::exit::Failure;
 use crate::output::Output;
 
@@ -14,7 +14,7 @@ const NAMES: [&str; 3] = ["replay.json", "replay.csv", "choices.csv"];
 
 /// The files of one replay.
 pub(super) struct Files {
-    choices: ChoicesCsv<NamedTempFile>,
+    pub(super) choices: ChoicesCsv<NamedTempFile>,
     output: Output,
 }
 
@@ -26,7 +26,7 @@ impl Files {
     }
 
     /// Writes the remaining files, and renames all to their final names.
-    pub(super) fn finish(self, report: &With<'_, Summary>) -> Result<Vec<PathBuf>, Failure> {
+    pub(super) fn finish(self, report: &impl Serialize, summary: &Summary) -> Result<Vec<PathBuf>, Failure> {
         let Self { choices, output } = self;
         let [json_name, table_name, choices_name] = NAMES;
         let choices = choices.finish().map_err(|error| output.cannot(choices_name, &error))?;
@@ -34,13 +34,7 @@ impl Files {
         let text = serde_json::to_string_pretty(report).map_err(Failure::failed)?;
         writeln!(json, "{text}").map_err(|error| output.cannot(json_name, &error))?;
         let mut table = output.begin()?;
-        report.report.write_csv(&mut table).map_err(|error| output.cannot(table_name, &error))?;
+        summary.write_csv(&mut table).map_err(|error| output.cannot(table_name, &error))?;
         output.finish(vec![json, table, choices])
-    }
-}
-
-impl Sink for Files {
-    fn placed(&mut self, placed: &Placed<'_>) -> std::io::Result<()> {
-        self.choices.placed(placed)
     }
 }

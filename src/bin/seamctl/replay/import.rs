@@ -12,8 +12,8 @@ use crate::table::{count, paragraph};
 /// The flags that substitute a trace's requests.
 #[derive(Args)]
 pub(super) struct Requests {
-    /// Replace the journals' requests with those of this trace (Mooncake, Qwen-Bailian, Azure, BurstGPT or ServeGen).
-    /// Each routing node gets all of them.
+    /// Replace the journals' requests with those of this trace (Mooncake, Qwen-Bailian, Azure, BurstGPT, ServeGen or
+    /// Dynamo). Each routing node gets all of them.
     #[arg(long, value_name = "FILE")]
     trace: Option<PathBuf>,
     /// The model that determines the KV bytes per token.

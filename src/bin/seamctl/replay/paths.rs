@@ -2,48 +2,35 @@
 //! choose, and formats the results.
 
 use seam_cores::policy::explain::explain;
+use seam_lab::replay::Chooser;
 use seam_lab::replay::journal::utc;
-use seam_lab::replay::retrial::Chooser;
-use seam_lab::replay::routing::{
-    BASELINES, ChosenPath, ClassChanges, ComparedRequest, Comparison, ComparisonSettings, PathRow, RoutingLogs,
-};
+use seam_lab::replay::retrial::Settings;
+use seam_lab::replay::routing::{BASELINES, ChosenPath, ComparedRequest, Comparison, PathRow, RoutingLogs};
 use seam_sim::baselines::{Choosable, Policy};
-use seam_types::model::RequestId;
 
-use super::comparison::{Line, headline, table};
-use super::{Replay, classes, routing};
+use super::comparison::{CANNOT_KNOW, Line, headline, notes, table};
+use super::{Replay, routing};
 use crate::paint::printable;
 use crate::table::{count, paragraph};
 
-/// The caveat that applies to every replay of a journal.
-pub(super) const CANNOT_KNOW: &str = "A replay cannot know how long a request would have taken on another path, or \
-     how that would have changed the load, the caches and the measurements. A fault counts only from its detection.";
+const DEFAULT_VIEW: Choosable = Choosable::UpAndNotFull;
 
 /// Compares the gateways' recorded KV paths with the alternatives that the flags ask for. Returns `None` if no flag
 /// applies to a gateway's paths.
-pub(super) fn compare(
-    replay: &Replay,
-    logs: &RoutingLogs,
-    classes: ClassChanges,
-    explain: Option<RequestId>,
-) -> Option<Comparison> {
-    let is_wanted = replay.policies.iter().any(is_replayed) || replay.explain.is_some() || !classes.is_empty();
-    if logs.is_empty() || !is_wanted || replay.requests.trace().is_some() {
+pub(super) fn compare(replay: &Replay, logs: &RoutingLogs, settings: Settings) -> Option<Comparison> {
+    let is_wanted =
+        replay.policies.iter().any(is_replayed) || replay.explain.is_some() || !settings.rules.classes.is_empty();
+    if logs.is_empty() || !is_wanted || settings.import.is_some() {
         return None;
     }
-    let policies = replay.policies.clone();
     Some(seam_lab::replay::routing::compare(
         logs,
-        &ComparisonSettings { policies, view: view(replay), classes, explain },
+        &Settings { rivals_see: replay.rivals_see(DEFAULT_VIEW), ..settings },
     ))
 }
 
 fn is_replayed(policy: &Policy) -> bool {
     *policy == Policy::Seam || BASELINES.contains(policy)
-}
-
-fn view(replay: &Replay) -> Choosable {
-    replay.rivals_see.map_or(Choosable::UpAndNotFull, Choosable::from)
 }
 
 /// Why a routing log gave no request to compare.
@@ -60,70 +47,38 @@ pub(super) fn why_empty(comparison: Option<&Comparison>) -> String {
 }
 
 pub(super) fn text(replay: &Replay, comparison: &Comparison) -> String {
-    let Comparison { requests, not_split, choosers, .. } = comparison;
-    let Some(recorded) = choosers.first() else {
+    let Comparison { not_split, rejected, with_changed_limits, not_reproduced, would_wait, .. } = *comparison;
+    if comparison.requests == 0 {
         return paragraph(&format!("No KV path was replayed: {}.", why_empty(Some(comparison))), 0);
-    };
-    let mut notes = vec![
-        format!(
-            "{} replayed ({}); {not_split} more needed no KV path. The gateway rejected {} in all.",
-            count(*requests as usize, "request"),
-            classes::counts(recorded.tally.strict.total(), recorded.tally.tolerant.total()),
-            count(comparison.rejected as usize, "request")
-        ),
-        classes::note().trim_end().to_owned(),
-        "Percentages are of the requests on measured paths. \"over limit\" counts those beyond a limit of their class."
-            .to_owned(),
-    ];
-    if choosers.iter().any(|row| matches!(row.chooser, Chooser::Rival(_))) {
-        let paths = match view(replay) {
-            Choosable::UpAndNotFull => "all paths that are up (--rivals-see up)",
-            Choosable::AdmissibleOnly => "the paths that the class admits (--rivals-see admissible)",
-        };
-        notes.push(format!("The baselines had Seam's measurements, and chose from {paths}."));
     }
-    if comparison.with_changed_limits > 0 {
-        notes.push(format!(
-            "{} changes the limits of {}.",
-            changing_flag(replay),
-            count(comparison.with_changed_limits as usize, "request")
-        ));
+    let lines = Vec::from_iter(comparison.choosers.iter().map(line));
+    let flag = if replay.class_settings().next().is_some() { "--set" } else { "--config" };
+    // What may make the result misleading comes first.
+    let mut warnings = String::new();
+    if not_reproduced > 0 {
+        warnings += &paragraph(&format!("The replay is incomplete: {}.", routing::not_reproduced(not_reproduced)), 0);
+    }
+    if with_changed_limits == 0 && lines.iter().any(|line| line.chooser == Chooser::Changed) {
+        warnings +=
+            &format!("{flag} changes the limits of no recorded request. The second table has the log's classes.\n");
+    }
+    if would_wait > 0 {
+        let requests = count(would_wait as usize, "request");
+        warnings += &format!("The result for the changed limits leaves out {requests} that would have waited.\n");
+    }
+    let mut notes = notes(&lines, replay.rivals_see(DEFAULT_VIEW));
+    let rejected = count(rejected as usize, "request");
+    notes += &format!("{not_split} more needed no KV path. The gateway rejected {rejected} in all.\n");
+    notes += "Percentages are of the requests on measured paths. \"over limit\" counts those beyond a limit of their class.\n";
+    if with_changed_limits > 0 {
+        notes += &format!("{flag} changes the limits of {}.\n", count(with_changed_limits as usize, "request"));
     }
     for policy in replay.policies.iter().filter(|policy| !is_replayed(policy)) {
-        notes.push(format!("Not replayed: {policy}, which needs the results of its own choices."));
+        notes += &format!("Not replayed: {policy}, which needs the results of its own choices.\n");
     }
-    notes.push(CANNOT_KNOW.to_owned());
-    let lines = Vec::from_iter(choosers.iter().map(line));
-    format!(
-        "{}{}\n{}\n{}\n{}{}",
-        warnings(replay, comparison).lines().map(|warning| paragraph(warning, 0)).collect::<String>(),
-        headline(&lines, Chooser::Recorded),
-        table(&lines),
-        table(&Vec::from_iter(comparison.classes.iter().map(line))),
-        paragraph(&notes.join("\n"), 0),
-        routing::problems("Note: ", &comparison.files),
-    )
-}
-
-fn changing_flag(replay: &Replay) -> &'static str {
-    if replay.class_settings().next().is_some() { "--set" } else { "--config" }
-}
-
-/// A line for each reason why the result may mislead.
-fn warnings(replay: &Replay, comparison: &Comparison) -> String {
-    let mut text = String::new();
-    if comparison.not_reproduced > 0 {
-        text += &format!("The replay is incomplete: {}.\n", routing::not_reproduced(comparison.not_reproduced));
-    }
-    if comparison.with_changed_limits == 0 && comparison.choosers.iter().any(|row| row.chooser == Chooser::Changed) {
-        text += changing_flag(replay);
-        text += " changes the limits of no recorded request. The second table has the log's classes.\n";
-    }
-    if comparison.would_wait > 0 {
-        let requests = count(comparison.would_wait as usize, "request");
-        text += &format!("The result for the changed limits leaves out {requests} that would have waited.\n");
-    }
-    text
+    let classes = Vec::from_iter(comparison.classes.iter().map(line));
+    let tables = headline(&lines, Chooser::Recorded) + &table(&lines) + &table(&classes);
+    warnings + &tables + &paragraph(&(notes + CANNOT_KNOW), 0) + &routing::problems("Note: ", &comparison.files)
 }
 
 fn line(row: &PathRow) -> Line<'_> {

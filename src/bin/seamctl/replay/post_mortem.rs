@@ -4,7 +4,7 @@ use seam_lab::replay::journal::{History, utc};
 use seam_lab::replay::routing::{ClassTotal, Incident, IncidentKind, PostMortem, RoutingLogs};
 use seam_lab::timeline::{Options, Timeline};
 
-use super::Replay;
+use super::{Replay, usage};
 use crate::exit::Failure;
 use crate::paint::one_line;
 use crate::table::{or_dash, span, unwrapped};
@@ -18,15 +18,14 @@ pub(super) fn read(replay: &Replay, history: &History, logs: &RoutingLogs) -> Re
     if let Some((from, to)) = replay.from.zip(replay.to)
         && from >= to
     {
-        let message = format!("--to: found {}, allowed a time after --from, which is {}", utc(to), utc(from));
-        return Err(Failure::usage(anyhow::anyhow!(message)));
+        return Err(usage(format!("--to: found {}, allowed a time after --from, which is {}", utc(to), utc(from))));
     }
     let report = within(replay.from, replay.to, history, logs)?;
     if report.covered_ms.is_none()
         && let Some((first, last)) = within(None, None, history, logs)?.covered_ms
     {
         let message = format!("the logs have nothing in that range; they cover {} to {}", utc(first), utc(last));
-        return Err(Failure::usage(anyhow::anyhow!(message)));
+        return Err(usage(message));
     }
     Ok(report)
 }

@@ -4,12 +4,13 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use seam_lab::replay::journal::History;
 
 const UPDATES_PER_SECOND: u8 = 4;
 /// Rows or entries between two updates of their count, each of which formats it and reads the clock.
 const UPDATE_ROWS: u64 = 1_024;
 
-/// The progress of a replay.
+/// The progress of a replay. Dropping it clears the line.
 pub(super) struct Progress {
     /// Its position and length are bytes of input.
     bar: ProgressBar,
@@ -24,9 +25,15 @@ impl Progress {
         Self::new("rows", files.iter().map(|path| file_size(path)).sum())
     }
 
-    /// Tracks progress through `bytes` of journals, counting entries.
-    pub(super) fn of_journals(bytes: u64) -> Self {
-        Self::new("entries", Some(bytes))
+    /// Tracks progress through journals. The result is to be called for each entry, with the bytes read so far.
+    pub(super) fn of_journals(history: &History) -> impl FnMut(u64) + use<> {
+        let mut progress = Self::new("entries", Some(history.bytes()));
+        move |bytes| {
+            progress.advance(1);
+            if progress.rows == progress.shown_rows {
+                progress.bar.set_position(bytes);
+            }
+        }
     }
 
     fn new(unit: &'static str, size: Option<u64>) -> Self {
@@ -43,14 +50,6 @@ impl Progress {
         self.bar.wrap_read(input)
     }
 
-    /// Counts one more entry; `bytes` is the amount of input read so far.
-    pub(super) fn passed(&mut self, bytes: u64) {
-        self.advance(1);
-        if self.rows == self.shown_rows {
-            self.bar.set_position(bytes);
-        }
-    }
-
     pub(super) fn advance(&mut self, rows: usize) {
         self.rows += rows as u64;
         if self.rows - self.shown_rows >= UPDATE_ROWS {
@@ -58,9 +57,10 @@ impl Progress {
             self.bar.set_message(format!("{} {}", self.rows, self.unit));
         }
     }
+}
 
-    /// Clears the line.
-    pub(super) fn end(&self) {
+impl Drop for Progress {
+    fn drop(&mut self) {
         self.bar.finish_and_clear();
     }
 }

@@ -12,7 +12,7 @@ use seam_router::Decision;
 use seam_sim::baselines::Policy;
 
 use super::journal::OTHER_FORMATS;
-use super::{Replay, config};
+use super::{Replay, usage};
 use crate::exit::Failure;
 use crate::paint::printable;
 use crate::table::{count, numbers, paragraph};
@@ -39,7 +39,7 @@ pub(crate) fn check(files: &[FileReport]) -> Result<(), Failure> {
     if has(FileState::Damaged) {
         return Err(Failure::failed(anyhow::anyhow!("a routing log is damaged or part of it is missing")));
     }
-    if has(FileState::OtherFormat) { Err(Failure::usage(anyhow::anyhow!(OTHER_FORMATS))) } else { Ok(()) }
+    if has(FileState::OtherFormat) { Err(usage(OTHER_FORMATS)) } else { Ok(()) }
 }
 
 /// Formats a line for each gap, and for each file that could not be read to its end. Every line starts with `prefix`.
@@ -54,22 +54,22 @@ pub(crate) fn problems(prefix: &str, files: &[FileReport]) -> String {
 
 /// Replays the gateways' requests under the changed rules or policies; `None` if no flag applies to a gateway.
 pub(super) fn what_if(replay: &Replay, logs: &RoutingLogs) -> Result<Option<Alternatives>, Failure> {
-    if logs.is_empty() {
-        let message = "--set changes a gateway's rules, but the inputs have no routing log (*.routing)";
-        let changes_only_classes = replay.set.iter().all(|setting| ClassChanges::accepts(setting));
-        return if changes_only_classes { Ok(None) } else { Err(Failure::usage(anyhow::anyhow!(message))) };
-    }
-    config::load(replay)?;
-    let file = replay.config.iter().map(|file| format!("--config {}", file.display()));
     let settings = Vec::from_iter(replay.set.iter().filter(|it| !ClassChanges::accepts(it)).cloned());
+    if logs.is_empty() && !settings.is_empty() {
+        return Err(usage("--set changes a gateway's rules, but the inputs have no routing log (*.routing)"));
+    }
+    if logs.is_empty() || replay.explain.is_some() || replay.requests.trace().is_some() {
+        return Ok(None);
+    }
+    let file = replay.config.iter().map(|file| format!("--config {}", file.display()));
     let name = file.chain(settings.iter().cloned()).collect::<Vec<_>>().join(", ");
     let changed = (name, replay.config.as_deref(), settings);
     let policies = replay.policies.iter().filter(|policy| matches!(policy, Policy::Seam | Policy::RoundRobin));
     let policies = policies.map(|policy| (policy.to_string(), None, vec![format!("gateway.policy={policy}")]));
     let mut rules = Vec::new();
     for (name, file, settings) in [changed].into_iter().chain(policies) {
-        let changes = RuleChanges::new(file, &settings).map_err(|why| Failure::usage(anyhow::anyhow!("--set: {why}")));
-        rules.extend(changes?.map(|changes| (name, changes)));
+        let changes = RuleChanges::new(file, &settings).map_err(|why| usage(format!("--set: {why}")))?;
+        rules.extend(changes.map(|changes| (name, changes)));
     }
     Ok((!rules.is_empty()).then(|| alternatives(logs, &rules)))
 }
@@ -118,7 +118,9 @@ pub(super) fn verification_text(Verification { gateways, files }: &Verification)
     printable(&(text + &problems("Note: ", files)))
 }
 
-pub(super) fn alternatives_text(Alternatives { requests, outcomes, files }: &Alternatives) -> String {
+pub(super) fn alternatives_text(alternatives: &Alternatives) -> String {
+    let Alternatives { requests, outcomes, files, other_build } = alternatives;
+    let requests = count(*requests as usize, "request");
     let row = |it: &Outcomes| {
         let busiest = it.responses.values().max().copied().unwrap_or(0);
         let all = it.responses.values().sum::<u64>();
@@ -140,7 +142,6 @@ pub(super) fn alternatives_text(Alternatives { requests, outcomes, files }: &Alt
     let mut text = String::new();
     // Skip the first row, which holds the recorded outcomes.
     if let Some(Outcomes { rules, differ, .. }) = outcomes.iter().skip(1).max_by_key(|it| it.differ) {
-        let requests = count(*requests as usize, "request");
         let headline = format!(
             "The gateway would have routed {differ} of {requests} differently under {rules}. That counts all requests, \
              whether they were split or not."
@@ -149,14 +150,17 @@ pub(super) fn alternatives_text(Alternatives { requests, outcomes, files }: &Alt
         text.push('\n');
     }
     text += &(numbers(head, outcomes.iter().map(row)) + "\n");
-    text += &paragraph(
-        &format!(
-            "{} routed again. Engines respond as recorded, so after the first choice that differs the figures are \
-             estimates.",
-            count(*requests as usize, "request")
-        ),
-        0,
+    let mut notes = format!(
+        "{requests} routed again. Engines respond as recorded, so after the first choice that differs the figures are \
+         estimates."
     );
+    if let Some(build) = other_build {
+        notes += &format!(
+            "\nSeam {build} wrote the log. This build has its own rules and starts from an empty router, so its \
+             choices can differ from the recorded ones under the same settings too."
+        );
+    }
+    text += &paragraph(&notes, 0);
     for outcomes in outcomes.iter().filter(|outcomes| outcomes.differ > 0) {
         let _ = writeln!(text, "\nThe first requests that differ under {}:", outcomes.rules);
         for it in outcomes.changes.iter().take(PRINTED_CHANGES) {

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::axis::utc;
 use super::json::to_json;
-use super::outputs::name;
+use super::outputs::{cut, name};
 
 /// The maximum number of fields listed for one difference; the rest are counted.
 pub const MAX_FIELDS: usize = 40;
@@ -118,7 +118,7 @@ pub(super) fn fields<T: Serialize>(recorded: &T, replayed: &T) -> (Vec<FieldDiff
     let mut found = Found { fields: Vec::new(), more: 0 };
     if let (Ok(recorded), Ok(replayed)) = (to_json(recorded), to_json(replayed)) {
         let (recorded, replayed) = inside(&recorded, &replayed);
-        found.compare(&mut String::new(), recorded, replayed);
+        found.compare("", Some(recorded), Some(replayed));
     }
     (found.fields, found.more)
 }
@@ -142,45 +142,25 @@ struct Found {
 
 impl Found {
     /// Adds the differences at and below `path`.
-    fn compare(&mut self, path: &mut String, recorded: &Value, replayed: &Value) {
+    fn compare(&mut self, path: &str, recorded: Option<&Value>, replayed: Option<&Value>) {
         match (recorded, replayed) {
-            (Value::Object(was), Value::Object(is)) => {
-                for (key, value) in was {
-                    let dot = if path.is_empty() { "" } else { "." };
-                    self.below(path, &format!("{dot}{key}"), Some(value), is.get(key));
-                }
-                for (key, value) in is.iter().filter(|(key, _)| !was.contains_key(*key)) {
-                    let dot = if path.is_empty() { "" } else { "." };
-                    self.below(path, &format!("{dot}{key}"), None, Some(value));
-                }
-            }
-            (Value::Array(was), Value::Array(is)) => {
-                for index in 0..was.len().max(is.len()) {
-                    self.below(path, &format!("[{index}]"), was.get(index), is.get(index));
-                }
-            }
             _ if recorded == replayed => {}
-            _ => self.add(path, Some(recorded), Some(replayed)),
-        }
-    }
-
-    fn below(&mut self, path: &mut String, step: &str, recorded: Option<&Value>, replayed: Option<&Value>) {
-        let before = path.len();
-        path.push_str(step);
-        match (recorded, replayed) {
-            (Some(recorded), Some(replayed)) => self.compare(path, recorded, replayed),
-            (recorded, replayed) => self.add(path, recorded, replayed),
-        }
-        path.truncate(before);
-    }
-
-    fn add(&mut self, path: &str, recorded: Option<&Value>, replayed: Option<&Value>) {
-        if self.fields.len() < MAX_FIELDS {
-            let recorded = recorded.cloned();
-            let replayed = replayed.cloned();
-            self.fields.push(FieldDifference { field: path.to_owned(), recorded, replayed });
-        } else {
-            self.more += 1;
+            (Some(Value::Object(was)), Some(Value::Object(is))) => {
+                let dot = if path.is_empty() { "" } else { "." };
+                for key in was.keys().chain(is.keys().filter(|key| !was.contains_key(*key))) {
+                    self.compare(&format!("{path}{dot}{key}"), was.get(key), is.get(key));
+                }
+            }
+            (Some(Value::Array(was)), Some(Value::Array(is))) => {
+                for index in 0..was.len().max(is.len()) {
+                    self.compare(&format!("{path}[{index}]"), was.get(index), is.get(index));
+                }
+            }
+            _ if self.fields.len() >= MAX_FIELDS => self.more += 1,
+            _ => {
+                let field = path.to_owned();
+                self.fields.push(FieldDifference { field, recorded: recorded.cloned(), replayed: replayed.cloned() });
+            }
         }
     }
 }
@@ -188,21 +168,11 @@ impl Found {
 impl fmt::Display for FieldDifference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let field = if self.field.is_empty() { "its value" } else { &self.field };
-        write!(f, "{field}: {} recorded, {} replayed", Shown(self.recorded.as_ref()), Shown(self.replayed.as_ref()))
-    }
-}
-
-/// Displays a value, truncated to `MAX_VALUE` characters.
-struct Shown<'a>(Option<&'a Value>);
-
-impl fmt::Display for Shown<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Some(value) = self.0 else { return f.write_str("absent") };
-        let text = value.to_string();
-        match text.char_indices().nth(MAX_VALUE) {
-            Some((end, _)) => write!(f, "{}…", text.get(..end).unwrap_or_default()),
-            None => f.write_str(&text),
-        }
+        let [recorded, replayed] = [&self.recorded, &self.replayed].map(|value| match value {
+            Some(value) => cut(&format_args!("{value}"), MAX_VALUE),
+            None => "absent".to_owned(),
+        });
+        write!(f, "{field}: {recorded} recorded, {replayed} replayed")
     }
 }
 

@@ -1,17 +1,18 @@
-//! Finds journal segments and groups them by node and incarnation.
+//! Finds journal segments, groups them by node and incarnation, and reads one incarnation after another.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{self, BufReader};
+use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
-use seam_journal::{Header, JournalError, Reader};
+use seam_journal::routing::ROUTING_EXTENSION;
+use seam_journal::{EXTENSION, JournalError, Segment};
 use seam_types::model::{Generation, NodeName};
 
-use super::axis::Axis;
-use super::merge::Merged;
-use super::reader::LifeReader;
+use super::note::Overview;
+use super::reader::{Item, SegmentFile, What, items_of};
+use super::report::{Report, StrayReport};
+use super::verify::Verifier;
+use crate::replay::files;
 
 /// The maximum number of segment files in one history.
 const MAX_SEGMENTS: usize = 1_000_000;
@@ -32,19 +33,6 @@ pub struct Life {
     pub generation: Generation,
     /// The segments in order. Numbers are unique, but some may be missing.
     pub segments: Vec<SegmentFile>,
-}
-
-/// One segment's file.
-#[derive(Clone, Debug)]
-pub struct SegmentFile {
-    /// The file's path.
-    pub path: Arc<Path>,
-    /// The segment's number in its incarnation: from the header, or from the file name if the header is unreadable.
-    pub number: u64,
-    /// Its size in bytes when the history was opened.
-    pub bytes: u64,
-    /// The header; `None` if it is unreadable.
-    pub header: Option<Header>,
 }
 
 /// A journal file whose incarnation is known from neither its header nor its name.
@@ -115,43 +103,56 @@ impl History {
     /// A path is unreadable or not a journal, a directory has no segment, a segment is given twice, or there are too
     /// many.
     pub fn open(paths: &[impl AsRef<Path>]) -> Result<Self, HistoryError> {
-        let mut files = Vec::new();
+        Self::open_beside(paths, false)
+    }
+
+    /// Like [`open`](Self::open). If `paths` also have routing logs, a directory without segments is no error.
+    ///
+    /// # Errors
+    /// As for `open`.
+    pub fn open_beside(paths: &[impl AsRef<Path>], has_logs: bool) -> Result<Self, HistoryError> {
+        let mut found = Vec::new();
         for path in paths.iter().map(AsRef::as_ref) {
-            let io = |source| HistoryError::Io { path: path.to_owned(), source };
-            if path.metadata().map_err(io)?.is_dir() {
-                let found = in_folder(path).map_err(io)?;
-                if found.is_empty() {
+            if path.is_dir() {
+                let listed = files::in_folder(path, EXTENSION).map_err(|source| unreadable(path, source))?;
+                if listed.is_empty() && !has_logs {
                     return Err(HistoryError::Empty { path: path.to_owned() });
                 }
-                files.extend(found.into_iter().map(|path| (path, true)));
-            } else {
-                files.push((path.to_owned(), false));
+                found.extend(listed.into_iter().map(|path| (path, true)));
+            } else if !(has_logs && files::has_extension(path, ROUTING_EXTENSION)) {
+                found.push((path.to_owned(), false));
             }
         }
-        if files.len() > MAX_SEGMENTS {
-            return Err(HistoryError::TooMany { found: files.len() });
+        if found.len() > MAX_SEGMENTS {
+            return Err(HistoryError::TooMany { found: found.len() });
         }
-        let mut lives: BTreeMap<(NodeName, Generation), BTreeMap<u64, SegmentFile>> = BTreeMap::new();
+        let mut lives = BTreeMap::<(NodeName, Generation), BTreeMap<u64, SegmentFile>>::new();
         let mut strays = Vec::new();
-        for (path, listed) in files {
-            let ((node, generation), segment) = match head(&path) {
-                Ok(Ok(segment)) => segment,
-                Ok(Err(stray)) => {
-                    strays.push(stray);
-                    continue;
+        for (path, is_listed) in found {
+            let bytes = match path.metadata() {
+                Ok(metadata) => metadata.len(),
+                // A running agent deleted the file after the directory was listed.
+                Err(error) if is_listed && error.kind() == io::ErrorKind::NotFound => continue,
+                Err(error) => return Err(unreadable(&path, error)),
+            };
+            let reader = files::reader(&path);
+            match (files::identify(&path, reader.as_ref().ok().map(|it| it.header())), reader) {
+                // An error can be dropped here, because it occurs again and is reported when the segment is read.
+                (Some(Segment { node, generation, number, .. }), reader) => {
+                    let segment =
+                        SegmentFile { path: path.as_path().into(), number, bytes, has_header: reader.is_ok() };
+                    if let Some(first) = lives.entry((node.clone(), generation)).or_default().insert(number, segment) {
+                        let first = first.path.to_path_buf();
+                        return Err(HistoryError::Duplicate { node, generation, number, first, second: path });
+                    }
+                }
+                (None, Err(JournalError::Io(source))) => return Err(unreadable(&path, source)),
+                (None, Err(source @ JournalError::Magic { .. })) if !is_listed => {
+                    return Err(HistoryError::NoJournal { path, source });
                 }
                 // Skip a file in a directory that has the journal extension but is not a journal.
-                Err(HistoryError::NoJournal { .. }) if listed => continue,
-                // A running agent deleted the file after the directory was listed.
-                Err(HistoryError::Io { source, .. }) if listed && source.kind() == io::ErrorKind::NotFound => continue,
-                Err(error) => return Err(error),
-            };
-            let number = segment.number;
-            let life = lives.entry((node.clone(), generation)).or_default();
-            if let Some(first) = life.insert(number, segment) {
-                let first = first.path.to_path_buf();
-                let second = path;
-                return Err(HistoryError::Duplicate { node, generation, number, first, second });
+                (None, Err(JournalError::Magic { .. }) | Ok(_)) => {}
+                (None, Err(error)) => strays.push(Stray { path, bytes, error }),
             }
         }
         let life = |((node, generation), segments): (_, BTreeMap<_, _>)| Life {
@@ -183,13 +184,57 @@ impl History {
     /// Whether any segment can be read at all.
     #[must_use]
     pub fn is_readable(&self) -> bool {
-        self.lives.iter().flat_map(|life| &life.segments).any(|segment| segment.header.is_some())
+        self.lives.iter().flat_map(|life| &life.segments).any(|segment| segment.has_header)
     }
 
-    /// The items of all incarnations, merged by time.
+    /// Reports the files that cannot be assigned to an incarnation.
     #[must_use]
-    pub fn merged(&self) -> Merged<'_> {
-        Merged::new(&self.lives)
+    pub fn stray_reports(&self) -> Vec<StrayReport> {
+        self.strays
+            .iter()
+            .map(|stray| StrayReport { file: stray.path.clone(), error: stray.error.to_string() })
+            .collect()
+    }
+
+    /// Replays each incarnation in turn. For each item, `progress` is called with the number of the history's
+    /// [bytes](Self::bytes) that have been read so far.
+    pub fn verify(&self, progress: impl FnMut(u64)) -> Report {
+        let mut hash = blake3::Hasher::new();
+        let lives = self.read(progress, |life, items| {
+            let mut verifier = Verifier::new(life.node.clone(), life.generation);
+            items.for_each(|item| verifier.take(item));
+            let report = verifier.finish();
+            hash.update(report.hash.as_bytes());
+            report
+        });
+        Report { lives, strays: self.stray_reports(), hash: hash.finalize().to_hex().to_string() }
+    }
+
+    /// Summarises each incarnation without replaying it. `progress` is called as in [`verify`](Self::verify).
+    pub fn overviews(&self, progress: impl FnMut(u64)) -> Vec<Overview> {
+        self.read(progress, |life, items| {
+            let mut overview = Overview::new(life.node.clone(), life.generation);
+            items.for_each(|item| overview.take(&item));
+            overview
+        })
+    }
+
+    /// Passes each incarnation and its items to `read`, and returns the results.
+    pub(crate) fn read<T>(
+        &self,
+        mut progress: impl FnMut(u64),
+        mut read: impl FnMut(&Life, &mut dyn Iterator<Item = Item>) -> T,
+    ) -> Vec<T> {
+        let mut sizes = self.lives.iter().flat_map(|life| &life.segments).map(|segment| segment.bytes);
+        let mut segment = 0..0;
+        let mut report = |item: &Item| {
+            if let What::Segment(_) = item.what {
+                segment = segment.end..segment.end + sizes.next().unwrap_or(0);
+            }
+            // An offset counts the bytes after decompression, so it may be beyond the file's size.
+            progress(segment.end.min(segment.start.saturating_add(item.place.at)));
+        };
+        self.lives.iter().map(|life| read(life, &mut life.items().inspect(&mut report))).collect()
     }
 }
 
@@ -200,73 +245,12 @@ impl Life {
         self.segments.iter().map(|segment| segment.bytes).sum()
     }
 
-    /// The incarnation's time axis; `None` if no segment header is readable.
-    #[must_use]
-    pub fn axis(&self) -> Option<Axis> {
-        self.segments.iter().find_map(|segment| segment.header.as_ref()).map(Axis::of)
-    }
-
     /// Iterates over the incarnation's items in order.
-    #[must_use]
-    pub fn items(&self) -> LifeReader<'_> {
-        LifeReader::new(&self.segments)
+    pub fn items(&self) -> impl Iterator<Item = Item> {
+        items_of(&self.segments)
     }
 }
 
-/// All files with the journal extension in a directory and its direct subdirectories.
-fn in_folder(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut folders = vec![dir.to_owned()];
-    for entry in dir.read_dir()? {
-        let path = entry?.path();
-        if path.is_dir() {
-            folders.push(path);
-        }
-    }
-    folders.sort();
-    let mut files = Vec::new();
-    for folder in folders {
-        let mut found = Vec::new();
-        for entry in folder.read_dir()? {
-            found.push(entry?.path());
-        }
-        found.retain(|path| path.extension().is_some_and(|extension| extension == seam_journal::EXTENSION));
-        found.sort();
-        files.extend(found);
-    }
-    Ok(files)
-}
-
-type Placed = ((NodeName, Generation), SegmentFile);
-
-/// Assigns a file to its incarnation, by its header or else by its name.
-fn head(path: &Path) -> Result<Result<Placed, Stray>, HistoryError> {
-    let io = |source| HistoryError::Io { path: path.to_owned(), source };
-    let named = seam_journal::named(path.to_owned());
-    let opened = File::open(path).and_then(|file| Ok((file.metadata()?.len(), file)));
-    let (bytes, read) = match opened {
-        Ok((bytes, file)) => (bytes, Reader::open(BufReader::new(file))),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(io(error)),
-        Err(error) => (0, Err(JournalError::Io(error))),
-    };
-    let path: Arc<Path> = path.into();
-    let error = match read {
-        Ok(reader) => {
-            let header = reader.header().clone();
-            let life = (header.node.clone(), header.generation);
-            return Ok(Ok((life, SegmentFile { path, number: header.segment, bytes, header: Some(header) })));
-        }
-        Err(error) => error,
-    };
-    match (named, error) {
-        // The error can be dropped here, because it occurs again and is reported when the segment is read.
-        (Some(named), _) => {
-            let life = (named.node, named.generation);
-            Ok(Ok((life, SegmentFile { path, number: named.number, bytes, header: None })))
-        }
-        (None, JournalError::Io(source)) => Err(HistoryError::Io { path: path.to_path_buf(), source }),
-        (None, source @ JournalError::Magic { .. }) => {
-            Err(HistoryError::NoJournal { path: path.to_path_buf(), source })
-        }
-        (None, error) => Ok(Err(Stray { path: path.to_path_buf(), bytes, error })),
-    }
+fn unreadable(path: &Path, source: io::Error) -> HistoryError {
+    HistoryError::Io { path: path.to_owned(), source }
 }

@@ -7,12 +7,12 @@ use seam_journal::{Entry, Part, Skipped, Unknown};
 use seam_types::model::{Generation, NodeName, coded};
 use serde::{Deserialize, Serialize};
 
-use super::outputs::short;
+use super::outputs::short_input;
 use super::reader::{Item, Place, What};
 use super::tally::Tally;
 
 /// The maximum number of notes kept for one incarnation; the rest are counted.
-pub const MAX_NOTES: usize = 100;
+const MAX_NOTES: usize = 100;
 
 coded!(
     /// The kind of a note.
@@ -63,7 +63,7 @@ pub struct Overview {
     /// The counts of segments, steps and decisions.
     #[serde(flatten)]
     pub tally: Tally,
-    /// The irregularities found; at most [`MAX_NOTES`].
+    /// The irregularities found; at most `MAX_NOTES`.
     pub notes: Vec<Note>,
     /// The number of notes beyond that limit.
     pub notes_left_out: u64,
@@ -150,14 +150,4 @@ pub fn not_understood(skipped: &Skipped) -> String {
         skipped.values,
         names.join("; ")
     )
-}
-
-fn short_input(input: &seam_journal::Input) -> String {
-    use seam_journal::Input;
-    match input {
-        Input::Health(input) => short(input),
-        Input::Policy(input) => short(input),
-        Input::Ledger(input) => short(input),
-        Input::Mesh(input) => short(input),
-    }
 }

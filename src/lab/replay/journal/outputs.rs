@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug, Write as _};
 
-use seam_journal::Said;
+use seam_journal::{Input, Said};
 
 /// The maximum number of characters in an abbreviated value.
 const SHORT: usize = 88;
@@ -13,7 +13,16 @@ pub(super) fn short(value: &impl Debug) -> String {
     cut(value, SHORT)
 }
 
-fn cut(value: &impl Debug, max_chars: usize) -> String {
+pub(super) fn short_input(input: &Input) -> String {
+    match input {
+        Input::Health(input) => short(input),
+        Input::Policy(input) => short(input),
+        Input::Ledger(input) => short(input),
+        Input::Mesh(input) => short(input),
+    }
+}
+
+pub(super) fn cut(value: &impl Debug, max_chars: usize) -> String {
     let mut text = Cut { text: String::new(), left: max_chars };
     if write!(text, "{value:?}").is_err() {
         text.text.push('…');

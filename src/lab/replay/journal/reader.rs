@@ -1,20 +1,28 @@
 //! Reads one incarnation's segments in sequence, and reports missing or damaged ones.
 
 use std::fmt;
-use std::fs::File;
-use std::io::{self, BufReader, Read};
+use std::io::{self, Read};
 use std::ops::RangeInclusive;
 use std::path::Path;
-use std::slice;
 use std::sync::Arc;
 
 use seam_journal::{Damage, Entry, FORMAT, Header, JournalError, Reader, Skipped};
 use seam_types::codec::Blob;
 
-use super::history::SegmentFile;
+use crate::replay::files;
 
-/// The read buffer's size in bytes.
-const BUFFER: usize = 256 * 1024;
+/// One segment's file.
+#[derive(Clone, Debug)]
+pub struct SegmentFile {
+    /// The file's path.
+    pub path: Arc<Path>,
+    /// The segment's number in its incarnation: from the header, or from the file name if the header is unreadable.
+    pub number: u64,
+    /// Its size in bytes when the history was opened.
+    pub bytes: u64,
+    /// Whether its header is readable.
+    pub has_header: bool,
+}
 
 /// One item of an incarnation's journal, with its location.
 #[derive(Debug)]
@@ -28,8 +36,8 @@ pub struct Item {
 }
 
 impl Item {
-    fn new(place: Place, what: What) -> Self {
-        Self { place, what, outputs: Vec::new() }
+    fn new(path: &Arc<Path>, at: u64, what: What) -> Self {
+        Self { place: Place { path: Arc::clone(path), at }, what, outputs: Vec::new() }
     }
 }
 
@@ -103,132 +111,44 @@ impl Broken {
     }
 }
 
-/// Reads one incarnation item by item, holding one entry in memory at a time.
-pub struct LifeReader<'a> {
-    segments: slice::Iter<'a, SegmentFile>,
-    /// The number that the next segment should have.
-    expected: Option<u64>,
-    /// A segment to open next, once its missing predecessors have been reported.
-    waiting: Option<Found<'a>>,
-    open: Option<SegmentItems<BufReader<File>>>,
-}
-
-/// A segment, its file, and whether it is the incarnation's newest.
-struct Found<'a> {
-    segment: &'a SegmentFile,
-    file: io::Result<File>,
-    newest: bool,
-}
-
-impl<'a> LifeReader<'a> {
-    pub(super) fn new(segments: &'a [SegmentFile]) -> Self {
-        Self { segments: segments.iter(), expected: None, waiting: None, open: None }
-    }
-
-    /// Opens the next segment, first reporting any that are missing before it.
-    fn advance(&mut self) -> Option<Item> {
-        let Found { segment, file, newest } = match self.waiting.take() {
-            Some(found) => found,
-            None => self.find()?,
-        };
-        let missing = self.expected.filter(|expected| *expected < segment.number);
-        self.expected = Some(segment.number.saturating_add(1));
-        let place = Place { path: Arc::clone(&segment.path), at: 0 };
-        if let Some(first) = missing {
-            self.waiting = Some(Found { segment, file, newest });
-            return Some(Item::new(place, What::Missing(first..=segment.number.saturating_sub(1))));
+/// The items of one incarnation. One entry is held in memory at a time.
+pub(super) fn items_of(segments: &[SegmentFile]) -> impl Iterator<Item = Item> {
+    let newest_number = segments.last().map(|segment| segment.number);
+    let mut expected = None;
+    let found = segments.iter().filter_map(move |SegmentFile { path, number, .. }| {
+        let newest = newest_number == Some(*number);
+        let file = files::open(path);
+        // A running agent may delete its oldest segments meanwhile, but never the newest.
+        if !newest && file.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+            return None;
         }
-        let file = match file {
-            Ok(file) => BufReader::with_capacity(BUFFER, file),
-            Err(error) => {
-                let fault = Fault::Opening(JournalError::Io(error));
-                return Some(Item::new(place, What::Broken(Broken { fault, newest })));
-            }
-        };
-        let (items, first) = SegmentItems::begin(Arc::clone(&segment.path), file, newest);
-        self.open = items;
-        Some(first)
-    }
-}
-
-impl<'a> LifeReader<'a> {
-    /// The next segment that still exists. A running agent may delete its oldest segments meanwhile, but never the
-    /// newest.
-    fn find(&mut self) -> Option<Found<'a>> {
-        loop {
-            let segment = self.segments.next()?;
-            let newest = self.segments.as_slice().is_empty();
-            let file = File::open(&segment.path);
-            let deleted = file.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
-            if newest || !deleted {
-                return Some(Found { segment, file, newest });
-            }
-        }
-    }
-}
-
-impl Iterator for LifeReader<'_> {
-    type Item = Item;
-
-    fn next(&mut self) -> Option<Item> {
-        match self.open.as_mut().and_then(Iterator::next) {
-            Some(item) => Some(item),
-            None => {
-                self.open = None;
-                self.advance()
-            }
-        }
-    }
+        let first_missing = expected.replace(number.saturating_add(1)).filter(|expected| expected < number);
+        let missing = first_missing.map(|first| Item::new(path, 0, What::Missing(first..=number - 1)));
+        Some(missing.into_iter().chain(read_segment(Arc::clone(path), file, newest)))
+    });
+    found.flatten()
 }
 
 /// The items of one segment, read from `source`. `path` only labels their locations.
 pub fn segment_items(path: &Path, source: impl Read, newest: bool) -> impl Iterator<Item = Item> {
-    let (items, first) = SegmentItems::begin(path.into(), source, newest);
-    std::iter::once(first).chain(items.into_iter().flatten())
+    read_segment(path.into(), Ok(source), newest)
 }
 
-/// A segment being read.
-struct SegmentItems<R> {
-    path: Arc<Path>,
-    reader: Reader<R>,
-    newest: bool,
-    /// Whether the skipped parts have been reported.
-    skipped_reported: bool,
-}
-
-impl<R: Read> SegmentItems<R> {
-    fn begin(path: Arc<Path>, source: R, newest: bool) -> (Option<Self>, Item) {
-        let place = Place { path: Arc::clone(&path), at: 0 };
-        match Reader::open(source) {
-            Ok(reader) => {
-                let what = What::Segment(reader.header().clone());
-                (Some(Self { path, reader, newest, skipped_reported: false }), Item::new(place, what))
+fn read_segment<R: Read>(path: Arc<Path>, source: io::Result<R>, newest: bool) -> impl Iterator<Item = Item> {
+    let (first, mut open) = match source.map_err(JournalError::Io).and_then(Reader::open) {
+        Ok(reader) => (What::Segment(reader.header().clone()), Some(reader)),
+        Err(error) => (What::Broken(Broken { fault: error.into(), newest }), None),
+    };
+    std::iter::once(Item::new(&path, 0, first)).chain(std::iter::from_fn(move || {
+        let reader = open.as_mut()?;
+        let at = reader.at();
+        match reader.next_entry() {
+            Ok(Some(entry)) => {
+                Some(Item { outputs: reader.take_raw_outputs(), ..Item::new(&path, at, What::Entry(entry)) })
             }
-            Err(error) => {
-                let what = What::Broken(Broken { fault: Fault::Opening(error), newest });
-                (None, Item::new(place, what))
-            }
+            Err(damage) => Some(Item::new(&path, at, What::Broken(Broken { fault: damage.into(), newest }))),
+            Ok(None) if reader.skipped().is_empty() => None,
+            Ok(None) => Some(Item::new(&path, at, What::Skipped(open.take()?.skipped().clone()))),
         }
-    }
-}
-
-impl<R: Read> Iterator for SegmentItems<R> {
-    type Item = Item;
-
-    fn next(&mut self) -> Option<Item> {
-        let place = Place { path: Arc::clone(&self.path), at: self.reader.at() };
-        let what = match self.reader.next_entry().transpose() {
-            Some(Ok(entry)) => {
-                let outputs = self.reader.take_raw_outputs();
-                return Some(Item { place, what: What::Entry(entry), outputs });
-            }
-            Some(Err(damage)) => What::Broken(Broken { fault: Fault::Reading(damage), newest: self.newest }),
-            None if self.skipped_reported || self.reader.skipped().is_empty() => return None,
-            None => {
-                self.skipped_reported = true;
-                What::Skipped(self.reader.skipped().clone())
-            }
-        };
-        Some(Item::new(place, what))
-    }
+    }))
 }

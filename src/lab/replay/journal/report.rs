@@ -1,18 +1,40 @@
-//! Verifies a whole history, and reports the results by incarnation and core.
+//! The results of verifying journals, by incarnation and core.
 
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
 use std::path::PathBuf;
 
 use seam_journal::Part;
-use serde::Serialize;
+use seam_types::model::coded;
+use serde::{Deserialize, Serialize};
 
 use super::difference::Difference;
-use super::follow::Lost;
-use super::history::{History, Life};
 use super::note::Overview;
-use super::reader::Item;
-use super::verify::Verifier;
+
+coded!(
+    /// The reason why a core's state is unknown, so that a step cannot be verified.
+    Lost {
+        /// A snapshot of the core should have preceded the step, but did not.
+        NoSnapshot = "no_snapshot",
+        /// The incarnation's first segment is absent, and the step ran before the oldest available segment was opened.
+        BegunBefore = "begun_before",
+        /// Earlier steps were not recorded.
+        Gap = "gap",
+        /// Part of an earlier segment is unreadable.
+        Damage = "damage",
+        /// An earlier segment is missing.
+        Missing = "missing",
+        /// The core's replay already differed from the recording.
+        Difference = "difference",
+        /// A running mesh core cannot be restored from a snapshot.
+        MeshRunning = "mesh_running",
+        /// The core panicked during the recorded run.
+        Panicked = "panicked",
+        /// Another build wrote the journal, and this build's rules have already diverged from it.
+        OtherRules = "other_rules",
+        /// A later build wrote this step, or an earlier entry, in a form that this build does not understand.
+        NotUnderstood = "not_understood",
+    }
+);
 
 /// The verification result for one core.
 #[derive(Clone, Debug, Serialize)]
@@ -100,6 +122,10 @@ impl LifeReport {
 }
 
 impl Report {
+    fn cores(&self) -> impl Iterator<Item = &CoreReport> {
+        self.lives.iter().flat_map(|life| &life.cores)
+    }
+
     /// The number of steps and snapshots that differed.
     #[must_use]
     pub fn differences(&self) -> u64 {
@@ -109,13 +135,13 @@ impl Report {
     /// The number of steps that replayed as recorded.
     #[must_use]
     pub fn verified(&self) -> u64 {
-        self.lives.iter().flat_map(|life| &life.cores).map(|core| core.verified).sum()
+        self.cores().map(|core| core.verified).sum()
     }
 
     /// The number of steps that cannot be verified.
     #[must_use]
     pub fn unverifiable(&self) -> u64 {
-        self.lives.iter().flat_map(|life| &life.cores).map(CoreReport::unverifiable).sum()
+        self.cores().map(CoreReport::unverifiable).sum()
     }
 
     /// Whether recorded data is damaged or missing. A truncated last entry does not count as damage. A missing snapshot
@@ -130,7 +156,7 @@ impl Report {
     /// The number of steps that other builds recorded and that this build's rules decide differently.
     #[must_use]
     pub fn departures(&self) -> u64 {
-        self.lives.iter().flat_map(|life| &life.cores).map(|core| core.departures).sum()
+        self.cores().map(|core| core.departures).sum()
     }
 
     /// Whether this build wrote every segment.
@@ -150,84 +176,4 @@ impl Report {
     pub fn is_identical(&self) -> bool {
         self.differences() == 0 && self.departures() == 0 && self.other_formats() == 0 && !self.is_damaged()
     }
-}
-
-impl History {
-    /// Replays each incarnation in turn. For each item, `progress` is called with the number of the history's
-    /// [bytes](Self::bytes) that have been read so far.
-    pub fn verify(&self, mut progress: impl FnMut(u64)) -> Report {
-        let mut hash = blake3::Hasher::new();
-        let mut before = 0;
-        let mut verified = Vec::new();
-        for life in self.lives() {
-            let mut verifier = Verifier::new(life.node.clone(), life.generation);
-            let _ = each(life, before, &mut progress, |item| {
-                verifier.take(item);
-                ControlFlow::Continue(())
-            });
-            before += life.bytes();
-            let report = verifier.finish();
-            hash.update(report.hash.as_bytes());
-            verified.push(report);
-        }
-        Report { lives: verified, strays: self.stray_reports(), hash: hash.finalize().to_hex().to_string() }
-    }
-
-    /// Passes every item to `take`, one incarnation after another, until `take` returns `Break`. `progress` is called
-    /// as in [`verify`](Self::verify).
-    pub fn each_item(&self, mut progress: impl FnMut(u64), mut take: impl FnMut(&Life, Item) -> ControlFlow<()>) {
-        let mut before = 0;
-        for life in self.lives() {
-            if each(life, before, &mut progress, |item| take(life, item)).is_break() {
-                return;
-            }
-            before += life.bytes();
-        }
-    }
-
-    /// Summarises each incarnation without replaying it. `progress` is called as in [`verify`](Self::verify).
-    pub fn overviews(&self, mut progress: impl FnMut(u64)) -> Vec<Overview> {
-        let mut before = 0;
-        let mut overviews = Vec::new();
-        for life in self.lives() {
-            let mut overview = Overview::new(life.node.clone(), life.generation);
-            let _ = each(life, before, &mut progress, |item| {
-                overview.take(&item);
-                ControlFlow::Continue(())
-            });
-            before += life.bytes();
-            overviews.push(overview);
-        }
-        overviews
-    }
-
-    /// Reports the files that cannot be assigned to an incarnation.
-    #[must_use]
-    pub fn stray_reports(&self) -> Vec<StrayReport> {
-        let report = |stray: &super::Stray| StrayReport { file: stray.path.clone(), error: stray.error.to_string() };
-        self.strays().iter().map(report).collect()
-    }
-}
-
-/// Passes an incarnation's items to `take` until `take` returns `Break`, and reports the bytes read to `progress`.
-fn each(
-    life: &Life,
-    before: u64,
-    progress: &mut impl FnMut(u64),
-    mut take: impl FnMut(Item) -> ControlFlow<()>,
-) -> ControlFlow<()> {
-    let mut segments = life.segments.iter();
-    let mut current = segments.next();
-    let mut behind = before;
-    for item in life.items() {
-        while let Some(segment) = current
-            && segment.path != item.place.path
-        {
-            behind += segment.bytes;
-            current = segments.next();
-        }
-        progress(behind.saturating_add(item.place.at));
-        take(item)?;
-    }
-    ControlFlow::Continue(())
 }

@@ -7,7 +7,6 @@ use seam_cores::policy;
 use seam_io::trace::{Arrival, TraceError, TraceReader, Traffic};
 use seam_types::api::RouteRequest;
 use seam_types::core::{Mono, Now};
-use seam_types::model::RequestId;
 use serde::Serialize;
 
 /// A trace to import. The whole trace is replayed once for each incarnation that routes requests. The replay starts as
@@ -35,61 +34,44 @@ pub struct Imported {
 
 /// The trace's remaining requests for one incarnation.
 pub(super) struct Stream {
-    began: Now,
+    /// When the first request arrives; `None` until the node is ready to route.
+    pub(super) began: Option<Now>,
     number: u64,
-    arrivals: Arrivals,
-}
-
-/// A trace's requests. The first has been checked to be readable.
-pub(super) type Arrivals = Peekable<Box<dyn Iterator<Item = Result<Arrival, TraceError>> + Send>>;
-
-impl Import {
-    /// Opens the trace and reads its first request.
-    pub(super) fn open(&self) -> Result<Arrivals, TraceError> {
-        let trace = TraceReader::open(&self.trace)?;
-        let arrivals: Box<dyn Iterator<Item = _> + Send> = Box::new(self.traffic.clone().of(trace));
-        let mut arrivals = arrivals.peekable();
-        arrivals.next_if(Result::is_err).transpose()?;
-        Ok(arrivals)
-    }
+    arrivals: Peekable<Box<dyn Iterator<Item = Result<Arrival, TraceError>> + Send>>,
 }
 
 impl Stream {
-    pub(super) fn begin(began: Now, arrivals: Arrivals) -> Self {
-        Self { began, number: 0, arrivals }
+    /// Opens the trace, and checks that its first request is readable.
+    pub(super) fn open(import: &Import) -> Result<Self, TraceError> {
+        let trace = TraceReader::open(&import.trace)?;
+        let arrivals: Box<dyn Iterator<Item = _> + Send> = Box::new(import.traffic.clone().of(trace));
+        let mut arrivals = arrivals.peekable();
+        arrivals.next_if(Result::is_err).transpose()?;
+        Ok(Self { began: None, number: 0, arrivals })
     }
 
-    /// The next request that has arrived by `now`.
+    /// The next request that has arrived by `now`. Its id is `trace-N`, where N is its position in the trace, from 1.
     pub(super) fn next(&mut self, now: Now) -> Result<Option<(Now, policy::Input)>, TraceError> {
-        let due = |arrival: &Result<Arrival, TraceError>| {
-            arrival.as_ref().map_or(true, |arrival| self.began.mono.0.saturating_add(nanos(arrival)) <= now.mono.0)
+        let Some(began) = self.began else { return Ok(None) };
+        // The casts saturate.
+        let time_of = |arrival: &Arrival| Now {
+            mono: Mono(began.mono.0.saturating_add((arrival.at_ms * 1e6) as u64)),
+            wall_ms: began.wall_ms.saturating_add(arrival.at_ms as u64),
         };
-        let Some(arrival) = self.arrivals.next_if(due).transpose()? else { return Ok(None) };
+        let due = self.arrivals.next_if(|arrival| !arrival.as_ref().is_ok_and(|it| time_of(it).mono > now.mono));
+        let Some(arrival) = due.transpose()? else { return Ok(None) };
         self.number += 1;
-        let at = Now {
-            mono: Mono(self.began.mono.0.saturating_add(nanos(&arrival))),
-            wall_ms: self.began.wall_ms.saturating_add(arrival.at_ms as u64),
-        };
-        Ok(self.name().map(|request_id| (at, route_input(arrival, self.number, request_id))))
+        let at = time_of(&arrival);
+        let Ok(request_id) = format!("trace-{}", self.number).parse() else { return Ok(None) };
+        let request = RouteRequest::new(arrival.workload, arrival.kv_bytes);
+        Ok(Some((
+            at,
+            policy::Input::Route { key: self.number, request_id, request, traceparent: None, forecast: None },
+        )))
     }
 
     /// Whether any requests remain.
     pub(super) fn has_more(&mut self) -> bool {
         self.arrivals.peek().is_some()
     }
-
-    /// The current request's id: `trace-N`, where N is its position in the trace, from 1.
-    fn name(&self) -> Option<RequestId> {
-        format!("trace-{}", self.number).parse().ok()
-    }
-}
-
-fn nanos(arrival: &Arrival) -> u64 {
-    // The cast saturates.
-    (arrival.at_ms * 1e6) as u64
-}
-
-fn route_input(arrival: Arrival, key: u64, request_id: RequestId) -> policy::Input {
-    let request = RouteRequest::new(arrival.workload, arrival.kv_bytes);
-    policy::Input::Route { key, request_id, request, traceparent: None, forecast: None }
 }

@@ -2,11 +2,14 @@
 
 use std::sync::Arc;
 
+use seam_config::PolicyText;
 use seam_cores::health::Thresholds;
 use seam_cores::health::score::ThresholdField;
 use seam_cores::{health, policy};
-use seam_types::model::{Profile, Workload};
+use seam_types::model::Profile;
 use serde::Serialize;
+
+use crate::replay::class_changes::ClassChanges;
 
 /// One threshold that is changed.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
@@ -19,29 +22,42 @@ pub struct ThresholdChange {
     pub changed: f64,
 }
 
-/// Changes to the recorded rules. A field that is `None` stays as recorded.
-#[derive(Clone, Debug, Default, PartialEq)]
+impl ThresholdChange {
+    /// Lists the thresholds that differ.
+    #[must_use]
+    pub fn between(recorded: &Thresholds, changed: &Thresholds) -> Vec<Self> {
+        let all = ThresholdField::ALL.iter();
+        let all =
+            all.map(|field| Self { name: field.name, recorded: field.get(recorded), changed: field.get(changed) });
+        all.filter(|it| it.recorded.to_bits() != it.changed.to_bits()).collect()
+    }
+}
+
+/// Changes to the recorded rules.
+#[derive(Clone, Debug, Default)]
 pub struct Rules {
     /// The profile. If it differs from the recorded one, thresholds start from its defaults.
     pub profile: Option<Profile>,
-    /// The new threshold values. Only the thresholds listed in `named` are applied, or all of them if `named` is
-    /// `None`.
-    pub thresholds: Option<Thresholds>,
-    /// The thresholds to change; `None` changes all.
-    pub named: Option<Vec<&'static str>>,
-    /// The new request classes. If `named` is `Some`, each of them replaces only the recorded class of the same name.
-    /// If `named` is `None`, this list replaces all recorded classes, and a request whose class is not in it is
-    /// refused.
-    pub workloads: Option<Vec<Arc<Workload>>>,
-    /// The share of a pool that may be excluded, in [0, 1].
-    pub max_excluded_fraction: Option<f64>,
+    /// A file with only a policy table changes the keys and classes that it names. A whole configuration replaces all
+    /// recorded ones, so that a request of a class that it does not define is refused.
+    pub file: Option<PolicyText>,
+    /// The classes of that file, and single limits. They also replace the classes that a gateway has sent.
+    pub classes: ClassChanges,
 }
 
 impl Rules {
-    /// Whether nothing is changed.
+    /// Takes the profile and the classes from `file`. `profile` overrides the file's.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
-        *self == Self::default()
+    pub fn new(profile: Option<Profile>, file: Option<PolicyText>) -> Self {
+        let Some(file) = file else { return Self { profile, ..Self::default() } };
+        let in_effect = profile.unwrap_or(file.policy.profile);
+        let is_set = profile.is_some() || file.said.as_ref().is_none_or(|said| said.profile);
+        let profile = if is_set { Some(in_effect) } else { None };
+        Self { profile, classes: ClassChanges::of(&file), file: Some(file.under(in_effect)) }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.profile.is_none() && self.file.is_none() && self.classes.is_empty()
     }
 
     pub(super) fn health(&self, recorded: health::Settings) -> health::Settings {
@@ -52,53 +68,35 @@ impl Rules {
         }
     }
 
-    pub(super) fn policy(&self, recorded: policy::Settings) -> policy::Settings {
-        policy::Settings {
-            profile: self.profile.unwrap_or(recorded.profile),
-            thresholds: self.thresholds(recorded.profile, recorded.thresholds),
-            workloads: self.workloads(recorded.workloads),
-            max_excluded_fraction: self.max_excluded_fraction.unwrap_or(recorded.max_excluded_fraction),
-            ..recorded
+    pub(super) fn policy(&self, mut settings: policy::Settings) -> policy::Settings {
+        settings.thresholds = self.thresholds(settings.profile, settings.thresholds);
+        settings.profile = self.profile.unwrap_or(settings.profile);
+        if let Some(PolicyText { policy, said, classes, .. }) = &self.file {
+            if said.as_ref().is_none_or(|said| said.max_excluded_fraction) {
+                settings.max_excluded_fraction = policy.max_excluded_fraction;
+            }
+            settings.workloads.retain(|known| said.is_some() && classes.iter().all(|(it, _)| it.name != known.name));
+            settings.workloads.extend(classes.iter().map(|(class, _)| Arc::new(class.clone())));
         }
+        for class in &mut settings.workloads {
+            if let Some(change) = self.classes.get(&class.name) {
+                *class = Arc::new(change.class(class));
+            }
+        }
+        settings
     }
 
-    fn thresholds(&self, profile: Profile, recorded: Thresholds) -> Thresholds {
-        let mut base = match self.profile {
-            Some(other) if other != profile => Thresholds::of(other),
+    pub(super) fn thresholds(&self, recorded_profile: Profile, recorded: Thresholds) -> Thresholds {
+        let mut thresholds = match self.profile {
+            Some(other) if other != recorded_profile => Thresholds::of(other),
             _ => recorded,
         };
-        match (&self.thresholds, &self.named) {
-            (Some(thresholds), None) => thresholds.clone(),
-            (Some(thresholds), Some(names)) => {
-                for field in names.iter().filter_map(|name| ThresholdField::named(name)) {
-                    // Cannot fail: the thresholds were validated as a whole.
-                    let _ = field.set(&mut base, field.get(thresholds));
-                }
-                base
-            }
-            (None, _) => base,
+        let Some(PolicyText { policy, said, .. }) = &self.file else { return thresholds };
+        let Some(said) = said else { return policy.thresholds.clone() };
+        for field in said.thresholds.iter().filter_map(|name| ThresholdField::named(name)) {
+            // Cannot fail: the thresholds were validated as a whole.
+            let _ = field.set(&mut thresholds, field.get(&policy.thresholds));
         }
-    }
-
-    fn workloads(&self, recorded: Vec<Arc<Workload>>) -> Vec<Arc<Workload>> {
-        let Some(workloads) = &self.workloads else { return recorded };
-        if self.named.is_none() {
-            return workloads.clone();
-        }
-        let replaced = |class: &Arc<Workload>| workloads.iter().any(|other| other.name == class.name);
-        let kept = recorded.into_iter().filter(|class| !replaced(class));
-        kept.chain(workloads.iter().cloned()).collect()
-    }
-
-    /// The thresholds that differ from the recorded ones.
-    pub(super) fn changes(&self, recorded: &policy::Settings) -> Vec<ThresholdChange> {
-        let changed = self.policy(recorded.clone()).thresholds;
-        let both = |field: &ThresholdField| (field.get(&recorded.thresholds), field.get(&changed));
-        let differs = |field: &&ThresholdField| both(field).0.to_bits() != both(field).1.to_bits();
-        let change = |field: &ThresholdField| {
-            let (recorded, changed) = both(field);
-            ThresholdChange { name: field.name, recorded, changed }
-        };
-        ThresholdField::ALL.iter().filter(differs).map(change).collect()
+        thresholds
     }
 }

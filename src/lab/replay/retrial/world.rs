@@ -9,7 +9,6 @@ use seam_journal::{Part, Snapshot};
 use seam_types::core::{Core, Mono, Now};
 
 use super::Rules;
-use crate::replay::class_changes::ClassChanges;
 
 /// A decision, or the reason why the request is invalid.
 pub(super) type RouteResult = Result<Arc<DecisionRecord>, RouteProblem>;
@@ -18,21 +17,17 @@ pub(super) type RouteResult = Result<Arc<DecisionRecord>, RouteProblem>;
 ///
 /// Health is recomputed from the recorded samples and fed to the policy. The effects of the node's decisions (leases,
 /// transfers) are not replayed: every decision here is a dry run.
+#[derive(Default)]
 pub(super) struct World {
     rules: Rules,
-    classes: ClassChanges,
     health: Option<HealthCore>,
     policy: Option<Policy>,
     now: Mono,
-    reports: Vec<health::Output>,
-    policy_outputs: Vec<policy::Output>,
 }
 
 impl World {
-    pub(super) fn new(rules: Rules, classes: ClassChanges) -> Self {
-        let reports = Vec::new();
-        let policy_outputs = Vec::new();
-        Self { rules, classes, health: None, policy: None, now: Mono::default(), reports, policy_outputs }
+    pub(super) fn new(rules: Rules) -> Self {
+        Self { rules, ..Self::default() }
     }
 
     /// Restores a core from a snapshot, unless that core is already running.
@@ -43,17 +38,15 @@ impl World {
                 let mut core = HealthCore::restore((**snapshot).clone());
                 if rules != snapshot.settings {
                     let now = self.monotonic(now);
-                    core.step(now, health::Input::Configure(rules), &mut self.reports);
-                    self.reports.clear();
+                    core.step(now, health::Input::Configure(rules), &mut Vec::new());
                 }
                 self.health = Some(core);
             }
             Snapshot::Policy(snapshot) if self.policy.is_none() => {
                 let mut core = Policy::restore((**snapshot).clone());
                 core.forget_requests();
-                let rules = self.classes.apply_to_agent(self.rules.policy(core.settings().clone()));
-                core.step(self.monotonic(now), policy::Input::Configure(Box::new(rules)), &mut self.policy_outputs);
-                self.policy_outputs.clear();
+                let rules = self.rules.policy(core.settings().clone());
+                core.step(self.monotonic(now), policy::Input::Configure(Box::new(rules)), &mut Vec::new());
                 self.policy = Some(core);
             }
             _ => {}
@@ -76,13 +69,13 @@ impl World {
             health::Input::Configure(settings) => health::Input::Configure(self.rules.health(settings)),
             other => other,
         };
-        core.step(now, input, &mut self.reports);
-        for report in self.reports.drain(..) {
+        let mut reports = Vec::new();
+        core.step(now, input, &mut reports);
+        for report in reports {
             if let (health::Output::Report(report), Some(policy)) = (report, &mut self.policy) {
-                policy.step(now, policy::Input::Report(report), &mut self.policy_outputs);
+                policy.step(now, policy::Input::Report(report), &mut Vec::new());
             }
         }
-        self.policy_outputs.clear();
     }
 
     /// Feeds the policy an input, unless it belongs to an individual request.
@@ -91,9 +84,7 @@ impl World {
         let Some(core) = &mut self.policy else { return };
         let input = match input {
             policy::Input::Report(_) if self.health.is_some() => return,
-            policy::Input::Configure(settings) => {
-                policy::Input::Configure(Box::new(self.classes.apply_to_agent(self.rules.policy(*settings))))
-            }
+            policy::Input::Configure(settings) => policy::Input::Configure(Box::new(self.rules.policy(*settings))),
             policy::Input::Route { .. }
             | policy::Input::Serve { .. }
             | policy::Input::LeaseAnswer { .. }
@@ -116,8 +107,7 @@ impl World {
             | policy::Input::Withdraw { .. }
             | policy::Input::Tick) => other,
         };
-        core.step(now, input, &mut self.policy_outputs);
-        self.policy_outputs.clear();
+        core.step(now, input, &mut Vec::new());
     }
 
     /// Whether the node is ready to route, which needs a health report for one of its paths and the load of one host.
@@ -138,8 +128,9 @@ impl World {
         };
         request.dry_run = true;
         let core = self.policy.as_mut()?;
-        core.step(now, input, &mut self.policy_outputs);
-        self.policy_outputs.drain(..).find_map(|output| match output {
+        let mut outputs = Vec::new();
+        core.step(now, self.rules.classes.apply(input), &mut outputs);
+        outputs.into_iter().find_map(|output| match output {
             policy::Output::Answer { result, .. } => Some(result),
             _ => None,
         })

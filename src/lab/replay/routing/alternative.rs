@@ -22,6 +22,8 @@ pub struct Alternatives {
     pub requests: u64,
     /// The recorded outcomes, and then those of each set of rules.
     pub outcomes: Vec<Outcomes>,
+    /// The build that wrote a log, if it is not this one.
+    pub other_build: Option<String>,
     /// The result of reading each log file.
     pub files: Vec<FileReport>,
 }
@@ -147,10 +149,14 @@ pub fn alternatives(logs: &RoutingLogs, rules: &[(String, RuleChanges)]) -> Alte
     let mut shadows = Vec::new();
     let mut in_flight = BTreeMap::<u64, Request>::new();
     let mut requests = 0;
+    let mut other_build = None;
     let files = logs.read(|file, entry| match entry {
         // Ignore the snapshot if no step is missing, so that the shadow routers keep their own state.
         RoutingEntry::Snapshot { lost: 0, .. } if file.follows_previous => {}
         RoutingEntry::Snapshot { router, config, .. } => {
+            if !file.header.is_of_this_build() {
+                other_build = Some(file.header.build.clone());
+            }
             let router = router.into_router(config);
             shadows = rules.iter().map(|(_, changes)| Shadow::new(router.clone(), changes)).collect();
             in_flight.clear();
@@ -184,5 +190,5 @@ pub fn alternatives(logs: &RoutingLogs, rules: &[(String, RuleChanges)]) -> Alte
         }
         RoutingEntry::Response { .. } | RoutingEntry::Request { .. } | RoutingEntry::Event { .. } => {}
     });
-    Alternatives { requests, outcomes, files }
+    Alternatives { requests, outcomes, other_build, files }
 }

@@ -7,40 +7,28 @@
 
 use std::collections::BTreeMap;
 
+use seam_cores::policy::decide::Verdict;
 use seam_cores::policy::record::DecisionRecord;
 use seam_router::{Class, Fleet, Input, NotSplit, Router, Trace};
-use seam_sim::baselines::{Choosable, Policy};
+use seam_sim::baselines::Policy;
 use seam_types::core::Now;
-use seam_types::model::{RequestId, WorkloadName};
+use seam_types::model::{PathHealth, WorkloadName};
 use serde::Serialize;
 
-use super::baseline::Baseline;
+use super::candidates::{self, verdict};
 use super::playback::{Event, Playback, RankPath, Request};
 use super::shadow::dry_run;
-use super::tally::{ChosenPath, PathRow, Tallies};
-use super::{ClassChanges, FileReport, RoutingEntry, RoutingLogs};
-use crate::replay::request_names::is_request;
-use crate::replay::retrial::Chooser;
+use super::{FileReport, RoutingEntry, RoutingLogs};
+use crate::replay::choice::{Choice, Chooser};
+use crate::replay::policies::Policies;
+use crate::replay::request_names::{is_request, keep_newest};
+use crate::replay::retrial::Settings;
+use crate::replay::tally::{Counts, Tally, percent};
 
 /// The baselines that can be replayed on a routing log. The other baselines learn from the results of their own
 /// choices, which the log does not have.
 pub const BASELINES: [Policy; 4] =
     [Policy::LowestLatency, Policy::BinaryHealthOnly, Policy::CapacityOnly, Policy::RoundRobin];
-/// The maximum number of requests that are kept for one id. Beyond this, the oldest are dropped.
-const MAX_EXPLAINED: usize = 64;
-
-/// What [`compare`] compares the recorded choices with.
-#[derive(Clone, Debug)]
-pub struct ComparisonSettings {
-    /// The baselines to compare. Policies that are not in [`BASELINES`] are ignored.
-    pub policies: Vec<Policy>,
-    /// The paths that the baselines choose from.
-    pub view: Choosable,
-    /// The class limits to try in place of the recorded ones.
-    pub classes: ClassChanges,
-    /// The id of a request whose choices are reported in detail.
-    pub explain: Option<RequestId>,
-}
 
 /// The result of [`compare`].
 #[derive(Clone, Debug, Default, Serialize)]
@@ -55,6 +43,8 @@ pub struct Comparison {
     pub not_reproduced: u64,
     /// The requests whose class limits in the replay differ from the recorded limits.
     pub with_changed_limits: u64,
+    /// Those of them that had to be routed again, because the two sets of limits judge one of their paths differently.
+    pub routed_again: u64,
     /// The requests that would have been queued under the changed limits, so that their path is unknown. The rows for
     /// the changed limits do not count them.
     pub would_wait: u64,
@@ -86,6 +76,40 @@ pub struct ComparedRequest {
     pub choices: Vec<ChosenPath>,
 }
 
+/// One policy's choice for one request.
+#[derive(Clone, Debug, Serialize)]
+pub struct ChosenPath {
+    /// The policy.
+    pub chooser: Chooser,
+    /// The chosen path; `None` if the policy found no path.
+    pub path: Option<String>,
+    /// The path's display name. It shows the KV connector that the engines really use, whereas `path` has the backend
+    /// `nixl`.
+    pub name: Option<String>,
+    /// The path's health as the gateway measured it; `None` if it had no measurements.
+    pub health: Option<PathHealth>,
+    /// Whether the path's health meets the limits of the request's class.
+    pub verdict: Option<Verdict>,
+}
+
+/// One policy's results.
+#[derive(Clone, Debug, Serialize)]
+pub struct PathRow {
+    /// The policy.
+    pub chooser: Chooser,
+    /// The class that this row covers; `None` if the row covers all classes.
+    pub workload: Option<WorkloadName>,
+    /// The strict and the tolerant requests, by the state of their paths.
+    #[serde(flatten)]
+    pub tally: Tally,
+    /// Of the strict requests on measured paths, the percentage on a healthy one.
+    pub strict_on_healthy_pct: Option<f64>,
+    /// Of the tolerant requests on measured paths, the percentage on a gray one.
+    pub tolerant_on_degraded_pct: Option<f64>,
+    /// The requests whose path was beyond a limit of their class.
+    pub over_limit: u64,
+}
+
 /// The state that is kept for a request until it has been routed.
 #[derive(Default)]
 struct Pending {
@@ -96,22 +120,21 @@ struct Pending {
 }
 
 struct Comparer<'a> {
-    settings: &'a ComparisonSettings,
-    baselines: Vec<Baseline>,
+    settings: &'a Settings,
+    policies: Policies,
     pending: BTreeMap<u64, Pending>,
-    tallies: Tallies,
     result: Comparison,
 }
 
-/// Chooses a path for each recorded request again, with each policy.
+/// Chooses a path for each recorded request again, with each policy. Those that are not in [`BASELINES`] are ignored,
+/// and of the changed rules only the classes apply.
 #[must_use]
-pub fn compare(logs: &RoutingLogs, settings: &ComparisonSettings) -> Comparison {
+pub fn compare(logs: &RoutingLogs, settings: &Settings) -> Comparison {
     let policies = BASELINES.into_iter().filter(|policy| settings.policies.contains(policy));
     let mut comparer = Comparer {
         settings,
-        baselines: policies.map(|policy| Baseline::new(policy, settings.view)).collect(),
+        policies: Policies::new(policies, settings.rivals_see, settings.seed),
         pending: BTreeMap::new(),
-        tallies: Tallies::default(),
         result: Comparison::default(),
     };
     let mut playback = Playback::default();
@@ -133,7 +156,7 @@ pub fn compare(logs: &RoutingLogs, settings: &ComparisonSettings) -> Comparison 
             (Some(Event::Followed(..)) | None, _) | (_, None) => {}
         }
     });
-    let (choosers, classes) = comparer.tallies.into_rows();
+    let (choosers, classes) = comparer.policies.tallies.rows(row);
     Comparison {
         choosers,
         classes,
@@ -145,75 +168,120 @@ pub fn compare(logs: &RoutingLogs, settings: &ComparisonSettings) -> Comparison 
 }
 
 impl Comparer<'_> {
-    /// Routes an arriving request on a clone of the router, using the changed limits of the request's class. This dry
-    /// run is skipped if the limits are unchanged. It is also skipped if no KV path is suspect, gray or being
-    /// investigated, because the limits then cannot affect the choice.
+    /// Routes an arriving request on a clone of the router, using the changed limits of the request's class. The clone
+    /// is costly, so this dry run is made only if the limits can affect the choice, or if the request is explained.
     fn try_changed_limits(&mut self, router: &Router, now: Now, input: &Input) {
-        let Input::Begin { request, workload: Some(name), class, limits: recorded, .. } = input else { return };
-        let Some(change) = self.settings.classes.get(name) else { return };
-        let changed = change.limits(recorded.unwrap_or_else(|| class.default_limits()));
-        if *recorded == Some(changed) {
+        let Input::Begin { request, name, demand, workload: Some(workload), class, limits, .. } = input else { return };
+        let Some(change) = self.settings.rules.classes.get(workload) else { return };
+        let recorded = limits.unwrap_or_else(|| class.default_limits());
+        let changed = change.limits(recorded);
+        if *limits == Some(changed) {
             return;
         }
         self.result.with_changed_limits += 1;
-        if !router.fleet().has_troubled_pairs() {
+        let urgency = change.definition().map_or(class.urgency, |it| Class::of(it, &[], &BTreeMap::new()).urgency);
+        let fleet = router.fleet();
+        let is_needed = fleet.has_troubled_pairs()
+            && match self.settings.explain {
+                Some(_) => self.is_explained(name),
+                None => urgency != class.urgency || candidates::judge_differently(fleet, demand, [recorded, changed]),
+            };
+        if !is_needed {
             return;
         }
         let mut begin = input.clone();
         if let Input::Begin { class, limits, .. } = &mut begin {
-            if let Some(workload) = change.definition() {
-                class.urgency = Class::of(workload, &[], &BTreeMap::new()).urgency;
-            }
+            class.urgency = urgency;
             *limits = Some(changed);
         }
+        self.result.routed_again += 1;
         let changed = dry_run(router.clone(), now, begin);
         self.pending.insert(*request, Pending { would_wait: changed.is_none(), changed, choices: Vec::new() });
     }
 
+    fn is_explained(&self, name: &str) -> bool {
+        self.settings.explain.as_ref().is_some_and(|id| is_request(name, id.as_str()))
+    }
+
     fn choose(&mut self, fleet: &Fleet, request: &Request, recorded: Option<&RankPath>) {
+        let is_explained = self.is_explained(&request.name);
         let Pending { changed, would_wait, choices } = self.pending.entry(request.id.input).or_default();
-        choices.push(ChosenPath::new(Chooser::Recorded, recorded, fleet, &request.limits));
+        let change = self.settings.rules.classes.get(&request.class.name);
+        let changed_limits = change.map_or(request.limits, |it| it.limits(request.limits));
+        let limits_of = |chooser| if chooser == Chooser::Changed { changed_limits } else { request.limits };
+        let pick = |chooser, path: Option<&RankPath>| {
+            (chooser, path.map(|path| candidates::of_path(fleet, path.clone(), limits_of(chooser))))
+        };
+        let mut picks = vec![pick(Chooser::Recorded, recorded)];
         if *would_wait {
             self.result.would_wait += 1;
-        } else if !self.settings.classes.is_empty() {
+        } else if !self.settings.rules.classes.is_empty() {
             // If neither the recorded path nor the new one is gray, keep the recorded path. Any difference then comes
             // from the dry run's timing, not from the changed limits.
             let is_clear =
                 |path: Option<&RankPath>| path.is_some_and(|it| !fleet.path_health(it.from, it.to).state.is_degraded());
             changed.take_if(|(path, _)| is_clear(path.as_ref()) && is_clear(recorded));
-            let path = changed.as_ref().map_or(recorded, |(path, _)| path.as_ref());
-            let limits =
-                self.settings.classes.get(&request.class.name).map_or(request.limits, |it| it.limits(request.limits));
-            choices.push(ChosenPath::new(Chooser::Changed, path, fleet, &limits));
+            picks.push(pick(Chooser::Changed, changed.as_ref().map_or(recorded, |(path, _)| path.as_ref())));
         }
-        for baseline in &mut self.baselines {
-            let path = baseline.choose(fleet, request);
-            choices.push(ChosenPath::new(Chooser::Rival(baseline.policy), path.as_ref(), fleet, &request.limits));
+        let mut prefills = Vec::new();
+        if !self.policies.baselines.is_empty() {
+            prefills = candidates::prefills(fleet, request, self.settings.rivals_see);
         }
+        let mut choice = Choice {
+            at_ms: request.arrival.wall_ms as f64,
+            class: &request.class.name,
+            is_strict: request.limits.is_strict(),
+            prefix_blocks: None,
+            candidates: &prefills,
+            paths_from: Some(&|best: &RankPath| candidates::siblings(fleet, request, best)),
+            picks,
+        };
+        self.policies.play(&mut choice);
         self.result.requests += 1;
-        choices.iter().for_each(|choice| self.tallies.count(request, choice));
+        if !is_explained {
+            return;
+        }
+        for (chooser, pick) in &choice.picks {
+            let path = pick.as_ref().map(|it| &it.path);
+            let health = path.and_then(|path| path.health(fleet));
+            choices.push(ChosenPath {
+                chooser: *chooser,
+                path: path.map(|path| path.name.to_string()),
+                name: path.map(RankPath::label),
+                health,
+                verdict: health.map(|health| verdict(limits_of(*chooser), &health)),
+            });
+        }
     }
 
     fn finish(&mut self, router: &Router, request: &Request, trace: &Trace) {
         let Pending { changed, choices, .. } = self.pending.remove(&request.id.input).unwrap_or_default();
-        if !self.settings.explain.as_ref().is_some_and(|id| is_request(&request.name, id.as_str())) {
+        if !self.is_explained(&request.name) {
             return;
         }
-        let changed = changed.zip(self.settings.classes.get(&request.class.name));
-        if self.result.explained.len() >= MAX_EXPLAINED {
-            self.result.explained.remove(0);
-        }
-        self.result.explained.push(ComparedRequest {
+        let mut compared = ComparedRequest {
             name: request.name.clone(),
             at: request.arrival.wall_ms,
             workload: request.class.name.clone(),
             recorded: request.records(router, &request.class, request.id.input, trace),
-            changed: changed
-                .map(|((_, trace), change)| {
-                    request.records(router, &change.class(&request.class), request.id.input, &trace)
-                })
-                .unwrap_or_default(),
+            changed: Vec::new(),
             choices,
-        });
+        };
+        if let (Some((_, trace)), Some(change)) = (changed, self.settings.rules.classes.get(&request.class.name)) {
+            compared.changed = request.records(router, &change.class(&request.class), request.id.input, &trace);
+        }
+        keep_newest(&mut self.result.explained, compared);
+    }
+}
+
+fn row(workload: Option<WorkloadName>, chooser: Chooser, counts: &Counts) -> PathRow {
+    let Tally { strict, tolerant } = counts.tally;
+    PathRow {
+        chooser,
+        workload,
+        tally: counts.tally,
+        strict_on_healthy_pct: percent(strict.healthy, strict.healthy + strict.degraded),
+        tolerant_on_degraded_pct: percent(tolerant.degraded, tolerant.healthy + tolerant.degraded),
+        over_limit: counts.over_limit,
     }
 }

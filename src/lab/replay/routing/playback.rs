@@ -13,9 +13,10 @@ use seam_router::{
     Decision, EndpointId, Fleet, Input, Output, RequestProfile, Router, Step, Target, Trace, engine_path,
 };
 use seam_types::core::{Core as _, Now};
-use seam_types::model::{DecisionId, Mode, OnNoAdmissible, PathHealth, PathId, Workload, WorkloadName};
+use seam_types::model::{DecisionId, PathHealth, PathId, Workload};
 
 use super::{LogFile, RoutingEntry, Snapshot};
+use crate::replay::class_changes::class_with;
 
 /// A KV path between two ranks.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -148,11 +149,7 @@ impl Playback {
     }
 
     fn step(&mut self, now: Now, input: Input, recorded: Option<Decision>) -> Option<Event> {
-        let mut outputs = Vec::new();
-        if let Some(router) = &mut self.router {
-            router.step(now, input, &mut outputs);
-        }
-        let output = outputs.pop();
+        let output = self.router.as_mut().and_then(|router| step(router, now, input));
         if self.router.is_none() || output.as_ref().and_then(Decision::of) != recorded {
             self.not_reproduced += self.in_flight.values().filter(|(_, path)| path.is_none()).count() as u64;
             self.in_flight.clear();
@@ -181,6 +178,13 @@ impl Playback {
     }
 }
 
+/// Gives a router one input. It has at most one output.
+pub(super) fn step(router: &mut Router, now: Now, input: Input) -> Option<Output> {
+    let mut outputs = Vec::new();
+    router.step(now, input, &mut outputs);
+    outputs.pop()
+}
+
 fn arrival(LogFile { header, .. }: LogFile<'_>, now: Now, input: &Input) -> Option<Request> {
     let Input::Begin { request, name, demand, class, workload, limits, .. } = input else { return None };
     // If the input has only the class's priority, use that priority's default limits.
@@ -189,22 +193,4 @@ fn arrival(LogFile { header, .. }: LogFile<'_>, now: Now, input: &Input) -> Opti
     let class = class_with(workload.clone().or_else(|| kind.parse().ok())?, limits);
     let id = DecisionId { node: header.node.clone(), generation: header.generation, input: *request };
     Some(Request { id, name: name.clone(), arrival: now, class, limits, demand: demand.clone() })
-}
-
-/// Builds a class from the name and limits in a routing log. The fields that the log does not record get defaults.
-fn class_with(name: WorkloadName, limits: Limits) -> Workload {
-    Workload {
-        name,
-        criticality: limits.criticality,
-        // `transfer_sla` defaults to `latency_sla`, so it is the best guess.
-        latency_sla_ms: limits.transfer_sla_ms,
-        jitter_tolerance: limits.jitter_tolerance,
-        jitter_limit_ms: None,
-        sync_frequency: 0.0,
-        checkpoint_size_mb: 0.0,
-        is_release_path: false,
-        is_prefill_decode_strict: false,
-        mode: Mode::default(),
-        on_no_admissible: OnNoAdmissible::default(),
-    }
 }

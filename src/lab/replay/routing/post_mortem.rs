@@ -1,12 +1,13 @@
 //! What happened to a fleet, according to its gateways' routing logs: outages of engines, missed targets, and the events
 //! of the console's history. It needs no replay, so any build gives the same report.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use seam_engines::State;
 use seam_findings::attainment::Tally;
-use seam_router::Input;
+use seam_journal::Header;
+use seam_router::{Input, MissCause};
 use seam_types::model::{NodeName, WorkloadName};
 use serde::Serialize;
 
@@ -14,8 +15,10 @@ use super::{FileReport, RoutingEntry, RoutingLogs};
 
 /// Misses are judged in intervals of this many milliseconds.
 const INTERVAL_MS: u64 = 10_000;
-/// Misses that are less than this many milliseconds apart belong to one incident.
+/// Misses that are at least this many milliseconds apart belong to separate incidents.
 const SAME_MISSES_MS: u64 = 60_000;
+/// So do misses between which the class met its targets in this many intervals.
+const RECOVERED_INTERVALS: u32 = 3;
 /// Gateways that see the same thing do so within this many milliseconds of each other.
 const SAME_SIGHT_MS: u64 = 5_000;
 
@@ -45,6 +48,9 @@ pub struct Incident {
     /// It had not ended when the logs did.
     pub is_ongoing: bool,
     pub text: String,
+    /// The gateways or agents that have seen it.
+    #[serde(skip)]
+    pub observers: BTreeSet<NodeName>,
 }
 
 /// The requests of one class in the whole range.
@@ -74,6 +80,7 @@ pub struct PostMortem {
 /// The state of the engines at one gateway, while its log is read.
 #[derive(Default)]
 struct Outages {
+    gateway: Option<NodeName>,
     /// What is wrong with each engine that is out, and since when.
     ongoing: BTreeMap<NodeName, (&'static str, u64)>,
     /// The host of each engine that an agent reports.
@@ -130,6 +137,7 @@ impl Outages {
                 to_ms: self.last_ms,
                 is_ongoing,
                 text: format!("the engine {engine} was {trouble}"),
+                observers: self.gateway.iter().cloned().collect(),
             });
         }
     }
@@ -152,11 +160,10 @@ impl PostMortem {
         let files = logs.read(|file, entry| match entry {
             RoutingEntry::Snapshot { .. } if !file.follows_previous => {
                 outages.end_log();
-                if file.header.segment == 0 {
-                    incidents.push(Incident::event(
-                        file.header.opened.wall_ms,
-                        format!("the gateway {} started", file.header.node),
-                    ));
+                let Header { node, segment, opened, .. } = file.header;
+                outages.gateway = Some(node.clone());
+                if *segment == 0 {
+                    incidents.push(Incident::event(node, opened.wall_ms, format!("the gateway {node} started")));
                 }
             }
             RoutingEntry::Snapshot { .. } | RoutingEntry::Response { .. } => {}
@@ -167,7 +174,7 @@ impl PostMortem {
                 }
                 outages.follow(input);
             }
-            RoutingEntry::Event { ts, text } => incidents.push(Incident::event(ts, text)),
+            RoutingEntry::Event { ts, text } => incidents.push(Incident::event(&file.header.node, ts, text)),
             RoutingEntry::Request { record, target_share } if range.contains(&record.ts) => {
                 let class = report.classes.entry(record.workload).or_default();
                 class.requests += 1;
@@ -211,15 +218,8 @@ impl PostMortem {
 impl ClassTotal {
     /// The periods in which the class clearly missed its targets.
     fn incidents(&self, class: &WorkloadName) -> Vec<Incident> {
-        let mut periods = Vec::<(u64, u64)>::new();
-        for (start, _) in self.intervals.iter().filter(|(_, tally)| tally.is_below(self.target_share)) {
-            match periods.last_mut() {
-                Some((_, end)) if *start < *end + SAME_MISSES_MS => *end = start + INTERVAL_MS,
-                _ => periods.push((*start, start + INTERVAL_MS)),
-            }
-        }
         let mut incidents = Vec::new();
-        for (from_ms, to_ms) in periods {
+        for (from_ms, to_ms) in self.periods() {
             let mut sum = Tally::default();
             for (_, tally) in self.intervals.range(from_ms..to_ms) {
                 sum.add(tally);
@@ -227,36 +227,80 @@ impl ClassTotal {
             if sum.is_clearly_below(self.target_share)
                 && let Some(found) = sum.diagnosis(class, self.target_share.is_some(), "")
             {
-                let text = found.to_string();
-                let subject = class.to_string();
                 incidents.push(Incident {
                     kind: IncidentKind::Misses,
-                    subject,
+                    subject: class.to_string(),
                     from_ms,
                     to_ms,
                     is_ongoing: false,
-                    text,
+                    text: found.to_string(),
+                    observers: BTreeSet::new(),
                 });
             }
         }
         incidents
     }
-}
 
-impl Incident {
-    pub(crate) fn event(ts: u64, text: String) -> Self {
-        Self { kind: IncidentKind::Event, subject: String::new(), from_ms: ts, to_ms: ts, is_ongoing: false, text }
+    /// Joins the intervals that are below the target. A period ends when the class recovers, or when it clearly misses
+    /// its targets for another reason.
+    fn periods(&self) -> Vec<(u64, u64)> {
+        let mut periods = Vec::<(u64, u64)>::new();
+        let mut cause = None;
+        let mut good_intervals = 0;
+        for (start, tally) in &self.intervals {
+            if !tally.is_below(self.target_share) {
+                good_intervals += 1;
+                continue;
+            }
+            let own_cause = if tally.is_clearly_below(self.target_share) { main_cause(tally) } else { None };
+            let goes_on =
+                good_intervals < RECOVERED_INTERVALS && cause.zip(own_cause).is_none_or(|(old, new)| old == new);
+            match periods.last_mut() {
+                Some((_, end)) if goes_on && *start < *end + SAME_MISSES_MS => {
+                    *end = start + INTERVAL_MS;
+                    cause = cause.or(own_cause);
+                }
+                _ => {
+                    periods.push((*start, start + INTERVAL_MS));
+                    cause = own_cause;
+                }
+            }
+            good_intervals = 0;
+        }
+        periods
     }
 }
 
-/// Sorts the incidents by time, and makes one of those that several gateways have seen.
+/// The cause of at least three quarters of the misses. A mere majority would alternate in a mixed overload.
+fn main_cause(tally: &Tally) -> Option<MissCause> {
+    let (cause, count) = tally.commonest_cause()?;
+    if 4 * count >= 3 * tally.missed() { Some(cause) } else { None }
+}
+
+impl Incident {
+    pub(crate) fn event(observer: &NodeName, ts: u64, text: String) -> Self {
+        let kind = IncidentKind::Event;
+        let observers = [observer.clone()].into();
+        Self { kind, subject: String::new(), from_ms: ts, to_ms: ts, is_ongoing: false, text, observers }
+    }
+
+    /// Whether `later`, which has the same text, is another sight of this incident. An observer that has seen the
+    /// incident end, and then sees it again, has seen two.
+    fn is_same_as(&self, later: &Self) -> bool {
+        let is_near = later.from_ms <= if self.is_ongoing { self.to_ms } else { self.from_ms } + SAME_SIGHT_MS;
+        later.from_ms < self.to_ms || is_near && (self.is_ongoing || self.observers.is_disjoint(&later.observers))
+    }
+}
+
+/// Sorts the incidents by time, and makes one of those that several observers have seen.
 fn merged(mut incidents: Vec<Incident>) -> Vec<Incident> {
     incidents.sort_by_key(|it| it.from_ms);
     let mut all = Vec::<Incident>::new();
     let mut newest = BTreeMap::<String, usize>::new();
-    for incident in incidents {
+    for mut incident in incidents {
         match newest.get(&incident.text).and_then(|index| all.get_mut(*index)) {
-            Some(known) if incident.from_ms <= known.to_ms + SAME_SIGHT_MS => {
+            Some(known) if known.is_same_as(&incident) => {
+                known.observers.append(&mut incident.observers);
                 if incident.kind != IncidentKind::Event && incident.to_ms > known.to_ms {
                     known.to_ms = incident.to_ms;
                     known.is_ongoing = incident.is_ongoing;
@@ -273,9 +317,49 @@ fn merged(mut incidents: Vec<Incident>) -> Vec<Incident> {
 
 #[cfg(test)]
 mod tests {
-    use seam_router::{Judgement, MissCause};
+    use seam_router::Judgement;
 
     use super::*;
+
+    fn drain((gateway, ts): (&str, u64)) -> Incident {
+        Incident::event(&gateway.parse().unwrap(), ts, "drain d1".to_owned())
+    }
+
+    #[test]
+    fn what_a_gateway_sees_twice_in_a_row_is_reported_twice() {
+        let mut incidents = Vec::from([("g0", 40_000), ("g1", 40_200), ("g0", 42_000), ("g1", 42_200)].map(drain));
+        for (gateway, lag_ms) in [("g0", 0), ("g1", 400)] {
+            let mut outages = Outages { gateway: gateway.parse().ok(), ..Outages::default() };
+            for (ms, state) in [(10_000, State::Dead), (11_000, State::Up), (13_000, State::Dead), (30_000, State::Up)]
+            {
+                outages.last_ms = ms + lag_ms;
+                outages.set_state(&"d1".parse().unwrap(), state);
+            }
+            incidents.append(&mut outages.all);
+        }
+        // Adding the agents' incidents merges the list a second time.
+        let times = Vec::from_iter(merged(merged(incidents)).iter().map(|it| (it.from_ms, it.to_ms)));
+        assert_eq!(times, [(10_000, 11_400), (13_000, 30_400), (40_000, 40_000), (42_000, 42_000)]);
+    }
+
+    #[test]
+    fn misses_are_separate_incidents_after_a_recovery_or_with_another_cause() {
+        let mut class = ClassTotal { target_share: Some(0.99), ..ClassTotal::default() };
+        for interval in 0..12 {
+            let cause = match interval {
+                0 | 1 => Some(MissCause::DecodeWait),
+                2 | 3 | 7 => Some(MissCause::PrefillWait),
+                _ => None,
+            };
+            for _ in 0..20 {
+                let tally = class.intervals.entry(interval * INTERVAL_MS).or_default();
+                tally.count(Judgement { cause, ..Judgement::default() });
+            }
+        }
+        let incidents = class.incidents(&"chat".parse().unwrap());
+        let found = Vec::from_iter(incidents.iter().map(|it| (it.from_ms, it.to_ms, it.text.contains("for decode"))));
+        assert_eq!(found, [(0, 20_000, true), (20_000, 40_000, false), (70_000, 80_000, false)]);
+    }
 
     #[test]
     fn what_two_gateways_have_seen_is_reported_once() {
@@ -289,7 +373,7 @@ mod tests {
         outages.set_state(&engine, State::Dead);
         outages.last_ms = 20_000;
         outages.end_log();
-        let drains = [12_000, 12_300, 90_000].map(|ts| Incident::event(ts, "drain d1".to_owned()));
+        let drains = [("g0", 12_000), ("g1", 12_300), ("g0", 90_000)].map(drain);
         let all = merged(outages.all.into_iter().chain(drains).collect());
         let lines = Vec::from_iter(all.iter().map(|it| (it.from_ms, it.to_ms, it.is_ongoing, it.text.as_str())));
         let expected = [

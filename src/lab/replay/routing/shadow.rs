@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use seam_router::{
     Cause, Decision, Input, NoPlacement, Output, Placement, PlacementQuery, Router, Step, StepResult, Trace, Usage,
 };
-use seam_types::core::{Core as _, Now};
+use seam_types::core::Now;
 
-use super::playback::RankPath;
+use super::playback::{self, RankPath};
 use super::rule_changes::RuleChanges;
 
 pub(super) struct Shadow<'a> {
@@ -88,9 +88,7 @@ pub(super) fn dry_run(mut router: Router, now: Now, begin: Input) -> Option<(Opt
     let mut step = run.place(request, first);
     run.finish_prefill(request, &mut step);
     let step = step.filter(|step| matches!(step, Step::Decode { .. } | Step::Aggregated { .. }))?;
-    let mut outputs = Vec::new();
-    router.step(now, Input::FirstByte(request), &mut outputs);
-    let Output::Routed(_, trace) = outputs.pop()? else { return None };
+    let Output::Routed(_, trace) = playback::step(&mut router, now, Input::FirstByte(request))? else { return None };
     Some((RankPath::of(&step), trace))
 }
 
@@ -103,9 +101,7 @@ struct Run<'a> {
 
 impl Run<'_> {
     fn step(&mut self, input: Input) -> Option<Step> {
-        let mut outputs = Vec::new();
-        self.router.step(self.now, input, &mut outputs);
-        let output = outputs.pop()?;
+        let output = playback::step(self.router, self.now, input)?;
         let decision = Decision::of(&output)?;
         let Output::Step { request, step, .. } = output else { return None };
         self.decisions.push((request, decision));

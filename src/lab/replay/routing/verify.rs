@@ -4,11 +4,11 @@ use std::path::PathBuf;
 
 use seam_journal::routing::{RoutingEntry, Snapshot};
 use seam_router::{Decision, Input, Output, Router};
-use seam_types::core::Core as _;
 use seam_types::model::{Generation, NodeName};
 use serde::Serialize;
 
 use super::logs::{FileReport, LogFile, RoutingLogs};
+use super::playback::step;
 
 /// The result of [`verify`].
 #[derive(Clone, Debug, Serialize)]
@@ -92,7 +92,6 @@ impl GatewayReport {
 pub fn verify(logs: &RoutingLogs) -> Verification {
     let mut gateways = Vec::<GatewayReport>::new();
     let mut router = None::<Box<Router>>;
-    let mut outputs = Vec::new();
     let files = logs.read(|file, entry| {
         if gateways.last().is_none_or(|it| it.node != file.header.node || it.generation != file.header.generation) {
             gateways.push(GatewayReport::new(file));
@@ -112,8 +111,7 @@ pub fn verify(logs: &RoutingLogs) -> Verification {
                 report.requests += u64::from(matches!(input, Input::Begin { .. }));
                 report.decisions += u64::from(recorded.is_some());
                 let Some(running) = &mut router else { return };
-                running.step(now, input, &mut outputs);
-                let output = outputs.pop();
+                let output = step(running, now, input);
                 if let Some(Output::Routed(_, trace)) = &output {
                     report.path_decisions += trace.choices.len() as u64;
                 }

@@ -6,7 +6,7 @@ use seam_journal::Part;
 use seam_lab::replay::journal::{CoreReport, LifeReport, Note, Noted, Overview, Report, StrayReport, utc};
 use seam_types::model::{NodeName, Outcome};
 
-use crate::table::{count, grid, numbers};
+use crate::table::{count, grid, numbers, paragraph};
 
 /// Formats the result of `--verify`.
 pub(super) fn of_report(report: &Report, gateways: &[&NodeName]) -> String {
@@ -14,13 +14,8 @@ pub(super) fn of_report(report: &Report, gateways: &[&NodeName]) -> String {
     for incarnation in &report.lives {
         text.push_str(&heading(&incarnation.overview, gateways));
         let rows = incarnation.cores.iter().map(|core| {
-            [
-                core.part.to_string(),
-                core.turns.to_string(),
-                core.verified.to_string(),
-                core.unverifiable().to_string(),
-                core.differences.to_string(),
-            ]
+            let counts = [core.turns, core.verified, core.unverifiable(), core.differences];
+            [core.part.to_string()].into_iter().chain(counts.map(|count| count.to_string())).collect::<Vec<_>>()
         });
         text.push_str(&numbers(["core", "steps", "verified", "not verifiable", "differ"], rows));
         text.push('\n');
@@ -48,40 +43,10 @@ pub(super) fn of_report(report: &Report, gateways: &[&NodeName]) -> String {
         text.push_str(&notable);
         text.push('\n');
     }
-    let verified = count(report.verified() as usize, "step");
     if !report.is_of_this_build() {
-        text.push_str(
-            "Another build wrote part of the journal; for that part, only the recorded outputs are compared.\n",
-        );
+        text += "Another build wrote part of the journal; for that part, only the recorded outputs are compared.\n";
     }
-    text.push_str(&match (report.differences(), report.unverifiable(), report.is_damaged()) {
-        _ if report.departures() > 0 && report.differences() == 0 && !report.is_damaged() => {
-            let other = count(report.departures() as usize, "step");
-            format!(
-                "Other rules: {verified} as recorded, {other} where the current rules give other outputs, {} not\n\
-                 verifiable.\n",
-                report.unverifiable()
-            )
-        }
-        (0, 0, false) if !report.is_of_this_build() => {
-            format!("Matching: {verified} replayed, all recorded outputs match.\n")
-        }
-        (0, lost, false) if !report.is_of_this_build() => {
-            format!("Matching where verifiable: {verified} replayed, {lost} not verifiable.\n")
-        }
-        (0, 0, false) => format!("Identical: {verified} replayed, every output as recorded.\n"),
-        (0, lost, false) => format!("Identical where verifiable: {verified} replayed, {lost} not verifiable.\n"),
-        (0, lost, true) => {
-            format!("Damaged: {verified} replayed as recorded, {lost} not verifiable, and more are missing.\n")
-        }
-        (differ, lost, false) => {
-            format!("Different: {verified} as recorded, {differ} different, {lost} not verifiable.\n")
-        }
-        (differ, lost, true) => format!(
-            "Different and damaged: {verified} as recorded, {differ} different, {lost} not verifiable, and more are\n\
-             missing.\n"
-        ),
-    });
+    text += &paragraph(&verdict(report), 0);
     text.push_str(&format!("Hash of all outputs: {}\n", report.hash));
     text.push_str(match (report.differences(), report.is_damaged()) {
         (0, false) => "Next: seamctl journal cat FILE --said shows what was decided, one JSON object per line\n",
@@ -89,6 +54,29 @@ pub(super) fn of_report(report: &Report, gateways: &[&NodeName]) -> String {
         _ => "Next: compare the build that wrote the journal with this one; seamctl journal cat shows the entries\n",
     });
     text
+}
+
+fn verdict(report: &Report) -> String {
+    let verified = count(report.verified() as usize, "step");
+    let lost = format!("{} not verifiable", report.unverifiable());
+    let (same, all) = if report.is_of_this_build() {
+        ("Identical", "every output as recorded")
+    } else {
+        ("Matching", "all recorded outputs match")
+    };
+    match (report.differences(), report.is_damaged()) {
+        (0, false) if report.departures() > 0 => {
+            let other = count(report.departures() as usize, "step");
+            format!("Other rules: {verified} as recorded, {other} where the current rules give other outputs, {lost}.")
+        }
+        (0, false) if report.unverifiable() == 0 => format!("{same}: {verified} replayed, {all}."),
+        (0, false) => format!("{same} where verifiable: {verified} replayed, {lost}."),
+        (0, true) => format!("Damaged: {verified} replayed as recorded, {lost}, and more are missing."),
+        (differ, false) => format!("Different: {verified} as recorded, {differ} different, {lost}."),
+        (differ, true) => {
+            format!("Different and damaged: {verified} as recorded, {differ} different, {lost}, and more are missing.")
+        }
+    }
 }
 
 /// Summarises the journals' contents without replaying them.
