@@ -276,7 +276,7 @@ impl Replay {
         let own = decision.choice.chosen.and_then(|index| candidates.get(index));
         let mut choice = Choice {
             at_ms: request.arrival_ms,
-            class: &request.workload.name,
+            class: None,
             is_strict: summary::is_strict(&request.workload),
             prefix_blocks: if has_blocks { Some(&request.prefix_blocks) } else { None },
             candidates: &candidates,

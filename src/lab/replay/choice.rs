@@ -26,7 +26,8 @@ pub enum Chooser {
 pub(super) struct Choice<'a, P> {
     /// The arrival time in milliseconds, on any clock.
     pub(super) at_ms: f64,
-    pub(super) class: &'a WorkloadName,
+    /// `None` if the input is not reported by class.
+    pub(super) class: Option<&'a WorkloadName>,
     pub(super) is_strict: bool,
     pub(super) prefix_blocks: Option<&'a [u64]>,
     pub(super) candidates: &'a [Candidate<'a, P>],

@@ -324,7 +324,7 @@ impl Retrial {
         let candidates = if self.policies.baselines.is_empty() { Vec::new() } else { request.candidates() };
         let mut choice = Choice {
             at_ms: request.arrival.0 as f64 / 1e6,
-            class: &class.name,
+            class: Some(&class.name),
             is_strict: class.is_strict(),
             prefix_blocks: None,
             candidates: &candidates,

@@ -128,10 +128,12 @@ pub(super) struct Tallies {
 impl Tallies {
     pub(super) fn count<P: PartialEq>(&mut self, choice: &Choice<'_, P>) {
         let mut of_class = None;
-        if self.classes.len() < MAX_CLASSES || self.classes.contains_key(choice.class) {
-            of_class = Some(self.classes.entry(choice.class.clone()).or_default());
-        } else {
-            self.left_out += choice.picks.len() as u64;
+        match choice.class {
+            Some(class) if self.classes.len() < MAX_CLASSES || self.classes.contains_key(class) => {
+                of_class = Some(self.classes.entry(class.clone()).or_default());
+            }
+            Some(_) => self.left_out += choice.picks.len() as u64,
+            None => {}
         }
         for counts in of_class.into_iter().chain([&mut self.totals]) {
             for (chooser, pick) in &choice.picks {

@@ -229,7 +229,7 @@ impl Comparer<'_> {
         }
         let mut choice = Choice {
             at_ms: request.arrival.wall_ms as f64,
-            class: &request.class.name,
+            class: Some(&request.class.name),
             is_strict: request.limits.is_strict(),
             prefix_blocks: None,
             candidates: &prefills,
