@@ -76,6 +76,14 @@ class Process:
         fields = Path(f"/proc/{self.pid}/stat").read_text().rpartition(")")[2].split()
         return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
+    def exact_cpu_s(self) -> float:
+        """Reads the clock that clock_getcpuclockid(3) would name. `cpu_s` counts only in steps of 10 ms."""
+        return time.clock_gettime(~self.pid << 3 | 2)
+
+    def status(self, field: str) -> int:
+        """A number from /proc/PID/status, such as `Threads`, or `VmHWM` in KiB."""
+        return int(Path(f"/proc/{self.pid}/status").read_text().split(f"\n{field}:")[1].split()[0])
+
     def tail(self, lines: int = 25) -> str:
         text = self.log.read_text(errors="replace").splitlines()[-lines:]
         return "\n".join([f"--- {self.name}, the end of {self.log}", *text])

@@ -3,7 +3,6 @@
 import json
 import os
 import subprocess
-import time
 from contextlib import ExitStack
 from dataclasses import asdict, dataclass
 from pathlib import Path
@@ -59,30 +58,23 @@ class Gateway:
     def measure(self, workload: Workload) -> dict[str, Any]:
         for port in {self._engines[-1], self._direct}:
             call(f"{_url(port)}/mock/faults", {"slow": workload.token_ms}, "PUT")
-        rss_before_kb = self._status("VmRSS")
-        cpu_before_ns = self._cpu_ns()
+        rss_before_kb = self._process.status("VmRSS")
+        cpu_before_s = self._process.exact_cpu_s()
         load = self._send(workload)
         if load.returncode:
             raise RuntimeError(f"{self.name} failed under {workload}: {load.stderr.strip()}")
         result: dict[str, Any] = json.loads(load.stdout)
         return result | {
-            "cpu_us": round((self._cpu_ns() - cpu_before_ns) / 1000 / result["requests"], 1),
+            "cpu_us": round((self._process.exact_cpu_s() - cpu_before_s) * 1e6 / result["requests"], 1),
             "rss_before_kb": rss_before_kb,
-            "rss_peak_kb": self._status("VmHWM"),
-            "all_threads": self._status("Threads"),
+            "rss_peak_kb": self._process.status("VmHWM"),
+            "all_threads": self._process.status("Threads"),
         }
 
     def _send(self, workload: Workload) -> subprocess.CompletedProcess[str]:
         options = asdict(workload) | {"port": self._port, "engine_port": self._direct}
         command = [str(self._setup.tool), json.dumps({"load": options})]
         return subprocess.run(command, capture_output=True, text=True, check=False)
-
-    def _cpu_ns(self) -> int:
-        """Reads the clock that clock_getcpuclockid(3) would name. /proc counts only in steps of 10 ms."""
-        return time.clock_gettime_ns(~self.pid << 3 | 2)
-
-    def _status(self, field: str) -> int:
-        return int(Path(f"/proc/{self.pid}/status").read_text().split(f"\n{field}:")[1].split()[0])
 
     def _start(self, part: str, command: list[str]) -> Process:
         log = self._setup.folder / f"{self.name}-{part}.log"
