@@ -38,7 +38,6 @@ usage: testbed/incidents/run search FROM..TO [agents|paths]
        testbed/incidents/run trace INCIDENT    also prints each of Seam's decisions
        testbed/incidents/run shrink INCIDENT [LOSS]
                                                prints the simplest incident that is lost in the same way
-       testbed/incidents/run export INCIDENT   prints an incident with all its requests, as `live` reads it
        testbed/incidents/run diagnose FROM..TO judges the console's findings, in incidents with one lasting fault
        testbed/incidents/run tune SEEDS        varies the weights of [gateway.cost], on this many seeds
        testbed/incidents/run agents TRACE [NAME=NUMBER]...
@@ -75,10 +74,6 @@ fn run(arguments: &[&str]) -> Result<bool, String> {
             let loss = judge(&incident, false).losses.into_keys().find(is_wanted);
             let loss = loss.ok_or(format!("Seam does not lose {}", arguments[1..].join(" by ")))?;
             report(&shrink::shrink(incident, loss), false);
-        }
-        ["export", name] => {
-            let incident = load(name)?;
-            println!("{}", serde_json::json!({"incident": incident, "requests": traffic::requests(&incident)}));
         }
         ["diagnose", seeds] => _ = diagnosis::run(parse_seeds(seeds)?),
         ["tune", seeds] => tune::run(seeds.parse().map_err(|_| format!("SEEDS: found '{seeds}', allowed a number"))?),

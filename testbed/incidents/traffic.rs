@@ -1,7 +1,5 @@
 //! The requests of an incident. They depend only on its seed and its pools, so every router gets the same ones.
 
-use serde::Serialize;
-
 use crate::dice::Dice;
 use crate::incident::{Arrivals, Incident, Pool, Setting, TRAFFIC_S};
 use crate::scheduler::{CONTEXT_TOKEN_US, STEP_US, TOKEN_US};
@@ -11,15 +9,14 @@ use crate::world::{SECOND, Time};
 pub(crate) const START: Time = 3 * SECOND;
 
 /// What is wrong with a request itself.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Defect {
     Invalid,
     Faulty,
     Poison,
 }
 
-#[derive(Clone, Copy, Debug, Default, Serialize)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Request {
     pub(crate) pool: usize,
     /// The time of a conversation's first turn. For a later one, the pause after the previous request has ended.

@@ -2,7 +2,6 @@
 //! Prints the number of iterations inside [`counted`], and the size of the subject's state in KiB.
 #![allow(missing_docs, unreachable_pub, clippy::unwrap_used, clippy::panic, reason = "a program, not a library")]
 
-#[path = "../fabric.rs"]
 mod fabric;
 mod gateway;
 mod paths;

@@ -1,4 +1,4 @@
-//! Candidates and a context for the benchmarks: a fabric in which some paths are degraded and some
+//! Candidates and a context for a decision: a fabric in which some paths are degraded and some
 //! hosts are full.
 
 use std::sync::Arc;

@@ -1,9 +1,7 @@
-//! Real agents for benchmarks: release `seam-agent` child processes on loopback that are killed on drop, and their CPU
-//! and memory use.
-#![allow(dead_code, reason = "each benchmark uses a part")]
+//! Real agents: `seam-agent` child processes on loopback that are killed on drop, and their CPU and memory use.
 
-#[path = "../../tests/support/ports.rs"]
-pub(crate) mod ports;
+#[path = "../../../tests/support/ports.rs"]
+mod ports;
 
 use std::fmt::Write as _;
 use std::io::{Read as _, Write as _};
@@ -104,19 +102,7 @@ impl Mesh {
 impl Agent {
     /// The body of `GET path`.
     pub fn get(&self, path: &str) -> String {
-        self.call(&format!("GET {path} HTTP/1.1\r\nhost: agent\r\nconnection: close\r\n\r\n"))
-    }
-
-    /// The body of `POST path`.
-    pub fn post(&self, path: &str, body: &str) -> String {
-        self.call(&format!(
-            "POST {path} HTTP/1.1\r\nhost: agent\r\nconnection: close\r\ncontent-type: application/json\r\n\
-             content-length: {}\r\n\r\n{body}",
-            body.len()
-        ))
-    }
-
-    fn call(&self, request: &str) -> String {
+        let request = format!("GET {path} HTTP/1.1\r\nhost: agent\r\nconnection: close\r\n\r\n");
         let mut stream = TcpStream::connect(self.api).unwrap();
         stream.write_all(request.as_bytes()).unwrap();
         let mut response = String::new();
