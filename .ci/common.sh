@@ -38,6 +38,14 @@ step() {
     fi
 }
 
+# A stage with "# part:" lines gets the name of one of them as its argument, or else runs in full.
+chosen_part=${1:-}
+
+# Succeeds if this run of the stage includes the named part.
+runs_part() {
+    [ -z "$chosen_part" ] || [ "$chosen_part" = "$1" ]
+}
+
 # Reports a check that this machine cannot run. .ci/run repeats these lines in its summary.
 skip_step() {
     echo "skipped: $1"

@@ -11,6 +11,9 @@ from pathlib import Path
 
 CI = Path(__file__).resolve().parent
 GATE = re.findall(r"^GATE=\((.*)\)$", (CI / "run").read_text(), re.MULTILINE)[0].split()
+IN_FULL = [name for name in GATE if ":" not in name]
+IN_PART = sorted(name.partition(":")[0] for name in GATE if ":" in name)
+ALL = [*IN_FULL, *sorted(["a", "b", "c", *IN_PART])]
 
 
 class DriverTest(unittest.TestCase):
@@ -25,8 +28,12 @@ class DriverTest(unittest.TestCase):
         self.commit()
 
     def stage(self, name: str, body: str = "", minutes: str = "2") -> None:
+        """Writes a stage. A name of the form STAGE:PART gives it that part."""
+        name, _, part = name.partition(":")
         path = self.root / ".ci/stages" / name
         header = f"# Checks {name}.\n# minutes: {minutes}\n# covers: src/{name}*\n# covers: docs/{name}"
+        if part:
+            header += f"\n# part: {part} 1 Checks {name}:{part}."
         path.write_text(f"#!/usr/bin/env bash\n{header}\n{body}\n")
         path.chmod(0o755)
 
@@ -63,14 +70,25 @@ class DriverTest(unittest.TestCase):
         self.assertEqual(self.run_ci(), GATE)
 
     def test_only_a_named_stage_runs_on_another_engine_release(self) -> None:
-        self.stage("emulated", 'echo "release: $SEAM_ENGINE_RELEASE"')
+        self.stage("emulated:short", 'echo "release: $SEAM_ENGINE_RELEASE"')
         for arguments, release in ([], "newest"), (["emulated"], "older"):
             self.run_ci(*arguments, env={"SEAM_ENGINE_RELEASE": "older"})
             self.assertIn(f"release: {release}", self.output)
 
+    def test_a_stage_runs_in_full_unless_a_part_is_named(self) -> None:
+        self.stage("a:one", '. .ci/common.sh; for it in one two; do ! runs_part $it || echo "ran $it"; done')
+        for name, parts in ("a", ["one", "two"]), ("a:one", ["one"]):
+            self.assertEqual(self.run_ci(name), [name])
+            self.assertEqual(re.findall(r"^ran (.*)", self.output, re.MULTILINE), parts)
+
+    def test_touched_lists_a_stage_of_which_the_gate_runs_only_a_part(self) -> None:
+        self.touch("src/emulated.rs")
+        self.assertEqual(self.touched("HEAD"), ["emulated"])
+
     def test_the_plan_shows_the_gate_and_runs_nothing(self) -> None:
         self.assertEqual(self.run_ci("--plan"), [])
-        expected = [*(f"{name} 2 min Checks {name}." for name in GATE), f"total {2 * len(GATE)} min"]
+        expected = [f"{name} {1 if ':' in name else 2} min Checks {name}." for name in GATE]
+        expected.append(f"total {2 * len(IN_FULL) + len(IN_PART)} min")
         self.assertEqual([" ".join(line.split()) for line in self.output.splitlines()], expected)
 
     def test_touched_lists_the_other_stages_that_cover_a_change(self) -> None:
@@ -105,7 +123,7 @@ class DriverTest(unittest.TestCase):
 
     def test_a_bad_estimate_is_named_and_a_backup_file_is_no_stage(self) -> None:
         self.stage("a~", minutes="")
-        self.assertEqual(self.run_ci("all"), [*GATE, "a", "b", "c"])
+        self.assertEqual(self.run_ci("all"), ALL)
         self.stage("a", minutes="0.5")
         self.assertEqual(self.run_ci("b", status=2), [])
         self.assertIn(".ci/stages/a: found '0.5' after '# minutes:'", self.output)
@@ -135,7 +153,7 @@ class DriverTest(unittest.TestCase):
         self.stage("emulated", "exit 77")
         self.stage("containers", "exit 77")
         self.run_ci()
-        self.assertRegex(self.output, r"\npassed in \d+ s; NOT RUN: emulated containers\n\Z")
+        self.assertRegex(self.output, r"\npassed in \d+ s; NOT RUN: emulated:short containers:short\n\Z")
 
     def test_a_release_is_built_once_from_its_commit(self) -> None:
         def build(cargo: str, commit: str, status: int) -> None:
@@ -154,13 +172,15 @@ class DriverTest(unittest.TestCase):
         self.assertEqual(os.listdir(self.root / "target"), ["old"])
 
     def test_all_and_list_have_every_stage(self) -> None:
-        self.assertEqual(self.run_ci("all"), [*GATE, "a", "b", "c"])
+        self.assertEqual(self.run_ci("all"), ALL)
         self.run_ci("--list")
-        self.assertEqual(self.output.split(), [*GATE, "a", "b", "c"])
+        self.assertEqual(self.output.split(), ALL)
 
     def test_bad_input_is_named_before_anything_runs(self) -> None:
         for arguments, variables, message in [
-            (["lint", "nope"], {}, f"unknown stage 'nope'; the stages are: {' '.join(GATE)} a b c"),
+            (["lint", "nope"], {}, f"unknown stage 'nope'; the stages are: {' '.join(ALL)}"),
+            (["a:one"], {}, "the stage a has no parts"),
+            (["emulated:"], {}, "unknown part 'emulated:'; the parts are: short"),
             ([""], {}, "unknown stage ''"),
             ([], {"SEAM_CI_MINUTES": "1h"}, "SEAM_CI_MINUTES: found '1h'"),
             (["--touched", "nope"], {}, "--touched: found 'nope'"),
@@ -177,6 +197,15 @@ class StagesTest(unittest.TestCase):
             self.assertRegex(stage.read_text(), r"\n# minutes: [1-9]\d*\n", stage.name)
             self.assertTrue(os.access(stage, os.X_OK), f"{stage.name} is not executable")
             self.assertRegex(stage.read_text(), r"\A#!.*\n# (?!minutes:)\S", f"{stage.name} lacks a description")
+
+    def test_each_part_that_the_gate_or_a_stage_names_is_declared(self) -> None:
+        """Otherwise a misspelt part would silently run nothing."""
+        declared, named = set(), set(GATE) - set(IN_FULL)
+        for stage in (CI / "stages").iterdir():
+            text = stage.read_text()
+            declared |= {f"{stage.name}:{part}" for part in re.findall(r"\n# part: (\S+) [1-9]\d* \S", text)}
+            named |= {f"{stage.name}:{part}" for part in re.findall(r"runs_part (\w+)", text)}
+        self.assertEqual(declared, named)
 
     def test_each_covered_pattern_matches_a_file(self) -> None:
         """Otherwise moving a module would silently take it out of its stage."""

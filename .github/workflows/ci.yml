@@ -41,6 +41,13 @@ jobs:
       fail-fast: false
       matrix:
         stage: ${{ fromJSON(needs.stages.outputs.names) }}
+        # Each engine gets a job of its own, because all of them together would take too long.
+        exclude:
+          - stage: engines
+        include:
+          - stage: engines:vllm
+          - stage: engines:mooncake
+          - stage: engines:sglang
     steps:
       - uses: actions/checkout@v5
         with:
@@ -57,10 +64,10 @@ jobs:
         with:
           tool: cargo-deny@0.19.0
       # These run their engines in a network namespace.
-      - if: contains(fromJSON('["sglang", "mooncake", "emulated", "streams", "llama", "wrong", "manual", "fabric-race", "kv-probes", "fleets", "lmcache", "nixl-push", "failing-fetches", "differential"]'), matrix.stage)
+      - if: contains(fromJSON('["engines:vllm", "engines:mooncake", "engines:sglang", "emulated", "streams", "llama", "wrong", "manual", "gray-paths", "fleets", "lmcache", "nixl-push", "wide"]'), matrix.stage)
         run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
       - run: .ci/run ${{ matrix.stage }}
-      - if: ${{ !cancelled() && contains(fromJSON('["sglang", "emulated", "differential"]'), matrix.stage) }}
+      - if: ${{ !cancelled() && contains(fromJSON('["engines:sglang", "emulated"]'), matrix.stage) }}
         run: SEAM_ENGINE_RELEASE=older .ci/run ${{ matrix.stage }}
 
   release-packages:
