@@ -1,6 +1,6 @@
 """Tests the one-command gateway with real engines that get both legs at once.
 
-Started by `pairs`, in a network namespace. README.md lists the checks.
+Started by `pairs`, in a network namespace. README.md describes it.
 """
 
 import itertools

@@ -1,6 +1,6 @@
 """Checks that streams survive a drain, broken connections and a killed engine, with real vLLM.
 
-Started by `resume`. README.md lists the phases. Their order needs no engine to be restarted.
+Started by `resume`. The order of the phases needs no engine to be restarted.
 """
 
 import itertools

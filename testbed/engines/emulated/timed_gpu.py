@@ -144,7 +144,6 @@ class TimedGpu(Executor):  # type: ignore[misc]
             "get_supported_kv_cache_layouts": [["LBHNC"]],
             "get_supported_tasks": [("generate",)],
             "compile_or_warm_up_model": [],
-            "add_lora": [True],
         }
         return responses.get(method, [None])
 
